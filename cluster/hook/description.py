@@ -10,11 +10,9 @@ from pathlib import Path
 from typing import Final
 
 from strongroom.cluster.hook.program import check_owned
-from strongroom.cluster.protocol.errors import HookFailed
+from strongroom.cluster.pki.ca_files import CA_FILE_BYTES, read_authorities
+from strongroom.cluster.protocol.errors import HookFailed, InvalidRequest
 
-NO_CERTIFICATES: Final = (
-    "the hook's ca_file holds no PEM certificates; `openssl x509 -inform DER -in FILE` converts one"
-)
 _FILE_BYTES: Final = 64 * 1024
 _OTHERS: Final = stat.S_IRGRP | stat.S_IROTH | stat.S_IXGRP | stat.S_IXOTH
 
@@ -45,17 +43,26 @@ def check_fields(
         raise HookFailed(f"{description.name} {wrong}; see {page}")
 
 
-def read_file(path: Path, what: str, *, private: bool = False) -> bytes:
+def read_file(path: Path, what: str, *, private: bool = False, limit: int = _FILE_BYTES) -> bytes:
     """Return the content of a file that no other user can write, nor read if it is private."""
     found = check_owned(path, what)
     if private and found.st_mode & _OTHERS:
         raise HookFailed(f"{what} is readable by others; run `chmod 0600` on it")
-    if found.st_size > _FILE_BYTES:
-        raise HookFailed(f"{what} is too large")
+    if found.st_size > limit:
+        raise HookFailed(f"{what} is too large; the limit is {limit // 1024} KiB")
     try:
         return path.read_bytes()
     except OSError as error:
         raise HookFailed(f"{what} cannot be read: {error.strerror}") from None
+
+
+def read_ca_file(path: Path) -> str:
+    """Return the certificates in a hook's ca_file as PEM. Raises HookFailed."""
+    what = "the hook's ca_file"
+    try:
+        return read_authorities(read_file(path, what, limit=CA_FILE_BYTES), what)
+    except InvalidRequest as error:
+        raise HookFailed(error.message) from None
 
 
 def read_key(path: Path) -> bytes:

@@ -14,22 +14,20 @@ from urllib.parse import urlsplit
 
 from strongroom.cluster.hook.contract import HookCall
 from strongroom.cluster.hook.description import (
-    NO_CERTIFICATES,
     check_fields,
+    read_ca_file,
     read_fields,
     read_file,
     read_key,
 )
-from strongroom.cluster.pki.tls import client_context
+from strongroom.cluster.pki.ca_files import tls_context
+from strongroom.cluster.pki.tls import load_chain
 from strongroom.cluster.protocol.errors import ClusterError, HookFailed, OutcomeUnknown
 from strongroom.cluster.protocol.https_client import cause_of, request
 
 _FIELDS: Final = frozenset({"url", "ca_file", "certificate_file", "key_file"})
 _HTTPS_PORT: Final = 443
 _YES: Final = range(200, 300)
-_CERTIFICATE: Final = re.compile(
-    "-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,26 +91,12 @@ async def post(endpoint: Endpoint, call: HookCall, timeout_s: float) -> None:
 
 def _context(directory: Path, fields: dict[str, str]) -> ssl.SSLContext:
     """Return the TLS context; relative file names start at the description's directory."""
-    authorities = _authorities(read_file(directory / fields["ca_file"], "the hook's ca_file"))
+    context = tls_context(read_ca_file(directory / fields["ca_file"]))
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
     chain = read_file(directory / fields["certificate_file"], "the hook's certificate_file")
     key = read_key(directory / fields["key_file"])
     try:
-        context = client_context(authorities, chain, key)
-    except (ClusterError, ssl.SSLError):
-        raise HookFailed(
-            "the hook's ca_file, certificate_file and key_file do not fit together"
-        ) from None
-    context.check_hostname = True
+        load_chain(context, chain, key)
+    except ClusterError:
+        raise HookFailed("the hook's certificate_file and key_file do not fit together") from None
     return context
-
-
-def _authorities(pem: bytes) -> list[bytes]:
-    # Text between certificates is a comment, as `openssl pkcs12` writes it (RFC 7468).
-    blocks = _CERTIFICATE.findall(pem.decode("ascii", "replace"))
-    try:
-        found = [ssl.PEM_cert_to_DER_cert(block) for block in blocks]
-    except ValueError:
-        found = []
-    if not found:
-        raise HookFailed(NO_CERTIFICATES)
-    return found

@@ -12,15 +12,15 @@ import shutil
 import signal
 import stat
 import sys
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
 
 from strongroom.cluster.hook import launch
 from strongroom.cluster.protocol.errors import HookFailed, InvariantViolation
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.protocol.system_calls import create_memory_file
+from strongroom.cluster.protocol.system_calls import memory_file_with
 
 _END_S: Final = 5.0
 _HOOK: Final = "the hook"
@@ -35,23 +35,27 @@ async def run_program(path: Path, message: bytes, timeout_s: float) -> None:
 
 
 async def run_client(
-    program: str, arguments: Sequence[str], message: bytes, timeout_s: float, login: bytes
+    program: str,
+    arguments: Sequence[str],
+    message: bytes,
+    timeout_s: float,
+    files: Mapping[str, bytes],
 ) -> tuple[int, str]:
     """Run a database's client; return its exit status and output. Raises HookFailed.
 
-    `login` is the content of a file in memory; `{login}` in the arguments becomes its path.
+    `files` are the contents of files in memory, by name; `{NAME}` in the arguments becomes a path.
     """
     path = shutil.which(program, path=launch.PATH)
     if path is None:
         raise HookFailed(f"this manager has no program {program}; install the database's client")
-    file = create_memory_file("login")
-    try:
-        os.fchmod(file, 0o600)  # clients ignore a file that others could read
-        os.write(file, login)
-        argv = [path, *(part.replace("{login}", f"/dev/fd/{file}") for part in arguments)]
-        status, output = await _run(argv, message, timeout_s, asyncio.subprocess.PIPE, (file,))
-    finally:
-        os.close(file)
+    with ExitStack() as stack:
+        descriptors = []
+        for name, content in files.items():
+            descriptor = stack.enter_context(memory_file_with(name, content))
+            descriptors.append(descriptor)
+            arguments = [part.replace(f"{{{name}}}", f"/dev/fd/{descriptor}") for part in arguments]
+        argv = [path, *arguments]
+        status, output = await _run(argv, message, timeout_s, asyncio.subprocess.PIPE, descriptors)
     if status is None or status < 0 or status == launch.NOT_STARTED:
         _judge(status)
     return status or 0, output.decode(errors="replace")

@@ -147,4 +147,6 @@ def _body_limit(path: str) -> int:
         ("/secrets/create", "/configs/create", "/imports/secrets", "/imports/versions")
     ):
         return VALUE_BYTES * 4 // 3 + JSON_BYTES
-    return VALUE_BYTES if path.startswith(("/v1/secrets", "/v1/configs")) else JSON_BYTES
+    # The settings of a sign-on may have a system's whole bundle of CA certificates.
+    is_large = path.startswith(("/v1/secrets", "/v1/configs", "/v1/sign-on"))
+    return VALUE_BYTES if is_large else JSON_BYTES

@@ -9,6 +9,8 @@ For both programs; standard library only. Sources: the manual pages of the three
 
 import errno
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from strongroom.cluster.protocol.errors import InvalidRequest
 
@@ -78,3 +80,13 @@ def _call_libc(function: str, *arguments: int | bytes | None) -> int:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number))
     return result
+
+
+@contextmanager
+def memory_file_with(name: str, content: bytes) -> Iterator[int]:
+    """Give the descriptor of a file in memory that only this user can read, and close it."""
+    with os.fdopen(create_memory_file(name), "wb") as file:
+        os.fchmod(file.fileno(), 0o600)
+        file.write(content)
+        file.flush()
+        yield file.fileno()

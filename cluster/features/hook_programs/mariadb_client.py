@@ -1,11 +1,13 @@
 """Runs MariaDB's client, as the hook's user or as the account. Passwords go by a file in memory."""
 
+import asyncio
 import re
 from typing import Final
 
 from strongroom.cluster.features.hook_programs.login import Login, Outcome
 from strongroom.cluster.features.hook_programs.server import Server, first_line
 from strongroom.cluster.hook.program import run_client
+from strongroom.cluster.pki.ca_files import mark_trust_anchors
 from strongroom.cluster.protocol.errors import HookFailed
 
 _ERROR: Final = re.compile(r"^ERROR (\d+) \(\w+\)( at line)?", re.MULTILINE)
@@ -76,11 +78,13 @@ async def _run(
     if server.is_socket:
         place = [f"--socket={server.host}"]
     tls = ["--skip-ssl"]
-    if server.ca_file is not None:
-        tls = [f"--ssl-ca={server.ca_file}", "--ssl-verify-server-cert"]
+    files = {"login": login}
+    if server.authorities is not None:
+        files["ca"] = await asyncio.to_thread(mark_trust_anchors, server.authorities)
+        tls = ["--ssl-ca={ca}", "--ssl-verify-server-cert"]
     if server.client_certificate is not None:
         chain, key = server.client_certificate
         tls += [f"--ssl-cert={chain}", f"--ssl-key={key}"]
     arguments = ["--defaults-file={login}", "--batch", "--raw", "--skip-column-names"]
     arguments += [*options, *place, *tls]
-    return await run_client("mariadb", arguments, script.encode(), timeout_s, login)
+    return await run_client("mariadb", arguments, script.encode(), timeout_s, files)

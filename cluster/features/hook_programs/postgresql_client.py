@@ -4,6 +4,7 @@ psql shows no SQLSTATE for a refused connection, and the server may write in any
 are told apart mostly by libpq's own messages, which are English in an empty environment.
 """
 
+import asyncio
 import re
 from pathlib import PurePath
 from typing import Final
@@ -12,6 +13,7 @@ from strongroom.cluster.features.hook_programs.login import CLEARTEXT, Login, Ou
 from strongroom.cluster.features.hook_programs.server import MANUAL, Server, first_line
 from strongroom.cluster.hook.contract import CredentialRefused
 from strongroom.cluster.hook.program import run_client
+from strongroom.cluster.pki.ca_files import mark_trust_anchors
 from strongroom.cluster.protocol.errors import HookFailed
 
 ANY_PASSWORD: Final = Login(
@@ -122,14 +124,16 @@ async def _run(
         content = b"*:*:*:*:" + password.replace(b"\\", b"\\\\").replace(b":", b"\\:") + b"\n"
     elif login["user"] == server.user and script:
         del settings["passfile"]  # the hook's own login may be in the user's ~/.pgpass
-    if server.ca_file is not None:
-        settings |= {"sslmode": "verify-full", "sslrootcert": str(server.ca_file)}
+    files = {"login": content}
+    if server.authorities is not None:
+        files["ca"] = await asyncio.to_thread(mark_trust_anchors, server.authorities)
+        settings |= {"sslmode": "verify-full", "sslrootcert": "{ca}"}
     if server.client_certificate is not None:
         chain, key = server.client_certificate
         settings |= {"sslcert": str(chain), "sslkey": str(key)}
     connection = " ".join(f"{name}={_quote(value)}" for name, value in settings.items())
     arguments = ["-X", "-q", "-w", "-A", "-t", "-F", "\t", "-v", "ON_ERROR_STOP=1", connection]
-    return await run_client("psql", arguments, script.encode(), timeout_s, content)
+    return await run_client("psql", arguments, script.encode(), timeout_s, files)
 
 
 def _quote(value: str) -> str:

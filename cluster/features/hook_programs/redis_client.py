@@ -8,6 +8,7 @@ from typing import Final, TypeAlias
 
 from strongroom.cluster.features.hook_programs.login import CLEARTEXT, Login, Outcome
 from strongroom.cluster.features.hook_programs.server import MANUAL, Server
+from strongroom.cluster.pki.ca_files import tls_context
 from strongroom.cluster.protocol.errors import HookFailed
 
 _STRING_BYTES: Final = 16 * 1024 * 1024
@@ -96,7 +97,7 @@ async def _exchange(
         ) from None
     except (OSError, EOFError) as error:
         reason = getattr(error, "strerror", None) or "the connection broke off"
-        is_tls_refusal = not isinstance(error, ConnectionRefusedError) and server.ca_file
+        is_tls_refusal = not isinstance(error, ConnectionRefusedError) and server.authorities
         if is_tls_refusal and server.client_certificate is None:
             reason += "; if it requires a client certificate, set certificate_file and key_file"
         raise HookFailed(f"Redis was not reached: {reason}") from None
@@ -108,8 +109,8 @@ async def _connect(server: Server) -> tuple[asyncio.StreamReader, asyncio.Stream
     if server.is_socket:
         return await asyncio.open_unix_connection(server.host)
     context = None
-    if server.ca_file is not None:
-        context = ssl.create_default_context(cafile=server.ca_file)
+    if server.authorities is not None:
+        context = tls_context(server.authorities)
         if server.client_certificate is not None:
             context.load_cert_chain(*server.client_certificate)
     return await asyncio.open_connection(server.host, server.port, ssl=context)

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from strongroom.cluster.hook.contract import Credential, HookCall
-from strongroom.cluster.hook.description import NO_CERTIFICATES, check_fields, read_file, read_key
+from strongroom.cluster.hook.description import check_fields, read_ca_file, read_file, read_key
 from strongroom.cluster.hook.program import check_owned
 from strongroom.cluster.protocol.errors import HookFailed
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -54,8 +54,8 @@ class Server:
     port: int
     user: str
     password: SecretBytes | None
-    ca_file: Path | None
-    """Authority of the server's certificate; None: a connection without TLS."""
+    authorities: str | None
+    """The certificates in ca_file, as PEM; None: a connection without TLS."""
     account: str
     secret: str
     """The only secret that this hook is for."""
@@ -74,7 +74,7 @@ class Server:
     @property
     def may_send_password(self) -> bool:
         """Whether a check may send the account's password itself, and not only a proof of it."""
-        return self.is_local or self.ca_file is not None or "cleartext_check" in self.allowed
+        return self.is_local or self.authorities is not None or "cleartext_check" in self.allowed
 
     @property
     def is_socket(self) -> bool:
@@ -109,7 +109,7 @@ def read_server(description: Path, fields: dict[str, str]) -> Server:
         port,
         fields["user"],
         _password(description.parent, fields),
-        _authority(description, fields, host),
+        _read_authorities(description, fields, host),
         fields["account"],
         fields["secret"],
         _read_client_certificate(description, fields),
@@ -195,16 +195,10 @@ def _password(directory: Path, fields: dict[str, str]) -> SecretBytes | None:
     return SecretBytes(line)
 
 
-def _authority(description: Path, fields: dict[str, str], host: str) -> Path | None:
-    """Return the authority's file; without TLS, only this machine is trusted unasked."""
+def _read_authorities(description: Path, fields: dict[str, str], host: str) -> str | None:
+    """Return the certificates in ca_file; without TLS, only this machine is trusted unasked."""
     if fields.get("ca_file"):
-        path = description.parent / fields["ca_file"]
-        check_owned(path, "the hook's ca_file")
-        try:
-            ssl.create_default_context(cafile=path)
-        except (OSError, ValueError):
-            raise HookFailed(NO_CERTIFICATES) from None
-        return path
+        return read_ca_file(description.parent / fields["ca_file"])
     if "ca_file" not in fields and not _is_local(host):
         raise HookFailed(
             f"{description.name} lacks ca_file, the authority of the server's certificate; "

@@ -20,12 +20,13 @@ from strongroom.cluster.client.output import (
     say,
     warn,
 )
+from strongroom.cluster.features.sign_on.authorities import select_certificates
 from strongroom.cluster.features.sign_on.ldap import command as directory
+from strongroom.cluster.pki.ca_files import CA_FILE_BYTES
 from strongroom.cluster.protocol.api import sign_on as api
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.parsing import path_flag
 
-_FILE_LIMIT: Final = 48 * 1024
 _SHOWN_OTHERWISE: Final = {"authorities", "login", "directory", "port", "revision", "ttl_s"}
 _SHOWN_FOR_DIRECTORY: Final = ("admin_group", "required_groups")
 _PROVIDER_FLAGS: Final = (
@@ -108,8 +109,8 @@ def add_commands(parser: Parser) -> None:
         "--ca-file",
         type=path_flag,
         metavar="FILE",
-        help="PEM file with the CA certificates that verify the provider's server (default: each "
-        "machine's system certificates)",
+        help="file with the CA certificates that verify the provider or directory: PEM, DER or "
+        "PKCS #7 (default: each machine's system certificates)",
     )
     connected.add_switch(
         "--device-codes", help="allow `operator login --device`, for machines without a browser"
@@ -233,9 +234,4 @@ def _read_client_secret(source: str | None) -> str:
 
 def _certificates(args: Namespace) -> str:
     with args.ca_file.open("rb") as file:
-        content: bytes = file.read(_FILE_LIMIT + 1)
-    if len(content) > _FILE_LIMIT or b"PRIVATE KEY" in content or not content.isascii():
-        raise InvalidRequest(
-            f"{args.ca_file} does not hold PEM certificates alone; name the provider's authority"
-        )
-    return content.decode("ascii")
+        return select_certificates(file.read(CA_FILE_BYTES + 1), str(args.ca_file))

@@ -24,10 +24,11 @@ from strongroom.cluster.control.requests import (
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.leftovers import choose_creator, retain_departure
 from strongroom.cluster.features.sign_on.admission import Admission, get_sign_on
+from strongroom.cluster.features.sign_on.authorities import without_private_keys
 from strongroom.cluster.features.sign_on.changes import hand_over, list_demotions, list_warnings
 from strongroom.cluster.features.sign_on.login_address import LoginAddress
 from strongroom.cluster.features.sign_on.logins import Logins, list_claims
-from strongroom.cluster.features.sign_on.provider import https_target, tls_context
+from strongroom.cluster.features.sign_on.provider import https_target
 from strongroom.cluster.protocol.api import sign_on as api
 from strongroom.cluster.protocol.errors import (
     Conflict,
@@ -130,7 +131,7 @@ class SignOn:
             "client_id": sign_on.client_id,
             "claims": list_claims(sign_on),
             # Only managers connect to a directory.
-            "authorities": "" if sign_on.directory else sign_on.authorities,
+            "authorities": "" if sign_on.directory else without_private_keys(sign_on.authorities),
             "device_codes": sign_on.device_codes,
             "port": sign_on.port,
             "scopes": list(sign_on.scopes),
@@ -178,7 +179,6 @@ def check_ttl(ttl_s: float) -> None:
 
 def _check(sign_on: SignOnRecord) -> None:
     https_target(sign_on.issuer)
-    tls_context(sign_on.authorities)
     check_ttl(sign_on.ttl_s)
     texts = (sign_on.client_id, sign_on.name_claim, sign_on.groups_claim, sign_on.admin_group)
     needed = (*texts[:3], *sign_on.required_groups)
@@ -202,7 +202,7 @@ def _settings_response(view: View, sign_on: SignOnRecord) -> api.SignOnSettings:
         "groups_claim": sign_on.groups_claim,
         "admin_group": sign_on.admin_group,
         "ttl_s": sign_on.ttl_s,
-        "authorities": sign_on.authorities,
+        "authorities": without_private_keys(sign_on.authorities),
         "device_codes": sign_on.device_codes,
         "port": sign_on.port,
         "scopes": list(sign_on.scopes),

@@ -7,13 +7,13 @@ Connect Discovery 1.0, RFC 6749.
 
 import re
 import socket
-import ssl
 from collections.abc import Mapping
 from typing import Final, TypeVar
 from urllib.parse import urlencode, urlsplit
 
 import msgspec
 
+from strongroom.cluster.pki.ca_files import tls_context
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, Unavailable
 from strongroom.cluster.protocol.https_client import (
     CONNECT_TIMEOUT_S,
@@ -145,14 +145,6 @@ def https_target(url: str) -> tuple[str, str, str]:
     # Some providers take their own name from this header, where the usual port would be wrong.
     host = name if port in {None, _HTTPS_PORT} else f"{name}:{port}"
     return f"{name}:{port or _HTTPS_PORT}", host, path
-
-
-def tls_context(authorities: str) -> ssl.SSLContext:
-    """Return a context that checks names and certificates. Raises InvalidRequest."""
-    try:
-        return ssl.create_default_context(cadata=authorities or None)
-    except (ssl.SSLError, ValueError):
-        raise InvalidRequest("the provider's authorities are no PEM certificates") from None
 
 
 def _limited(answer: LineStream) -> bytes:

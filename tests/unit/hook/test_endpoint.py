@@ -190,10 +190,10 @@ async def test_description_that_is_not_toml(party: Party) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"\x30\x82\x01\x00", b"-----BEGIN CERTIFICATE-----\n"])
-async def test_authority_that_is_not_pem(party: Party, content: bytes) -> None:
+async def test_ca_file_without_a_certificate(party: Party, content: bytes) -> None:
     hooks = party.describe()
     (party.directory / "ca.crt").write_bytes(content)
-    with pytest.raises(HookFailed, match="no PEM certificates; `openssl x509 -inform DER"):
+    with pytest.raises(HookFailed, match=r"ca_file is (empty|damaged)"):
         hooks.check("party")
 
 

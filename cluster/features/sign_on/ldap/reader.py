@@ -28,7 +28,7 @@ from strongroom.cluster.features.sign_on.ldap.searches import (
     ServerFailed,
 )
 from strongroom.cluster.features.sign_on.ldap.states.reader import StateReader
-from strongroom.cluster.features.sign_on.provider import tls_context
+from strongroom.cluster.pki.ca_files import tls_context
 from strongroom.cluster.protocol.errors import Unavailable
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.directory import Directory

@@ -6,6 +6,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from strongroom.cluster.features.sign_on.authorities import check_authorities
 from strongroom.cluster.features.sign_on.ldap.names import is_within, normalise_dn
 from strongroom.cluster.features.sign_on.ldap.presets import PRESETS
 from strongroom.cluster.features.sign_on.ldap.reader import Reader, Servers
@@ -55,7 +56,7 @@ def make_record(draft: DirectoryDraft) -> tuple[SignOnRecord, Directory]:
         admin_group=draft.admin_group and _read_dn(draft.admin_group, "--admin-group"),
         required_groups=tuple(_read_dn(one, "--require-group") for one in draft.required_groups),
         ttl_s=draft.ttl_s,
-        authorities=draft.authorities,
+        authorities=check_authorities(draft.authorities),
         directory=directory,
     )
     return record, directory

@@ -46,7 +46,7 @@ def test_connection_without_tls_must_be_asked_for(tmp_path: Path, address: str) 
         ({"address": "db host=other"}, "HOST:PORT"),
         ({"ca_file": "a\\u0000"}, "takes a string of one line"),
         ({"port": "1"}, "has a field that hooks do not know"),
-        ({"ca_file": "db.password"}, "ca_file holds no PEM certificates"),
+        ({"ca_file": "db.password"}, "ca_file holds no certificate"),
         ({"ca_file": "missing.crt"}, "ca_file cannot be read"),
         ({"cleartext_check": "yes"}, 'takes "allow" or "refuse"'),
         ({"database": "app"}, "has a field that hooks do not know"),

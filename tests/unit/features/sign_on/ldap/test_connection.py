@@ -13,7 +13,7 @@ from strongroom.cluster.features.sign_on.ldap import connection, reader
 from strongroom.cluster.features.sign_on.ldap.connection import Connection, Decoder
 from strongroom.cluster.features.sign_on.ldap.names import parse_server
 from strongroom.cluster.features.sign_on.ldap.searches import Match, ServerFailed
-from strongroom.cluster.features.sign_on.provider import tls_context
+from strongroom.cluster.pki.ca_files import tls_context
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.support.directory import READER, READER_PASSWORD, SUFFIX
@@ -37,7 +37,7 @@ def test_both_kinds_of_tls_work_on_the_managers_event_loop(slapd, scheme):
 
 
 @pytest.mark.threat("T-157")
-@pytest.mark.control("T-157", without="cluster/features/sign_on/provider.py::tls_context")
+@pytest.mark.control("T-157", without="cluster/pki/ca_files.py::tls_context")
 @pytest.mark.parametrize("scheme", ["url", "start_tls_url"])
 async def test_no_password_goes_to_an_unverified_server(scene, scheme, tmp_path, monkeypatch):
     monkeypatch.setenv("LDAPTLS_REQCERT", "never")

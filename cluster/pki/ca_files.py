@@ -1,0 +1,138 @@
+"""Reads the CA files of servers outside the cluster, and builds the TLS context that verifies them.
+
+Directories, identity providers and hooks share both. The rule is curl's: every certificate in the
+file is a trust anchor, also an issuing CA without its root, and names and dates are always checked.
+Only certificates are copied from a file, so a private key in it goes no further.
+Source: RFC 7468, RFC 2315.
+"""
+
+import codecs
+import re
+import ssl
+import warnings
+from base64 import b64decode
+from collections.abc import Iterator
+from typing import Final
+
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.system_calls import memory_file_with
+
+CA_FILE_BYTES: Final = 4 * 1024 * 1024
+_PLAIN: Final = "CERTIFICATE"
+_TRUSTED: Final = "TRUSTED CERTIFICATE"
+"""OpenSSL's form: a certificate, followed by the uses for which it is trusted or rejected."""
+_TRUSTED_FOR_SERVERS: Final = bytes.fromhex("300c 300a 0608 2b06010505070301")
+_SIGNED_DATA: Final = re.compile(
+    rb"\x30.{1,5}\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x02", re.DOTALL
+)
+"""The start of PKCS #7. Its label does not tell: Windows writes CERTIFICATE."""
+_DER_STARTS: Final = (b"\x30\x80", b"\x30\x81", b"\x30\x82", b"\x30\x83")
+_BLOCK: Final = re.compile(
+    r"(?:^|(?<=[\r\n])|(?<=-----))[ \t\ufeff]*"
+    r"-----BEGIN ((?:TRUSTED |X509 )?CERTIFICATE|PKCS7|PKCS #7 SIGNED DATA|CMS)-----"
+    r"([^-]*)(-----END \1-----)?"
+)
+"""A block starts a line or follows another, so one that is commented out is not trusted."""
+_ADVICE: Final = "give the certificate of the server's CA as PEM, DER or PKCS #7"
+
+
+def read_authorities(content: bytes, what: str) -> str:
+    """Return the certificates in a CA file as PEM. Raises InvalidRequest, which names `what`."""
+    if not content.strip():
+        raise InvalidRequest(f"{what} is empty; {_ADVICE}")
+    if len(content) > CA_FILE_BYTES:
+        raise InvalidRequest(f"{what} is larger than {CA_FILE_BYTES // 1024**2} MiB; {_ADVICE}")
+    try:
+        authorities = _read_der(content) if content.startswith(_DER_STARTS) else _read_pem(content)
+        if authorities:
+            tls_context(authorities)
+    except (ValueError, InvalidRequest):
+        raise InvalidRequest(f"{what} is damaged or in another format; {_ADVICE}") from None
+    if not authorities:
+        raise InvalidRequest(f"{what} holds no certificate; {_ADVICE}")
+    return authorities
+
+
+def tls_context(authorities: str) -> ssl.SSLContext:
+    """Return a client context that trusts these PEM certificates, or for "" those of the system.
+
+    Raises InvalidRequest.
+    """
+    # The flags of `ssl.create_default_context` depend on the version of Python.
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST | ssl.VERIFY_X509_PARTIAL_CHAIN
+    if not authorities:
+        context.load_default_certs()
+        return context
+    try:
+        # `cadata` would skip certificates in OpenSSL's form.
+        with memory_file_with("authorities", authorities.encode()) as descriptor:
+            context.load_verify_locations(cafile=f"/proc/self/fd/{descriptor}")
+    except (ssl.SSLError, ValueError):
+        raise InvalidRequest(f"the CA certificates cannot be read; {_ADVICE}") from None
+    return context
+
+
+def mark_trust_anchors(authorities: str) -> bytes:
+    """Return a CA file with which a program such as psql trusts what `tls_context` does.
+
+    Such programs accept a chain without its root only if it ends at a certificate that is marked as
+    trusted. OpenSSL uses the first copy of a certificate, and other libraries skip the marked one.
+    """
+    context = tls_context(authorities)
+    described = dict(
+        zip(context.get_ca_certs(binary_form=True), context.get_ca_certs(), strict=True)
+    )
+    subjects = [fields["subject"] for fields in described.values()]
+    with_issuer = {der for der, fields in described.items() if fields["issuer"] in subjects}
+    marked = (
+        _encode(der + _TRUSTED_FOR_SERVERS, _TRUSTED)
+        for label, der in _find_blocks(authorities)
+        if label == _PLAIN and der not in with_issuer
+    )
+    return ("".join(marked) + authorities).encode()
+
+
+def _read_pem(content: bytes) -> str:
+    is_utf_16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    # Comments may be in any encoding.
+    text = content.decode("utf-16" if is_utf_16 else "utf-8", "replace")
+    certificates = []
+    for label, der in _find_blocks(text):
+        if _SIGNED_DATA.match(der):
+            certificates.append(_read_der(der))
+        else:
+            # Left to OpenSSL, which takes old roots that `cryptography` does not.
+            certificates.append(_encode(der, _TRUSTED if label == _TRUSTED else _PLAIN))
+    return "".join(certificates)
+
+
+def _find_blocks(text: str) -> Iterator[tuple[str, bytes]]:
+    """Yield label and content of each PEM block with certificates. Raises ValueError."""
+    for label, body, end in _BLOCK.findall(text):
+        if not end:
+            raise ValueError("a block has no end")
+        yield label, b64decode("".join(body.split()), validate=True)
+
+
+def _read_der(der: bytes) -> str:
+    """Return one certificate, or those in PKCS #7, as PEM. Raises ValueError."""
+    # Slow to import, and most files are PEM.
+    from cryptography import x509  # noqa: PLC0415
+    from cryptography.exceptions import InternalError, UnsupportedAlgorithm  # noqa: PLC0415
+    from cryptography.hazmat.primitives.serialization import Encoding, pkcs7  # noqa: PLC0415
+
+    try:
+        with warnings.catch_warnings(action="ignore"):  # of BER, and of roots with serial number 0
+            if _SIGNED_DATA.match(der):
+                certificates = pkcs7.load_der_pkcs7_certificates(der)
+            else:
+                certificates = [x509.load_der_x509_certificate(der)]
+    except (InternalError, UnsupportedAlgorithm, x509.InvalidVersion):
+        raise ValueError("not certificates") from None
+    return "".join(certificate.public_bytes(Encoding.PEM).decode() for certificate in certificates)
+
+
+def _encode(der: bytes, label: str) -> str:
+    return ssl.DER_cert_to_PEM_cert(der).replace(f" {_PLAIN}-", f" {label}-")
