@@ -16,6 +16,8 @@ from strongroom.cluster.store.records.members import NameClaim, Person
 
 Claims: TypeAlias = Mapping[str, object]
 _GOOGLE: Final = "https://accounts.google.com"
+_HASHES: Final = ("sha256", "sha384", "sha512")
+"""`at_hash` is made with the hash function of the token's signature."""
 
 
 class IdToken(NamedTuple):
@@ -55,7 +57,7 @@ def is_issued_with(token: IdToken, access_token: str) -> bool:
     stated = token.claims.get("at_hash")
     if stated is None:
         return True
-    digests = (hashlib.new(name, access_token.encode()).digest() for name in ("sha256", "sha512"))
+    digests = (hashlib.new(name, access_token.encode()).digest() for name in _HASHES)
     halves = (urlsafe_b64encode(one[: len(one) // 2]).rstrip(b"=") for one in digests)
     given = str(stated).encode(errors="replace").rstrip(b"=")
     return any(hmac.compare_digest(half, given) for half in halves)
@@ -65,8 +67,8 @@ def with_userinfo(token: IdToken, userinfo: Claims) -> IdToken:
     """Return the token with the claims that only userinfo has. Raises PermissionDenied."""
     if userinfo.get("sub") != token.claims["sub"]:
         raise PermissionDenied(
-            "the provider's userinfo is about another person than the ID token; run `strongroom "
-            "operator login` again"
+            "the provider's userinfo is about another person than the ID token; have the provider "
+            "send the same sub in both"
         )
     own = {name: value for name, value in token.claims.items() if value is not None}
     claims = {**userinfo, **own}

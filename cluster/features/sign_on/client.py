@@ -29,12 +29,10 @@ _SCOPES: Final = ("email", "profile")
 _LONGEST_REASON: Final = 300
 _TEMPORARY: Final = frozenset(
     {
-        "",
         "account_selection_required",
         "consent_required",
         "expired_token",
         "interaction_required",
-        "invalid_grant",
         "login_required",
         "server_error",
         "temporarily_unavailable",
@@ -42,6 +40,7 @@ _TEMPORARY: Final = frozenset(
 )
 """Errors after which another attempt may succeed."""
 _RECIPES: Final = "docs/how-to/sign-on.md#recipes-for-identity-providers"
+_COMPARE: Final = f"an admin compares the client's settings there with {_RECIPES}"
 
 
 class _Answer(msgspec.Struct, frozen=True):
@@ -91,6 +90,8 @@ class Client:
     scopes: Sequence[str] = ()
     """Empty: those for `claims` that the provider lists."""
     secret: str = field(default="", repr=False)
+    secret_in_form: bool = False
+    """Whether the secret goes in the form even if the provider offers HTTP Basic."""
 
     def asked(self) -> dict[str, str]:
         """Return the parameters of both kinds of requests for a sign-on."""
@@ -145,7 +146,8 @@ class Client:
         login = f"{quote(self.client_id, safe='')}:{quote(self.secret, safe='')}"
         basic = b64encode(login.encode()).decode()
         methods = self.provider.token_endpoint_auth_methods_supported
-        if "client_secret_post" in methods and "client_secret_basic" not in methods:
+        takes_only_form = "client_secret_post" in methods and "client_secret_basic" not in methods
+        if self.secret_in_form or takes_only_form:
             credentials = {"client_id": self.client_id, "client_secret": self.secret}
             answer = self.web.post(url, {**fields, **credentials}, shape)
         else:
@@ -193,7 +195,10 @@ def refusal(error: str, description: str) -> ClusterError:
             "give your account access to this client"
         )
     if error in _TEMPORARY:
-        return Unavailable(f"the provider answered: {said or 'nothing'}; run the command again")
+        return Unavailable(f"the provider answered: {said}; run the command again")
+    if error in {"invalid_grant", ""}:
+        # A code is redeemed at once, so it has not expired, whatever the description says.
+        return Unavailable(f"the provider answered: {said or 'nothing'}; {_COMPARE}")
     if error == "invalid_scope":
         return InvalidRequest(
             f"the provider refuses a scope: {said}; an admin assigns it to the client there, or "
@@ -203,9 +208,7 @@ def refusal(error: str, description: str) -> ClusterError:
         return InvalidRequest(
             f"the provider refuses this client: {said}; an admin checks its id and grant types, "
             "and registers it as a public client or gives its current secret to `strongroom "
-            f"sign-on set --client-secret-file`, see {_RECIPES}"
+            "sign-on set --client-secret-file`; some providers need --client-secret-in-form, see "
+            f"{_RECIPES}"
         )
-    return InvalidRequest(
-        f"the provider refuses the request: {said}; an admin compares the client's settings there "
-        f"with {_RECIPES}"
-    )
+    return InvalidRequest(f"the provider refuses the request: {said}; {_COMPARE}")

@@ -31,7 +31,7 @@ _SHOWN_OTHERWISE: Final = {"authorities", "login", "directory", "port", "revisio
 _SHOWN_FOR_DIRECTORY: Final = ("admin_group", "required_groups")
 _PROVIDER_FLAGS: Final = (
     "--client-id", "--client-secret-file", "--scope", "--name-claim", "--groups-claim",
-    "--require-domain", "--device-codes", "--port",
+    "--require-domain", "--device-codes", "--port", "--client-secret-in-form",
 )  # fmt: skip
 
 
@@ -64,6 +64,11 @@ def add_commands(parser: Parser) -> None:
         metavar="FILE",
         help="file with the client secret, if the provider requires one; - is standard input; "
         "only managers use it",
+    )
+    connected.add_switch(
+        "--client-secret-in-form",
+        help="send the client secret in the form (client_secret_post), even if the provider "
+        "offers HTTP Basic",
     )
     connected.add_repeatable(
         "--scope",
@@ -182,6 +187,7 @@ def _set_provider(args: Namespace, authorities: str) -> api.SignOnSettings:
         port=args.port,
         scopes=tuple(scope for given in args.scope for scope in given.split() or [given]),
         client_secret=_read_client_secret(args.client_secret_file),
+        client_secret_in_form=args.client_secret_in_form,
         required_groups=tuple(args.require_group),
         required_domains=tuple(args.require_domain),
     )

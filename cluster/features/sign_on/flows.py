@@ -110,7 +110,8 @@ class _Redirect(ThreadingTCPServer):
             return self.answers.get(timeout=PATIENCE_S)
         except queue.Empty:
             raise Conflict(
-                f"nobody signed on within {PATIENCE_S / 60:.0f} minutes; run the command again"
+                f"nobody signed on within {PATIENCE_S / 60:.0f} minutes; if the provider showed an "
+                "error, tell an admin, and otherwise run the command again"
             ) from None
         finally:
             self.shutdown()

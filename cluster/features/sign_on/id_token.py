@@ -7,7 +7,10 @@ nothing to others. Pure. Source: OpenID Connect Core 1.0 section 3.1.3.7, RFC 87
 
 import hashlib
 import hmac
+import json
+import re
 import warnings
+from base64 import urlsafe_b64decode
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -26,7 +29,10 @@ from strongroom.cluster.features.sign_on.claims import IdToken
 from strongroom.cluster.protocol.errors import PermissionDenied, Unavailable
 from strongroom.cluster.store.records.cluster import SignOnRecord
 
-ALGORITHMS: Final = ("RS256", "PS256", "ES256", "EdDSA", "Ed25519")
+ALGORITHMS: Final = (
+    "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512",
+    "EdDSA", "Ed25519",
+)  # fmt: skip
 """Signatures only: whoever knows the secret of a MAC can make tokens too."""
 LEEWAY_S: Final = 60
 """How far the clocks of provider and manager may differ."""
@@ -34,7 +40,9 @@ LONGEST_AGE_S: Final = 600
 """A command sends the token as soon as it has it."""
 _UNREADABLE: Final = (JoseError, ValueError, TypeError, KeyError, RecursionError, OverflowError)
 """What joserfc raises for keys and tokens that are none."""
-_AGAIN: Final = "run `strongroom operator login` again"
+_ALGORITHM_NAME: Final = re.compile(r"none|dir|[A-Z][A-Za-z0-9+-]{1,19}")
+"""Anybody can send a token, and its refusal is audited, so no other text is quoted."""
+CHECK_KEYS: Final = "an admin compares the client's signing key there with those at its `jwks_uri`"
 _CLOCKS: Final = "compare the clocks of this manager and of the provider"
 _CLAIMS: Final = {
     "iss": "is of another provider; compare its issuer with `strongroom sign-on show`",
@@ -74,7 +82,7 @@ def read_id_token(
     _check(claims, sign_on, now_s)
     issued_s = float(claims["iat"])  # type: ignore[arg-type]  # `_check` has seen a number
     if now_s - issued_s > LONGEST_AGE_S:
-        raise _refused(f"is {(now_s - issued_s) / 60:.0f} minutes old; {_AGAIN}, or {_CLOCKS}")
+        raise _refused(f"is {(now_s - issued_s) / 60:.0f} minutes old; {_CLOCKS}")
     check_nonce(claims.get("nonce"), key_digest, device_codes=sign_on.device_codes)
     return IdToken(
         claims,
@@ -85,6 +93,7 @@ def read_id_token(
 
 def signed_claims(text: str, keys: KeySet) -> dict[str, object]:
     """Return what a token says, if one of the keys signed it."""
+    _check_algorithm(text)
     registry = JWSRegistry(algorithms=ALGORITHMS, strict_check_header=False)
     try:
         with warnings.catch_warnings(action="ignore", category=SecurityWarning):  # EdDSA's old name
@@ -92,7 +101,20 @@ def signed_claims(text: str, keys: KeySet) -> dict[str, object]:
     except InvalidKeyIdError:
         raise UnknownKey from None
     except _UNREADABLE:
-        raise _refused(f"is not signed by the provider; {_AGAIN}") from None
+        raise _refused(f"is not signed by the provider; {CHECK_KEYS}") from None
+
+
+def _check_algorithm(text: str) -> None:
+    """Name an algorithm that is refused. This only explains: the registry enforces the list."""
+    try:
+        name = json.loads(urlsafe_b64decode(text.partition(".")[0] + "=="))["alg"]
+    except _UNREADABLE:
+        return
+    if isinstance(name, str) and name not in ALGORITHMS and _ALGORITHM_NAME.fullmatch(name):
+        raise _refused(
+            f"uses the algorithm {name}, which is not accepted; an admin sets the client at the "
+            f"provider to unencrypted ID tokens, signed with one of {', '.join(ALGORITHMS)}"
+        )
 
 
 def _check(claims: dict[str, object], sign_on: SignOnRecord, now_s: float) -> None:
@@ -113,7 +135,7 @@ def _check(claims: dict[str, object], sign_on: SignOnRecord, now_s: float) -> No
     try:
         rules.validate(claims)
     except ExpiredTokenError:
-        raise _refused(f"has expired; {_AGAIN}, or {_CLOCKS}") from None
+        raise _refused(f"has expired; {_CLOCKS}") from None
     except ClaimError as error:
         raise _refused(_CLAIMS.get(error.claim, _lacks(error.claim))) from None
     if not str(claims["sub"]).isprintable():
@@ -136,7 +158,7 @@ def check_nonce(nonce: object, key_digest: str, *, device_codes: bool) -> None:
     if not isinstance(nonce, str) or not hmac.compare_digest(
         nonce.encode(errors="replace"), key_digest.encode()
     ):
-        raise _refused(f"belongs to another key; {_AGAIN}")
+        raise _refused("belongs to another key; the provider must return the nonce unchanged")
 
 
 def _refused(why: str) -> PermissionDenied:

@@ -131,7 +131,7 @@ class Logins:
         if bool(stored.record.client_secret) != has_secret:
             raise InvalidRequest(
                 f"the cluster has {'no' if has_secret else 'a'} client secret for the provider; "
-                "run `strongroom operator login` again, with the release that the managers run"
+                "run `strongroom operator login` with the release that the managers run"
             )
         if for_device and not stored.record.device_codes:
             raise PermissionDenied(api.NO_DEVICE_CODES)
@@ -195,6 +195,7 @@ class Logins:
             nonce=nonce,
             scopes=sign_on.scopes,
             secret=sign_on.client_secret,
+            secret_in_form=sign_on.client_secret_in_form,
         )
 
     async def _call(self, call: Callable[[], T]) -> T:

@@ -24,7 +24,7 @@ from strongroom.cluster.control.requests import (
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.leftovers import choose_creator, retain_departure
 from strongroom.cluster.features.sign_on.admission import Admission, get_sign_on
-from strongroom.cluster.features.sign_on.authorities import without_private_keys
+from strongroom.cluster.features.sign_on.authorities import check_authorities, without_private_keys
 from strongroom.cluster.features.sign_on.changes import hand_over, list_demotions, list_warnings
 from strongroom.cluster.features.sign_on.login_address import LoginAddress
 from strongroom.cluster.features.sign_on.logins import Logins, list_claims
@@ -69,6 +69,8 @@ class SignOn:
         if known is not None:
             return known
         _check(sign_on)
+        authorities = check_authorities(sign_on.authorities)
+        sign_on = msgspec.structs.replace(sign_on, authorities=authorities)
         await self.logins.check_provider(sign_on)
         return await self.store(context, sign_on)
 
@@ -190,12 +192,14 @@ def _check(sign_on: SignOnRecord) -> None:
         raise InvalidRequest("a domain reads example.org; repeat --require-domain for each")
     if not _SECRET.fullmatch(sign_on.client_secret):
         raise InvalidRequest("a client secret is one line of ASCII; check the file")
+    if sign_on.client_secret_in_form and not sign_on.client_secret:
+        raise InvalidRequest("--client-secret-in-form needs a secret; add --client-secret-file")
 
 
 def _settings_response(view: View, sign_on: SignOnRecord) -> api.SignOnSettings:
     digest = trust_bundle(view).root_digest()
     managers = active_managers(view)
-    return {
+    response: api.SignOnSettings = {
         "issuer": sign_on.issuer,
         "client_id": sign_on.client_id,
         "name_claim": sign_on.name_claim,
@@ -212,6 +216,9 @@ def _settings_response(view: View, sign_on: SignOnRecord) -> api.SignOnSettings:
         "directory": None if sign_on.directory is None else _directory_response(sign_on.directory),
         "login": [str(LoginAddress(manager.join_address, digest)) for manager in managers],
     }
+    if sign_on.client_secret_in_form:
+        response["client_secret_in_form"] = True
+    return response
 
 
 def _directory_response(directory: Directory) -> api.DirectorySettings:

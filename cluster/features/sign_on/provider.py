@@ -32,6 +32,10 @@ _HTTPS_PORT: Final = 443
 _OK: Final = 200
 _WELL_KNOWN: Final = "/.well-known/openid-configuration"
 _TEXT: Final = re.compile(r"[!-~]{1,500}")
+_PERMANENT: Final = re.compile(
+    r"does not verify|\[SSL|not known|too large|not (an )?HTTP|status 4|must read|malformed"
+)
+"""Reasons that only another setting ends: of TLS, the host name, the response, or the proxy."""
 
 T = TypeVar("T")
 
@@ -104,9 +108,12 @@ class Web:
             reasons.append(f"{host}: no answer in time")
         except ClusterError as error:
             reasons.append(cause_of(error))
+        why = ", ".join(reasons)
+        advice = "check the URL and --ca-file of `strongroom sign-on set`"
+        if _PERMANENT.search(why):
+            raise Unavailable(f"the identity provider cannot be used ({why}); {advice}")
         raise Unavailable(
-            f"the identity provider does not answer ({', '.join(reasons)}); try again later, or "
-            "check the URL and --ca-file of `strongroom sign-on set`"
+            f"the identity provider does not answer ({why}); try again later, or {advice}"
         )
 
     def _connect(self, address: str, wait: Deadline, reasons: list[str]) -> socket.socket:

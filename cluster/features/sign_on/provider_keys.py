@@ -47,19 +47,23 @@ class ProviderKeys:
         """Return a checked token. Raises PermissionDenied, and Unavailable without the provider."""
         # joserfc takes memory, which managers without single sign-on do not need.
         from strongroom.cluster.features.sign_on.id_token import (
+            CHECK_KEYS,
             UnknownKey,
             read_id_token,
         )
 
+        cached = self._known
         for oldest_s in (KEPT_S, PAUSE_S):
             keys = await self.current(sign_on, oldest_s)
             try:
                 return read_id_token(id_token, keys, sign_on, key_digest, self._clock.now_s())
             except UnknownKey:
                 continue
+        advice = CHECK_KEYS
+        if self._known is cached:  # not fetched for this token, so the key may be newer
+            advice = f"if it has just changed its keys, wait {PAUSE_S:g} s; otherwise {advice}"
         raise PermissionDenied(
-            "the ID token is signed by a key that the provider does not publish; run `strongroom "
-            "operator login` again in a few seconds"
+            f"the ID token is signed by a key that the provider does not publish; {advice}"
         )
 
     async def current(self, sign_on: SignOnRecord, oldest_s: float = 0.0) -> "KeySet":

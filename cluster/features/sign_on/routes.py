@@ -6,7 +6,6 @@ from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.api.router import Router, client_address
 from strongroom.cluster.control.issuing import Issuer
 from strongroom.cluster.control.requests import RequestContext, Result
-from strongroom.cluster.features.sign_on.authorities import check_authorities
 from strongroom.cluster.features.sign_on.ldap.operations import DirectorySignOn
 from strongroom.cluster.features.sign_on.operations import SignOn
 from strongroom.cluster.manager.feature_interfaces import ManagerParts, Routers
@@ -45,11 +44,12 @@ def _settings_routes(edge: Edge, sign_on: SignOn) -> Router:
             groups_claim=body.groups_claim,
             admin_group=body.admin_group,
             ttl_s=body.ttl_s,
-            authorities=check_authorities(body.authorities),
+            authorities=body.authorities,
             device_codes=body.device_codes,
             port=body.port,
             scopes=tuple(body.scopes),
             client_secret=body.client_secret,
+            client_secret_in_form=body.client_secret_in_form,
             required_groups=tuple(body.required_groups),
             required_domains=tuple(domain.lower() for domain in body.required_domains),
         )

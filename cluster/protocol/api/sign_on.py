@@ -30,6 +30,7 @@ class SignOnDraft(Body):
     port: Annotated[int, Bounds(ge=0, le=65_535)] = 0
     scopes: Sequence[str] = ()
     client_secret: str = ""
+    client_secret_in_form: bool = False
     required_groups: Sequence[str] = ()
     required_domains: Sequence[str] = ()
 
@@ -88,6 +89,7 @@ class SignOnSettings(Written):
     login: list[str]
     scopes: NotRequired[list[str]]
     has_client_secret: NotRequired[bool]
+    client_secret_in_form: NotRequired[bool]
     required_groups: NotRequired[list[str]]
     required_domains: NotRequired[list[str]]
     directory: NotRequired[DirectorySettings | None]

@@ -246,6 +246,8 @@ class SignOnRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """If set, managers call the token endpoint in place of people's machines. Never shown."""
     directory: Directory | None = None
     """Set if people sign on at an LDAP directory, and not at an OpenID Connect provider."""
+    client_secret_in_form: bool = False
+    """Whether the secret is sent as `client_secret_post` in any case. Format 4."""
 
     @property
     def place(self) -> str:

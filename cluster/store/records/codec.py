@@ -163,7 +163,11 @@ NEW_IN_3: Final = frozenset(
     }
 )
 """Kinds and fields that format 2 does not have."""
-NEW_IN_4: Final[frozenset[str]] = frozenset()
+NEW_IN_4: Final = frozenset(
+    {
+        "sign-on.client_secret_in_form",
+    }
+)
 """Kinds and fields that format 3 does not have."""
 INTRODUCED: Final[Mapping[int, Iterable[str]]] = {
     FORMAT_2: NEW_IN_2,

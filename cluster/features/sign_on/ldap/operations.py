@@ -60,7 +60,7 @@ MAX_PASSWORD_BYTES: Final = 1024
 _REQUEST_TAKEN_S: Final = 600.0
 _RESOURCE: Final = Resource(Kind.SIGN_ON.value)
 _REFUSED: Final = (
-    "the directory does not accept this name and password; try again, or ask an admin to run "
+    "the directory does not accept this name and password; check them, or ask an admin to run "
     "`strongroom sign-on test NAME`"
 )
 
@@ -209,8 +209,7 @@ class DirectorySignOn:
         except Unavailable as error:
             log.warning("directory.unavailable", reason=error.message)
             raise Unavailable(
-                "the directory cannot be used; try again later, or ask an admin to run `strongroom "
-                "sign-on test NAME`"
+                "the directory cannot be used; ask an admin to run `strongroom sign-on test NAME`"
             ) from None
 
     def _refuse(self, peer_ip: str, account: Account | None, reason: str) -> NoReturn:

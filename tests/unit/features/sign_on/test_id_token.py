@@ -92,7 +92,7 @@ def test_only_signatures_of_the_providers_keys_count() -> None:
     for secret in (public, b"client secret that many know"):
         key = OctKey.import_key(secret, {"kid": "first"})
         for keys in (KEYS, KeySet([key])):
-            with pytest.raises(PermissionDenied, match="not signed"):
+            with pytest.raises(PermissionDenied, match="algorithm HS256"):
                 read(id_token(key, claims, "HS256"), keys)
     header, payload, signature = ada().split(".")
     none = urlsafe_b64encode(b'{"alg":"none"}').rstrip(b"=").decode()
