@@ -1,6 +1,7 @@
 """`strongroom team`: who works together, and what they may do with which labels."""
 
 from argparse import ArgumentTypeError, Namespace
+from contextlib import suppress
 from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, Verbs, set_api_handler
@@ -8,6 +9,8 @@ from strongroom.cluster.cli.bulk import for_each, inspect_each
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import Columns, cell, print_result, print_rows, warn
 from strongroom.cluster.protocol.api import teams as api
+from strongroom.cluster.protocol.api.directory import review_directory_group
+from strongroom.cluster.protocol.errors import ClusterError
 
 LEVELS: Final = ("none", "view", "use", "control")
 _COLUMNS: Columns[api.Team] = (
@@ -101,6 +104,7 @@ def _create(args: Namespace) -> None:
     )
     team = connect(args).send(api.create_team(body=draft))
     print_result(args, team, f"team {args.name} created", name=team.get("name"))
+    _warn_of_groups(args, team)
 
 
 def _update(args: Namespace) -> None:
@@ -113,6 +117,17 @@ def _update(args: Namespace) -> None:
     team = connect(args).send(api.update_team(args.name, body=update))
     print_result(args, team, f"team {args.name} updated", name=team.get("name"))
     _warn_of_remaining_reach(args.name, team)
+    _warn_of_groups(args, team)
+
+
+def _warn_of_groups(args: Namespace, team: api.Team) -> None:
+    # The change is made, so nothing here may fail the command. Without a directory, and from an
+    # older manager, the response is NotFound.
+    with suppress(ClusterError):
+        for group in dict(args.group):
+            if group in team["groups"]:
+                for warning in connect(args).send(review_directory_group(group=group))["warnings"]:
+                    warn(warning)
 
 
 def _warn_of_remaining_reach(team: str, response: api.RemainingReach) -> None:

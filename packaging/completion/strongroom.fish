@@ -272,7 +272,7 @@ function __strongroom_words
         case 'strongroom sign-on'
             string split -- ' ' 'set test show rm'
         case 'strongroom sign-on set'
-            string split -- ' ' '--issuer --ldap --client-id --client-secret-file --client-secret-in-form --scope --name-claim --groups-claim --admin-group --require-group --require-domain --ttl --ca-file --device-codes --port --preset --base --reader --reader-password-file --group-base --name-attribute --max-failures --context --format --quiet --verbose'
+            string split -- ' ' '--issuer --ldap --client-id --client-secret-file --client-secret-in-form --scope --name-claim --groups-claim --admin-group --require-group --require-domain --ttl --ca-file --device-codes --port --dry-run --preset --base --reader --reader-password-file --group-base --name-attribute --full-schema --person-filter --id-attribute --max-failures --context --format --quiet --verbose'
         case 'strongroom sign-on test'
             string split -- ' ' '--context --format --quiet --verbose'
         case 'strongroom sign-on show'

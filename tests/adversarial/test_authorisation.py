@@ -228,6 +228,7 @@ TABLE = (
         {"urls": [], "preset": "ad", "base": "", "reader": "", "reader_password": ""},
     ),
     Row("GET", "/v1/sign-on/directory/person", "admin", "/v1/sign-on/directory/person?user=bob"),
+    Row("GET", "/v1/sign-on/directory/group", "admin", "/v1/sign-on/directory/group?group=web"),
     Row("POST", "/v1/teams", "admin", "", {"name": "new-{caller}"}),
     Row("GET", "/v1/teams", ALL),
     Row("GET", "/v1/teams/{name}", f"viewer red-member {READERS}", "/v1/teams/reds"),

@@ -183,6 +183,7 @@ def sign_on_at_a_directory(cluster: RunningCluster, directory: Path) -> None:
         server.add_person("grace")
         cluster.ok("PUT", "/v1/sign-on/directory", server.draft().to_json())
         cluster.ok("GET", "/v1/sign-on/directory/person?user=grace")
+        cluster.ok("GET", "/v1/sign-on/directory/group?group=web")
         login = {
             "user": "grace",
             "password": password_of("grace"),

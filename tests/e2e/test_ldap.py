@@ -89,6 +89,29 @@ def test_no_password_is_read_before_the_cluster_is_proven(office):
     assert "does not belong to the cluster" in said  # and not that the password is empty
 
 
+def test_a_teams_group_without_members_is_a_warning(office):
+    done = office.admin.run("team", "create", "typo", "--group", f"cn=wbe,{GROUPS}")
+    assert (done.code, "finds no group cn=wbe" in done.stderr) == (0, True), done
+    groups = ("--group", f"cn=web,{GROUPS}", "--group", "web")
+    (warning,) = office.admin.run("team", "update", "typo", *groups).stderr.splitlines()
+    assert "'web' matches nobody" in warning
+    office.admin.ok("team", "rm", "typo")
+
+
+def test_a_dry_run_shows_who_would_lose_access(office):
+    office.login("bob", "dry-run")
+    before = office.admin.json("sign-on", "show")
+    typed = commands_of("sign-on#openldap")[0].replace(
+        "ldaps://ldap.example.org", office.server.url
+    )
+    flags = ("--dry-run", "--full-schema", "--person-filter", "(!(uid=bob))")
+    done = office.admin.run(*shlex.split(typed)[1:], *flags)
+    assert (done.code, "lose access" in done.stderr, ": bob" in done.stderr) == (0, True, True), (
+        done
+    )
+    assert office.admin.json("sign-on", "show") == before
+
+
 def test_flags_of_the_other_kind_are_refused(office):
     ldap = ("sign-on", "set", "--ldap", office.server.url)
     complete = (*ldap, "--preset", "ad", "--base", "dc=x", "--reader", "x")

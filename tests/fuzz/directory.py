@@ -57,7 +57,16 @@ def _dn(typed: str) -> None:
     if normal is None:
         raise InvalidRequest
     assert names.normalise_dn(normal) == normal
+    assert (
+        names.normalise_dn(sent := names.escape_for_server(normal)) == normal
+        or len(sent) > names.MAX_DN
+    )
     assert not (parent := names.parent_of(normal)) or names.is_within(normal, parent)
+
+
+def _filter(typed: str) -> None:
+    if not connection.is_filter(typed):
+        raise InvalidRequest
 
 
 TARGETS: Final = (
@@ -69,5 +78,8 @@ TARGETS: Final = (
         words=tuple(map(bytes.fromhex, ("3080", "3084", "0200", "0a00", "a300", "a000", "1f81"))),
     ),
     Target("ldap-dn", text(_dn), (b"CN=c4n4ry77\\2C a+uid=\\ b,DC=x",), words=(b"\\", b",", b" ")),
+    Target(
+        "ldap-filter", text(_filter), (b"(&(a=c4n4ry77*)(!(b:1.2:=\\2a)))",), words=(b"(", b")")
+    ),
     Target("ldap-url", text(names.parse_server), (b"ldaps://c4n4ry77:1", b"ldap://[::1]/")),
 )

@@ -6,7 +6,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from strongroom.cluster.control.requests import Decision
-from strongroom.cluster.features.sign_on.admission import choose_role, get_sign_on
+from strongroom.cluster.features.sign_on.admission import (
+    choose_role,
+    get_sign_on,
+    has_required_group,
+)
 from strongroom.cluster.features.sign_on.identity import ANY_SUBJECT
 from strongroom.cluster.protocol.api.sign_on import AdmittedOperator
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
@@ -35,6 +39,8 @@ def list_warnings(view: View, before: SignOnRecord | None, after: SignOnRecord) 
     warnings = []
     if demoted := [one.id for one in people if _is_demoted(one, after)]:
         warnings.append(f"no longer admins, as they are not in the admin group: {_join(demoted)}")
+    if after.directory is None:  # a directory is asked instead
+        warnings += _warn_of_requirements(people, after)
     unproven = [one for one in people if _needs_admission(one, before, after)]
     if names := [one.id for one in unproven if _can_claim_match(one, after)]:
         warnings.append(
@@ -54,6 +60,9 @@ def list_warnings(view: View, before: SignOnRecord | None, after: SignOnRecord) 
             "--require-group": before.required_groups and not after.required_groups,
             "--require-domain": before.required_domains and not after.required_domains,
         }
+        if (old := before.directory) and (new := after.directory):
+            dropped["--full-schema"] = old.full_schema and not new.full_schema
+            dropped["--person-filter"] = old.person_filter and not new.person_filter
         if flags := [flag for flag, is_dropped in dropped.items() if is_dropped]:
             warnings.append(
                 f"the former {_join(flags)} no longer applies: this command replaces all settings"
@@ -105,6 +114,23 @@ def hand_over(
     after = replace(operator, person=person, claim=claim, serials=(), enrolment=None)
     response: AdmittedOperator = {"name": name, "handed_to": whom}
     return Decision([Require(sign_on), Replace(stored, after)], response, detail=f"to {whom}")
+
+
+def _warn_of_requirements(people: Sequence[OperatorRecord], after: SignOnRecord) -> Iterator[str]:
+    """Yield who lacks a required group or domain, as far as their last login shows."""
+
+    def is_refused(operator: OperatorRecord) -> bool:
+        claim, domains = operator.claim, after.required_domains
+        domain = claim.value.rpartition("@")[2].lower() if claim and claim.verified else ""
+        has_other_domain = bool(domain and domains) and domain not in domains
+        return has_other_domain or not has_required_group(after, operator.groups)
+
+    known = [one for one in people if one.person and one.person.issuer == after.issuer]
+    if names := [one.id for one in known if is_refused(one)]:
+        yield (
+            "with these settings, operators lose access when their login expires (it had no "
+            f"required group or domain): {_join(names)}"
+        )
 
 
 def _warn_of_other_kind(view: View, people: Sequence[OperatorRecord]) -> Iterator[str]:

@@ -127,6 +127,9 @@ def add_commands(parser: Parser) -> None:
         metavar="N",
         help="the port of the redirect URI, if the provider requires a fixed one (default: any)",
     )
+    connected.add_switch(
+        "--dry-run", help="test the settings and show who would lose access, but change nothing"
+    )
     directory.add_directory_flags(connected)
     set_api_handler(connected, partial(_set, connected))
 
@@ -151,6 +154,9 @@ def _set(parser: Parser, args: Namespace) -> None:
     response = (directory.set_directory if args.ldap else _set_provider)(args, authorities)
     for warning in response.get("warnings") or ():
         warn(warning)
+    if args.dry_run:
+        print_result(args, response, "dry run: nothing was changed", name=response.get("issuer"))
+        return
     print_result(args, response, "people sign on with:", name=response.get("issuer"))
     if args.format == "table" and not args.quiet:
         say(_command(response))
@@ -190,6 +196,7 @@ def _set_provider(args: Namespace, authorities: str) -> api.SignOnSettings:
         client_secret_in_form=args.client_secret_in_form,
         required_groups=tuple(args.require_group),
         required_domains=tuple(args.require_domain),
+        dry_run=args.dry_run,
     )
     return connect(args).send(api.set_sign_on(body=draft.without_defaults()))
 

@@ -4,6 +4,7 @@ Whoever was removed here stays out until an admin admits them. Source: ADR 0025.
 """
 
 import re
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -61,7 +62,7 @@ class SignOn:
         self.logins = Logins(requests, Admission(requests, issuer))
 
     async def set(
-        self, context: RequestContext, sign_on: SignOnRecord
+        self, context: RequestContext, sign_on: SignOnRecord, *, dry_run: bool = False
     ) -> Result[api.SignOnSettings]:
         """Connect a provider, or replace the present one, if this manager reaches it."""
         self._requests.check(context.principal, Action.SIGN_ON_SET, _RESOURCE)
@@ -72,12 +73,17 @@ class SignOn:
         authorities = check_authorities(sign_on.authorities)
         sign_on = msgspec.structs.replace(sign_on, authorities=authorities)
         await self.logins.check_provider(sign_on)
-        return await self.store(context, sign_on)
+        return await self.store(context, sign_on, dry_run=dry_run)
 
     async def store(
-        self, context: RequestContext, sign_on: SignOnRecord
+        self,
+        context: RequestContext,
+        sign_on: SignOnRecord,
+        findings: Sequence[str] = (),
+        *,
+        dry_run: bool = False,
     ) -> Result[api.SignOnSettings]:
-        """Put checked settings in force, those of a provider or of a directory."""
+        """Put checked settings of a provider or directory in force, and warn of `findings`."""
 
         def decide(view: View) -> Decision[api.SignOnSettings]:
             require_format(view, FORMAT_2, "single sign-on")
@@ -91,8 +97,11 @@ class SignOn:
                 steps.append(Remove(waiting))
             steps += list_demotions(view, after)[:DEMOTIONS_PER_WRITE]
             warnings = list_warnings(view, None if before is None else before.record, after)
+            warnings += findings
             return Decision(steps, {**_settings_response(view, after), "warnings": warnings})
 
+        if dry_run:
+            return Result(200, decide(self._requests.store.view).response)
         result = await self._requests.run_once(context, Action.SIGN_ON_SET, _RESOURCE, decide)
         await self._finish_demotions(context.principal)
         return result
@@ -230,4 +239,7 @@ def _directory_response(directory: Directory) -> api.DirectorySettings:
         "name_attribute": directory.name_attribute,
         "reader": directory.reader,
         "max_failures": directory.max_failures,
+        "full_schema": directory.full_schema,
+        "person_filter": directory.person_filter,
+        "id_attribute": directory.id_attribute,
     }

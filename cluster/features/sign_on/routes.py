@@ -53,7 +53,7 @@ def _settings_routes(edge: Edge, sign_on: SignOn) -> Router:
             required_groups=tuple(body.required_groups),
             required_domains=tuple(domain.lower() for domain in body.required_domains),
         )
-        return await sign_on.set(context, record)
+        return await sign_on.set(context, record, dry_run=body.dry_run)
 
     router.write(api.remove_sign_on)(sign_on.remove)
     router.write(api.admit_operator)(sign_on.admit)
@@ -64,6 +64,7 @@ def _directory_routes(edge: Edge, directory: DirectorySignOn) -> Router:
     router = Router(edge)
     router.write(directory_api.set_directory)(directory.set)
     router.read(directory_api.find_directory_person)(directory.test)
+    router.read(directory_api.review_directory_group)(directory.review_group)
     return router
 
 

@@ -10,7 +10,7 @@ from strongroom.cluster.protocol.api.sign_on import LoginEnrolment, SignOnSettin
 class DirectoryDraft(Body):
     """A directory to connect. Bases and groups are distinguished names. `group_base` is `base`, and
     `name_attribute` the preset's, if empty. `authorities` are PEM certificates that verify its
-    servers; if empty, those of each manager's system do."""
+    servers; if empty, those of each manager's system do. With `dry_run`, nothing is stored."""
 
     urls: Sequence[str]
     preset: Literal["ad", "openldap"]
@@ -24,6 +24,10 @@ class DirectoryDraft(Body):
     ttl_s: float = 8 * 3600.0
     authorities: str = ""
     max_failures: Annotated[int, Bounds(ge=1, le=100)] = 5
+    full_schema: bool = False
+    person_filter: str = ""
+    id_attribute: str = ""
+    dry_run: bool = False
 
 
 class PasswordLogin(Body):
@@ -47,6 +51,12 @@ class DirectoryPerson(TypedDict):
     refusal: str | None
 
 
+class DirectoryGroup(TypedDict):
+    """Why a group counts for nobody, or not for all of its members."""
+
+    warnings: list[str]
+
+
 @operation("PUT", "/v1/sign-on/directory")
 def set_directory(*, body: DirectoryDraft) -> SignOnSettings:
     """Connect a directory, in place of the current directory or identity provider. The manager
@@ -56,6 +66,11 @@ def set_directory(*, body: DirectoryDraft) -> SignOnSettings:
 @operation("GET", "/v1/sign-on/directory/person")
 def find_directory_person(*, user: str) -> DirectoryPerson:
     """Look a person up in the directory as a login does, without their password."""
+
+
+@operation("GET", "/v1/sign-on/directory/group")
+def review_directory_group(*, group: str) -> DirectoryGroup:
+    """Check that a group has readable members."""
 
 
 @operation("POST", "/v1/login/password", listener="join")

@@ -33,6 +33,7 @@ class SignOnDraft(Body):
     client_secret_in_form: bool = False
     required_groups: Sequence[str] = ()
     required_domains: Sequence[str] = ()
+    dry_run: bool = False
 
 
 class Login(Body):
@@ -71,6 +72,9 @@ class DirectorySettings(TypedDict):
     name_attribute: str
     reader: str
     max_failures: int
+    full_schema: NotRequired[bool]
+    person_filter: NotRequired[str]
+    id_attribute: NotRequired[str]
 
 
 class SignOnSettings(Written):

@@ -166,6 +166,9 @@ NEW_IN_3: Final = frozenset(
 NEW_IN_4: Final = frozenset(
     {
         "sign-on.client_secret_in_form",
+        "sign-on.directory.full_schema",
+        "sign-on.directory.id_attribute",
+        "sign-on.directory.person_filter",
     }
 )
 """Kinds and fields that format 3 does not have."""

@@ -20,10 +20,16 @@ class Directory(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Never shown."""
     max_failures: int
     """Wrong passwords for one entry that are passed on to the directory in a period."""
+    full_schema: bool = False
+    """Whether POSIX and 389 people, `memberUid` and primary groups count. Format 4."""
+    person_filter: str = ""
+    """Empty: the preset's classes. Format 4."""
+    id_attribute: str = ""
+    """Empty: the preset's. Format 4."""
     failure: str = ""
     """Why the last periodic check could not use the directory."""
     doubts: tuple[str, ...] = ()
-    """What the last periodic check could not decide."""
+    """What the last periodic check could not decide, and its warnings about the settings."""
 
     def __repr__(self) -> str:
         return f"Directory(urls={self.urls!r})"

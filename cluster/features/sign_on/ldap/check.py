@@ -31,10 +31,11 @@ from strongroom.cluster.control.duties.reconcile_loop import (
 from strongroom.cluster.control.policy import Action, Resource
 from strongroom.cluster.features.sign_on.admission import choose_role, has_required_group
 from strongroom.cluster.features.sign_on.ldap.failures import list_expired
-from strongroom.cluster.features.sign_on.ldap.findings import list_some
+from strongroom.cluster.features.sign_on.ldap.findings import UNREAD, list_some
 from strongroom.cluster.features.sign_on.ldap.groups import add_spellings, collect_spellings
 from strongroom.cluster.features.sign_on.ldap.names import normalise_dn, parent_of
 from strongroom.cluster.features.sign_on.ldap.reader import Reader, Servers
+from strongroom.cluster.features.sign_on.ldap.review import review_settings
 from strongroom.cluster.features.sign_on.ldap.searches import SearchFailed
 from strongroom.cluster.features.sign_on.ldap.settings import ISSUER
 from strongroom.cluster.protocol.errors import Unavailable
@@ -78,12 +79,12 @@ async def judge(reader: Reader, operator: OperatorRecord) -> Verdict:
         return Verdict(doubt=f"the reader sees nobody in {parent_of(last_seen)}")
     if account.why_disabled:
         return Verdict(account.normal_dn, why_ended=account.why_disabled)
-    groups = await reader.fetch_groups(account.dn)
+    groups = await reader.fetch_groups(account)
     lost = sorted(known - groups)
     unproven = [group for group in lost if not await reader.proves_group_left(group)]
     if not unproven:
         return Verdict(account.normal_dn, groups)
-    groups = await reader.fetch_groups(account.dn, unproven)
+    groups = await reader.fetch_groups(account, unproven)
     doubt = f"the reader sees no members of groups in {parent_of(unproven[0])}"
     return Verdict(account.normal_dn, groups, doubt=doubt)
 
@@ -140,8 +141,7 @@ class DirectoryDuty:
     async def _check_everybody(self, sign_on: SignOnRecord, servers: Servers) -> tuple[str, ...]:
         """Apply the verdicts, and return the doubts."""
         store = self._holder.store
-        records = (stored.record for stored in store.view.operators.intact())
-        people = [one for one in records if _is_signed_on(one)]
+        people = list_signed_on(store.view)
         people.sort(key=lambda one: -one.not_after)  # valid certificates first
         doubted: dict[str, list[str]] = {}
         # Also without people, so that `status` reports a directory that nobody can sign on at.
@@ -161,7 +161,9 @@ class DirectoryDuty:
                 if verdict.doubt:
                     doubted.setdefault(verdict.doubt, []).append(operator.id)
         doubts = (f"{list_some(sorted(names))}: {doubt}" for doubt, names in doubted.items())
-        return tuple(sorted(doubts)[:MAX_DOUBTS])
+        now_s = self._holder.clock.now_s()
+        warnings = await review_settings(servers, sign_on, store.view, people, now_s)
+        return (*sorted(doubts)[:MAX_DOUBTS], *(UNREAD + warning for warning in warnings))
 
     def _write_verdict(
         self,
@@ -212,6 +214,11 @@ class DirectoryDuty:
 
 class _DirectoryFailed(Exception):  # noqa: N818  # as the errors of the cluster
     """The directory is unavailable; a store that is unavailable ends the duty instead."""
+
+
+def list_signed_on(view: View) -> list[OperatorRecord]:
+    """Return the operators who have certificates from a login at the directory."""
+    return [stored.record for stored in view.operators.intact() if _is_signed_on(stored.record)]
 
 
 def _is_signed_on(operator: OperatorRecord) -> bool:

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 REQUIRED_FLAGS: Final = ("--preset", "--base", "--reader")
 FLAGS: Final = (
     *REQUIRED_FLAGS, "--reader-password-file", "--group-base", "--name-attribute", "--max-failures",
+    "--full-schema", "--person-filter", "--id-attribute",
 )  # fmt: skip
 
 
@@ -51,6 +52,22 @@ def add_directory_flags(parser: Parser) -> None:
         metavar="NAME",
         help="with --ldap: the attribute that people log in with and that names their operator "
         "(default: sAMAccountName or uid)",
+    )
+    parser.add_switch(
+        "--full-schema",
+        help="with --ldap: also read posixAccount, nsPerson, memberUid, primary groups, and groups "
+        "above a group with = in its name; this can give people more rights",
+    )
+    parser.add_argument(
+        "--person-filter",
+        metavar="FILTER",
+        help="with --ldap: the LDAP filter that selects people, in place of the preset's classes",
+    )
+    parser.add_argument(
+        "--id-attribute",
+        metavar="NAME",
+        help="with --ldap: the attribute that identifies a person; its values must never change or "
+        "be reused (default: objectGUID or entryUUID)",
     )
     parser.add_argument(
         "--max-failures",
@@ -89,8 +106,12 @@ def set_directory(args: Namespace, authorities: str) -> SignOnSettings:
         ttl_s=args.ttl,
         authorities=authorities,
         max_failures=args.max_failures,
+        full_schema=args.full_schema,
+        person_filter=args.person_filter,
+        id_attribute=args.id_attribute,
+        dry_run=args.dry_run,
     )
-    return connection.send(api.set_directory(body=draft.without_nulls()))
+    return connection.send(api.set_directory(body=draft.without_nulls().without_defaults()))
 
 
 def _test(args: Namespace) -> int:

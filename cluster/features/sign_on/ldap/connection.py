@@ -1,8 +1,8 @@
 """One connection to a directory server: verified TLS, binds and searches.
 
 This is the only module that imports sansldap, and none of its objects or exceptions leaves here:
-their `repr` can show a password. Only StartTLS is ever sent before the server is verified. Filters
-are objects and never text, so no name can change a search. References to other servers are skipped.
+their `repr` can show a password. Only StartTLS is ever sent before the server is verified. Names
+are never part of a filter's text, so none alters a search. References to other servers are skipped.
 Errors contain nothing that the server wrote. Source: RFC 4511, RFC 4513, ADR 0027.
 """
 
@@ -14,10 +14,11 @@ from typing import Final, Self
 
 import sansldap
 
-from strongroom.cluster.features.sign_on.ldap.names import Server
+from strongroom.cluster.features.sign_on.ldap.names import Server, escape_for_server
 from strongroom.cluster.features.sign_on.ldap.searches import (
+    Condition,
     Entry,
-    Match,
+    ResponseTooLarge,
     SearchFailed,
     ServerFailed,
 )
@@ -76,7 +77,7 @@ def _message_size(received: bytearray) -> int | None:
         return None
     size = header + (int.from_bytes(received[2:header]) if length > _LONG_FORM else length)
     if size > RESPONSE_BYTES:
-        raise ServerFailed(_TOO_LARGE)
+        raise ResponseTooLarge(_TOO_LARGE)
     return size
 
 
@@ -158,22 +159,22 @@ class Connection(asyncio.Protocol):
     async def search(
         self,
         base: str,
-        conditions: Sequence[Sequence[Match]],
+        conditions: Sequence[Condition],
         attributes: Sequence[str] = (),
         *,
         subtree: bool = True,
-        first_only: bool = False,
+        limit: int = 0,
     ) -> list[Entry]:
-        """Return all entries that meet one match of each condition; none if `base` is not found.
+        """Return the entries that meet each condition, up to a `limit`; none without `base`.
 
         Raises SearchFailed if the server did not return them all, as at its size limit.
         """
         self._decoder.session.search_request(
-            base,
+            escape_for_server(base),
             scope=sansldap.SearchScope.SUBTREE if subtree else sansldap.SearchScope.BASE,
-            size_limit=int(first_only),
+            size_limit=limit,
             time_limit=int(RESPONSE_S),
-            filter=sansldap.FilterAnd([_any_of(matches) for matches in conditions]),
+            filter=sansldap.FilterAnd([_make_filter(condition) for condition in conditions]),
             attributes=list(attributes) or ["1.1"],  # "1.1" requests no attribute
         )
         *found, done = await self._exchange()
@@ -181,7 +182,7 @@ class Connection(asyncio.Protocol):
             raise ServerFailed(_NOT_LDAP)
         entries = [_read_entry(one) for one in found if isinstance(one, sansldap.SearchResultEntry)]
         code, codes = done.result.result_code, sansldap.LDAPResultCode
-        is_enough = first_only and bool(entries) and code == codes.SIZE_LIMIT_EXCEEDED
+        is_enough = 0 < limit <= len(entries) and code == codes.SIZE_LIMIT_EXCEEDED
         if code and code != codes.NO_SUCH_OBJECT and not is_enough:
             raise SearchFailed(f"a search ended with {_describe_result(code)}")
         return entries
@@ -214,10 +215,21 @@ class Connection(asyncio.Protocol):
                 return messages
 
 
-def _any_of(matches: Sequence[Match]) -> sansldap.LDAPFilter:
+def is_filter(text: str) -> bool:
+    """Return whether a text can be the condition of a search."""
+    try:
+        sansldap.LDAPClient().search_request(filter=_make_filter(text))
+    except (ValueError, LookupError, RecursionError):
+        return False
+    return True
+
+
+def _make_filter(condition: Condition) -> sansldap.LDAPFilter:
+    if isinstance(condition, str):
+        return sansldap.LDAPFilter.from_string(condition)
     filters = [
         sansldap.FilterPresent(name) if value is None else sansldap.FilterEquality(name, value)
-        for name, value in matches
+        for name, value in condition
     ]
     return filters[0] if len(filters) == 1 else sansldap.FilterOr(list(filters))
 

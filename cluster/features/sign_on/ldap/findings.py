@@ -13,6 +13,9 @@ from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.store.records.cluster import SIGN_ON_ID
 from strongroom.cluster.store.view import View
 
+UNREAD: Final = "people whom the settings miss: "
+"""Starts a stored doubt that is a warning about the settings. Those have no field of their own, so
+that `status` has them before an upgrade is finished."""
 _MAX_NAMED: Final = 10
 
 
@@ -31,13 +34,16 @@ def directory_findings(view: View, principal: Principal) -> Iterator[Finding]:
             "why": f"{directory.failure}, so leavers retain their access until their certificates "
             "expire; `strongroom operator rm NAME` ends it at once",
         }
-    for doubt in directory.doubts:
+    for doubt in (one for one in directory.doubts if not one.startswith(UNREAD)):
         yield _weak(
             f"the directory does not show whether access should end for {doubt}; check the "
             "reader's rights with `strongroom sign-on test NAME`, or run `strongroom operator rm "
             "NAME`"
         )
     yield from _report_leavers(view)
+    yield from (
+        _weak(one.removeprefix(UNREAD)) for one in directory.doubts if one.startswith(UNREAD)
+    )
     if names := sorted(name for name, dn in collect_spellings(view).items() if dn is None):
         yield _weak(
             f"teams name groups that match nobody in a directory: {list_some(names)}; use the "

@@ -69,6 +69,21 @@ def is_within(dn: str, base: str) -> bool:
     return bool(dn)
 
 
+def domain_of(dn: str) -> str:
+    """Return the DNS name that the `dc` components of a normalised DN spell."""
+    return ".".join(pair[2] for pair in _PAIR.finditer(dn) if pair[1] == "dc")
+
+
+def escape_for_server(dn: str) -> str:
+    """Return a DN with each `=` in its values escaped. RFC 4514 allows that; Samba requires it."""
+
+    def escape(pair: re.Match[str]) -> str:
+        value = re.sub(r"(\\.)|=", lambda found: found[1] or "\\3d", pair[2])
+        return f"{pair[1]}={value}{pair[3]}"
+
+    return _PAIR.sub(escape, dn)
+
+
 def _normalise_value(escaped: str) -> str | None:
     text = escaped.strip(" ")
     if (len(text) - len(text.rstrip("\\"))) % 2:

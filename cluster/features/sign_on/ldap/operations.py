@@ -10,6 +10,7 @@ import asyncio
 import hashlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Final, NoReturn, TypeVar
 
 import structlog
@@ -28,8 +29,18 @@ from strongroom.cluster.features.sign_on.admission import (
 )
 from strongroom.cluster.features.sign_on.identity import SignedOn, choose_name, find_operator
 from strongroom.cluster.features.sign_on.ldap import failures
+from strongroom.cluster.features.sign_on.ldap.check import list_signed_on
+from strongroom.cluster.features.sign_on.ldap.domains import fetch_by_login_name
 from strongroom.cluster.features.sign_on.ldap.groups import add_spellings, collect_spellings
+from strongroom.cluster.features.sign_on.ldap.names import normalise_dn
+from strongroom.cluster.features.sign_on.ldap.preview import preview_losses
 from strongroom.cluster.features.sign_on.ldap.reader import Account, Reader, Servers
+from strongroom.cluster.features.sign_on.ldap.review import (
+    ADD_FLAG,
+    REVIEW_S,
+    review_groups,
+    review_settings,
+)
 from strongroom.cluster.features.sign_on.ldap.settings import ISSUER, make_record, verify_servers
 from strongroom.cluster.features.sign_on.operations import SignOn
 from strongroom.cluster.protocol.api import directory as api
@@ -43,7 +54,7 @@ from strongroom.cluster.protocol.errors import (
     Unavailable,
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal.keyring import FORMAT_3
+from strongroom.cluster.seal.keyring import FORMAT_3, FORMAT_4
 from strongroom.cluster.store.records.cluster import SignOnRecord
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import NameClaim, OperatorRecord, Person
@@ -87,11 +98,34 @@ class DirectorySignOn:
         self._requests.check(context.principal, Action.SIGN_ON_SET, _RESOURCE)
         if (known := self._requests.answered(context)) is not None:
             return known
-        require_format(self._requests.store.view, FORMAT_3, "sign-on at a directory")
+        view, now_s = self._requests.store.view, self._requests.clock.now_s()
+        require_format(view, FORMAT_3, "sign-on at a directory")
         record, directory = make_record(body)
+        if directory.full_schema or directory.person_filter or directory.id_attribute:
+            require_format(view, FORMAT_4, "--full-schema, --person-filter or --id-attribute")
+        servers, operators = Servers(directory, record.authorities), list_signed_on(view)
         async with _deadline():
-            await verify_servers(record, directory, self._requests.clock.now_s())
-        return await self._sign_on.store(context, record)
+            await verify_servers(record, directory, now_s)
+            losses, problems = await asyncio.gather(
+                preview_losses(servers, record, view, operators, now_s),
+                review_settings(servers, record, view, operators, now_s),
+            )
+        return await self._sign_on.store(context, record, losses + problems, dry_run=body.dry_run)
+
+    async def review_group(self, principal: Principal, group: str) -> api.DirectoryGroup:
+        """Return why a team's group would miss its members. Raises NotFound without a directory."""
+        self._requests.check(principal, Action.SIGN_ON_TEST, _RESOURCE)
+        _, servers = self._get_servers()
+        if (dn := normalise_dn(group)) is None:
+            advice = "use a distinguished name that `strongroom sign-on test NAME` shows"
+            return {"warnings": [f"the group {group[:MAX_NAME]!r} matches nobody; {advice}"]}
+        try:
+            async with asyncio.timeout(REVIEW_S):
+                problems = await review_groups(servers, [dn], self._requests.clock.now_s())
+        except (TimeoutError, Unavailable):
+            advice = "see `strongroom status`"
+            return {"warnings": [f"the directory cannot be asked about the group {dn}; {advice}"]}
+        return {"warnings": [problem.message for problem in problems]}
 
     async def test(self, principal: Principal, user: str) -> api.DirectoryPerson:
         """Return what a login would give a person. Raises NotFound, Conflict, Unavailable."""
@@ -101,18 +135,25 @@ class DirectorySignOn:
         view, settings = self._requests.store.view, servers.settings
 
         async def look_up(reader: Reader) -> tuple[str, Account, frozenset[str]]:
-            found = await reader.fetch_by_name(user)
+            _, found = await fetch_by_login_name(reader, user)
             wanted = f"with this {settings.name_attribute} below {settings.base}"
+            if not found and await reader.full.fetch_by_name(user):
+                raise NotFound(f"the entry {wanted} has a class that is not read; {ADD_FLAG}")
             if not found:
                 raise NotFound(
                     f"the reader finds nobody {wanted}; check the name and the reader's rights"
+                )
+            if len(found) > 1 and found[0].subject == found[1].subject:
+                raise Conflict(
+                    f"{found[0].dn!r} and {found[1].dn!r} have the same id, so neither can sign "
+                    "on; change one, or choose another --id-attribute"
                 )
             if len(found) > 1:
                 raise Conflict(
                     f"{len(found)} people {wanted}, such as {found[0].dn!r} and {found[1].dn!r}, "
                     "so none of them can sign on; rename one, or narrow --base"
                 )
-            return reader.url, found[0], await reader.fetch_groups(found[0].dn)
+            return reader.url, found[0], await reader.fetch_groups(found[0])
 
         async with _deadline():
             url, account, groups = await servers.read(self._requests.clock.now_s(), look_up)
@@ -161,7 +202,7 @@ class DirectorySignOn:
             self._refuse(peer_ip, None, "the password is empty or too long")
         async with _deadline():
             account = await self._authenticate(servers, name, password, peer_ip)
-            groups = await self._read(servers, lambda reader: reader.fetch_groups(account.dn))
+            groups = await self._read(servers, lambda reader: reader.fetch_groups(account))
         if _get_settings(current := self._get_servers()[0]) == _get_settings(sign_on):
             sign_on = current  # the periodic check may have stored its result
         who = self._identify(account, groups, csr)
@@ -175,7 +216,7 @@ class DirectorySignOn:
         limits = {address: failures.MAX_PER_ADDRESS}
         try:
             failures.check_limits(store.view, limits, now_s)
-            found = await self._read(servers, lambda reader: reader.fetch_by_name(name))
+            name, found = await self._read(servers, partial(fetch_by_login_name, typed=name))
             account = found[0] if len(found) == 1 else None
             key = (
                 failures.entry_key(account.subject) if account else failures.unknown_name_key(name)

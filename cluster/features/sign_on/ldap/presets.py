@@ -3,6 +3,9 @@
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+from strongroom.cluster.features.sign_on.ldap.searches import Condition, Match
+from strongroom.cluster.store.records.directory import Directory
+
 
 class Preset(NamedTuple):
     """The schema of a kind of directory."""
@@ -13,6 +16,9 @@ class Preset(NamedTuple):
     id_attribute: str
     has_binary_id: bool
     member_attributes: tuple[str, ...]
+    person_keys: tuple[str, ...]
+    """With `group_keys`, the attributes that give a membership without a DN."""
+    group_keys: tuple[str, ...]
 
 
 PRESETS: Final[Mapping[str, Preset]] = {
@@ -23,6 +29,8 @@ PRESETS: Final[Mapping[str, Preset]] = {
         id_attribute="objectGUID",
         has_binary_id=True,
         member_attributes=("member",),
+        person_keys=("objectSid", "primaryGroupID"),
+        group_keys=("objectSid",),
     ),
     "openldap": Preset(
         person=(("objectClass", b"person"),),
@@ -30,5 +38,17 @@ PRESETS: Final[Mapping[str, Preset]] = {
         id_attribute="entryUUID",
         has_binary_id=False,
         member_attributes=("member", "uniqueMember"),
+        person_keys=("uid", "gidNumber"),
+        group_keys=("memberUid", "gidNumber"),
     ),
 }
+_PERSON_CLASSES: Final = (b"person", b"posixAccount", b"nsPerson")
+
+
+def choose_people(settings: Directory) -> list[Condition]:
+    """Return the conditions that the entries of people meet."""
+    if settings.person_filter:
+        return [settings.person_filter]
+    if settings.full_schema and settings.preset == "openldap":
+        return [[Match("objectClass", name) for name in _PERSON_CLASSES]]
+    return [[Match(name, value)] for name, value in PRESETS[settings.preset].person]

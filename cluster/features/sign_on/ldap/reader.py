@@ -10,24 +10,31 @@ Source: docs/how-to/sign-on.md#connect-ldap-or-active-directory.
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import closing
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, TypeVar
-from uuid import UUID
+from functools import cached_property
+from typing import TYPE_CHECKING, TypeVar
 
+from msgspec.structs import replace
+
+from strongroom.cluster.features.sign_on.ldap.memberships import POSIX_GROUP, Memberships
 from strongroom.cluster.features.sign_on.ldap.names import (
     Server,
+    escape_for_server,
     is_within,
     normalise_dn,
     parent_of,
     parse_server,
 )
-from strongroom.cluster.features.sign_on.ldap.presets import PRESETS
+from strongroom.cluster.features.sign_on.ldap.presets import PRESETS, choose_people
 from strongroom.cluster.features.sign_on.ldap.searches import (
+    ANY_ENTRY,
+    Condition,
     Entry,
     Match,
     SearchFailed,
     ServerFailed,
 )
 from strongroom.cluster.features.sign_on.ldap.states.reader import StateReader
+from strongroom.cluster.features.sign_on.ldap.subjects import make_subject, read_subject
 from strongroom.cluster.pki.ca_files import tls_context
 from strongroom.cluster.protocol.errors import Unavailable
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -36,11 +43,6 @@ from strongroom.cluster.store.records.directory import Directory
 if TYPE_CHECKING:
     from strongroom.cluster.features.sign_on.ldap.connection import Connection
 
-MAX_DEPTH: Final = 10
-"""Levels of groups that count, with the person's own groups as the first."""
-MAX_GROUPS: Final = 1_000
-_MEMBERS_PER_SEARCH: Final = 50
-_ANY_ENTRY: Final = ((Match("objectClass"),),)
 
 T = TypeVar("T")
 
@@ -49,11 +51,12 @@ T = TypeVar("T")
 class Account:
     """A person's entry."""
 
+    entry: Entry
     dn: str
     """As the server wrote it."""
     normal_dn: str
     subject: str
-    """The entry's UUID, which stays when it is renamed or moved."""
+    """From the entry's id, which stays when it is renamed or moved."""
     name: str
     """The entry's own value of the name attribute; empty if the reader sees none."""
     why_disabled: str
@@ -64,89 +67,109 @@ class Reader:
 
     def __init__(self, connection: "Connection", settings: Directory, now_s: float) -> None:
         self.url = connection.server.url
-        self._connection = connection
-        self._settings = settings
+        self.connection = connection
+        self.settings = settings
         self._states = StateReader(settings.preset, now_s)
         self._preset = PRESETS[settings.preset]
-        self._people = [(Match(name, value),) for name, value in self._preset.person]
+        self._now_s = now_s
+        self._people = choose_people(settings)
+        self._id_attribute = settings.id_attribute or self._preset.id_attribute
+        self._keys = [[Match(self._id_attribute)], [Match(settings.name_attribute)]]
         self._with_members = [Match(name) for name in self._preset.member_attributes]
-        self._parents: dict[frozenset[str], frozenset[str]] = {}
+        self._memberships = Memberships(connection, settings)
+        self._by_dn: dict[str, Account | None] = {}
+
+    def vary(self, **changes: object) -> "Reader":
+        """Return a reader on the same connection with other settings."""
+        return Reader(self.connection, replace(self.settings, **changes), self._now_s)
+
+    @cached_property
+    def full(self) -> "Reader":
+        """The reader that `--full-schema` would give."""
+        return self.vary(full_schema=True)
 
     async def fetch_by_name(self, name: str) -> list[Account]:
-        """Return the people whom the server takes this name for."""
-        return await self._fetch_accounts(Match(self._settings.name_attribute, name.encode()))
+        """Return the people whom the server takes this name for, or who share that person's id."""
+        found = await self.fetch_accounts([Match(self.settings.name_attribute, name.encode())])
+        return await self._add_twins(found)
 
     async def fetch_by_subject(self, subject: str) -> Account | None:
-        """Return the person with this UUID, if the reader sees them."""
-        value = UUID(subject).bytes_le if self._preset.has_binary_id else subject.encode()
-        return next(iter(await self._fetch_accounts(Match(self._preset.id_attribute, value))), None)
+        """Return the only person with this subject, if the reader sees them."""
+        value = read_subject(self.settings, subject)
+        if value is None:
+            return None
+        found = await self._add_twins(await self.fetch_accounts([Match(self._id_attribute, value)]))
+        return found[0] if len(found) == 1 else None
 
-    async def _fetch_accounts(self, match: Match) -> list[Account]:
-        preset, settings = self._preset, self._settings
+    async def _add_twins(self, found: list[Account]) -> list[Account]:
+        """Add another entry with a person's id, even outside the filter: it may be an operator."""
+        if not self.settings.id_attribute or len(found) != 1:
+            return found
+        same_id = [Match(self._id_attribute, *found[0].entry.get_values(self._id_attribute))]
+        return await self._fetch_accounts(self.settings.base, [*self._keys, same_id], limit=2)
+
+    async def fetch_by_dn(self, dn: str) -> Account | None:
+        """Return the person at a DN, if they have a name and an id."""
+        if dn not in self._by_dn:
+            found = await self._fetch_accounts(dn, [*self._people, *self._keys], subtree=False)
+            self._by_dn[dn] = next(iter(found), None)
+        return self._by_dn[dn]
+
+    async def fetch_accounts(self, matches: Sequence[Match], limit: int = 0) -> list[Account]:
+        """Return the people who meet one of the matches."""
+        return await self._fetch_accounts(self.settings.base, [*self._people, matches], limit=limit)
+
+    async def _fetch_accounts(
+        self, base: str, conditions: Sequence[Condition], *, subtree: bool = True, limit: int = 0
+    ) -> list[Account]:
+        keys = (self._id_attribute, self.settings.name_attribute, *self._preset.person_keys)
         state_attributes = await self._states.fetch_attribute_names()
-        wanted = (preset.id_attribute, settings.name_attribute, *state_attributes)
-        found = await self._connection.search(settings.base, [*self._people, (match,)], wanted)
+        wanted = list(dict.fromkeys((*keys, *state_attributes)))
+        found = await self.connection.search(base, conditions, wanted, subtree=subtree, limit=limit)
         return [await self._read_account(entry) for entry in found]
 
     async def _read_account(self, entry: Entry) -> Account:
-        preset = self._preset
         try:
-            (value,) = entry.get_values(preset.id_attribute)
-            subject = UUID(bytes_le=value) if preset.has_binary_id else UUID(value.decode())
+            (value,) = entry.get_values(self._id_attribute)
+            subject = make_subject(self.settings, value)
         except ValueError:
-            raise SearchFailed(f"the reader cannot read {preset.id_attribute}") from None
+            raise SearchFailed(
+                f"the reader cannot read {self._id_attribute} as one id; check its rights, or "
+                "choose another --id-attribute"
+            ) from None
         # Of several names always the same one, whichever was typed.
-        name = min(entry.get_values(self._settings.name_attribute), default=b"")
+        name = min(entry.get_values(self.settings.name_attribute), default=b"")
         normal_dn = normalise_dn(entry.dn)
         if normal_dn is None:
             raise SearchFailed("an entry's name cannot be read")
         why_disabled = await self._states.fetch_state(entry)
         return Account(
-            entry.dn, normal_dn, str(subject), name.decode(errors="replace"), why_disabled
+            entry, entry.dn, normal_dn, subject, name.decode(errors="replace"), why_disabled
         )
 
-    async def fetch_groups(self, dn: str, known: Iterable[str] = ()) -> frozenset[str]:
-        """Return the normalised DNs of an entry's groups, of `known`, and of the groups above."""
-        groups = set(known)
-        level = frozenset({dn, *groups})
-        for _ in range(MAX_DEPTH):
-            level = await self._fetch_parents(level) - groups  # a cycle adds nothing new
-            groups |= level
-            if len(groups) > MAX_GROUPS:
-                raise SearchFailed(
-                    f"a person is in over {MAX_GROUPS:,} groups; narrow --group-base"
-                )
-        return frozenset(groups)
+    async def fetch_groups(self, account: Account, known: Iterable[str] = ()) -> frozenset[str]:
+        """Return the normalised DNs of a person's groups, of `known`, and of the groups above."""
+        return await self._memberships.fetch(account.entry, known)
 
-    async def _fetch_parents(self, members: frozenset[str]) -> frozenset[str]:
-        if members not in self._parents:
-            found, ordered = [], sorted(members)
-            for start in range(0, len(ordered), _MEMBERS_PER_SEARCH):
-                matches = [
-                    Match(attribute, member.encode())
-                    for member in ordered[start : start + _MEMBERS_PER_SEARCH]
-                    for attribute in self._preset.member_attributes
-                ]
-                found += await self._connection.search(self._settings.group_base, [matches])
-            self._parents[members] = frozenset(filter(None, (normalise_dn(e.dn) for e in found)))
-        return self._parents[members]
+    async def fetch_entry(self, dn: str, attributes: Sequence[str] = ()) -> Entry | None:
+        """Return an entry, if the reader finds it."""
+        found = await self.connection.search(dn, ANY_ENTRY, attributes, subtree=False)
+        return next(iter(found), None)
 
     async def check_searchable(self) -> None:
         """Raise SearchFailed if the server fails the simplest search too."""
-        await self.sees(self._settings.base)
+        await self.sees(self.settings.base)
 
-    async def sees(self, dn: str) -> bool:
-        """Return whether the reader finds an entry."""
-        return bool(await self._connection.search(dn, _ANY_ENTRY, subtree=False))
+    async def sees(self, dn: str, *conditions: Condition) -> bool:
+        """Return whether the reader finds an entry, and it meets the conditions."""
+        return bool(await self.connection.search(dn, conditions or ANY_ENTRY, subtree=False))
 
-    async def sees_people(self, base: str) -> bool:
-        """Return whether the reader finds a person below `base`, by name and by UUID."""
-        by_keys = [(Match(self._preset.id_attribute),), (Match(self._settings.name_attribute),)]
-        return bool(await self._connection.search(base, self._people + by_keys, first_only=True))
+    async def sees_people(self, base: str, *conditions: Condition) -> bool:
+        """Return whether the reader finds a person below `base`, by name and by id."""
+        return await self._sees_any(base, *self._people, *self._keys, *conditions)
 
-    async def sees_members(self, base: str) -> bool:
-        """Return whether the reader finds a group below `base` by its members."""
-        return bool(await self._connection.search(base, [self._with_members], first_only=True))
+    async def _sees_any(self, base: str, *conditions: Condition) -> bool:
+        return bool(await self.connection.search(base, conditions, limit=1))
 
     # A reader without rights gets success and no entries. So absence counts only where the reader
     # still sees others of the same kind, or sees that the unit is empty.
@@ -154,25 +177,53 @@ class Reader:
     async def proves_person_gone(self, dn: str, groups: Collection[str]) -> bool:
         """Return whether a person who is not found has left; last seen at `dn`, in `groups`."""
         unit = parent_of(dn)
-        if not is_within(dn, self._settings.base):
-            unit = self._settings.base  # an admin has set another base since
+        if not is_within(dn, self.settings.base):
+            unit = self.settings.base  # an admin has set another base since
         if await self.sees_people(unit) or await self._is_empty(unit):
             return True
+        if await self.sees(dn, *ANY_ENTRY, *self._keys) and await self.sees_people(
+            self.settings.base
+        ):
+            return True  # the entry is visible, but the settings do not take it for a person
         # Groups continue to list a hidden entry, but Active Directory takes a deleted one out.
-        if not groups or await self.fetch_groups(dn):
+        if not groups or await self._memberships.fetch(Entry(escape_for_server(dn), {})):
+            return False
+        if self.settings.full_schema and not await self._has_listing_group(groups):
             return False
         return all([await self.proves_group_left(group) for group in groups])
 
+    async def _has_listing_group(self, groups: Collection[str]) -> bool:
+        """Return whether one of a person's groups must have listed their DN."""
+        posix = [group for group in groups if await self.sees(group, [POSIX_GROUP])]
+        # In Active Directory, any one group may have been the primary group.
+        choices = [[group] for group in groups] if self.settings.preset == "ad" else [posix]
+        for unlisted in choices:
+            if await self._memberships.fetch_above(unlisted) >= set(groups):
+                return False
+        return True
+
     async def proves_group_left(self, group: str) -> bool:
         """Return whether the reader would have found a membership of this group."""
-        base = self._settings.group_base
-        if not is_within(group, base) or await self.sees(group):
-            return await self.sees_members(base)
+        base = self.settings.group_base
+        any_group = [*self._with_members, POSIX_GROUP]
+        if not is_within(group, base):
+            return await self._sees_any(base, any_group)
+        # The only POSIX group may have lost its last member, so other groups prove nothing.
+        if await self.sees(group, [Match("structuralObjectClass", POSIX_GROUP.value)]):
+            return not self.settings.full_schema or await self._may_search(group, "memberUid")
+        if await self.sees(group, [POSIX_GROUP]) and await self._may_search(group, "member"):
+            return True
+        if await self.sees(group):
+            return await self._sees_any(base, self._with_members)
         unit = parent_of(group)
-        return await self.sees_members(unit) or await self._is_empty(unit)
+        return await self._sees_any(unit, any_group) or await self._is_empty(unit)
+
+    async def _may_search(self, dn: str, attribute: str) -> bool:
+        """Without the right, neither a match nor its negation holds (RFC 4511 §4.5.1.7)."""
+        return await self.sees(dn, f"(|({attribute}=*)(!({attribute}=*)))")
 
     async def _is_empty(self, unit: str) -> bool:
-        found = await self._connection.search(unit, _ANY_ENTRY, ["hasSubordinates"], subtree=False)
+        found = await self.connection.search(unit, ANY_ENTRY, ["hasSubordinates"], subtree=False)
         return any(b"FALSE" in entry.get_values("hasSubordinates") for entry in found)
 
 

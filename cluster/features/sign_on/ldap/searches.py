@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 
 class ServerFailed(Exception):  # noqa: N818  # the caller tries the next server
@@ -13,12 +13,21 @@ class SearchFailed(ServerFailed):
     """A search ended with another result than success; the connection still works."""
 
 
+class ResponseTooLarge(ServerFailed):
+    """One message is larger than the limit; the connection cannot be used any more."""
+
+
 class Match(NamedTuple):
     """A condition of a search."""
 
     attribute: str
     value: bytes | None = None
     """None: any value."""
+
+
+Condition: TypeAlias = Sequence[Match] | str
+"""Matches of which one has to hold, or a filter (RFC 4515), which must not contain a typed name."""
+ANY_ENTRY: Final = ((Match("objectClass"),),)
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,3 +41,7 @@ class Entry:
     def get_values(self, attribute: str) -> Sequence[bytes]:
         """Return the values of an attribute; none if it is absent or hidden."""
         return self.attributes.get(attribute.lower(), ())
+
+    def get_texts(self, attribute: str) -> list[str]:
+        """Return the values of an attribute as text."""
+        return [value.decode(errors="replace") for value in self.get_values(attribute)]

@@ -2,14 +2,21 @@
 
 import asyncio
 import re
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
 
 from strongroom.cluster.features.sign_on.authorities import check_authorities
-from strongroom.cluster.features.sign_on.ldap.names import is_within, normalise_dn
+from strongroom.cluster.features.sign_on.ldap.names import normalise_dn
 from strongroom.cluster.features.sign_on.ldap.presets import PRESETS
 from strongroom.cluster.features.sign_on.ldap.reader import Reader, Servers
+from strongroom.cluster.features.sign_on.ldap.review import (
+    explain_missing_group,
+    list_access_groups,
+    review_groups,
+)
+from strongroom.cluster.features.sign_on.ldap.searches import Match, SearchFailed
 from strongroom.cluster.features.sign_on.operations import check_ttl
 from strongroom.cluster.protocol.api.directory import DirectoryDraft
 from strongroom.cluster.protocol.errors import InvalidRequest, Unavailable
@@ -17,10 +24,11 @@ from strongroom.cluster.store.records.cluster import SIGN_ON_ID, SignOnRecord
 from strongroom.cluster.store.records.directory import Directory
 
 ISSUER: Final = "ldap"
-"""The issuer of all people in a directory. Their subjects are UUIDs, so that a change of servers or
-of the base leaves each person their operator."""
+"""The issuer of all people in a directory. Their subjects come from ids, so that a change of
+servers leaves each person their operator."""
 MAX_SERVERS: Final = 4
 MAX_REQUIRED_GROUPS: Final = 32
+MAX_FILTER: Final = 1024
 _ATTRIBUTE: Final = re.compile(r"[A-Za-z][A-Za-z0-9-]{0,63}")
 
 
@@ -35,6 +43,9 @@ def make_record(draft: DirectoryDraft) -> tuple[SignOnRecord, Directory]:
     name_attribute = draft.name_attribute or PRESETS[draft.preset].name_attribute
     if not _ATTRIBUTE.fullmatch(name_attribute):
         raise InvalidRequest("--name-attribute takes the name of one attribute, such as uid")
+    if draft.id_attribute and not _ATTRIBUTE.fullmatch(draft.id_attribute):
+        raise InvalidRequest("--id-attribute takes the name of one attribute, such as nsUniqueId")
+    has_usual_id = draft.id_attribute.lower() == PRESETS[draft.preset].id_attribute.lower()
     if not (draft.reader and draft.reader.isprintable() and draft.reader_password):
         raise InvalidRequest("the reader needs a name and a password; managers search as it")
     directory = Directory(
@@ -46,6 +57,9 @@ def make_record(draft: DirectoryDraft) -> tuple[SignOnRecord, Directory]:
         reader=draft.reader,
         reader_password=draft.reader_password.encode(),
         max_failures=draft.max_failures,
+        full_schema=draft.full_schema,
+        person_filter=draft.person_filter and _read_filter(draft.person_filter),
+        id_attribute="" if has_usual_id else draft.id_attribute,
     )
     record = SignOnRecord(
         id=SIGN_ON_ID,
@@ -62,6 +76,17 @@ def make_record(draft: DirectoryDraft) -> tuple[SignOnRecord, Directory]:
     return record, directory
 
 
+def _read_filter(text: str) -> str:
+    from strongroom.cluster.features.sign_on.ldap.connection import is_filter  # imports sansldap
+
+    if len(text) > MAX_FILTER or not text.isprintable() or not is_filter(text):
+        raise InvalidRequest(
+            f"--person-filter takes an LDAP filter of up to {MAX_FILTER:,} characters, such as "
+            "'(objectClass=posixAccount)'"
+        )
+    return text
+
+
 def _read_dn(text: str, flag: str) -> str:
     dn = normalise_dn(text)
     if dn is None:
@@ -73,26 +98,51 @@ def _read_dn(text: str, flag: str) -> str:
 
 
 async def verify_servers(sign_on: SignOnRecord, directory: Directory, now_s: float) -> None:
-    """Raise InvalidRequest unless the reader finds people and the named groups on every server."""
+    """Raise InvalidRequest unless the reader finds people, also in the groups, on all servers."""
 
-    async def verify(reader: Reader) -> None:
-        if not await reader.sees_people(directory.base):
-            raise InvalidRequest(
-                f"the reader finds nobody with {directory.name_attribute} below {directory.base} "
-                f"at {reader.url}; check --base, --preset, --name-attribute and the reader's rights"
-            )
-        for group in filter(None, (sign_on.admin_group, *sign_on.required_groups)):
-            if not is_within(group, directory.group_base) or not await reader.sees(group):
-                raise InvalidRequest(
-                    f"the reader finds no group {group} below {directory.group_base} at "
-                    f"{reader.url}; check its name, --group-base and the reader's rights"
-                )
+    async def verify_server(server: Servers) -> None:
+        await server.read(now_s, partial(_verify_entries, sign_on))
+        for problem in await review_groups(server, list_access_groups(sign_on), now_s):
+            if problem.matches_nobody:
+                raise InvalidRequest(problem.message)
 
     each = [Servers(replace(directory, urls=(u,)), sign_on.authorities) for u in directory.urls]
-    reads = (servers.read(now_s, verify) for servers in each)
-    for outcome in await asyncio.gather(*reads, return_exceptions=True):
+    for outcome in await asyncio.gather(*map(verify_server, each), return_exceptions=True):
         if isinstance(outcome, Unavailable):
             # A wrong setting, more often than an outage: other managers need not be asked too.
             raise InvalidRequest(f"{outcome.message}; check --ldap, --ca-file and --reader")
         if outcome is not None:
             raise outcome
+
+
+async def _verify_entries(sign_on: SignOnRecord, reader: Reader) -> None:
+    directory = reader.settings
+    if not await reader.sees_people(directory.base):
+        raise InvalidRequest(
+            f"the reader finds nobody with {directory.name_attribute} below {directory.base} "
+            f"at {reader.url}; {await _advise_on_people(reader)}"
+        )
+    if directory.id_attribute:
+        try:
+            await reader.fetch_accounts([Match(directory.id_attribute)], limit=1)
+        except SearchFailed as error:
+            raise InvalidRequest(f"at {reader.url}, {error}") from None
+    for group in list_access_groups(sign_on):
+        if why_missing := await explain_missing_group(reader, group):
+            raise InvalidRequest(why_missing)
+
+
+async def _advise_on_people(reader: Reader) -> str:
+    """Return the flags with which the reader would find people, if usual ones do."""
+    by_389_id = reader.vary(id_attribute="nsUniqueId")
+    for flags, other in (
+        ("--full-schema", reader.full),
+        ("--id-attribute nsUniqueId", by_389_id),
+        ("--full-schema --id-attribute nsUniqueId", by_389_id.full),
+    ):
+        if await other.sees_people(reader.settings.base):
+            return f"add {flags}"
+    return (
+        "check --base, --preset, --name-attribute, --person-filter, --id-attribute and the "
+        "reader's rights"
+    )

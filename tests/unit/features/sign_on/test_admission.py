@@ -29,7 +29,8 @@ async def test_an_account_outside_the_required_groups_or_domains_is_no_operator(
     assert list(scene.founded.store.view.operators.rows) == ["ada"]
     assert (await scene.login("bob", **right))["role"] == "member"
     assert (await scene.login("carol", groups=["root"], email_verified=True))["role"] == "admin"
-    (warning,) = await scene.connect(required_groups=("staff",), admin_group="root")
+    loss, warning = await scene.connect(required_groups=("staff",), admin_group="root")
+    assert ("lose access" in loss, loss.endswith(": bob-example.org")) == (True, True)
     assert "--require-domain no longer applies" in warning
     monkeypatch.setattr(admission, "check_requirements", lambda *_: None)
     assert (await scene.login("eve"))["role"] == "member"

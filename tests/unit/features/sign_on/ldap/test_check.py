@@ -112,7 +112,8 @@ async def test_roles_and_teams_follow_the_groups_without_a_login(scene, office):
     assert await scene.check() == []
     assert office() == {"bob": {"web", "ops"}, "carol": {"admin"}, "dan": {"web"}}
     server.delete(ops)
-    assert (await scene.check(), office()["bob"]) == ([], {"web"})
+    (finding,) = await scene.check()
+    assert (f"finds no group {ops}" in finding, office()["bob"]) == (True, {"web"})
 
 
 BLIND = {

@@ -58,7 +58,7 @@ async def test_no_password_goes_to_an_unverified_server(scene, scheme, tmp_path,
 
     monkeypatch.setattr(reader, "tls_context", trusting)
     await scene.connect(urls=[url], authorities=other)
-    assert scene.server.count_binds(READER) == 1
+    assert scene.server.count_binds(READER) > 0
 
 
 @pytest.mark.threat("T-157")

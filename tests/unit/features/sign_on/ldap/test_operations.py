@@ -6,7 +6,7 @@ import dataclasses
 import pytest
 
 from strongroom.cluster.control.policy import Principal, Role
-from strongroom.cluster.features.sign_on.ldap import failures, reader
+from strongroom.cluster.features.sign_on.ldap import failures, memberships
 from strongroom.cluster.features.sign_on.ldap.connection import Connection
 from strongroom.cluster.manager.use_cases import UseCases
 from strongroom.cluster.pki.csr import make_csr, new_key
@@ -46,7 +46,7 @@ async def test_nested_groups_become_teams_without_member_of_or_the_chain_rule(sc
 
 async def test_groups_count_up_to_a_depth(scene):
     chain = [scene.server.add_person("bob")]
-    for level in range(reader.MAX_DEPTH + 1):
+    for level in range(memberships.MAX_DEPTH + 1):
         chain.append(scene.server.add_group(f"level{level}", chain[-1]))
     await scene.connect()
     assert set((await scene.login("bob"))["groups"]) == set(chain[1:-1])

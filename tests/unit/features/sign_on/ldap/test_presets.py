@@ -4,7 +4,12 @@ from itertools import pairwise
 
 import pytest
 
-from strongroom.cluster.protocol.errors import NotFound, PermissionDenied
+from strongroom.cluster.protocol.errors import (
+    InvalidRequest,
+    NotFound,
+    PermissionDenied,
+    TooManyRequests,
+)
 from tests.e2e.how_to_pages import commands_of
 from tests.support.directory import READER_PASSWORD, SUFFIX, password_of, running_samba
 from tests.unit.features.sign_on.ldap.scene import scene_with
@@ -40,7 +45,83 @@ async def test_nested_groups_are_those_of_the_chain_rule_and_more_than_member_of
     assert set((await scene.test("bob"))["groups"]) == expected
     assert (await scene.check(), scene.access(login)) == ([], {"web"})
     samba.change(outer, "delete", "member")
-    assert (await scene.check(), scene.access(login)) == ([], set())
+    (finding,) = await scene.check()
+    assert ("finds no person in the group" in finding, scene.access(login)) == (True, set())
+
+
+async def test_the_primary_group_counts_with_the_flag(scene, samba):
+    samba.samba_tool("user", "create", "paula", password_of("paula"))
+    users = f"CN=Domain Users,CN=Users,{SUFFIX}"
+    await scene.add_team("all", samba.add_group("All", users))
+    login = await scene.login("paula")
+    assert "--full-schema" in (await scene.check())[0]
+    assert scene.access(login) == set()
+    with pytest.raises(InvalidRequest, match="--full-schema"):
+        await scene.connect(required_groups=[users])
+    await scene.connect(required_groups=[users], full_schema=True)
+    assert (await scene.check(), scene.access(login)) == ([], {"all"})
+    await scene.connect()
+    await scene.check()
+    assert scene.access(login) == set()
+
+
+@pytest.mark.threat("T-162")
+async def test_a_primary_group_does_not_prove_that_a_hidden_person_has_left(scene, samba):
+    hidden, emptied = samba.add_unit("unseen"), samba.add_unit("left")
+    samba.add_person("quinn", hidden)
+    samba.add_group("Left", rita := samba.add_person("rita", emptied))
+    await scene.connect(full_schema=True)
+    stays, leaves = await scene.login("quinn"), await scene.login("rita")
+    samba.hide_contents(hidden)
+    samba.delete(rita)
+    await scene.check()
+    assert (scene.access(stays), scene.access(leaves)) == (set(), None)
+
+
+async def test_a_group_may_have_any_character_in_its_name(scene, samba):
+    person = samba.add_person("sam")
+    names = ("env\\=prod", '\\#a\\+\\,\\;\\<\\>\\"\\\\z', "a#(*)?/'", "ÄßΣς İı 群", "no\u00a0break")
+    inner = [samba.add_group(name, person) for name in names]
+    for number, group in enumerate(inner):
+        await scene.add_team(f"t{number}", samba.add_group(f"Above{number}", group))
+    login = await scene.login("sam")
+    assert "t0" not in scene.access(login)
+    assert "--full-schema" in (await scene.check())[0]
+    await scene.connect(full_schema=True, required_groups=inner)
+    assert (await scene.check(), len(scene.access(login))) == ([], len(names))
+
+
+async def test_names_with_the_domain_are_one_person_with_one_count_of_failures(scene, samba):
+    dn = samba.add_person("tom")
+    samba.change(dn, "replace", "userPrincipalName", "t.smith@example.com")
+    await scene.connect(max_failures=3)
+    for name in (
+        "tom",
+        "tom@Example.ORG",
+        "example\\TOM",
+        "example.org\\tom",
+        "t.smith@example.com",
+    ):
+        assert (await scene.login(name, password_of("tom")))["name"] == "tom"
+        assert (await scene.test(name))["operator"] == "tom"
+    for name in ("tom@example.com", "OTHER\\tom", "*\\tom", "\\tom", "tom@", "EXAMPLE\\"):
+        with pytest.raises(PermissionDenied):
+            await scene.login(name, password_of("tom"))
+    for name in ("tom", "nobody"):  # alike, or the limit would tell which names exist
+        for typed in (name, f"{name}@example.org", f"EXAMPLE\\{name}"):
+            with pytest.raises(PermissionDenied):
+                await scene.login(typed, "wrong")
+        with pytest.raises(TooManyRequests):
+            await scene.login(name)
+
+
+async def test_the_domain_admits_nobody_who_lacks_the_name_attribute(scene, samba):
+    samba.change(samba.add_person("uma"), "add", "mail", "uma@example.net")
+    samba.add_person("vic")
+    await scene.connect(name_attribute="mail")
+    assert (await scene.login("EXAMPLE\\uma", password_of("uma")))["name"] == "uma-example.net"
+    with pytest.raises(PermissionDenied):
+        await scene.login("EXAMPLE\\vic", password_of("vic"))
 
 
 async def test_a_reference_in_a_search_from_the_root_is_skipped(scene, samba):

@@ -1,0 +1,46 @@
+r"""Finds people by the names that Windows also accepts: `bob@example.org` and `EXAMPLE\bob`."""
+
+from strongroom.cluster.features.sign_on.ldap.names import domain_of, normalise_dn
+from strongroom.cluster.features.sign_on.ldap.reader import Account, Reader
+from strongroom.cluster.features.sign_on.ldap.searches import ANY_ENTRY, Match
+
+
+async def fetch_by_login_name(reader: Reader, typed: str) -> tuple[str, list[Account]]:
+    """Return a typed name without the directory's own domain, and the people who have it."""
+    found = await reader.fetch_by_name(typed)
+    if found or reader.settings.preset != "ad" or not {"@", "\\"} & set(typed):
+        return typed, found
+    name = await _remove_domain(reader, typed.strip())
+    found = await reader.fetch_accounts([Match("userPrincipalName", typed.encode())])
+    if name and not found:
+        # A global catalog also returns the people of subdomains.
+        domain = domain_of(reader.settings.base)
+        named = await reader.fetch_accounts([Match("sAMAccountName", name.encode())])
+        found = [account for account in named if domain_of(account.normal_dn) == domain]
+    if len(found) == 1:
+        # Another spelling admits nobody whose own name is missing or ambiguous.
+        found = await reader.fetch_by_name(found[0].name) if found[0].name else []
+    return name or typed, found
+
+
+async def _remove_domain(reader: Reader, typed: str) -> str:
+    """Return the name alone; empty if its domain is not that of the base."""
+    if "\\" in typed:
+        domain, _, name = typed.partition("\\")
+    else:
+        name, _, domain = typed.rpartition("@")
+    own = domain_of(reader.settings.base)
+    is_own = domain.lower() == own or own in await _resolve_netbios_name(reader, domain)
+    return name if is_own else ""
+
+
+async def _resolve_netbios_name(reader: Reader, name: str) -> list[str]:
+    """Return the DNS name of the domain with this short name, which need not resemble it."""
+    search = reader.connection.search
+    roots = await search("", ANY_ENTRY, ["configurationNamingContext"], subtree=False)
+    contexts = [dn for root in roots for dn in root.get_texts("configurationNamingContext")]
+    if not name or not contexts:
+        return []
+    condition = [Match("nETBIOSName", name.encode())]
+    found = await search(f"CN=Partitions,{contexts[0]}", [condition], ["nCName"])
+    return [domain_of(normalise_dn(dn) or "") for one in found for dn in one.get_texts("nCName")]

@@ -1,0 +1,109 @@
+"""Collects the groups of an entry, level by level.
+
+A group lists a member by DN. With `--full-schema`, it may also list a person by `uid`, or be the
+primary group that only the person's entry names. Source: RFC 2307.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Final
+
+from strongroom.cluster.features.sign_on.ldap.names import escape_for_server, normalise_dn
+from strongroom.cluster.features.sign_on.ldap.presets import PRESETS, choose_people
+from strongroom.cluster.features.sign_on.ldap.searches import Condition, Entry, Match, SearchFailed
+from strongroom.cluster.store.records.directory import Directory
+
+if TYPE_CHECKING:
+    from strongroom.cluster.features.sign_on.ldap.connection import Connection
+
+MAX_DEPTH: Final = 10
+"""Levels of groups that count, with the person's own groups as the first."""
+MAX_GROUPS: Final = 1_000
+POSIX_GROUP: Final = Match("objectClass", b"posixGroup")
+RID_BYTES: Final = 4
+"""A security identifier is its domain's, followed by a relative id (RID) in little-endian order."""
+_MEMBERS_PER_SEARCH: Final = 50
+
+_Search = tuple[Condition, ...]
+
+
+class Memberships:
+    """Searches for groups, and caches the results for its lifetime. Raises ServerFailed."""
+
+    def __init__(self, connection: "Connection", settings: Directory) -> None:
+        self._connection = connection
+        self._settings = settings
+        self._found: dict[_Search, list[Entry]] = {}
+
+    async def fetch(self, entry: Entry, known: Iterable[str] = ()) -> frozenset[str]:
+        """Return the normalised DNs of an entry's groups, of `known`, and of the groups above."""
+        searches = self._plan_by_dn([entry.dn])
+        if self._settings.full_schema:
+            searches += [*_plan_by_primary_group(entry), *await self._plan_by_uid(entry)]
+        return await self.fetch_above(known, searches)
+
+    async def fetch_above(
+        self, known: Iterable[str], first: Sequence[_Search] = ()
+    ) -> frozenset[str]:
+        """Return `known`, the groups that the `first` searches find, and the groups above them."""
+        is_full, groups = self._settings.full_schema, set(known)
+        searches = [*first, *self._plan_by_dn(groups)]
+        for _ in range(MAX_DEPTH):
+            level = []
+            for search in searches:
+                for group in await self._search(search):
+                    if (dn := normalise_dn(group.dn)) and dn not in groups:  # else a cycle
+                        groups.add(dn)
+                        # Samba finds nothing above some normal forms. Its own spelling gives
+                        # people more groups than they had, so an admin has to choose that.
+                        level.append(group.dn if is_full else dn)
+                if len(groups) > MAX_GROUPS:
+                    raise SearchFailed(
+                        f"a person is in over {MAX_GROUPS:,} groups; narrow --group-base"
+                    )
+            searches = self._plan_by_dn(level)
+        return frozenset(groups)
+
+    async def _search(self, search: _Search) -> list[Entry]:
+        if search not in self._found:
+            base = self._settings.group_base
+            self._found[search] = await self._connection.search(base, search, limit=MAX_GROUPS + 1)
+        return self._found[search]
+
+    def _plan_by_dn(self, members: Iterable[str]) -> list[_Search]:
+        if self._settings.full_schema:
+            members = {spelling for dn in members for spelling in _list_spellings(dn)}
+        attributes = PRESETS[self._settings.preset].member_attributes
+        matches = tuple(Match(name, dn.encode()) for dn in sorted(members) for name in attributes)
+        size = _MEMBERS_PER_SEARCH * len(attributes)
+        return [(matches[start : start + size],) for start in range(0, len(matches), size)]
+
+    async def _plan_by_uid(self, entry: Entry) -> list[_Search]:
+        """A `uid` that two people have does not say which of them a group lists."""
+        searches: list[_Search] = []
+        for uid in entry.get_values("uid"):
+            conditions = [*choose_people(self._settings), [Match("uid", uid)]]
+            if len(await self._connection.search(self._settings.base, conditions, limit=2)) == 1:
+                searches.append(((Match("memberUid", uid),),))
+        return searches
+
+
+def _list_spellings(dn: str) -> set[str]:
+    """389 compares an `=` in a member's name as it was written: escaped or not."""
+    normal = normalise_dn(dn) or dn
+    escaped = escape_for_server(normal)
+    return {dn} if escaped == normal else {dn, normal, escaped}
+
+
+def _plan_by_primary_group(entry: Entry) -> list[_Search]:
+    searches: list[_Search] = [
+        ((POSIX_GROUP,), (Match("gidNumber", number),)) for number in entry.get_values("gidNumber")
+    ]
+    for sid, rid in zip(
+        entry.get_values("objectSid"), entry.get_values("primaryGroupID"), strict=False
+    ):
+        try:
+            group_sid = sid[:-RID_BYTES] + int(rid).to_bytes(RID_BYTES, "little")
+        except (ValueError, OverflowError):
+            raise SearchFailed("the reader cannot read primaryGroupID") from None
+        searches.append(((Match("objectSid", group_sid),),))
+    return searches

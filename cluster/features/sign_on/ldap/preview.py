@@ -1,0 +1,79 @@
+"""Says who loses access with new settings, by the same rules as the periodic check."""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from strongroom.cluster.control.callers import teams_of
+from strongroom.cluster.features.sign_on.ldap.check import Verdict, apply_verdict, judge
+from strongroom.cluster.features.sign_on.ldap.groups import collect_spellings
+from strongroom.cluster.features.sign_on.ldap.reader import Reader, Servers
+from strongroom.cluster.features.sign_on.ldap.searches import SearchFailed
+from strongroom.cluster.features.sign_on.ldap.subjects import read_subject
+from strongroom.cluster.protocol.errors import Unavailable
+from strongroom.cluster.protocol.name_lists import join_first
+from strongroom.cluster.store.records.cluster import SignOnRecord
+from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
+from strongroom.cluster.store.view import View
+
+PREVIEW_S: Final = 10.0
+_MAX_NAMED: Final = 100
+_NEW_SUBJECT: Final = (
+    "lose access, as their subject changes, until you run `strongroom operator admit NAME "
+    "--subject SUBJECT` with the one that `strongroom sign-on test NAME` then shows"
+)
+
+
+async def preview_losses(
+    servers: Servers,
+    sign_on: SignOnRecord,
+    view: View,
+    operators: Sequence[OperatorRecord],
+    now_s: float,
+) -> list[str]:
+    """Return a warning for each kind of loss, with the operators who have it."""
+    verdicts = {one.id: Verdict(doubt="the directory did not respond in time") for one in operators}
+
+    async def judge_all(reader: Reader) -> None:
+        for operator in operators:
+            try:
+                verdicts[operator.id] = await judge(reader, operator)
+            except SearchFailed as error:
+                verdicts[operator.id] = Verdict(doubt=str(error))
+
+    with suppress(TimeoutError, Unavailable):
+        async with asyncio.timeout(PREVIEW_S):
+            await servers.read(now_s, judge_all)
+    spellings, losers = collect_spellings(view), defaultdict[str, list[str]](list)
+    for operator in operators:
+        verdict = verdicts[operator.id]
+        if operator.person and read_subject(servers.settings, operator.person.subject) is None:
+            losses = [_NEW_SUBJECT]
+        else:
+            after = apply_verdict(sign_on, operator, verdict, spellings)
+            losses = _list_losses(view, sign_on, operator, after)
+            losses += [f"may lose access ({verdict.doubt})"] if verdict.doubt else []
+        for loss in losses:
+            losers[loss].append(operator.id)
+    return [
+        f"with these settings, operators {loss}: {join_first(sorted(names), _MAX_NAMED)}"
+        for loss, names in sorted(losers.items())
+    ]
+
+
+def _list_losses(
+    view: View, sign_on: SignOnRecord, before: OperatorRecord, after: OperatorRecord
+) -> list[str]:
+    if after.claim and after.claim.why_ended:
+        return [f"lose access ({after.claim.why_ended})"]
+    remaining = {team.record.id for team in teams_of(view, after)}
+    teams = [team.record.id for team in teams_of(view, before)]
+    if after.role is OperatorRole.ADMIN:
+        return []
+    losses = [f"leave team {team}" for team in teams if team not in remaining]
+    # `changes.list_warnings` names those who lose the role to another admin group.
+    if before.role is OperatorRole.ADMIN and sign_on.admin_group in before.groups:
+        losses.append("lose the role admin")
+    return losses
