@@ -21,6 +21,7 @@ import socket
 import socketserver
 import sys
 import threading
+import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -43,12 +44,14 @@ class Ledger:
         self._beginnings: list[str] = []
         self._refused_before: list[int] = []
         self._paths: dict[bytes, set[str]] = {}
+        self._issued_at: list[float] = []
 
     def _add(self, credential: str) -> None:
         self._digests.append(_digest(credential))
         self._accepted.append(0)
         self._beginnings.append(credential[:BEGINNING])
         self._refused_before.append(self._refused)
+        self._issued_at.append(time.time())
 
     def issue(self) -> str:
         """Return a new credential; it is accepted from now on."""
@@ -126,6 +129,7 @@ class Ledger:
                     "is_valid": at + 1 not in self._revoked,
                     "calls": self._accepted[at],
                     "refused_since": self._refused - self._refused_before[at],
+                    "issued_at": self._issued_at[at],
                 }
                 for at, digest in enumerate(self._digests)
             ]
@@ -224,8 +228,8 @@ def _credential(version: dict[str, Any]) -> str:
     return base64.b64decode(version["value"] or "").decode()
 
 
-def issue(path: str, file: str) -> dict[str, object]:
-    """Write a new credential to a new file, and return the counts."""
+def issue(path: str, file: str) -> str:
+    """Write a new credential to a new file, and return what to tell the customer."""
     # The file comes first: a credential that cannot be written would be valid and nobody's.
     try:
         descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
@@ -239,17 +243,26 @@ def issue(path: str, file: str) -> dict[str, object]:
         except (OSError, ValueError):
             Path(file).unlink()
             raise
-        new.write(str(answer.pop("credential")))
-    return answer
+        new.write(answer["credential"])
+    return f"key {len(answer['accepted'])} is issued, and written to {file}"
 
 
-def revoke(path: str, number: str) -> dict[str, object]:
-    """Revoke a credential, and return the counts."""
+def revoke(path: str, number: str) -> str:
+    """Revoke a credential, and return what to tell the customer."""
     # A number that is not given out yet would revoke a later credential.
     issued = len(ask(path, do="list")["credentials"])
     if not number.isdecimal() or not 1 <= int(number) <= issued:
         raise ValueError(f"no credential has the number {number}; `list` shows the numbers")
-    return ask(path, do="revoke", number=int(number))
+    ask(path, do="revoke", number=int(number))
+    return f"key {number} is revoked"
+
+
+def revoke_older(path: str) -> str:
+    """Revoke all credentials but the newest, and return what to tell the customer."""
+    newest = len(ask(path, do="revoke-older")["accepted"])
+    if newest <= 1:
+        return "nothing is revoked: without a number, the newest key is left alone"
+    return f"all keys before key {newest} are revoked"
 
 
 def write_list(path: str) -> None:
@@ -266,11 +279,11 @@ def main(words: list[str]) -> None:
         case ["serve", port, path, *host]:
             serve(int(port), path, *host)
         case ["issue", path, file]:
-            sys.stdout.write(f"{json.dumps(issue(path, file))}\n")
+            sys.stdout.write(f"{issue(path, file)}\n")
         case ["revoke", path, number]:
-            sys.stdout.write(f"{json.dumps(revoke(path, number))}\n")
+            sys.stdout.write(f"{revoke(path, number)}\n")
         case ["revoke", path]:
-            sys.stdout.write(f"{json.dumps(ask(path, do='revoke-older'))}\n")
+            sys.stdout.write(f"{revoke_older(path)}\n")
         case ["hook", path]:
             sys.exit(0 if rotate(path, json.load(sys.stdin)) else 1)
         case ["knows", path, file]:

@@ -25,6 +25,7 @@ class Credential:
     calls: int
     refused_since: int
     """Calls with any value that were refused since this one was issued."""
+    issued_at: float
 
 
 def list_credentials(layout: Layout) -> list[Credential]:
@@ -52,6 +53,12 @@ def list_paths(lab: Lab, credential: str) -> list[str]:
 def count_accepted(lab: Lab) -> int:
     """Return how many calls were accepted so far."""
     return sum(one.calls for one in list_credentials(lab.layout))
+
+
+def list_used(lab: Lab, before: list[Credential]) -> list[Credential]:
+    """Return the credentials with an accepted call since an earlier list."""
+    calls = {credential.number: credential.calls for credential in before}
+    return [now for now in list_credentials(lab.layout) if now.calls > calls.get(now.number, 0)]
 
 
 def has_valid_credential(lab: Lab, data: bytes) -> bool:

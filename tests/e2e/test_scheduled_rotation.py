@@ -62,10 +62,9 @@ class CredentialIssuer:
             child.kill()
             child.wait()
 
-    def console(self, *words: str) -> dict[str, Any]:
+    def console(self, *words: str) -> str:
         argv = [sys.executable, "-I", str(API), words[0], self.socket, *words[1:]]
-        found: dict[str, Any] = json.loads(subprocess.check_output(argv))
-        return found
+        return subprocess.check_output(argv, text=True)
 
     def calls(self) -> list[str]:
         """Return what the hook was told: `OPERATION ACTION`."""
@@ -160,7 +159,7 @@ def test_rotation_goes_on_after_its_manager_was_killed_in_every_step() -> None:
         assert rotation(cluster)["error"] == ""
         assert {call.split()[0] for call in party.calls()} == {operation}
         assert cluster.agents[0].read("twitter", "api-key") != (cluster.base / "first").read_bytes()
-        usage = party.console("usage")
+        usage = json.loads(party.console("usage"))
         assert usage["refused"] == 0
         assert len(usage["accepted"]) == 2
 
@@ -178,7 +177,7 @@ def test_another_manager_carries_a_rotation_on() -> None:
         party.release("confirm")
         wait_until(lambda: rotation(cluster)["done"], "the rotation is over")
         assert rotation(cluster)["step"] == "done"
-        assert party.console("usage")["refused"] == 0
+        assert json.loads(party.console("usage"))["refused"] == 0
 
 
 def _holder(cluster: RunningCluster) -> ManagerProcess:

@@ -41,6 +41,15 @@ def test_credential_is_issued_only_into_a_new_file(console: Path, tmp_path: Path
     assert json.loads(ask("usage", console).stdout)["accepted"] == [0]
 
 
+def test_console_says_what_it_did(console: Path, tmp_path: Path) -> None:
+    first = tmp_path / "first"
+    assert ask("issue", console, first).stdout == f"key 1 is issued, and written to {first}\n"
+    assert ask("revoke", console).stdout.startswith("nothing is revoked")
+    ask("issue", console, tmp_path / "second")
+    assert ask("revoke", console).stdout == "all keys before key 2 are revoked\n"
+    assert ask("revoke", console, "2").stdout == "key 2 is revoked\n"
+
+
 def test_no_file_is_left_when_nothing_was_issued(tmp_path: Path) -> None:
     failed = ask("issue", tmp_path / "nobody", tmp_path / "new")
     assert len(failed.stderr.splitlines()) == 1
