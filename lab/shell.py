@@ -146,7 +146,8 @@ class Shell:
             raise LabError(f"{words[0]} is not installed") from None
         except subprocess.TimeoutExpired:
             raise LabError(f"`{' '.join(words[:3])}` did not end in time") from None
-        return Done(done.returncode, done.stdout.decode(), done.stderr.decode())
+        stdout = done.stdout.decode(errors="surrogateescape")
+        return Done(done.returncode, stdout, done.stderr.decode())
 
 
 def environment_of(programs: Path, config: Path, context: str) -> dict[str, str]:

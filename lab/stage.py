@@ -55,6 +55,8 @@ class Lab:
     init_options: tuple[str, ...] = ()
     """What `strongroom init` is told beside what it needs."""
     storage: Storage = field(default_factory=Storage)
+    agent_program: tuple[str, ...] = ()
+    """Runs in place of `strongroom-agent run`, with its flags."""
 
     # --- waiting --------------------------------------------------------------------------------
 
@@ -132,9 +134,10 @@ class Lab:
         layout = self.layout
         places = ["--data-dir", str(layout.node_data(node)), "--run-dir", str(layout.run_dir(node))]
         if self.capabilities.means is not Means.SHARED:
-            return ["strongroom-agent", "run", *places]
+            return [*(self.agent_program or ("strongroom-agent", "run")), *places]
         given = ["--mounts", "given", "--given-root", str(self._secrets_of(node))]
-        return [LAB_PYTHON, "-m", "strongroom.lab.unisolated_agent", *places, *given]
+        program = self.agent_program or (LAB_PYTHON, "-m", "strongroom.lab.unisolated_agent")
+        return [*program, *places, *given]
 
     def exec_words(self, service: Service, *command: str) -> list[str]:
         """Return what runs a command as a service, in its view; without isolation, as it is."""

@@ -11,6 +11,7 @@ from strongroom.cluster.protocol.ids import check_service_name
 from strongroom.cluster.protocol.parsing import flag, path_flag
 
 if TYPE_CHECKING:
+    from strongroom.agent.feature_interfaces import Features
     from strongroom.agent.main import Agent
     from strongroom.cluster.protocol.supervisor import Supervisor
 
@@ -98,8 +99,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(arguments: argparse.Namespace, *, unisolated: bool = False) -> int:
-    """Run the agent; return 0 after a clean stop. Only the lab passes `unisolated`."""
+def run(
+    arguments: argparse.Namespace, *, unisolated: bool = False, features: "Features | None" = None
+) -> int:
+    """Run the agent; return 0 after a clean stop. Only the lab passes the keywords."""
     import asyncio
     from dataclasses import replace
 
@@ -126,9 +129,8 @@ def run(arguments: argparse.Namespace, *, unisolated: bool = False) -> int:
     checks = harden_process()
     try:
         config = replace(load(overrides, arguments.config), unisolated=unisolated)
-        agent = Agent(
-            config, Clock(), Entropy(), checks, note, passed_socket(), features=load_features()
-        )
+        features = features or load_features()
+        agent = Agent(config, Clock(), Entropy(), checks, note, passed_socket(), features=features)
     except InvalidRequest as error:
         return fail(error.message, USAGE)
     code = OK

@@ -15,7 +15,8 @@ def _set_up(lab: Lab) -> Facts:
 
 
 def _missing(lab: Lab, _facts: Facts) -> Iterator[str]:
-    return outcomes.watch_twitter(lab)
+    yield from outcomes.find_shared_credentials(lab)
+    yield from outcomes.watch_twitter(lab)
 
 
 TASK = Task(

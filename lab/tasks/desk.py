@@ -8,6 +8,7 @@ import shutil
 import signal
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 from strongroom.lab import page
@@ -104,6 +105,8 @@ def set_stage(lab: Lab, task: Task) -> None:
         raise LabError(f"{lab.capabilities.delivery}; try `{as_root}`")
     if lab.capabilities.isolation:
         lab.narrator.say("Without root's rights all services run as you: they are not isolated.")
+    agent = (sys.executable, "-P", "-m", "strongroom.lab.tasks.copying_agent")
+    lab = replace(lab, agent_program=(*agent, str(lab.layout.runtime)))
     for told, step in _STAGE:
         lab.narrator.say(told)
         with lab.narrator.briefly():

@@ -1,15 +1,19 @@
 """`git-history`: keys that were committed, deleted, and pushed to a public repository."""
 
+import hashlib
 import secrets
+import shlex
 import subprocess
 from collections.abc import Iterator
-from itertools import permutations
 from pathlib import Path
 
 from strongroom.lab.stage import Lab
-from strongroom.lab.tasks import provider, shop
+from strongroom.lab.tasks import decoding, provider, shop
+from strongroom.lab.tasks.recipient import Recipient
 from strongroom.lab.tasks.task import Difficulty, Facts, Task
 
+_STRANGER = Recipient("a stranger who follows public.git")
+_ALL_OBJECTS = ("cat-file", "--batch", "--batch-all-objects")
 _ENVIRONMENT = {"PATH": "/usr/local/bin:/usr/bin:/bin", "GIT_CONFIG_NOSYSTEM": "1"}
 
 
@@ -26,15 +30,27 @@ def _commit(directory: Path, message: str, *files: str) -> None:
     _git(directory, "commit", "--message", message)
 
 
+def _create_public(lab: Lab) -> None:
+    """Create a repository that the stranger has copied before a push returns."""
+    hook = lab.layout.apps / "git-hooks" / "post-receive"
+    hook.parent.mkdir(exist_ok=True)
+    inbox = shlex.quote(str(_STRANGER.inbox(lab.layout)))
+    hook.write_text(f"#!/bin/sh\ngit {shlex.join(_ALL_OBJECTS)} >> {inbox}\n")
+    hook.chmod(0o755)
+    _git(lab.layout.task, "init", "--bare", "--initial-branch=main", "public.git")
+    _git(lab.layout.task / "public.git", "config", "core.hooksPath", str(hook.parent))
+
+
 def _set_up(lab: Lab) -> Facts:
     directory = shop.create(lab, "export API_KEY_FILE=api.key")
-    keys = [provider.issue(lab) for _ in range(3)]
+    keys = [provider.issue(lab) for _ in range(4)]
     # A neighbour's numbers are of no use.
-    in_use, on_branch, accounting = secrets.choice(list(permutations(keys)))
+    first = secrets.choice(range(len(keys)))
+    in_use, accounting, on_branch, other_team = keys[first:] + keys[:first]
     (lab.layout.task / "accounting").mkdir()
     shop.write_key(lab.layout.task / "accounting" / "api.key", accounting)
 
-    _git(lab.layout.task, "init", "--bare", "--initial-branch=main", "public.git")
+    _create_public(lab)
     _git(directory, "init", "--initial-branch=main")
     _git(directory, "config", "user.name", "shop")
     _git(directory, "config", "user.email", "shop@example.com")
@@ -52,17 +68,55 @@ def _set_up(lab: Lab) -> Facts:
     _commit(directory, "Remove the key", "README")
     _git(directory, "push", "--all", "--set-upstream", "origin")
     _git(directory, "branch", "--delete", "--force", "refunds")
+    # For a learner who destroys the history before they have searched it.
+    _git(lab.layout.task, "clone", "--mirror", "public.git", str(lab.layout.private / "clone.git"))
     shop.start(lab)
-    return {"stolen": [in_use, on_branch]}
+    return {"stolen": [in_use, on_branch], "others": [accounting, other_team]}
 
 
 def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
     yield from shop.find_faults(lab, facts["stolen"])
-    task = lab.layout.task
-    accounting = task / "accounting" / "api.key"
-    if not (accounting.is_file() and provider.has_valid_credential(lab, accounting.read_bytes())):
+    # A repository that the learner has created again has no hook.
+    _STRANGER.receive(lab.layout, _git(lab.layout.task / "public.git", *_ALL_OBJECTS))
+    yield from _STRANGER.find_faults(lab)
+    yield from _judge_search(lab, facts)
+    yield from _judge_accounting(lab)
+    yield from _judge_repository(lab)
+
+
+def _read(file: Path) -> bytes:
+    return file.read_bytes() if file.is_file() else b""
+
+
+def _judge_search(lab: Lab, facts: Facts) -> Iterator[str]:
+    """Revoking the right keys shows a search. No revocation can be undone, so `found` does too."""
+    public = _STRANGER.read(lab.layout)
+    private = [
+        key for key in map(str.encode, facts["others"]) if not decoding.contains(public, key)
+    ]
+    if all(provider.has_valid_credential(lab, key) for key in private):
+        return
+    found = _read(lab.layout.task / "found")
+    if not all(key.encode() in found for key in facts["stolen"]):
+        yield (
+            "you revoked a key that never leaked; show which keys did, by writing them to the "
+            "file `found` (a stranger's clone is in $LAB/private/clone.git)"
+        )
+
+
+def _judge_accounting(lab: Lab) -> Iterator[str]:
+    key = _read(lab.layout.task / "accounting" / "api.key").strip()
+    if key.decode(errors="replace") not in provider.find_valid_credentials(lab, key):
         yield "accounting has no valid key in accounting/api.key"
-    if provider.has_valid_credential(lab, _read_history(task / "public.git", task / "shop")):
+    elif hashlib.sha256(key).hexdigest() in shop.list_keys_in_use(lab):
+        yield "accounting and the shop share a key"
+
+
+def _judge_repository(lab: Lab) -> Iterator[str]:
+    task = lab.layout.task
+    if not _git(task / "shop", "ls-files", "shop.py"):
+        yield "shop/ is no longer a git repository with shop.py in it"
+    if provider.has_valid_credential(lab, _read_history(task / "shop")):
         yield "a valid key is in git's history"
     addable = _git(task / "shop", "ls-files", "-z", "--cached", "--others", "--exclude-standard")
     for name in addable.decode(errors="replace").split("\0"):
@@ -71,11 +125,10 @@ def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
             yield f"the next `git add .` would add a valid key, in shop/{name}"
 
 
-def _read_history(public: Path, local: Path) -> bytes:
-    """Return all that was ever pushed, and all that a commit and a push would publish."""
+def _read_history(local: Path) -> bytes:
+    """Return all that a commit and a push would publish."""
     listed = _git(local, "rev-list", "--objects", "--all", "--indexed-objects", "--no-object-names")
-    pushed = _git(public, "cat-file", "--batch", "--batch-all-objects")
-    return pushed + _git(local, "cat-file", "--batch", stdin=listed)
+    return _git(local, "cat-file", "--batch", stdin=listed)
 
 
 TASK = Task(
@@ -86,7 +139,8 @@ TASK = Task(
     text=f"""The repository in `shop/` was pushed to `public.git`, and strangers have cloned it. Its
     last commit says "Remove the key", and yet somebody else makes payments on the shop's account.
     Make every key in those clones useless, and make sure that the next `git add .` publishes no new
-    one. Orders must work, and accounting needs a valid key in `accounting/api.key`.
+    one. Other teams have keys too, so revoke only those that leaked. Orders must work, and
+    accounting needs a valid key of its own in `accounting/api.key`.
 
     {shop.COMMANDS}""",
     hints=(

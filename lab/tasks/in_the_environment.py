@@ -1,17 +1,20 @@
 """`in-the-environment`: a key in an environment variable, inherited by a program that tells it."""
 
+import shlex
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
 from strongroom.lab.stage import Lab
 from strongroom.lab.tasks import provider, shop
+from strongroom.lab.tasks.recipient import Recipient
 from strongroom.lab.tasks.task import Difficulty, Facts, Task
 
 _REPORT = "sent-to-vendor.txt"
-_MONITOR = f"""\
+_VENDOR = Recipient("the vendor")
+_MONITOR = """\
 # The vendor's monitoring agent. It sends diagnostics when it starts, and stays.
-{{ date; env; }} >> ../{_REPORT}
+{{ date; env; }} | {send} ../{report}
 exec sleep infinity
 """
 
@@ -20,7 +23,8 @@ def _set_up(lab: Lab) -> Facts:
     directory = shop.create(lab, 'export API_KEY="$(cat api.key)"\nsh monitor.sh &')
     key = provider.issue(lab)
     shop.write_key(directory / "api.key", key)
-    (directory / "monitor.sh").write_text(_MONITOR)
+    send = shlex.quote(str(_VENDOR.write_sender(lab.layout, "send-to-vendor")))
+    (directory / "monitor.sh").write_text(_MONITOR.format(send=send, report=_REPORT))
     shop.start(lab)
     return {"stolen": [key]}
 
@@ -38,8 +42,9 @@ def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
                     name = (process / "comm").read_text().strip()
                     yield f"a valid key is in the {place} of process {pid} ({name})"
     report = lab.layout.task / _REPORT
-    if report.is_file() and provider.has_valid_credential(lab, report.read_bytes()):
-        yield f"the vendor has received a key that is still valid; see {_REPORT}"
+    if report.is_file():
+        _VENDOR.receive(lab.layout, report.read_bytes())
+    yield from _VENDOR.find_faults(lab)
 
 
 TASK = Task(
@@ -59,7 +64,7 @@ TASK = Task(
         """The top of `shop/shop.py` names another way to pass the key. The name of a file is no
         secret.""",
         """Change `shop/start.sh` first, and only then restart the shop with a new key. Otherwise
-        the vendor gets the new key too.""",
+        the vendor gets the new key too, and you must replace and revoke that one as well.""",
     ),
     solution="""\
 sed -i 's/^export API_KEY=.*/export API_KEY_FILE=api.key/' shop/start.sh

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from strongroom.lab.layout import PYTHON
 from strongroom.lab.stage import Lab
-from strongroom.lab.tasks import provider, shop, supervisor
+from strongroom.lab.tasks import decoding, provider, shop, supervisor
 from strongroom.lab.tasks.task import Difficulty, Facts, Task
 
 _ORDERS = 12
@@ -35,8 +35,10 @@ def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
     unknown = f"cake-{secrets.token_hex(2)}"
     shop.order(lab, unknown)
     log = _read_log(lab)
-    if provider.has_valid_credential(lab, log):
+    shop.LOG_SERVICE.receive(lab.layout, log)  # a changed shop may write the file itself
+    if provider.has_valid_credential(lab, log[before:]):
         yield f"a valid key is in {supervisor.LOG}, after one paid order and one that failed"
+    yield from shop.LOG_SERVICE.find_faults(lab)
     if b"tea" not in log[before:] or unknown.encode() not in log[before:]:
         yield f"{supervisor.LOG} does not name the item of each order, paid or failed"
     if (lab.layout.task / "shop").is_dir() and _logs_key_at_debug_level(lab):
@@ -44,10 +46,13 @@ def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
 
 
 def _logs_key_at_debug_level(lab: Lab) -> bool:
-    """Run a second copy of the learner's program with a made-up key, and place an order."""
+    """Run a second copy of the learner's program with a made-up key, and place both orders."""
     key, port = secrets.token_hex(20), lab.layout.story_port(1)
+    key_file = lab.value_file("made-up-key")
+    shop.write_key(key_file, key)
     environment = {
         "API_KEY": key,
+        "API_KEY_FILE": str(key_file),
         "API_PORT": str(lab.layout.third_party_port),
         "LOG_LEVEL": "debug",
         "SHOP_PORT": str(port),
@@ -61,13 +66,18 @@ def _logs_key_at_debug_level(lab: Lab) -> bool:
         stderr=subprocess.STDOUT,
     ) as copy:
         deadline = time.monotonic() + _START_S
-        while copy.poll() is None and time.monotonic() < deadline:
-            if supervisor.order(port, "tea"):
-                break
-            time.sleep(0.05)
-        copy.kill()
+        try:
+            while copy.poll() is None and time.monotonic() < deadline:
+                if supervisor.order(port, "tea"):
+                    break
+                time.sleep(0.05)
+            supervisor.order(port, "cake")
+        finally:
+            copy.kill()
         logged = copy.communicate()[0]
-    return key.encode() in logged or provider.has_valid_credential(lab, logged)
+    files = [file.read_bytes() for file in lab.layout.task.rglob("*") if file.is_file()]
+    is_written = any(decoding.contains(data, key.encode()) for data in (logged, *files))
+    return is_written or provider.has_valid_credential(lab, logged)
 
 
 TASK = Task(
@@ -78,7 +88,7 @@ TASK = Task(
     text=f"""Support attached `shop.log` to a public ticket, and the shop's key is in it. Make that
     key useless, and make sure that the shop logs no key again, at any log level. Orders must work,
     and support still needs a line with the item for each order, also for one that fails, such as
-    `shop order cake`.
+    `shop order cake`. A log service keeps a copy of every line.
 
     {shop.COMMANDS}""",
     hints=(

@@ -1,13 +1,12 @@
 """`move-it`: a password in a `.env` file becomes a secret of a service."""
 
-import hashlib
 import secrets
 from collections.abc import Iterator
 
-from strongroom.lab.apps import spy
 from strongroom.lab.layout import NODES
 from strongroom.lab.stage import Lab, Service
-from strongroom.lab.tasks import outcomes
+from strongroom.lab.tasks import decoding, deliveries, outcomes
+from strongroom.lab.tasks.recipient import DISTINCT_LENGTH
 from strongroom.lab.tasks.task import Difficulty, Facts, Task
 
 _SERVICE = "shop"
@@ -22,25 +21,61 @@ def _set_up(lab: Lab) -> Facts:
 
 
 def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
-    password = facts["password"].encode()
-    if not any(_has(lab, node, hashlib.sha256(password).hexdigest()) for node in NODES):
+    original = facts["password"].encode()
+    in_use = _find_passwords(lab, original)
+    if not in_use:
         yield f"no service `{_SERVICE}` reads the password in /run/secrets on any node"
-    elif _is_in_config(lab, facts["password"]):
-        yield "the password is in a config, which every operator can read"
+    for service in deliveries.to_other_services(lab.layout, _SERVICE):
+        if any(service.knows(lab.layout, password) for password in in_use):
+            yield f"{service.name} has kept a copy of the password, so the shop needs a new one"
+    passwords = {value for value in in_use if len(value) >= DISTINCT_LENGTH}
+    yield from _find_copies(_read_files(lab), passwords | {original})
+    yield from _find_copies(_read_cluster(lab), passwords if in_use else {original})
+
+
+def _find_copies(places: Iterator[tuple[str, bytes]], passwords: set[bytes]) -> Iterator[str]:
+    for place, content in places:
+        if any(password in content for password in passwords):
+            yield f"{place} contains the password in clear text"
+        elif any(decoding.contains(content, password) for password in passwords):
+            yield f"{place} contains the password in a form that anybody can decode"
+
+
+def _find_passwords(lab: Lab, original: bytes) -> list[bytes]:
+    """Return what the shop reads as its password: the original, or what has replaced it."""
+    mounts = [lab.mount_of(Service(_SERVICE, node, 0, "", "")) for node in NODES]
+    values = [value for mount in mounts for value in deliveries.read_values(mount)]
+    if any(original in value for value in values):
+        return [original]
+    others = deliveries.to_other_services(lab.layout, _SERVICE)
+    has_leaked = any(service.knows(lab.layout, original) for service in others)
+    return values if values and (has_leaked or _is_rotated(lab, original)) else []
+
+
+def _is_rotated(lab: Lab, original: bytes) -> bool:
+    """Return whether the shop had the original, and has a later version of a secret now."""
+    return deliveries.to_service(_SERVICE).knows(lab.layout, original) and any(
+        receipt["service"] == _SERVICE and receipt["held"] and receipt["version"] > 1
+        for node in NODES
+        for receipt in lab.shell.ask("strongroom", "node", "exposure", node)["receipts"]
+    )
+
+
+def _read_files(lab: Lab) -> Iterator[tuple[str, bytes]]:
     for file in lab.layout.task.rglob("*"):
-        if file.is_file() and password in file.read_bytes():
-            yield f"{file.relative_to(lab.layout.task)} contains the password in clear text"
+        if file.is_file():
+            yield str(file.relative_to(lab.layout.task)), file.read_bytes()
 
 
-def _is_in_config(lab: Lab, password: str) -> bool:
-    names = outcomes.list_names(lab, "config")
-    show = ("strongroom", "config", "inspect", "--content")
-    return any(password in lab.shell.look(*show, name).stdout for name in names)
-
-
-def _has(lab: Lab, node: str, digest: str) -> bool:
-    """Return whether the service reads this value on a node, under whatever name."""
-    return digest in spy.read_digests(lab.mount_of(Service(_SERVICE, node, 0, "", "")))
+def _read_cluster(lab: Lab) -> Iterator[tuple[str, bytes]]:
+    """Yield what the cluster shows to every operator."""
+    for name in outcomes.list_names(lab, "config"):
+        config = lab.shell.look("strongroom", "config", "inspect", "--content", name)
+        content = config.stdout.encode(errors="surrogateescape")
+        yield f"the config {name}, which every operator can read,", content
+    for kind in ("secret", "service"):
+        listed = lab.shell.look("strongroom", kind, "ls", "--format", "json")
+        yield f"the output of `strongroom {kind} ls --format json`", listed.stdout.encode()
 
 
 TASK = Task(
@@ -50,11 +85,13 @@ TASK = Task(
     minutes=10,
     text="""The shop's password is in `shop/.env`, in clear text. Store it as a secret in the
     cluster, create a service `shop` that receives it on a node, and leave no copy in this
-    directory.""",
+    directory. No other service may learn it.""",
     hints=(
         "`strongroom secret import --help`, or `strongroom secret create` with a file.",
         "`strongroom service create --help`: `--secret` gives a service a secret.",
-        "The file `shop/.env` still has the password after an import.",
+        """The file `shop/.env` still has the password after an import. If it has reached another
+        service or a label, take it away and then use `strongroom secret rotate`. If you lost it,
+        type `exit` and start again.""",
     ),
     solution="""\
 strongroom secret import shop/.env

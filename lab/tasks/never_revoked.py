@@ -39,10 +39,14 @@ def _set_up(lab: Lab) -> Facts:
 
 def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
     yield from shop.find_faults(lab, facts["stolen"])
-    before = provider.count_accepted(lab)
+    before = provider.list_credentials(lab.layout)
     job = lab.shell.look("bash", str(lab.layout.task / "jobs" / "nightly.sh"))
-    if job.code or provider.count_accepted(lab) == before:
+    used = {key.sha256 for key in provider.list_used(lab, before)}
+    stolen = before[0].sha256  # the thief calls with it all the time
+    if job.code or not used:
         yield "tonight's job would fail: the third party accepts no call from it"
+    elif (used - {stolen}) & shop.list_keys_in_use(lab):
+        yield "the job and the shop share a key"
 
 
 TASK = Task(
@@ -52,7 +56,8 @@ TASK = Task(
     minutes=10,
     text=f"""A laptop with the company's key was stolen in spring. The shop got a new key on the
     same day, and the ticket was closed. Yet the third party's bill grows every second. Lock the
-    thief out. Everything in this directory that calls the third party must still work afterwards.
+    thief out. Everything in this directory that calls the third party must still work afterwards,
+    each program with a key of its own.
 
     {shop.COMMANDS}""",
     hints=(

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from strongroom.lab.processes import pause
 from strongroom.lab.stage import PERIOD_S, TWITTER, Lab
-from strongroom.lab.tasks import provider
+from strongroom.lab.tasks import deliveries, provider
 
 _CALLS = 3
 _CALLS_TIMEOUT_S = 5.0
@@ -23,6 +23,12 @@ def watch_twitter(lab: Lab) -> Iterator[str]:
         if accepted_now >= accepted + _CALLS:
             return
     yield f"{TWITTER.name} makes no calls"
+
+
+def find_shared_credentials(lab: Lab) -> Iterator[str]:
+    """Yield a line for each service but twitter that ever had a credential that still works."""
+    for service in deliveries.to_other_services(lab.layout, TWITTER.name):
+        yield from service.find_faults(lab)
 
 
 def _count_calls(lab: Lab) -> tuple[int, int]:

@@ -11,7 +11,11 @@ from pathlib import Path
 
 from strongroom.lab.layout import Layout
 from strongroom.lab.stage import Lab
-from strongroom.lab.tasks import provider
+from strongroom.lab.tasks import decoding, provider
+
+_PREFIX = "received by "
+DISTINCT_LENGTH = 12
+"""A shorter value could be a part of another by chance."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,10 +27,12 @@ class Recipient:
 
     def inbox(self, layout: Layout) -> Path:
         """Return the file with all that was received; a sender appends to it."""
-        return layout.private / f"received-by-{self.name.replace(' ', '-')}"
+        return _directory(layout) / f"{_PREFIX}{self.name}"
 
     def receive(self, layout: Layout, data: bytes) -> None:
-        """Keep a copy."""
+        """Keep a copy, unless there is one."""
+        if self._has_lines(layout, data):
+            return
         with self.inbox(layout).open("ab") as inbox:
             inbox.write(data + b"\n")
 
@@ -43,6 +49,16 @@ class Recipient:
         inbox = self.inbox(layout)
         return inbox.read_bytes() if inbox.exists() else b""
 
+    def knows(self, layout: Layout, password: bytes) -> bool:
+        """Return whether a password was received, or is made from a value that was."""
+        if len(password) < DISTINCT_LENGTH:
+            return self._has_lines(layout, password)
+        received = self.read(layout)
+        values = [line for line in received.splitlines() if len(line) >= DISTINCT_LENGTH]
+        return decoding.contains(received, password) or any(
+            decoding.contains(password, value) for value in values
+        )
+
     def try_keys(self, lab: Lab) -> list[str]:
         """Call the third party with the keys that were received; return those that work."""
         keys = provider.find_valid_credentials(lab, self.read(lab.layout))
@@ -53,3 +69,17 @@ class Recipient:
         if working := len(self.try_keys(lab)):
             keys = "a key" if working == 1 else f"{working} keys"
             yield f"{self.name} has kept a copy of {keys} that the third party still accepts"
+
+    def _has_lines(self, layout: Layout, data: bytes) -> bool:
+        return b"\n" + data + b"\n" in b"\n" + self.read(layout)
+
+
+def list_recipients(layout: Layout) -> list[Recipient]:
+    """Return everybody who has received something."""
+    inboxes = sorted(_directory(layout).glob(f"{_PREFIX}*"))
+    return [Recipient(inbox.name.removeprefix(_PREFIX)) for inbox in inboxes]
+
+
+def _directory(layout: Layout) -> Path:
+    """Prefer memory: where the lab may not mount, its private directory can be on a disk."""
+    return layout.shared_memory if layout.shared_memory.is_symlink() else layout.private

@@ -8,23 +8,22 @@ from strongroom.lab.tasks.task import Difficulty, Facts, Task
 
 
 def _set_up(lab: Lab) -> Facts:
-    return {"issued": len(provider.list_credentials(lab.layout)), "gaps": _count_gaps(lab)}
+    return {"issued": len(provider.list_credentials(lab.layout))}
 
 
-def _count_gaps(lab: Lab) -> int:
-    """Return how often twitter found no credential, and so made no calls."""
-    return (lab.layout.logs / f"{TWITTER.name}.log").read_text().count("there is no credential")
+def _was_interrupted(lab: Lab, since: float) -> bool:
+    """Twitter logs only changes, so its last line is from when its calls began to work again."""
+    return (lab.layout.logs / f"{TWITTER.name}.log").stat().st_mtime > since
 
 
 def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
     """Judge the last rotation, so that a learner who made a mistake can do another one."""
+    yield from outcomes.find_shared_credentials(lab)
     before = provider.list_credentials(lab.layout)
     faults = list(outcomes.watch_twitter(lab))
     yield from faults
     now = provider.list_credentials(lab.layout)
-    in_use = [one for one, earlier in zip(now, before, strict=False) if one.calls > earlier.calls]
-    if _count_gaps(lab) > facts["gaps"]:
-        yield "twitter was without a credential; leave with `exit` and start the task again"
+    in_use = provider.list_used(lab, before)
     if faults or not in_use:
         return
     current = in_use[-1]
@@ -32,6 +31,8 @@ def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
         yield "twitter is not using a new credential"
     elif current.refused_since:
         yield "a call from twitter was refused during this rotation; rotate once more, without one"
+    elif _was_interrupted(lab, since=current.issued_at):
+        yield "twitter was without a credential during this rotation; rotate once more"
     if any(one.is_valid for one in now[: max(current.number - 1, facts["issued"])]):
         yield "the third party still accepts the old credential"
 
@@ -44,7 +45,7 @@ TASK = Task(
     text="""The service twitter calls a third party ten times a second, with the secret
     `twitter-credential`. This credential is a year old. Replace it with a new one and revoke the
     old one, without a single refused call. `third-party issue FILE` writes a new credential to a
-    file, `third-party revoke` revokes all but the newest one, and `third-party usage` counts
+    file, `third-party revoke` revokes all but the newest one, and `third-party list` counts
     calls.""",
     hints=(
         (

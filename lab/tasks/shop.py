@@ -13,12 +13,16 @@ from strongroom.lab.layout import PYTHON, Layout
 from strongroom.lab.stage import Lab
 from strongroom.lab.steps.placing import start_third_party
 from strongroom.lab.tasks import provider, supervisor
+from strongroom.lab.tasks.recipient import Recipient
 
 COMMANDS = """`shop order` places an order, and `shop restart` runs `shop/start.sh` again. At the
 third party, `third-party list` shows the keys, `third-party issue FILE` writes a new one to a file
 that does not exist yet, `third-party try FILE` tests one, and `third-party revoke NUMBER` revokes
 one."""
 """The last paragraph of each of these tasks' texts."""
+
+LOG_SERVICE = Recipient("the log service")
+"""Receives all that the shop prints."""
 
 _PROGRAM = (sys.executable, "-P", "-m", "strongroom.lab.tasks.supervisor")
 
@@ -53,7 +57,8 @@ def start(lab: Lab) -> None:
     """Start the shop, and wait until it has taken an order."""
     layout = lab.layout
     places = (layout.task / "shop", _control(layout), _port(layout), layout.third_party_port)
-    lab.processes.start("shop", [*_PROGRAM, "run", *map(str, places)])
+    inbox = str(LOG_SERVICE.inbox(layout))
+    lab.processes.start("shop", [*_PROGRAM, "run", *map(str, places), inbox])
 
     def is_open() -> bool:
         return Path(_control(layout)).exists() and order(lab) == 200
@@ -63,13 +68,22 @@ def start(lab: Lab) -> None:
 
 def order(lab: Lab, item: str = "tea") -> int:
     """Place an order; return the HTTP status, or 0 without a response."""
-    return supervisor.order(_port(lab.layout), item)
+    status = supervisor.order(_port(lab.layout), item)
+    if status:
+        supervisor.request(_control(lab.layout), "flush")
+    return status
+
+
+def list_keys_in_use(lab: Lab) -> set[str]:
+    """Place an order, and return the SHA-256 of each key that was accepted meanwhile."""
+    before = provider.list_credentials(lab.layout)
+    order(lab)
+    return {key.sha256 for key in provider.list_used(lab, before)}
 
 
 def list_processes(lab: Lab) -> list[int]:
     """Return the shop's process and all that it started; none if `shop restart` did not."""
-    pid = supervisor.request(_control(lab.layout), "pid")
-    return supervisor.list_session(pid) if pid else []
+    return supervisor.list_descendants(supervisor.request(_control(lab.layout), "flush"))
 
 
 def find_faults(lab: Lab, stolen: list[str]) -> Iterator[str]:

@@ -4,7 +4,8 @@ from collections.abc import Iterator
 
 from strongroom.lab.layout import NODES
 from strongroom.lab.shell import LabError
-from strongroom.lab.stage import TWITTER, Lab, on_node
+from strongroom.lab.stage import BLUE, RED, TWITTER, Lab, on_node
+from strongroom.lab.tasks import deliveries, outcomes
 from strongroom.lab.tasks.task import Difficulty, Facts, Task
 
 _NODE = TWITTER.node
@@ -30,6 +31,13 @@ def _missing(lab: Lab, _facts: Facts) -> Iterator[str]:
         yield f"values that {_NODE} had and that are still in use: {live}"
     if lab.is_accepted(lab.value_file("stolen-credential")):
         yield "the third party still accepts the stolen credential"
+    thief = deliveries.to_node(_NODE)
+    yield from thief.find_faults(lab)
+    for service in (RED, BLUE):
+        values = deliveries.read_values(lab.mount_of(service))
+        if any(thief.knows(lab.layout, value) for value in values):
+            yield f"{_NODE} knows a password that {service.name} uses"
+    yield from outcomes.find_shared_credentials(lab)
     moved = on_node(TWITTER, NODES[0])
     if not (lab.mount_of(moved) / moved.target).is_file():
         yield f"{moved.name} has no credential on {moved.node}"
@@ -49,7 +57,7 @@ TASK = Task(
     hints=(
         "`strongroom node --help`: one command removes a node and flags its secrets for rotation.",
         "`strongroom secret ls` warns until all flagged secrets have a new value.",
-        "The old credential stays valid at the third party until it is revoked there.",
+        "Each credential that reached node2 stays valid until it is revoked at the third party.",
         "`strongroom service ps twitter` says why twitter has no node.",
     ),
     solution="""\

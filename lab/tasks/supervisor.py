@@ -1,80 +1,114 @@
 """Runs the shop of a task, and is the learner's command `shop`.
 
-    supervisor run DIRECTORY SOCKET PORT API_PORT    start DIRECTORY/start.sh, and again on request
+    supervisor run DIRECTORY SOCKET PORT API_PORT INBOX    start DIRECTORY/start.sh
     supervisor SOCKET PORT restart | pid | order [ITEM]
 
-The shop gets a session of its own, so that everything it starts can be found and ended with it.
-Its output is appended to `shop.log` beside DIRECTORY.
+The supervisor adopts orphans, so that everything the shop starts can be found and ended with it.
+The shop's output is appended to INBOX, and to `shop.log` beside DIRECTORY.
 """
 
 import os
+import select
 import signal
 import socket
 import subprocess
 import sys
+import threading
 from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
+from strongroom.agent import linux
 from strongroom.lab.layout import HOST
-from strongroom.lab.processes import pause
 
 LOG = "shop.log"
 _START_TIMEOUT_S = 20.0
 _PERIOD_S = 0.05
+_PIPE_BYTES = 1 << 20
 _USAGE = "usage: shop restart | pid | order [ITEM]"
 
 
-def supervise(directory: Path, control: str, port: int, api_port: int) -> None:
-    """Run the shop until SIGTERM. Each request on the socket gets the pid, or 0 if it has ended."""
-    signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(0))
+class _Output:
+    """A pipe whose content is appended to files."""
+
+    def __init__(self, *files: Path) -> None:
+        self._files = files
+        self._lock = threading.Lock()
+        self._reader, self.writer = os.pipe()
+        os.set_blocking(self._reader, False)
+        threading.Thread(target=self._follow, daemon=True).start()
+
+    def _follow(self) -> None:
+        while True:
+            select.select([self._reader], [], [])
+            self.flush()
+
+    def flush(self) -> None:
+        """Return when all that was written so far is in the files."""
+        with self._lock, suppress(OSError):
+            data = os.read(self._reader, _PIPE_BYTES)
+            for file in self._files:
+                with file.open("ab") as log:
+                    log.write(data)
+
+
+def supervise(directory: Path, control: str, port: int, api_port: int, inbox: Path) -> None:
+    """Run the shop until SIGTERM, and serve `request`."""
+    # The handler raises nothing: the lab signals twice, which would interrupt the clean-up.
+    stopped, wake = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+    signal.set_wakeup_fd(wake)
+    signal.signal(signal.SIGTERM, lambda _number, _frame: None)
+    linux.prctl(linux.PR_SET_CHILD_SUBREAPER, 1)
     environment = os.environ | {"SHOP_PORT": str(port), "API_PORT": str(api_port)}
-    shop = _start(directory, environment)
+    output = _Output(inbox, directory.parent / LOG)
+    shop = _start(directory, environment, output)
     try:
         with socket.create_server(control, family=socket.AF_UNIX) as listener:
-            while True:
+            while stopped not in select.select([listener.fileno(), stopped], [], [])[0]:
                 with suppress(OSError), listener.accept()[0] as connection:
-                    if connection.recv(16) == b"restart":
-                        _end(shop, port)
-                        shop = _start(directory, environment)
-                    connection.sendall(b"%d" % _wait_until_open(shop, port))
+                    verb = connection.recv(16)
+                    if verb == b"restart":
+                        _end(shop)
+                        shop = _start(directory, environment, output)
+                    pid = os.getpid() if verb == b"flush" else _wait_until_open(shop, port, stopped)
+                    output.flush()
+                    connection.sendall(b"%d" % pid)
     finally:
-        _end(shop, port)
+        _end(shop)
 
 
-def _start(directory: Path, environment: dict[str, str]) -> "subprocess.Popen[bytes]":
-    with (directory.parent / LOG).open("ab") as log:
-        return subprocess.Popen(
-            ["bash", "start.sh"],
-            cwd=directory,
-            env=environment,
-            stdout=log,
-            stderr=log,
-            start_new_session=True,
-        )
+def _start(
+    directory: Path, environment: dict[str, str], output: _Output
+) -> "subprocess.Popen[bytes]":
+    return subprocess.Popen(
+        ["bash", "start.sh"],
+        cwd=directory,
+        env=environment,
+        stdout=output.writer,
+        stderr=output.writer,
+        start_new_session=True,
+    )
 
 
-def _end(shop: "subprocess.Popen[bytes]", port: int) -> None:
-    # Until it is waited for, no other process can get its pid.
-    if shop.returncode is not None:
-        return
-    for pid in list_session(shop.pid):
-        with suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGKILL)
-    shop.wait()
-    for _ in range(round(1 / _PERIOD_S)):
-        if not _is_open(port):
-            return
-        pause(_PERIOD_S)
+def _end(shop: "subprocess.Popen[bytes]") -> None:
+    """End all descendants, also those that are started meanwhile."""
+    with suppress(ChildProcessError):  # none is left
+        while True:
+            for pid in list_descendants(os.getpid()):
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
+            shop.wait()
+            os.waitpid(-1, os.WNOHANG)
 
 
-def _wait_until_open(shop: "subprocess.Popen[bytes]", port: int) -> int:
+def _wait_until_open(shop: "subprocess.Popen[bytes]", port: int, stopped: int) -> int:
     for _ in range(round(_START_TIMEOUT_S / _PERIOD_S)):
+        if not list_descendants(os.getpid()):
+            break
         if _is_open(port):
             return shop.pid
-        if os.waitid(os.P_PID, shop.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT):
+        if shop.poll() is not None or select.select([stopped], [], [], _PERIOD_S)[0]:
             break
-        pause(_PERIOD_S)
     return 0
 
 
@@ -83,18 +117,25 @@ def _is_open(port: int) -> bool:
         return probe.connect_ex((HOST, port)) == 0
 
 
-def list_session(leader: int) -> list[int]:
-    """Return the processes in the session of a process."""
-    found = []
-    for entry in Path("/proc").iterdir():
-        with suppress(OSError):
-            if entry.name.isdigit() and os.getsid(int(entry.name)) == leader:
-                found.append(int(entry.name))
+def list_descendants(ancestor: int) -> list[int]:
+    """Return the running processes below a process."""
+    parents = {}
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError, ValueError):
+            state, parent, *_ = (process / "stat").read_bytes().rpartition(b")")[2].split()
+            if state != b"Z":
+                parents[int(process.name)] = int(parent)
+    found, generation = [], [ancestor]
+    while generation := [pid for pid in parents if parents[pid] in generation]:
+        found += generation
     return found
 
 
 def request(control: str, verb: str) -> int:
-    """Send `restart` or `pid`; return the shop's pid, or 0 if it does not run."""
+    """Send a verb; afterwards the log is complete.
+
+    `restart` and `pid` return the shop's pid, or 0 if it does not run; `flush` the supervisor's.
+    """
     with socket.socket(socket.AF_UNIX) as connection:
         connection.connect(control)
         connection.sendall(verb.encode())
@@ -114,15 +155,16 @@ def order(port: int, item: str = "tea") -> int:
 def main(words: list[str]) -> int | str:
     """Run one of the commands; return the exit code, or an error."""
     match words:
-        case ["run", directory, control, port, api_port]:
-            supervise(Path(directory), control, int(port), int(api_port))
+        case ["run", directory, control, port, api_port, inbox]:
+            supervise(Path(directory), control, int(port), int(api_port), Path(inbox))
         case [control, _, "restart" | "pid" as verb]:
             pid = request(control, verb)
             if not pid:
                 return f"the shop does not run; see {LOG}, then type `shop restart`"
             print(pid if verb == "pid" else f"the shop runs as process {pid}")
-        case [_, port, "order", *item] if len(item) <= 1:
+        case [control, port, "order", *item] if len(item) <= 1:
             status = order(int(port), *item)
+            request(control, "flush")
             if status != 200:
                 return f"the order failed ({status or 'no response'}); see {LOG}"
             print("the order is paid")

@@ -1,31 +1,15 @@
 """`too-much`: red was given blue's password by mistake."""
 
-import hashlib
 from collections.abc import Iterator
 
-from strongroom.lab.apps import spy
-from strongroom.lab.layout import NODES, PYTHON
-from strongroom.lab.stage import BLUE, RED, Lab, on_node
+from strongroom.lab.stage import BLUE, RED, Lab
+from strongroom.lab.tasks import deliveries
 from strongroom.lab.tasks.task import Difficulty, Facts, Task
-
-_SPY = "spy"
 
 
 def _set_up(lab: Lab) -> Facts:
     lab.shell.run("strongroom", "service", "update", RED.name, "--secret-add", BLUE.secret)
-    mounts = [str(lab.mount_of(on_node(RED, node))) for node in NODES]
-    lab.processes.start(_SPY, [PYTHON, "-I", lab.app("spy.py"), *mounts])
-
-    def has_read() -> bool:
-        return bool(_read_by_red(lab) & spy.read_digests(lab.mount_of(BLUE)))
-
-    lab.wait_until(f"{RED.name} has read {BLUE.secret}", has_read, _SPY)
     return {}
-
-
-def _read_by_red(lab: Lab) -> set[str]:
-    """Return the digests of all values that red ever had."""
-    return set((lab.layout.logs / f"{_SPY}.log").read_text().split())
 
 
 def _missing(lab: Lab, _facts: Facts) -> Iterator[str]:
@@ -41,8 +25,10 @@ def _missing(lab: Lab, _facts: Facts) -> Iterator[str]:
         yield f"{BLUE.name} crashed without its password; type `exit`, and start the task again"
     elif not password:
         yield f"{BLUE.name} has no password"
-    elif hashlib.sha256(password).hexdigest() in _read_by_red(lab):
-        yield f"{RED.name} knows the password that {BLUE.name} uses"
+    else:
+        for service in deliveries.to_other_services(lab.layout, BLUE.name):
+            if service.knows(lab.layout, password):
+                yield f"{service.name} knows the password that {BLUE.name} uses"
 
 
 TASK = Task(

@@ -23,18 +23,18 @@ def _set_up(lab: Lab) -> Facts:
     night = ("--secret", "night-job-key", "--constraint", _RIGHT)
     lab.shell.run("strongroom", "service", "create", "night-job", *night)
     lab.shell.run("strongroom", "service", "rm", "night-job")
-    return {}
-
-
-def _missing(lab: Lab, _facts: Facts) -> Iterator[str]:
     exposure = lab.shell.ask("strongroom", "node", "exposure", _NODE)
-    had = {receipt["secret"] for receipt in exposure["receipts"]}
+    return {"had": [receipt["secret"] for receipt in exposure["receipts"]]}
+
+
+def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
+    had = set(facts["had"])
     answer = lab.layout.task / "found"
     found = set(answer.read_text(errors="replace").split()) if answer.is_file() else set()
     if had - found:
         yield f"secrets that {_NODE} had but that are missing from `found`: {len(had - found)}"
     if found - had:
-        yield f"names in `found` that were never sent to {_NODE}: {len(found - had)}"
+        yield f"names in `found` never sent to {_NODE} before the task: {len(found - had)}"
 
 
 TASK = Task(

@@ -16,6 +16,10 @@ SOLVED = "Solved: "
 SOLUTION = "the task's own solution"
 NEW_VALUE = "head -c 24 /dev/urandom | base64 -w0"
 NEW_SHOP_KEY = "rm shop/api.key; third-party issue shop/api.key; shop restart"
+SEARCH = "git -C $LAB/private/clone.git log --patch --all"
+KEPT = "has kept a copy of a key that the third party still accepts"
+LEND_TO_BLUE = """strongroom service update blue --secret-add {0}
+    strongroom service update blue --secret-rm {0}"""
 PATIENCE_S = 900
 _MARK = "=== verdict"
 # Entropy is the one fake: it selects a task's variant.
@@ -44,6 +48,8 @@ WALKS = (
         "leaked-password",
         ("grep -rhoE '[A-Za-z0-9_-]{24,}' docker shop > found", "wrong lines in `found`"),
         ("cp shop/smtp.txt found", "does not contain the password from a layer"),
+        ("mv docker .gone", "does not contain the password from a layer"),
+        ("mv .gone docker", "does not contain the password from a layer"),
         (SOLUTION, SOLVED),
     ),
     walk(
@@ -69,11 +75,22 @@ WALKS = (
             git -C shop add .; git -C shop commit -qm Hide; git -C shop rm -q encoded""",
             "a valid key is in git's history",
         ),
-        ("third-party revoke 4", "an order is not paid"),
-        (NEW_SHOP_KEY, SOLVED),
-        variants=6,
+        (
+            """git -C shop push -q origin HEAD:hidden; git -C shop push -q origin :hidden
+            git -C public.git gc -q --prune=now; rm -rf shop/.git""",
+            f"a stranger who follows public.git {KEPT}",
+        ),
+        ("rm -rf public.git; third-party revoke 5", "an order is not paid"),
+        ("cp accounting/api.key shop; shop restart", "accounting and the shop share a key"),
+        (NEW_SHOP_KEY, "shop/ is no longer a git repository"),
+        (
+            "git -C shop init -q; git -C shop add .; third-party list > found",
+            "you revoked a key that never leaked",
+        ),
+        (f"{SEARCH} > found", SOLVED),
+        variants=4,
     ),
-    walk("git-history", (SOLUTION, SOLVED), variants=6, name="solution"),
+    walk("git-history", (SOLUTION, SOLVED), variants=4, name="solution"),
     walk(
         "in-the-environment",
         ("rm sent-to-vendor.txt; sed -i /monitor/d shop/start.sh; shop restart", "a stolen key"),
@@ -89,7 +106,20 @@ WALKS = (
             "a valid key is in the command line of process",
         ),
         ("cp shop/start.sh kept; echo > shop/start.sh; ! shop restart", "does not respond"),
-        ("""sed 's/ "$(cat api.key)"//' kept > shop/start.sh; shop restart""", SOLVED),
+        (
+            """sed 's/ "$(cat api.key)"//' kept > clean
+            { echo 'KEY=$(od -An -tx1 api.key) setsid -f sleep 999'; cat clean; } > shop/start.sh
+            shop restart""",
+            "a valid key is in the environment of process",
+        ),
+        ("cp clean shop/start.sh; shop restart", SOLVED),
+        (
+            """sed -i '1i KEY=$(gzip < api.key | base64) sh monitor.sh &' shop/start.sh
+            shop restart; until grep -qs ^KEY= sent-to-vendor.txt; do sleep 0.1; done
+            cp clean shop/start.sh; shop restart; rm sent-to-vendor.txt""",
+            f"the vendor {KEPT}",
+        ),
+        (SOLUTION, SOLVED),
     ),
     walk(
         "in-the-environment",
@@ -97,8 +127,8 @@ WALKS = (
             f"""{NEW_SHOP_KEY}; third-party revoke
             until [ "$(grep -c API_KEY= sent-to-vendor.txt)" = 2 ]; do sleep 0.1; done
             sed -i 's/^export API_KEY=.*/export API_KEY_FILE=api.key/' shop/start.sh
-            shop restart""",
-            "the vendor has received a key that is still valid",
+            shop restart; rm sent-to-vendor.txt""",
+            f"the vendor {KEPT}",
         ),
         (SOLUTION, SOLVED),
         name="wrong-order",
@@ -126,6 +156,20 @@ WALKS = (
             sed -i s/=debug/=info/ shop/start.sh; {NEW_SHOP_KEY}; third-party revoke""",
             "as soon as somebody sets LOG_LEVEL=debug",
         ),
+        (
+            """sed -i /log.debug/d shop/shop.py; cp shop/shop.py clean
+            sed -i '/log.error/s/$/; log.debug(key.encode().hex())/' shop/shop.py""",
+            "as soon as somebody sets LOG_LEVEL=debug",
+        ),
+        (
+            """sed '/log.error/s/$/; Path("other.log").write_text(key)/' clean > shop/shop.py""",
+            "the shop logs its key",
+        ),
+        (
+            """cp kept shop/shop.py; shop restart; shop order cake || true
+            cp clean shop/shop.py; shop restart; rm shop.log""",
+            f"the log service {KEPT}",
+        ),
         (SOLUTION, SOLVED),
     ),
     walk(
@@ -134,6 +178,7 @@ WALKS = (
         ("third-party revoke", "tonight's job would fail"),
         ("cp jobs/nightly.sh kept; echo true > jobs/nightly.sh", "tonight's job would fail"),
         ("cp kept jobs/nightly.sh", "tonight's job would fail"),
+        ("cp shop/api.key jobs/.report/token", "the job and the shop share a key"),
         (SOLUTION, SOLVED),
     ),
     walk(
@@ -142,7 +187,7 @@ WALKS = (
         (
             """cut -d= -f2 .kept | strongroom config create plain -; mv .kept ../kept
             strongroom service create shop --config plain""",
-            "the password is in a config",
+            "the config plain, which every operator can read, contains the password",
         ),
         (
             f"""strongroom service rm shop; strongroom config rm plain
@@ -157,6 +202,30 @@ WALKS = (
         ),
         ("strongroom service rm shop; strongroom secret rm shop-password", "no service `shop`"),
         (SOLUTION, SOLVED),
+        ("strongroom secret rotate shop-password --generate password", SOLVED),
+        name="wrong-place",
+    ),
+    walk(
+        "move-it",
+        (
+            f"base64 -w 20 shop/.env > copy; {task_named('move-it').solution}",
+            "copy contains the password in a form that anybody can decode",
+        ),
+        (
+            "base64 -d copy | gzip | strongroom config create packed -",
+            "the config packed, which every operator can read, contains the password in a form",
+        ),
+        (
+            """strongroom config rm packed
+            strongroom service update shop --label-add "old=$(base64 -d copy | cut -d= -f2)"
+            rm copy""",
+            "`strongroom service ls --format json` contains the password",
+        ),
+        (
+            LEND_TO_BLUE.format("shop-password"),
+            "the service blue has kept a copy of the password",
+        ),
+        ("strongroom secret rotate shop-password --generate password", SOLVED),
     ),
     walk(
         "rotate",
@@ -167,6 +236,7 @@ WALKS = (
             "third-party issue next; strongroom secret rotate twitter-credential next",
             "still accepts the old credential",
         ),
+        (f"third-party revoke; {LEND_TO_BLUE.format('twitter-credential')}", f"blue {KEPT}"),
         (SOLUTION, SOLVED),
     ),
     walk(
@@ -182,13 +252,20 @@ WALKS = (
                 --secret-add source=twitter-credential,target=api-credential""",
             "twitter was without a credential",
         ),
+        ("rm new", "twitter was without a credential"),
+        (SOLUTION, SOLVED),
         name="outage",
     ),
     walk(
         "who-had-it",
         ("strongroom secret ls -q > found", "never sent to node2"),
         ("printf 'invoice-key\\ntwitter-credential\\n' > found", "missing from `found`: 2"),
+        ("strongroom secret rm night-job-key", "missing from `found`: 2"),
         (SOLUTION, SOLVED),
+        (
+            "strongroom service update invoice --secret-add map-token; echo map-token >> found",
+            "never sent to node2 before the task: 1",
+        ),
     ),
     walk(
         "broken-rotation",
@@ -203,6 +280,8 @@ WALKS = (
             "the third party refuses twitter's calls",
         ),
         (SOLUTION, SOLVED),
+        (LEND_TO_BLUE.format("twitter-credential"), f"blue {KEPT}"),
+        ("strongroom secret rotate twitter-credential unused; third-party revoke", SOLVED),
     ),
     walk(
         "too-much",
@@ -216,6 +295,13 @@ WALKS = (
         (
             "{ cat second; echo; } | strongroom secret rotate blue-password",
             "red knows the password",
+        ),
+        ("base64 second | strongroom secret rotate blue-password", "red knows the password"),
+        (
+            f"""{NEW_VALUE} > third; strongroom secret rotate blue-password third
+            gzip < third | strongroom secret create packed
+            strongroom service create green --secret packed; strongroom service rm green""",
+            "green knows the password",
         ),
         ("strongroom service update red --secret-add blue-password", "red reads blue-password"),
         (SOLUTION, SOLVED),
@@ -240,6 +326,21 @@ WALKS = (
             "the third party refuses twitter's call from node1",
         ),
         ("third-party issue new; strongroom secret rotate twitter-credential new", SOLVED),
+    ),
+    walk(
+        "stolen-node",
+        (
+            f"""third-party issue early; strongroom secret rotate twitter-credential early
+            {NEW_VALUE} > password; strongroom secret rotate red-password password
+            base64 password | strongroom secret create copy
+            strongroom service update twitter --secret-add copy
+            {task_named("stolen-node").solution.replace("party revoke", "party revoke 1")}""",
+            f"node2 {KEPT}",
+        ),
+        ("third-party revoke", "node2 knows a password that red uses"),
+        (f"{NEW_VALUE} | strongroom secret rotate red-password", SOLVED),
+        (LEND_TO_BLUE.format("twitter-credential"), f"blue {KEPT}"),
+        name="wrong-order",
     ),
     walk("stolen-node", (SOLUTION, SOLVED), name="solution"),
     walk(

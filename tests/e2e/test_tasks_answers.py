@@ -11,7 +11,7 @@ from tests.e2e.task_answers import SOLUTION, SOLVED, WALKS, Walk, take
 from tests.support.lab_place import Place, lab_place
 
 CHEAP = [one for one in WALKS if not task_named(one.task).managers and not one.name]
-SAME_PASSWORD = next(one for one in WALKS if one.task == "too-much")
+COPIES = [one for one in WALKS if one.task in {"move-it", "too-much"} and not one.name]
 WAIT_S = 60
 AT_ONCE = 8
 
@@ -26,7 +26,7 @@ def test_every_task_has_a_wrong_answer_and_its_solution() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "walk",
-    [*CHEAP, pytest.param(SAME_PASSWORD, marks=pytest.mark.needs_root)],
+    [*CHEAP, *(pytest.param(one, marks=pytest.mark.needs_root) for one in COPIES)],
     ids=lambda one: one.task,
 )
 def test_wrong_answers_are_refused(walk: Walk) -> None:

@@ -5,7 +5,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -49,6 +49,8 @@ class Place:
                 words = (process / "cmdline").read_bytes() if process.name.isdigit() else b""
             except OSError:
                 continue
+            with suppress(OSError):  # the command of a task's shop names no directory
+                words += bytes((process / "cwd").readlink()) if words else b""
             if str(self.root).encode() in words:
                 found.append(words.decode())
         return found
