@@ -17,7 +17,7 @@ TASK_WORDS = {
 
 _EPILOG = """\
 examples:
-  strongroom lab                             the tour; Enter continues
+  strongroom lab                             the tour: predict each step, then see it
   strongroom lab --list                      list the scenarios
   strongroom lab --scenario locked           run one of them
   strongroom lab --scenario locked --auto    without waiting; fails if anything differs
@@ -40,6 +40,9 @@ def add_arguments(parser: Parser) -> None:
         "--scenario", default="tour", metavar="NAME", help="the scenario to run (default: tour)"
     )
     parser.add_argument("--auto", "--once", action="store_true", help="do not wait for Enter")
+    parser.add_argument(
+        "--verbose", action="store_true", help="in the tour: print every command and its output"
+    )
     parser.add_argument(
         "--stay-up", action="store_true", help="with --auto: keep the lab running until Ctrl-C"
     )

@@ -120,6 +120,7 @@ def _options(arguments: argparse.Namespace) -> conductor.StoryOptions:
         waits=guided,
         stays=guided or arguments.stay_up,
         keeps=arguments.keep,
+        verbose=arguments.verbose,
         shows=_shows(arguments),
     )
 

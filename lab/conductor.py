@@ -8,7 +8,7 @@ import shlex
 import signal
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from types import FrameType
 from typing import NoReturn
@@ -18,15 +18,20 @@ from strongroom.lab.capabilities import Means, probe
 from strongroom.lab.installation import find_manual_page, format_command, is_started_by_make
 from strongroom.lab.layout import Layout
 from strongroom.lab.narrator import Narrator
+from strongroom.lab.predictions import Predictions
 from strongroom.lab.processes import Processes
 from strongroom.lab.scenarios import Scenario
 from strongroom.lab.shell import LabError, Shell, environment_of
-from strongroom.lab.stage import Lab
+from strongroom.lab.stage import Lab, Step
 from strongroom.lab.storage import NEEDS_THREE_MANAGERS, Storage
 
 CONTEXT = "lab"
 INTERRUPTED = 130
 _MEANINGS = {1: "something differs", 3: "something cannot be shown on this machine"}
+_PICTURE = """
+you ---> managers --+--> node1: red, blue
+                    +--> node2: twitter ---> a third party's API
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +46,8 @@ class StoryOptions:
     """The managers' and nodes' data."""
     shows: bool = False
     """The live picture, in a browser."""
+    verbose: bool = False
+    """Every command, also where the scenario is condensed."""
 
 
 def run(scenario: Scenario, layout: Layout, storage: Storage, options: StoryOptions) -> int:
@@ -55,13 +62,7 @@ def run(scenario: Scenario, layout: Layout, storage: Storage, options: StoryOpti
     try:
         story = (storage, scenario.managers, scenario.init_options)
         with lab_up(layout, narrator, *story, keeps=options.keeps) as lab:
-            _introduce(lab, scenario)
-            _tell_steps(lab, scenario, shows=options.shows)
-            narrator.summary()
-            if any(one.seen == NEEDS_THREE_MANAGERS for one in narrator.observations):
-                narrator.say(f"To see what needs three managers, {storage.why_sqlite}.")
-            if options.stays:
-                _stay_up(lab)
+            _tell(lab, scenario, options)
     except KeyboardInterrupt:
         narrator.say("Interrupted.")
         return INTERRUPTED
@@ -139,6 +140,71 @@ def _check_place(layout: Layout) -> None:
         raise LabError(f"{told}; end it, or choose other ports with --port")
 
 
+def _tell(lab: Lab, scenario: Scenario, options: StoryOptions) -> None:
+    condensed = scenario.condensed and not options.verbose
+    predictions = Predictions(lab.narrator)
+    if condensed:
+        _introduce_tour(lab, scenario)
+    else:
+        _introduce(lab, scenario)
+    _tell_steps(lab, scenario, predictions, condensed=condensed, shows=options.shows)
+    if condensed:
+        try:
+            lab.narrator.pause()
+        except KeyboardInterrupt:  # the steps are over, so their result is the exit code
+            return
+    lab.narrator.summary(repeats_not_shown=not condensed)
+    predictions.show_score()
+    if any(one.seen == NEEDS_THREE_MANAGERS for one in lab.narrator.observations):
+        lab.narrator.say(f"To see what needs three managers, {lab.storage.why_sqlite}.")
+    if options.stays:
+        _stay_up(lab)
+
+
+def _tell_steps(
+    lab: Lab, scenario: Scenario, predictions: Predictions, *, condensed: bool, shows: bool
+) -> None:
+    for number, step in enumerate(scenario.steps, 1):
+        on_sqlite = step.text_on_sqlite if lab.storage.engine == "sqlite" else ""
+        lab.narrator.step(f"{number}  {step.title}", on_sqlite or step.text)
+        try:
+            _run_step(lab, step, predictions, condensed=condensed)
+            if shows:
+                page.show(lab)
+        except LabError as error:
+            lab.narrator.failed(f"{error}; the remaining steps are skipped")
+            lab.narrator.output("\n".join(stage.last_log_lines(lab.processes, step.involved)))
+            return
+        finally:
+            leftovers.return_to_user(lab.layout)
+
+
+def _run_step(lab: Lab, step: Step, predictions: Predictions, *, condensed: bool) -> None:
+    if step.question:
+        predictions.ask(step.question, can_be_shown=step.question.can_be_shown(lab))
+    earlier = len(lab.narrator.observations)
+    directories = {"LAB": lab.layout.runtime, "LAB_STATE": lab.layout.state}
+    with lab.narrator.condensed(directories) if condensed else nullcontext():
+        step.run(lab)
+    if step.question:
+        predictions.answer(step.question, lab.narrator.observations[earlier:])
+
+
+def _introduce_tour(lab: Lab, scenario: Scenario) -> None:
+    lab.narrator.say(
+        """Strongroom's tour runs a real cluster on this machine. Managers store secrets. Nodes run
+        your programs, the services: here red, blue and twitter."""
+    )
+    lab.narrator.output(f"{_PICTURE} ")
+    lab.narrator.say(
+        f"""Guess the result of each step, then see it. OK marks what the lab observed. $LAB is the
+        lab's directory. `strongroom lab --verbose` prints every command. Logs are in
+        {lab.layout.logs}, and the manual is {find_manual_page(scenario.tutorial)}"""
+    )
+    _tell_limits(lab, scenario)
+    lab.narrator.pause()
+
+
 def _introduce(lab: Lab, scenario: Scenario) -> None:
     layout = lab.layout
     managers = "three managers" if len(lab.managers) > 1 else "one manager"
@@ -150,6 +216,11 @@ def _introduce(lab: Lab, scenario: Scenario) -> None:
         `strongroom status`. If you started the lab with sudo, also use sudo there for
         `--admin-socket` and `strongroom-agent exec`."""
     )
+    _tell_limits(lab, scenario)
+
+
+def _tell_limits(lab: Lab, scenario: Scenario) -> None:
+    layout = lab.layout
     if lab.storage.engine == "sqlite":
         lab.narrator.say(
             f"""The manager stores its data in SQLite. Anything that needs three managers is marked
@@ -166,22 +237,6 @@ def _introduce(lab: Lab, scenario: Scenario) -> None:
 
 def _source_command(layout: Layout) -> str:
     return shlex.join([".", str(layout.state / "env")])
-
-
-def _tell_steps(lab: Lab, scenario: Scenario, *, shows: bool) -> None:
-    for number, step in enumerate(scenario.steps, 1):
-        on_sqlite = step.text_on_sqlite if lab.storage.engine == "sqlite" else ""
-        lab.narrator.step(f"{number}  {step.title}", on_sqlite or step.text)
-        try:
-            step.run(lab)
-            if shows:
-                page.show(lab)
-        except LabError as error:
-            lab.narrator.failed(f"{error}; the remaining steps are skipped")
-            lab.narrator.output("\n".join(stage.last_log_lines(lab.processes, step.involved)))
-            return
-        finally:
-            leftovers.return_to_user(lab.layout)
 
 
 def _stay_up(lab: Lab) -> None:

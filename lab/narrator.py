@@ -1,6 +1,9 @@
 """What the person at the terminal reads, and the tally of what was observed.
 
 Prints and counts; runs nothing. A claim is OK, DIFFERS, or NOT SHOWN with a reason.
+
+A step is told in full, `briefly` (only what is wrong), or `condensed` to one screen (its claims,
+and what it marks with `highlight`). The same commands and checks run in full and condensed.
 """
 
 import os
@@ -8,10 +11,11 @@ import re
 import shlex
 import sys
 import textwrap
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import StrEnum
+from pathlib import Path
 from typing import TextIO
 
 from strongroom.lab.installation import adapt_commands
@@ -56,13 +60,19 @@ class Narrator:
         self._is_terminal = out.isatty()
         self._step = ""
         self._brief = False
+        self._condensed = False
+        self._highlighted = False
+        self._directories: Mapping[str, Path] = {}
+        self._withheld: list[str] = []
+        """The details that a condensed step has left out, in case a claim differs."""
         self.observations: list[Observation] = []
 
     def step(self, title: str, text: str) -> None:
         """Begin a step."""
         if self._step:
-            self._wait()
+            self.pause()
         self._step = title
+        self._withheld.clear()
         self._line()
         self._line(self._painted(f"── {title} ".ljust(self._width, "─"), "1"))
         self.say(text)
@@ -76,6 +86,40 @@ class Narrator:
         finally:
             self._brief = before
 
+    @contextmanager
+    def condensed(self, directories: Mapping[str, Path]) -> Iterator[None]:
+        """Print only claims and highlights. `directories`: by the variables that stand for them."""
+        self._condensed, self._directories = True, directories
+        try:
+            yield
+        finally:
+            self._condensed, self._directories = False, {}
+
+    @contextmanager
+    def highlight(self) -> Iterator[None]:
+        """Print the block's texts and commands even if the step is condensed."""
+        before, self._highlighted = self._highlighted, True
+        try:
+            yield
+        finally:
+            self._highlighted = before
+
+    def prompt(self, request: str = "") -> str:
+        """Return the line that the person types; nothing, at once, if nobody is there."""
+        if not self._waits:
+            return ""
+        self._out.write(f"{request}Press Enter to continue, or Ctrl-C to quit ")
+        self._out.flush()
+        typed = sys.stdin.buffer.readline()
+        if not typed:
+            self._waits = False
+            self._line()
+        return typed.decode(errors="replace").strip()
+
+    def pause(self) -> None:
+        """Let the person read the screen."""
+        self.prompt("\n")
+
     @property
     def is_brief(self) -> bool:
         """Whether only what is wrong is printed."""
@@ -86,14 +130,21 @@ class Narrator:
         if self._brief:
             return
         for line in _wrapped(adapt_commands(" ".join(text.split())), self._width):
-            self._line(line)
+            self._detail(line)
+
+    def emphasise(self, text: str) -> None:
+        """Print a sentence in bold."""
+        for line in _wrapped(" ".join(text.split()), self._width):
+            self._line(self._painted(line, "1"))
 
     def command(self, words: Sequence[str], note: str = "") -> None:
         """Show what a person would type."""
         if self._brief:
             return
-        self._line()
-        self._line(self._painted(f"$ {shlex.join(words)}{note}", "36"))
+        if not self._condensed:
+            self._line()
+        typed = " ".join(self._quote(word) for word in words)
+        self._detail(self._painted(f"$ {typed}{note}", "36"))
 
     def output(self, text: str) -> None:
         """Show what a command printed, shortened in the middle when it is long."""
@@ -102,7 +153,7 @@ class Narrator:
             left_out = f"... {len(lines) - _SHOWN_LINES} lines left out ..."
             lines = [*lines[: _SHOWN_LINES // 2], left_out, *lines[-_SHOWN_LINES // 2 :]]
         for line in lines:
-            self._line(f"    {line}")
+            self._detail(f"    {line}")
 
     def look_at(self, text: str) -> None:
         """Point at what matters in the output."""
@@ -111,7 +162,8 @@ class Narrator:
     def observe(self, claim: str, *, seen: object, expected: object = True) -> bool:
         """Record a claim: what was seen must equal what was expected."""
         agrees = seen == expected
-        told = "" if agrees and expected is True else f"{seen!r}"
+        value = _in_words(seen) if self._condensed else repr(seen)
+        told = "" if expected is True else value
         if not agrees:
             told = f"expected {expected!r}, observed {seen!r}"
         self._record(claim, Verdict.OK if agrees else Verdict.DIFFERS, told)
@@ -125,8 +177,8 @@ class Narrator:
         """Record that a step could not be carried out."""
         self._record("the step runs to its end", Verdict.DIFFERS, reason)
 
-    def summary(self) -> None:
-        """Print the table of all steps."""
+    def summary(self, *, repeats_not_shown: bool = True) -> None:
+        """Print the table of all steps, and the claims that are not OK."""
         self._line()
         self._line(self._painted("── What was observed ".ljust(self._width, "─"), "1"))
         for step in self.steps:
@@ -138,7 +190,9 @@ class Narrator:
             ]
             self._line(f"  {step:<52} {', '.join(counts)}")
         for one in self.observations:
-            if one.verdict is not Verdict.OK:
+            if one.verdict is Verdict.DIFFERS or (
+                repeats_not_shown and one.verdict is Verdict.NOT_SHOWN
+            ):
                 self._show(one)
 
     @property
@@ -157,6 +211,9 @@ class Narrator:
     def _record(self, claim: str, verdict: Verdict, seen: str) -> None:
         observation = Observation(self._step, claim, verdict, adapt_commands(seen))
         self.observations.append(observation)
+        if verdict is Verdict.DIFFERS and self._withheld:
+            self._line("\n".join(self._withheld))
+            self._withheld.clear()
         if not self._brief or verdict is not Verdict.OK:
             self._show(observation)
 
@@ -180,12 +237,23 @@ class Narrator:
         self._out.write(text + "\n")
         self._out.flush()
 
-    def _wait(self) -> None:
-        if self._waits:
-            self._out.write("\nPress Enter to continue, or Ctrl-C to quit ")
-            self._out.flush()
-            if not sys.stdin.readline():
-                self._waits = False
+    def _detail(self, text: str) -> None:
+        if self._condensed and not self._highlighted:
+            self._withheld.append(text)
+        else:
+            self._line(text)
+
+    def _quote(self, word: str) -> str:
+        for variable, directory in self._directories.items():
+            if Path(word).is_relative_to(directory):
+                return f"${variable}/{shlex.quote(str(Path(word).relative_to(directory)))}"
+        return shlex.quote(word)
+
+
+def _in_words(value: object) -> str:
+    if isinstance(value, list):
+        return ", ".join(map(str, value)) or "none"
+    return str(value)
 
 
 def _wrapped(text: str, width: int) -> list[str]:

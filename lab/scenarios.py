@@ -49,15 +49,26 @@ class Scenario:
     """Who plays, where it is not managers, agents, services and a third party."""
     needs_etcd: bool = False
     """Whether nothing of it can be shown on SQLite."""
+    condensed: bool = False
+    """Whether each step is told on one screen, unless the reader asks for every command."""
 
-
-_TOUR = (founding, placing, files, isolation, disk, rotation, failover, unlocking)
 
 TOUR = Scenario(
     name="tour",
     summary="the basics: create a cluster, deliver secrets, attack, rotate, kill the leader, "
     "unlock",
-    steps=tuple(part.STEP for part in _TOUR),
+    steps=(
+        founding.STEP,
+        placing.STEP,
+        files.STEP,
+        isolation.NEIGHBOUR,
+        isolation.STOLEN_KEY,
+        disk.STEP,
+        rotation.STEP,
+        failover.STEP,
+        unlocking.STEP,
+    ),
+    condensed=True,
     tutorial="docs/tutorial/lab.md#take-the-tour",
 )
 

@@ -258,6 +258,22 @@ def last_log_lines(processes: Processes, names: tuple[str, ...]) -> list[str]:
 
 
 @dataclass(frozen=True, slots=True)
+class Question:
+    """What the learner predicts before a step."""
+
+    text: str
+    choices: tuple[str, ...]
+    """In lower case, and short enough to share a line."""
+    answer: str
+    """The choice that the evidence proves."""
+    evidence: tuple[str, ...]
+    """The step's claims that must be OK before the answer is told."""
+    explanation: str
+    can_be_shown: Callable[[Lab], bool] = lambda lab: not lab.capabilities.delivery
+    """Whether a guess is worth asking for on this machine."""
+
+
+@dataclass(frozen=True, slots=True)
 class Step:
     """One part of the guided run."""
 
@@ -269,6 +285,7 @@ class Step:
     """Processes whose last log lines are shown if it fails."""
     text_on_sqlite: str = ""
     """Told instead of `text`, if that is not true of a single manager."""
+    question: Question | None = None
 
 
 def on_node(service: Service, node: str) -> Service:

@@ -9,11 +9,13 @@ from typing import Self
 
 from strongroom.lab.layout import MANAGERS, NODES
 from strongroom.lab.processes import children_of, identity_of
-from strongroom.lab.stage import BLUE, RED, Lab, Service, Step
+from strongroom.lab.stage import BLUE, RED, Lab, Question, Service, Step
 from strongroom.lab.steps.placing import make_value
 from strongroom.lab.storage import NEEDS_THREE_MANAGERS
 
 _PERIOD_S = 0.01
+_STILL_READS = "red reads its secret as before"
+_STILL_ROTATES = "a rotation reached blue without the old leader"
 
 
 class FileWatch:
@@ -63,13 +65,16 @@ def _run(lab: Lab) -> None:
     lab.narrator.say(
         f"The leader is {leader}. Its manager is killed, which also kills its etcd member."
     )
-    lab.narrator.command(["kill", "-9", str(pid)])
+    with lab.narrator.highlight():
+        lab.narrator.command(["kill", "-9", str(pid)])
     killed_at = time.monotonic()
     lab.processes.kill(leader)
     _show_reads(lab)
     _rotate(lab, new, killed_at)
     gone = all(_is_gone(child, identity) for child, identity in members)
-    lab.narrator.observe("its etcd member died with it", seen=bool(members) and gone)
+    lab.narrator.observe(
+        "the old leader's database process died with it", seen=bool(members) and gone
+    )
 
     def noticed() -> bool:
         return leader in lab.managers_in_state("down or locked")
@@ -88,7 +93,7 @@ def _show_reads(lab: Lab) -> None:
     lab.shell.run(*lab.exec_words(RED, "wc", "-c", lab.secret_path(RED)))
     stored = lab.digest_of(lab.value_file(RED.secret))
     readable = lab.digest_in_place(RED) == stored
-    lab.narrator.observe("red reads its secret as before", seen=readable)
+    lab.narrator.observe(_STILL_READS, seen=readable)
 
 
 def _rotate(lab: Lab, new: str, killed_at: float) -> None:
@@ -96,7 +101,8 @@ def _rotate(lab: Lab, new: str, killed_at: float) -> None:
     with watch:
         lab.shell.run("strongroom", "secret", "rotate", BLUE.secret, str(lab.value_file(new)))
     took_s = time.monotonic() - killed_at
-    lab.narrator.say(f"Time from the kill until the rotation finished: {took_s:.2f} s.")
+    with lab.narrator.highlight():
+        lab.narrator.say(f"Time from the kill until the rotation finished: {took_s:.2f} s.")
     if lab.capabilities.delivery:
         lab.narrator.observe("a rotation is stored", seen=True)
         return
@@ -104,14 +110,14 @@ def _rotate(lab: Lab, new: str, killed_at: float) -> None:
         file_s = watch.seen_at - killed_at
         lab.narrator.say(f"Blue's file held the new value {file_s:.2f} s after the kill.")
     in_place = lab.digest_in_place(BLUE) == lab.digest_of(lab.value_file(new))
-    lab.narrator.observe("a rotation reached blue without the old leader", seen=in_place)
+    lab.narrator.observe(_STILL_ROTATES, seen=in_place)
     if lab.capabilities.isolation:
         lab.narrator.not_shown("blue was sent a signal", lab.capabilities.isolation)
         return
     blue = lab.processes[BLUE.name]
     lab.wait_until("blue has the signal", lambda: "blue: it changed" in blue.last_lines(), "blue")
     lab.narrator.output("\n".join(blue.last_lines()))
-    lab.narrator.observe("blue was sent its signal and read the new value", seen=True)
+    lab.narrator.observe("a signal told blue of the change, and it read the new value", seen=True)
 
 
 def _is_gone(pid: int, identity: str) -> bool:
@@ -129,9 +135,16 @@ def _state(pid: int) -> str:
 
 STEP = Step(
     "Kill the leader",
-    """The leader gets SIGKILL, which is as abrupt as a power cut. The files on the nodes do not
-    depend on the managers. The two remaining managers are a majority, so they elect a new leader
-    and keep accepting writes.""",
+    "Every change goes through the leading manager. Now it dies, as in a power cut.",
     _run,
     (*MANAGERS, *NODES, "blue"),
+    question=Question(
+        "What still works without it?",
+        choices=("nothing", "only reading secrets", "reading and rotating"),
+        answer="reading and rotating",
+        evidence=(_STILL_READS, _STILL_ROTATES),
+        explanation="""Services read files on their own node, without a manager. Two of three
+        managers are a majority, so they elect a new leader and accept changes.""",
+        can_be_shown=lambda lab: len(lab.managers) > 1 and not lab.capabilities.delivery,
+    ),
 )

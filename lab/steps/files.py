@@ -2,7 +2,7 @@
 
 from strongroom.lab.capabilities import Means
 from strongroom.lab.layout import MANAGERS, NODES, PYTHON
-from strongroom.lab.stage import RED, SERVICES, Lab, Step
+from strongroom.lab.stage import RED, SERVICES, Lab, Question, Step
 
 
 def _run(lab: Lab) -> None:
@@ -26,8 +26,9 @@ def _run(lab: Lab) -> None:
 
 def _show_shared_directory(lab: Lab) -> None:
     done = lab.shell.run("findmnt", "-o", "FSTYPE", "--target", lab.secret_path(RED))
-    lab.narrator.look_at("tmpfs means that the files are in memory. This one may be swapped out.")
     lab.narrator.observe("the file system is", seen=done.stdout.split()[-1], expected="tmpfs")
+    with lab.narrator.highlight():
+        lab.narrator.say("This tmpfs is shared, and the kernel may swap it to a disk.")
     lab.narrator.not_shown(
         "a mount of its own, with protecting options", lab.capabilities.isolation
     )
@@ -52,18 +53,22 @@ def _show_mount(lab: Lab) -> None:
     if "noswap" in found:
         lab.narrator.observe("the kernel keeps the files out of swap", seen=True)
     else:
-        lab.narrator.say(
-            "This mount lacks noswap, which needs Linux 6.4. The agent accepts that only on a "
-            "machine without swap, and reports it as weak."
-        )
+        with lab.narrator.highlight():
+            lab.narrator.say(
+                "Before Linux 6.4 a tmpfs can be swapped out. The agent accepts that only on a "
+                "machine without swap, and reports it as weak."
+            )
 
 
 def _show_file(lab: Lab) -> None:
     path = lab.secret_path(RED)
-    lab.shell.run(*lab.exec_words(RED, "ls", "-la", "/run/secrets/"))
+    with lab.narrator.highlight():
+        lab.shell.run(*lab.exec_words(RED, "ls", "/run/secrets"))
     words = lab.exec_words(RED, "stat", "-L", "-c", "%a %u %g", path)
     seen = lab.shell.run(*words).stdout.strip()
-    lab.narrator.observe("mode, uid, gid", seen=seen, expected=f"440 {RED.uid} {RED.uid}")
+    lab.narrator.observe(
+        "the file's mode, owner and group", seen=seen, expected=f"440 {RED.uid} {RED.uid}"
+    )
     status = lab.shell.run(
         *lab.exec_words(RED, "grep", "-E", "^(Cap|NoNew|Uid)", "/proc/self/status")
     )
@@ -87,8 +92,15 @@ def _show_socket(lab: Lab) -> None:
 
 STEP = Step(
     "The files, as the service sees them",
-    """Each service sees its own read-only tmpfs at /run/secrets, with all its files in place before
-    it starts. The lab compares digests and never prints a value.""",
+    "The agent gives each service its secrets as ordinary files, and over a socket.",
     _run,
     (*MANAGERS, *NODES, "red"),
+    question=Question(
+        "Where does node1 keep red's file?",
+        choices=("in memory", "on its disk", "on a network drive"),
+        answer="in memory",
+        evidence=("the file system is",),
+        explanation="""A tmpfs is a file system in memory. Its files are gone when the node is
+        switched off, and the agent fetches them again when it starts.""",
+    ),
 )

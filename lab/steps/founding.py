@@ -1,11 +1,15 @@
 """Three managers found a cluster, two agents join it."""
 
 from strongroom.lab.layout import MANAGERS, NODES
-from strongroom.lab.stage import Lab, Step
+from strongroom.lab.stage import Lab, Question, Step
 from strongroom.lab.storage import NEEDS_THREE_MANAGERS
+
+_COPY_IS_REFUSED = "a manager token works only once: a second manager is refused"
 
 
 def _run(lab: Lab) -> None:
+    with lab.narrator.highlight():
+        lab.narrator.say("Starting the cluster, which takes some seconds ...")
     _found(lab)
     _join_managers(lab)
     _show_managers(lab)
@@ -22,7 +26,8 @@ def _found(lab: Lab) -> None:
     lab.narrator.say(
         """Each manager starts empty and listens only on its admin socket. The first manager creates
         the cluster and generates its keys. The unlock key goes to the operator and is never stored
-        with the data."""
+        with the data. Tokens and keys are passed in files, because every user can read a command
+        line."""
     )
     first = str(lab.layout.admin_socket(lab.managers[0]))
     options = ["--engine", lab.storage.engine, "--context", "lab", *lab.init_options]
@@ -39,8 +44,7 @@ def _join_managers(lab: Lab) -> None:
         lab.shell.run("strongroom", "token", "create", "--role", "manager", "--output", token)
         if spent and not lab.narrator.is_brief:
             refused = lab.shell.attempt(*_join_words(lab, name, spent))
-            claim = "a manager token works only once: a second manager is refused"
-            lab.narrator.observe(claim, seen=refused.code != 0)
+            lab.narrator.observe(_COPY_IS_REFUSED, seen=refused.code != 0)
         lab.shell.run(*_join_words(lab, name, token))
         spent = token
 
@@ -92,11 +96,20 @@ def _ready_nodes(lab: Lab) -> list[str]:
 
 STEP = Step(
     "Create the cluster",
-    """The lab starts three managers, each with its own etcd member, and two agents, all on this
-    machine's loopback. Tokens and keys are passed in files, because every user can read a command
-    line.""",
+    """Three managers, m1 to m3, each keep a copy of the secrets and elect a leader. On each of two
+    nodes, an agent fetches secrets from them. A machine needs a token from you, the operator, to
+    join.""",
     _run,
     (*MANAGERS, *NODES),
-    text_on_sqlite="""One manager on this machine's loopback, with its store in a SQLite file, and
-    two agents. Tokens and keys are passed in files, because every user can read a command line.""",
+    text_on_sqlite="""One manager, m1, keeps the secrets. On each of two nodes, an agent fetches
+    secrets from it. A machine needs a token from you, the operator, to join.""",
+    question=Question(
+        "A manager joins with its token. Can another join with a copy of it?",
+        choices=("yes", "no"),
+        answer="no",
+        evidence=(_COPY_IS_REFUSED,),
+        explanation="""A machine trades its token for a certificate, which identifies it from then
+        on. A manager's used token is worthless to whoever finds it.""",
+        can_be_shown=lambda lab: len(lab.managers) > 1,
+    ),
 )

@@ -1,9 +1,10 @@
-"""Red tries to get at blue's secret, each way with a control that shows the way exists."""
+"""A neighbour and a thief try to get red's secret; a control shows that each way exists."""
 
 from dataclasses import dataclass
 
+from strongroom.lab.capabilities import Means
 from strongroom.lab.layout import LAB_PYTHON, MANAGERS, NODES, PYTHON
-from strongroom.lab.stage import BLUE, RED, Lab, Service, Step
+from strongroom.lab.stage import BLUE, RED, TWITTER, Lab, Question, Service, Step
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,19 +19,20 @@ class Control:
 
 
 ROOT = Control("root", ())
+_GETS_OWN = "node2's certificate gets twitter's secret"
+_GETS_NO_OTHER = "node2's certificate does not get red's secret (403)"
 
 
-def _run(lab: Lab) -> None:
+def _attack_neighbours(lab: Lab) -> None:
     if lab.capabilities.isolation:
-        lab.narrator.not_shown(
-            "red cannot read blue's secret on the same node", lab.capabilities.isolation
-        )
-    else:
+        lab.narrator.not_shown("isolation between blue and red", lab.capabilities.isolation)
+        if lab.capabilities.means is Means.SHARED:
+            with lab.narrator.highlight():
+                lab.narrator.say("Isolation needs root. In this run, all services run as you.")
+        return
+    try_neighbour(lab, BLUE, RED)
+    with lab.narrator.briefly():
         try_neighbour(lab, RED, BLUE)
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown("a stolen certificate of another node", lab.capabilities.delivery)
-    else:
-        _try_with_stolen_certificate(lab)
 
 
 def try_neighbour(lab: Lab, attacker: Service, victim: Service) -> None:
@@ -75,24 +77,49 @@ def _workload_socket(lab: Lab, service: Service) -> str:
 
 
 def _try_with_stolen_certificate(lab: Lab) -> None:
-    lab.narrator.say(
-        """A thief takes node2's key and certificate, and asks a manager for red's secret. Node2
-        runs twitter; red is on node1."""
-    )
+    if lab.capabilities.delivery:
+        lab.narrator.not_shown("a stolen certificate of another node", lab.capabilities.delivery)
+        return
     probe = [LAB_PYTHON, "-m", "strongroom.lab.probes.stolen_certificate"]
+    stolen = str(lab.layout.node_data("node2"))
+    own = lab.shell.attempt(*probe, stolen, "issue", TWITTER.name, TWITTER.secret)
+    lab.narrator.observe(_GETS_OWN, seen=own.code == 0)
     ask = ["issue", RED.name, RED.secret]
-    thief = lab.shell.attempt(*probe, str(lab.layout.node_data("node2")), *ask)
+    thief = lab.shell.attempt(*probe, stolen, *ask)
     refused = thief.code == 1 and ": 403 " in thief.stdout
-    lab.narrator.observe("node2's certificate does not get red's secret (403)", seen=refused)
+    lab.narrator.observe(_GETS_NO_OTHER, seen=refused)
     owner = lab.shell.attempt(*probe, str(lab.layout.node_data("node1")), *ask)
     lab.narrator.observe("control: node1's certificate gets red's secret", seen=owner.code == 0)
 
 
-STEP = Step(
-    "Red cannot read blue's secret",
-    """Red and blue share a node. Red is compromised: it runs an attacker's code with red's uid,
-    inside red's namespaces. Each attack is repeated by an authorised user (the control), to prove
-    that it would otherwise succeed.""",
-    _run,
+NEIGHBOUR = Step(
+    "Two services share a node",
+    """An attacker runs code as blue, and tries four ways to red's secret. As a control, somebody
+    who has the right repeats each attempt.""",
+    _attack_neighbours,
     (*MANAGERS, *NODES, "red", "blue"),
+    question=Question(
+        "Can blue read red's file?",
+        choices=("yes", "only with a debugger", "no"),
+        answer="no",
+        evidence=("blue is kept out by file", "blue is kept out with a debugger (ptrace)"),
+        explanation="""Each service runs as its own user and sees only its own secrets. But root on
+        a node can read every secret that is on that node.""",
+        can_be_shown=lambda lab: not lab.capabilities.isolation,
+    ),
+)
+STOLEN_KEY = Step(
+    "Steal a node's key",
+    """A node proves who it is with its key and certificate. A thief copies those of node2, where
+    twitter runs, and asks a manager for secrets.""",
+    _try_with_stolen_certificate,
+    (*MANAGERS, *NODES),
+    question=Question(
+        "What does the thief get?",
+        choices=("nothing", "only twitter's secret", "every secret"),
+        answer="only twitter's secret",
+        evidence=(_GETS_OWN, _GETS_NO_OTHER),
+        explanation="""To a manager, the thief is node2, and gets what node2 gets. So after a theft
+        you evict that node and replace its secrets. The others are safe.""",
+    ),
 )

@@ -1,9 +1,10 @@
 """Secrets are created, services are placed, and only the nodes in question get a value."""
 
 import secrets
+from contextlib import nullcontext
 
 from strongroom.lab.layout import MANAGERS, NODES
-from strongroom.lab.stage import BLUE, RED, SERVICES, TWITTER, Lab, Service, Step
+from strongroom.lab.stage import BLUE, RED, SERVICES, TWITTER, Lab, Question, Service, Step
 
 _SIDES = {NODES[0]: "left", NODES[1]: "right"}
 
@@ -24,6 +25,18 @@ def _run(lab: Lab) -> None:
     lab.narrator.observe(
         "the third party accepts twitter's calls", seen=lab.usage()["refused"] == 0
     )
+    if not lab.narrator.is_brief:
+        _show_deliveries(lab)
+
+
+def _show_deliveries(lab: Lab) -> None:
+    for node in NODES:
+        with lab.narrator.highlight() if node == TWITTER.node else nullcontext():
+            done = lab.shell.run("strongroom", "node", "exposure", node, "-q")
+        needed = sorted(service.secret for service in SERVICES if service.node == node)
+        lab.narrator.observe(
+            f"{node} has received", seen=sorted(done.stdout.split()), expected=needed
+        )
 
 
 def start_third_party(lab: Lab) -> None:
@@ -91,8 +104,16 @@ def _start_service(lab: Lab, service: Service) -> None:
 
 STEP = Step(
     "Create secrets, place services",
-    """Red and blue run on node1, and twitter on node2, as constraints on node labels specify. A
-    node receives only the secret versions that its services refer to.""",
+    """You store three secrets in the managers, one for each service. You place red and blue on
+    node1, and twitter on node2.""",
     _run,
     (*MANAGERS, *NODES, "third-party", "red", "blue", "twitter"),
+    question=Question(
+        "Which secrets does node2 receive?",
+        choices=("all three", "only twitter's", "none"),
+        answer="only twitter's",
+        evidence=("node2 has received",),
+        explanation="""Managers send a secret only to the nodes whose services need it, and record
+        each delivery. A node cannot leak what it never had.""",
+    ),
 )

@@ -1,8 +1,10 @@
 """Twitter's credential is rotated, and nothing on any node is touched for it."""
 
 from strongroom.lab.layout import LAB_PYTHON, MANAGERS, NODES
-from strongroom.lab.stage import SERVICES, TWITTER, Lab, Step
+from strongroom.lab.stage import SERVICES, TWITTER, Lab, Question, Step
 
+_NEVER_REFUSED = "twitter's own calls were never refused"
+_NOT_RESTARTED = "the same processes run on the nodes: same pids, same start times"
 _UNTOUCHED = (*NODES, *(service.name for service in SERVICES))
 
 
@@ -15,7 +17,8 @@ def _run(lab: Lab) -> None:
     old, new = lab.value_file(TWITTER.secret), lab.value_file("twitter-credential.2")
     lab.narrator.say("The third party issues a second credential. Both are valid for a while.")
     lab.shell.run(*lab.third_party("issue", socket, str(new)))
-    lab.shell.run("strongroom", "secret", "rotate", TWITTER.secret, str(new))
+    with lab.narrator.highlight():
+        lab.shell.run("strongroom", "secret", "rotate", TWITTER.secret, str(new))
     lab.narrator.look_at(
         "the time. In that time the file was replaced and the agent confirmed the change."
     )
@@ -35,7 +38,7 @@ def _compare(lab: Lab, old: object, new: object) -> None:
     refused_before = lab.usage()["refused"]
     refused = lab.shell.attempt(*app, str(old), lab.third_party_url, "--once")
     lab.narrator.observe("the API refuses the old credential (401)", seen="401" in refused.stdout)
-    lab.narrator.observe("twitter's own calls were never refused", seen=refused_before == 0)
+    lab.narrator.observe(_NEVER_REFUSED, seen=refused_before == 0)
     accepted = lab.usage()["accepted"][1]
     lab.wait_until(
         "twitter keeps calling", lambda: lab.usage()["accepted"][1] > accepted, "twitter"
@@ -46,7 +49,7 @@ def _compare(lab: Lab, old: object, new: object) -> None:
 def _show_undisturbed(lab: Lab, before: dict[str, str]) -> None:
     lab.shell.run("strongroom", "service", "ps", TWITTER.name)
     lab.narrator.observe(
-        "the same processes run on the nodes: same pids, same start times",
+        _NOT_RESTARTED,
         seen=_processes(lab) == before and set(before) == set(_UNTOUCHED),
     )
 
@@ -61,8 +64,17 @@ def _processes(lab: Lab) -> dict[str, str]:
 
 STEP = Step(
     "Rotate twitter's credential",
-    """One command changes the credential on every node that has it, without anyone logging in to a
-    node. Twitter opens the file for each call, so it needs no restart and no signal.""",
+    """Twitter keeps calling the third party's API. You get a new credential there, store it with
+    one command, and then have the old one revoked.""",
     _run,
     (*MANAGERS, *NODES, "twitter", "third-party"),
+    question=Question(
+        "What happens to twitter?",
+        choices=("it keeps working", "some calls fail", "it is restarted"),
+        answer="it keeps working",
+        evidence=(_NEVER_REFUSED, _NOT_RESTARTED),
+        explanation="""The managers push the new value to the agent, which replaces the file in one
+        step. Twitter opens the file for each call. Only the revocation at the third party makes
+        the old credential useless.""",
+    ),
 )

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from strongroom.lab.layout import MANAGERS
 from strongroom.lab.shell import LabError
-from strongroom.lab.stage import Lab, Step
+from strongroom.lab.stage import Lab, Question, Step
 
 
 def _run(lab: Lab) -> None:
@@ -19,7 +19,9 @@ def _run(lab: Lab) -> None:
         ready = lab.managers_in_state("ready")
         claim = "other managers that are ready"
         lab.narrator.observe(claim, seen=len(ready), expected=len(lab.managers) - 1)
-    lab.shell.run(*unlock_words(lab, name), "--key-file", str(lab.layout.unlock_key))
+    lab.shell.run(*unlock_words(lab, name), "--unlock-key-file", str(lab.layout.unlock_key))
+    with lab.narrator.highlight():
+        lab.narrator.say(f"The lab gave {name} the unlock key, with `strongroom unlock`.")
     show_all_ready(lab)
 
 
@@ -69,10 +71,18 @@ def show_all_ready(lab: Lab) -> None:
 
 
 STEP = Step(
-    "A restarted manager is locked",
-    """A manager's seal file holds the root key, encrypted with the unlock key, which is stored
-    elsewhere. The manager serves nothing until it is unlocked. A stolen disk is useless without the
-    key.""",
+    "Restart a manager",
+    "A manager that was killed starts again, with everything that is on its disk.",
     _run,
     MANAGERS,
+    question=Question(
+        "When can it serve secrets again?",
+        choices=("at once", "when you give it a key", "never"),
+        answer="when you give it a key",
+        evidence=("managers that are ready",),
+        explanation="""The key to a manager's data is itself encrypted, with the unlock key that
+        you got when you created the cluster. Keep that key away from the managers, and their disks
+        are useless to a thief.""",
+        can_be_shown=lambda _lab: True,
+    ),
 )

@@ -122,7 +122,7 @@ function __strongroom_words
         case 'strongroom setup'
             string split -- ' ' '--dry-run --unlock --unlock-key-file --docker --engine --name --advertise --manager --token-file --role --remove'
         case 'strongroom lab'
-            string split -- ' ' '--list --scenario --auto --once --stay-up --keep --engine --page --no-page --directory --runtime --port shell task class reset bundle'
+            string split -- ' ' '--list --scenario --auto --once --verbose --stay-up --keep --engine --page --no-page --directory --runtime --port shell task class reset bundle'
         case 'strongroom lab shell'
             string split -- ' ' '--directory --runtime --port'
         case 'strongroom lab task'

@@ -24,6 +24,7 @@ from strongroom.lab.processes import identity_of
 from strongroom.lab.scenarios import SCENARIOS, TOUR
 from tests.support.lab_place import PATIENCE_S, REPOSITORY, Place, finished, lab_place
 from tests.support.pages import section
+from tests.support.tour import find_screen_faults, take_tour
 
 ALL_SHOWN, DIFFERS, UNUSABLE, NOT_SHOWN = 0, 1, 2, 3
 SHORT = ("--scenario", "hostile-app")
@@ -126,31 +127,23 @@ def page_answers(seen: str) -> int:
 
 
 @pytest.mark.slow
-@pytest.mark.extended
 @pytest.mark.needs_root
 def test_guided_tour_shows_everything_and_stays_up(place: Place) -> None:
-    """Enter advances; the tutorial holds true in a second terminal; Ctrl-C ends it cleanly."""
-    terminal, inside = pty.openpty()
-    with subprocess.Popen(
-        place.command(), stdin=inside, stdout=inside, stderr=inside, start_new_session=True
-    ) as lab:
-        os.close(inside)
-        seen = ""
-        with os.fdopen(terminal, "rb+", buffering=0) as person:
-            while "stays up until Ctrl-C" not in seen:
-                seen += person.read(65_536).decode(errors="replace")
-                if seen.endswith("Ctrl-C to quit "):
-                    person.write(b"\n")
-                    seen += "(Enter)\n"
-            assert page_answers(seen) == 200
-            told = [follow_tutorial(place, command) for command, _output in tutorial()]
-            lab.send_signal(signal.SIGINT)
-            assert lab.wait(PATIENCE_S) == ALL_SHOWN
+    """Wrong guesses cost nothing; the tutorial holds in a second terminal; Ctrl-C ends it."""
+    with take_tour(place.command(), guess="b") as (lab, seen):
+        assert page_answers(seen) == 200
+        told = [follow_tutorial(place, command) for command, _output in tutorial()]
+    assert lab.returncode == ALL_SHOWN, seen
+    assert find_screen_faults(seen) == [], seen
     # The values do not end with a line end, and so the page has one more.
     assert [without_numbers(text).rstrip() for text in told] == [
         without_numbers(output).rstrip() for _command, output in tutorial()
     ]
-    assert seen.count("(Enter)") == 7
+    assert re.findall(r"^(Your guess|Answer)", seen, re.MULTILINE) == [
+        "Your guess",
+        "Answer",
+    ] * len(TOUR.steps)
+    assert "Right guesses: 4 of 9." in seen
     assert "DIFFERS" not in seen
     assert "NOT SHOWN" not in seen
     with pytest.raises(ConnectionRefusedError):
@@ -163,10 +156,15 @@ def test_guided_tour_shows_everything_and_stays_up(place: Place) -> None:
 def test_lab_ends_everything_when_its_terminal_is_closed(place: Place) -> None:
     terminal, inside = pty.openpty()
     with subprocess.Popen(
-        place.command(), stdin=inside, stdout=inside, stderr=inside, start_new_session=True
+        place.command("--verbose"),
+        stdin=inside,
+        stdout=inside,
+        stderr=inside,
+        start_new_session=True,
     ) as lab:
         os.close(inside)
-        with os.fdopen(terminal, "rb", buffering=0) as person:
+        with os.fdopen(terminal, "rb+", buffering=0) as person:
+            person.write(b"\n")  # no guess
             seen = b""
             while b"strongroom init" not in seen:
                 seen += person.read(65_536)
@@ -235,7 +233,9 @@ def test_shell_needs_a_lab_that_is_up_and_a_service_of_it(place: Place) -> None:
 
 @pytest.mark.needs_root
 def test_reset_ends_what_a_killed_lab_left_and_nothing_of_others(place: Place) -> None:
-    with subprocess.Popen(place.command("--auto"), stdout=subprocess.PIPE, text=True) as killed:
+    with subprocess.Popen(
+        place.command("--auto", "--verbose"), stdout=subprocess.PIPE, text=True
+    ) as killed:
         assert killed.stdout is not None
         for line in killed.stdout:
             if "init --admin-socket" in line:

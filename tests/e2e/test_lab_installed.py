@@ -18,6 +18,7 @@ from strongroom.lab.tasks.registry import TASKS, task_named
 from tests.support.installed import install_wheel
 from tests.support.lab_place import PATIENCE_S, Place
 from tests.support.ports import lab_ports
+from tests.support.tour import find_screen_faults, take_tour
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_root]
 
@@ -117,12 +118,29 @@ def test_tour_runs_for_an_ordinary_account_whose_etcd_is_refused(account: Accoun
         "another manager takes over from the leader",
         "a mount of its own, with protecting options",
         "files under uids of their own",
-        "red cannot read blue's secret on the same node",
+        "isolation between blue and red",
     }
     assert "OK        red reads exactly what was stored" in done.stdout
     assert "make " not in " ".join(re.findall(r"`[^`]*`", told))
     (page,) = re.findall(r"(\S+lab\.md)#take-the-tour", told)
     assert Path(page).is_file()
+    assert account.left_behind() == []
+
+
+@pytest.mark.extended
+def test_tour_fits_the_screen_and_answers_only_what_it_showed(account: Account) -> None:
+    where = ["--runtime", str(account.place.layout.runtime), "--port", str(account.place.port)]
+    with take_tour(
+        [account.programs / "strongroom", "lab", *where],
+        guess="",
+        env={"HOME": str(account.home), "PATH": str(account.home / "bin")},
+        cwd=account.home,
+        user=account.uid,
+        group=account.uid,
+    ) as (lab, seen):
+        assert find_screen_faults(seen) == [], seen
+    assert lab.returncode == NOT_SHOWN, seen
+    assert [seen.count(f"\n{word}") for word in ("Your guess", "Answer", "No answer")] == [6, 6, 3]
     assert account.left_behind() == []
 
 

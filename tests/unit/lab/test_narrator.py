@@ -5,10 +5,12 @@ import os
 import pty
 import termios
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
 
 from strongroom.lab.narrator import WIDTH, Narrator
+from tests.support.tour import find_screen_faults
 
 WORDS = [f"word{number}" for number in range(60)]
 
@@ -39,3 +41,33 @@ def test_claim_stays_on_one_line_for_programs() -> None:
     out = io.StringIO()
     Narrator(out).not_shown("a claim", " ".join(WORDS))
     assert out.getvalue() == f"  NOT SHOWN a claim: {' '.join(WORDS)}\n"
+
+
+def test_condensed_step_shows_its_details_only_when_a_claim_differs() -> None:
+    out = io.StringIO()
+    narrator = Narrator(out)
+    with narrator.condensed({"LAB": Path("/run/lab")}):
+        narrator.output("a detail")
+        with narrator.highlight():
+            narrator.command(["ls", "/run/lab/a b", "/run/label"])
+        narrator.observe("ready", seen=["m1", "m2"], expected=["m1", "m2"])
+        assert out.getvalue() == "$ ls $LAB/'a b' /run/label\n  OK        ready: m1, m2\n"
+        narrator.observe("a claim", seen=False)
+    assert "a detail\n  DIFFERS   a claim" in out.getvalue()
+
+
+@pytest.mark.parametrize(
+    ("text", "fault"),
+    [
+        ("line\n" * 24, "25 rows"),
+        ("word " * 17, "too wide"),
+        ('{"refused": 0}', "raw data"),
+        ("ready: ['m1']", "raw data"),
+        ("in /run/strongroom-lab/m1", "a long path"),
+        ("cluster bsw4pqgnr4xssd7azd3isvxixu", "an id"),
+        ("key epoch 1", "an internal term"),
+    ],
+)
+def test_judge_of_the_tours_screens_finds_each_fault(text: str, fault: str) -> None:
+    (found,) = find_screen_faults(f"── 1  A step\n{text}")
+    assert found.startswith(fault)

@@ -1,0 +1,58 @@
+"""Asks the learner to predict a step's result, and answers from what the step observed.
+
+A prediction is no observation, so it never changes the exit code.
+"""
+
+from collections.abc import Sequence
+from string import ascii_lowercase
+
+from strongroom.lab.narrator import Narrator, Observation, Verdict
+from strongroom.lab.stage import Question
+
+
+class Predictions:
+    """The questions of one run, and the learner's score."""
+
+    def __init__(self, narrator: Narrator) -> None:
+        self._narrator = narrator
+        self._guess = ""
+        self._results: list[bool] = []
+
+    def ask(self, question: Question, *, can_be_shown: bool) -> None:
+        """Print the question; take a guess if somebody is there and an answer can follow."""
+        self._guess = ""
+        self._narrator.emphasise(f"Question: {question.text}")
+        if not can_be_shown:
+            return
+        by_letter = dict(zip(ascii_lowercase, question.choices, strict=False))
+        self._narrator.output("   ".join(f"{key}) {choice}" for key, choice in by_letter.items()))
+        request = f"Your guess: type {'/'.join(by_letter)}. "
+        while typed := self._narrator.prompt(request).lower().rstrip(")."):
+            matches = [choice for choice in question.choices if choice.startswith(typed)]
+            if typed in by_letter or len(matches) == 1:
+                self._guess = by_letter.get(typed) or matches[0]
+                return
+            request = f"Type one letter ({'/'.join(by_letter)}). "
+
+    def answer(self, question: Question, observations: Sequence[Observation]) -> None:
+        """Print the answer, but only if the step's observations prove it."""
+        proven = {seen.claim for seen in observations if seen.verdict is Verdict.OK}
+        if any(seen.verdict is Verdict.DIFFERS for seen in observations):
+            self._narrator.emphasise("No answer: the step did not go as it should.")
+        elif not proven.issuperset(question.evidence):
+            self._narrator.emphasise("No answer: this run could not show it.")
+        else:
+            self._narrator.emphasise(f"Answer: {question.answer}. {self._score_guess(question)}")
+            self._narrator.say(question.explanation)
+
+    def show_score(self) -> None:
+        """Print how many of the guesses that got an answer were right."""
+        if self._results:
+            self._narrator.say(f"Right guesses: {sum(self._results)} of {len(self._results)}.")
+
+    def _score_guess(self, question: Question) -> str:
+        if not self._guess:
+            return ""
+        is_right = self._guess == question.answer
+        self._results.append(is_right)
+        return "You were right." if is_right else f"You guessed: {self._guess}."
