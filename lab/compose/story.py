@@ -182,7 +182,7 @@ def restart_all(lab: ContainerLab) -> None:
     for name in MANAGERS:
         words = unlocking.unlock_words(lab, name)
         last = ("--detach",) if name != MANAGERS[-1] else ()
-        lab.shell.run(*words, "--key-file", str(lab.layout.unlock_key), *last)
+        lab.shell.run(*words, "--unlock-key-file", str(lab.layout.unlock_key), *last)
     unlocking.show_all_ready(lab)
     for service in SERVICES:
         wait_for_secret(lab, service)

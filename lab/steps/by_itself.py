@@ -29,11 +29,19 @@ def _rotate(lab: Lab) -> None:
         return
     pid, old = lab.program_pid(TWITTER), lab.value_file(TWITTER.secret)
     before = lab.digest_in_place(TWITTER)
-    lab.shell.run("strongroom", "secret", "rotate", TWITTER.secret, "--generate")
+    lab.shell.run("strongroom", "secret", "rotate", TWITTER.secret, "--generate", "--quiet")
     lab.narrator.observe(
         "twitter's file holds a new credential", seen=lab.digest_in_place(TWITTER) != before
     )
     lab.wait_until("twitter uses the new one", lambda: lab.usage()["accepted"][-1] > 0, "twitter")
+    lab.narrator.say(
+        """The manager takes this hook's word for the change, so the lab tests both credentials at
+        the third party."""
+    )
+    calls = lab.usage()["accepted"]
+    lab.narrator.observe(
+        "the API accepts the new credential", seen=len(calls) > 1 and calls[-1] > 0
+    )
     lab.wait_until("the rotation is over", lambda: bool(rotation(lab)["done"]), "m1")
     _observe_never_refused(lab)
     call = [LAB_PYTHON, lab.app("twitter.py"), str(old), lab.third_party_url, "--once"]
@@ -72,7 +80,8 @@ def _repair(lab: Lab) -> None:
     _write_hook(lab, f"exec {PYTHON} -I {program} hook {socket}")
     lab.wait_until("the rotation is over", lambda: bool(rotation(lab)["done"]), "m1")
     found = rotation(lab)
-    lab.shell.run("strongroom", "secret", "rotation", TWITTER.secret)
+    lab.shell.run("strongroom", "secret", "ls")
+    lab.narrator.look_at("the new version of twitter's credential. The warning is gone.")
     claim = "the same rotation resumed automatically and finished"
     same = (found["operation"], found["step"]) == (operation, "done")
     lab.narrator.observe(claim, seen=same)

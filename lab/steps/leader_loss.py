@@ -85,13 +85,13 @@ def _wait_in_vain(lab: Lab, rotation: Running) -> None:
     first, _other = missing(lab)
     lab.narrator.say(f"{first} is started and unlocked. Two of three are a majority again.")
     start_locked(lab, [first])
-    lab.shell.run(*unlock_words(lab, first), "--key-file", str(lab.layout.unlock_key))
+    lab.shell.run(*unlock_words(lab, first), "--unlock-key-file", str(lab.layout.unlock_key))
 
 
 def _bring_back(lab: Lab) -> None:
     (name,) = missing(lab)
     start_locked(lab, [name])
-    lab.shell.run(*unlock_words(lab, name), "--key-file", str(lab.layout.unlock_key))
+    lab.shell.run(*unlock_words(lab, name), "--unlock-key-file", str(lab.layout.unlock_key))
     show_all_ready(lab)
 
 

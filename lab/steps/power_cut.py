@@ -62,7 +62,7 @@ def _steal_disk(lab: Lab) -> None:
     lab.narrator.observe("the thief's manager is", seen=state, expected="locked")
     key = str(lab.value_file("another-clusters-key"))
     lab.shell.run(LAB_PYTHON, "-m", "strongroom.lab.probes.other_unlock_key", key)
-    done = lab.shell.attempt("strongroom", "unlock", *socket, "--key-file", key)
+    done = lab.shell.attempt("strongroom", "unlock", *socket, "--unlock-key-file", key)
     lab.narrator.observe("another unlock key is refused", seen=done.code != 0)
     state = lab.shell.ask("strongroom", "status", *socket)["state"]
     lab.narrator.observe("the thief's manager is still", seen=state, expected="locked")

@@ -109,6 +109,7 @@ def test_scenario_shows_what_its_page_tells(place: Place, scenario: Scenario) ->
     assert told == [expected for _, expected in others]
     assert missing_line(blocks(page, "text"), [plain(line, place) for line in output]) == ""
     assert "NOT SHOWN" not in "".join(output)
+    assert not re.findall(r"every s:|login not checked| --key-file", "".join(output))
     assert place.left_behind() == []
     assert {one.name for one in place.layout.state.iterdir()} == {"logs", MARKER}
 
