@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import yaml
 
-from strongroom.lab.tasks.registry import task_named
+from strongroom.lab.tasks.registry import TASKS, task_named
 from tests.e2e.how_to_pages import ROOT, commands_of
 from tests.support.dev import Terminal, User
 
@@ -62,6 +62,7 @@ nsenter --net=/run/netns/room ip address add {OTHER_MACHINE}/24 dev eth0
 nsenter --net=/run/netns/room ip link set eth0 up
 """
 JOIN = re.compile(r"(strongroom lab class join \S+ \S+) NAME")
+BUILD, SAVE, LOAD, START_BOARD, RUN_LESSON, COMPOSE_LESSON = commands_of("teach-a-class")
 
 
 def attempt(*words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
@@ -101,7 +102,8 @@ def find_page(shown: str) -> tuple[str, str]:
 
 def list_containers() -> list[str]:
     project = f"label=com.docker.compose.project={ENVIRONMENT['COMPOSE_PROJECT_NAME']}"
-    return run("docker", "ps", "--all", "--quiet", "--filter", project).split()
+    listing = ("docker", "ps", "--all", "--quiet", "--filter")
+    return run(*listing, project).split() + run(*listing, "name=^lesson$").split()
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -116,16 +118,23 @@ def _image() -> Iterator[None]:
         "class",
         "--profile",
         "board",
+        "--profile",
+        "lesson",
         "down",
         "--volumes",
         "--remove-orphans",
     )
+    run("docker", "volume", "rm", "--force", "strongroom-lesson")
+
+
+def split_command(command: str) -> list[str]:
+    """Return the words of a command of the manual; the engine's compose has a hyphen."""
+    return command.replace("docker compose", "docker-compose").split()
 
 
 @contextmanager
 def open_terminal(place: Path, command: str) -> Iterator[Terminal]:
-    """Type a command of the manual; the engine's compose has a hyphen in its name."""
-    words = command.replace("docker compose", "docker-compose").split()
+    words = split_command(command)
     with closing(Terminal(User(place, place), *words, env=ENVIRONMENT)) as terminal:
         try:
             yield terminal
@@ -203,7 +212,8 @@ def room() -> Iterator[tuple[str, ...]]:
 
     Like a laptop in a classroom, it has no route to the networks of the engine's containers.
     """
-    run("docker-compose", "build", "--quiet", "class", "board")
+    run("docker-compose", "build", "--quiet", "class")
+    run(*split_command(BUILD))
     run("on-host", "sh", "-ec", ROOM)
     yield ("on-host", "nsenter", "--net=/run/netns/room")
     run("on-host", "sh", "-ec", "ip link del to-room; ip netns del room")
@@ -224,10 +234,10 @@ def test_only_the_service_class_reaches_another_machine(room: tuple[str, ...]) -
         assert "You are in the class" in run(*RUN[:-1], "class", *join.split(), "bob")
 
 
-def test_class_runs_as_the_manual_says(tmp_path: Path, room: tuple[str, ...]) -> None:
-    build, start_board, start_class = commands_of("teach-a-class")
-    run(*build.replace("docker compose", "docker-compose").split())
-    start_board = start_board.replace(OTHER_MACHINE, THIS_MACHINE)
+@pytest.fixture
+def join(tmp_path: Path, room: tuple[str, ...]) -> Iterator[str]:
+    """Start a new class's board; yield the line with which a container joins it."""
+    start_board = f"{START_BOARD.replace(OTHER_MACHINE, THIS_MACHINE)} --file {tmp_path.name}.key"
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with (
         subprocess.Popen([*room, "python", "-ISc", FORWARD], **pipes) as forwarder,
@@ -237,20 +247,91 @@ def test_class_runs_as_the_manual_says(tmp_path: Path, room: tuple[str, ...]) ->
         printed = trainer.read_until("Solutions are off", PROMPT_PATIENCE_S)
         (board,) = json.loads(run("docker", "inspect", *list_containers()))
         assert (board["HostConfig"]["CapDrop"], board["HostConfig"]["CapAdd"]) == (["ALL"], None)
-        (join,) = JOIN.findall(printed)
-        run(*room, "strongroom", *join.split()[1:], "bob", "--student", "/tmp/bob.key")
-        run(*RUN[:-1], "class", *join.replace(THIS_MACHINE, OTHER_MACHINE).split(), "alice")
+        (line,) = JOIN.findall(printed)
+        run(*room, *line.split(), "bob", "--student", "/tmp/bob.key")
+        yield f"{line.replace(THIS_MACHINE, OTHER_MACHINE)} alice"
 
-        with open_terminal(tmp_path, start_class) as student:
-            student.read_until("lab# ", PROMPT_PATIENCE_S)
-            host, path = find_page(enter(student, "strongroom lab task git-history", "task$ "))
-            assert fetch(find_other_address(), 8000, path, Host=host)["status"] == "refused"
-            cookie = fetch("127.0.0.1", 8000, path, Host=host)["cookie"]
-            assert "Hint 1" in fetch("127.0.0.1", 8000, "/task", Host=host, Cookie=cookie)["body"]
-            assert "turned solutions off" in enter(student, "solution", "task$ ")
-            enter(student, f"bash -c {shlex.quote(task_named('git-history').solution)}", "task$ ")
-            assert "It is on the trainer's board" in enter(student, "check", "task$ ")
-            assert ">solved<" in fetch(find_other_address(), 8080, "/")["body"]
+
+def solve_in_class(student: Terminal, name: str, prompt: str = "lab$ ") -> None:
+    """Solve a task, and look at its page and at the board."""
+    solved_before = fetch(find_other_address(), 8080, "/")["body"].count(">solved<")
+    host, path = find_page(enter(student, f"strongroom lab task {name}", "task$ "))
+    assert fetch(find_other_address(), 8000, path, Host=host)["status"] == "refused"
+    cookie = fetch("127.0.0.1", 8000, path, Host=host)["cookie"]
+    assert "turned solutions off" in enter(student, "solution", "task$ ")
+    if name == "kubernetes-manifest":
+        assert "hashed_secret" in enter(student, "detect-secrets scan --all-files", "task$ ")
+    enter(student, f"bash -c {shlex.quote(task_named(name).solution)}", "task$ ")
+    assert "It is on the trainer's board" in enter(student, "check", "task$ ")
+    assert "MITRE" in fetch("127.0.0.1", 8000, "/task", Host=host, Cookie=cookie)["body"]
+    assert fetch(find_other_address(), 8080, "/")["body"].count(">solved<") > solved_before
+    enter(student, "exit", prompt)
+
+
+def without_terminal(command: str) -> list[str]:
+    return split_command(command.replace(" -it ", " -i ").replace("--service-ports", "-T"))
+
+
+@pytest.mark.parametrize(
+    ("start", "prompt", "task"),
+    [
+        (RUN_LESSON, "lab$ ", "kubernetes-manifest"),
+        pytest.param(COMPOSE_LESSON, "lab$ ", "move-it", marks=pytest.mark.extended),
+        pytest.param(
+            COMPOSE_LESSON.replace("lesson", "class"),
+            "lab# ",
+            "git-history",
+            marks=pytest.mark.extended,
+        ),
+    ],
+    ids=["docker-run", "lesson", "class"],
+)
+def test_class_runs_as_the_manual_says(tmp_path, join, start, prompt, task) -> None:
+    run(*without_terminal(start), *join.split())  # the volume keeps the key for the next container
+    with open_terminal(tmp_path, start) as student:
+        student.read_until(prompt, PROMPT_PATIENCE_S)
+        solve_in_class(student, task, prompt)
+
+
+@pytest.mark.threat("T-171")
+@pytest.mark.usefixtures("room")
+@pytest.mark.parametrize("start", [RUN_LESSON, COMPOSE_LESSON], ids=["docker-run", "compose"])
+def test_lesson_has_no_root_and_no_capability(tmp_path: Path, start: str) -> None:
+    with open_terminal(tmp_path, start) as student:
+        student.read_until("lab$ ", PROMPT_PATIENCE_S)
+        status = enter(student, "cat /proc/self/status", "lab$ ")
+        (found,) = json.loads(run("docker", "inspect", *list_containers()))
+    for line in ("Uid:\t64020", "CapBnd:\t0000000000000000", "NoNewPrivs:\t1", "Seccomp:\t2"):
+        assert line in status
+    assert "unconfined" not in str(found["HostConfig"]["SecurityOpt"])
+    assert [mount["Type"] for mount in found["Mounts"]] == ["volume"]
+
+
+@pytest.mark.extended
+def test_whole_lesson_runs_from_the_image_file(tmp_path, join, monkeypatch) -> None:
+    page = (ROOT / "docs/how-to/teach-a-class.md").read_text()
+    plan = "".join(re.findall(r"^\| \d+-\d+ .*$", page, re.MULTILINE))
+    tasks = [task.name for task in TASKS if f"`{task.name}`" in plan]
+    assert set(tasks) == set(re.findall(r"`([\w-]+)`", plan))
+    (scenario,) = re.findall(r"`(strongroom lab --scenario \S+)`", plan)
+
+    monkeypatch.setitem(ENVIRONMENT, "STRONGROOM_DIRECTORY", "../../tmp")  # outside the clone
+    run(*SAVE.split())
+    run("docker", "image", "rm", "strongroom-lesson")
+    run(*LOAD.split())
+    run("on-host", "rm", "lesson.tar")
+    with open_terminal(tmp_path, RUN_LESSON) as student:
+        student.read_until("lab$ ", PROMPT_PATIENCE_S)
+        enter(student, join, "lab$ ")
+        for name in tasks:
+            solve_in_class(student, name)
+
+        host, path = find_page(enter(student, scenario, "Press Enter"))
+        cookie = fetch("127.0.0.1", 8000, path, Host=host)["cookie"]
+        assert "twitter" in fetch("127.0.0.1", 8000, "/picture", Host=host, Cookie=cookie)["body"]
+        student.type("\x03")
+        student.read_until("lab$ ", PROMPT_PATIENCE_S)
+        assert "code 0" in enter(student, f"{scenario} --auto; echo code $?", "lab$ ")
 
 
 def test_only_the_compose_file_takes_the_page_off_loopback() -> None:
