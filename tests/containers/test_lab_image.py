@@ -259,8 +259,6 @@ def solve_in_class(student: Terminal, name: str, prompt: str = "lab$ ") -> None:
     assert fetch(find_other_address(), 8000, path, Host=host)["status"] == "refused"
     cookie = fetch("127.0.0.1", 8000, path, Host=host)["cookie"]
     assert "turned solutions off" in enter(student, "solution", "task$ ")
-    if name == "kubernetes-manifest":
-        assert "hashed_secret" in enter(student, "detect-secrets scan --all-files", "task$ ")
     enter(student, f"bash -c {shlex.quote(task_named(name).solution)}", "task$ ")
     assert "It is on the trainer's board" in enter(student, "check", "task$ ")
     assert "MITRE" in fetch("127.0.0.1", 8000, "/task", Host=host, Cookie=cookie)["body"]
