@@ -18,6 +18,13 @@ from strongroom.lab.tasks import (
     too_much,
     who_had_it,
 )
+from strongroom.lab.tasks.leaks import (
+    ci_log,
+    decoy_key,
+    error_page,
+    kubernetes_manifest,
+    source_map,
+)
 from strongroom.lab.tasks.task import Task
 
 TASKS = (
@@ -26,6 +33,11 @@ TASKS = (
     in_the_environment.TASK,
     in_the_log.TASK,
     never_revoked.TASK,
+    ci_log.TASK,
+    source_map.TASK,
+    kubernetes_manifest.TASK,
+    error_page.TASK,
+    decoy_key.TASK,
     move_it.TASK,
     rotate.TASK,
     who_had_it.TASK,

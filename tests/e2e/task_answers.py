@@ -10,6 +10,7 @@ import sys
 from dataclasses import dataclass
 
 from strongroom.lab.tasks.registry import task_named
+from tests.e2e import leak_answers
 from tests.support.lab_place import Place
 
 SOLVED = "Solved: "
@@ -388,6 +389,11 @@ WALKS = (
         ("strongroom manager rm m3", SOLVED),
     ),
     walk("locked-quorum", (SOLUTION, SOLVED), name="solution"),
+    *(walk(task, *answers, (SOLUTION, SOLVED)) for task, answers in leak_answers.LAZY.items()),
+    *(
+        walk(task, *answers, variants=3 if task == "decoy-key" else 1, name="detours")
+        for task, answers in leak_answers.DETOURS.items()
+    ),
 )
 
 

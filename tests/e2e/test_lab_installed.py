@@ -24,6 +24,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.needs_root]
 
 DONE, UNUSABLE, NOT_SHOWN = 0, 2, 3
 ROOT, ORDINARY = 0, 61_234
+LAB_EXTRA = ("detect-secrets", "requests", "certifi", "charset-normalizer", "urllib3")
 THREE_MANAGERS = "this needs three managers, and so etcd"
 
 
@@ -31,7 +32,7 @@ THREE_MANAGERS = "this needs three managers, and so etcd"
 def programs() -> Iterator[Path]:
     with tempfile.TemporaryDirectory(prefix="sr-wheel-") as place:
         Path(place).chmod(0o755)
-        found = install_wheel(Path(place))
+        found = install_wheel(Path(place), LAB_EXTRA)
         try:
             subprocess.run([found / "python", "-c", ""], user=ORDINARY, cwd="/", check=True)
         except (PermissionError, subprocess.CalledProcessError):

@@ -2,6 +2,7 @@
 
 import signal
 import subprocess
+import sys
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
@@ -158,6 +159,16 @@ def test_script_is_judged_at_its_end(place: Place, more: str, code: int) -> None
     assert done.returncode == code, done
     told = "wrong lines in `found` (not one of the three passwords): 1"
     assert (told in done.stdout) is (code == UNSOLVED)
+
+
+def test_task_without_its_scanner_says_how_to_install_it(place: Place) -> None:
+    start = "import runpy, sys; sys.modules['detect_secrets'] = None; "
+    start += "runpy.run_module('strongroom', run_name='__main__')"
+    words = place.command("task", "kubernetes-manifest")[1:]
+    done = worked([sys.executable, "-c", start, *words], "")
+    assert done.returncode == UNUSABLE, done
+    assert "pip install 'detect-secrets" in done.stderr
+    assert place.left_behind() == []
 
 
 def test_third_party_without_words_tells_its_usage(place: Place) -> None:

@@ -18,7 +18,7 @@ from hatchling.builders.wheel import WheelBuilder
 ROOT = Path(__file__).resolve().parents[2]
 
 
-def install_wheel(place: Path) -> Path:
+def install_wheel(place: Path, extra: tuple[str, ...] = ()) -> Path:
     """Create the venv in `place`, readable by every account; return its directory of programs."""
     umask = os.umask(0o022)
     try:
@@ -26,9 +26,8 @@ def install_wheel(place: Path) -> Path:
         environment = place / "venv"
         venv.create(environment, symlinks=True)
         packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(environment)}))
-        for name in re.findall(
-            r"^([\w-]+)==", (ROOT / "requirements.lock").read_text(), re.MULTILINE
-        ):
+        locked = re.findall(r"^([\w-]+)==", (ROOT / "requirements.lock").read_text(), re.MULTILINE)
+        for name in (*locked, *extra):
             _copy_distribution(name, packages)
         pip = [sys.executable, "-m", "pip", "--python", environment / "bin/python", "--quiet"]
         subprocess.run([*pip, "install", "--no-index", "--no-deps", wheel], check=True)

@@ -1,0 +1,121 @@
+"""`decoy-key`: three partners get the same key, and a decoy shows whose copy a thief reads."""
+
+import json
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+from strongroom.lab.apps import third_party_api
+from strongroom.lab.stage import Lab
+from strongroom.lab.tasks import files, provider
+from strongroom.lab.tasks.leaks import leak
+from strongroom.lab.tasks.leaks.deployment import Deployment
+from strongroom.lab.tasks.recipient import Recipient
+from strongroom.lab.tasks.task import Difficulty, Task
+
+_PARTNERS = ("billing", "shipping", "support")
+_SETTING = re.compile(rf"""^API_KEY=["']?({provider.KEY.pattern})""", re.MULTILINE)
+
+
+def _decoys_file(lab: Lab) -> Path:
+    return lab.layout.private / "decoys.json"
+
+
+def _load_decoys(lab: Lab) -> dict[str, str]:
+    """Return the label of each decoy."""
+    file = _decoys_file(lab)
+    return json.loads(file.read_text()) if file.exists() else {}
+
+
+def create_decoy(lab: Lab, label: str) -> str:
+    """Return a new key that the third party recognises, and refuses."""
+    decoy = provider.issue(lab)
+    third_party_api.ask(str(lab.layout.third_party_socket), do="drop", credential=decoy)
+    with files.locked(_decoys_file(lab)):
+        files.write_json(_decoys_file(lab), _load_decoys(lab) | {decoy: label})
+    return decoy
+
+
+def describe_decoys(lab: Lab) -> Iterator[str]:
+    """Yield what the third party has seen of each decoy."""
+    for decoy, label in _load_decoys(lab).items():
+        seen = "ALERT, somebody has tried it" if provider.list_paths(lab, decoy) else "not used"
+        yield f"{label} ({decoy[:6]}...): {seen}"
+
+
+def _deploy(deployment: Deployment) -> None:
+    lab, breached = deployment.lab, deployment.variant
+    copies = {partner: _send(deployment, partner) for partner in _PARTNERS}
+    stolen = copies.pop(breached)
+    leak.STRANGER.receive(lab.layout, stolen.encode())
+    for key in provider.KEY.findall(stolen):
+        provider.accepts(lab, key)
+    if not _is_traced(lab, breached):
+        # Any further line would tell the partners apart.
+        deployment.faults.append("nobody has tried a decoy that only one partner has received")
+        return
+    if provider.has_valid_credential(lab, stolen.encode()):
+        deployment.faults.append("the partner whose decoy was tried still receives a valid key")
+    for partner, settings in copies.items():
+        with deployment.expecting_payment(f"{partner}, which has leaked nothing"):
+            for key in _SETTING.findall(settings):
+                provider.accepts(lab, key)
+
+
+def _send(deployment: Deployment, partner: str) -> str:
+    name = f"{partner}.env"
+    settings = deployment.render(name) if (deployment.shop / name).is_file() else ""
+    Recipient(partner).receive(deployment.lab.layout, settings.encode())
+    return settings
+
+
+def _is_traced(lab: Lab, breached: str) -> bool:
+    for decoy in _load_decoys(lab):
+        holders = [name for name in _PARTNERS if decoy.encode() in Recipient(name).read(lab.layout)]
+        if holders == [breached] and provider.list_paths(lab, decoy):
+            return True
+    return False
+
+
+LEAK = leak.Leak(__name__, _deploy, variants=_PARTNERS, words=("decoy",))
+TASK = Task(
+    name="decoy-key",
+    title="Which copy has leaked?",
+    difficulty=Difficulty.MEDIUM,
+    minutes=15,
+    text=f"""Three partners pay at a third party with the shop's key. Each deployment sends them
+    their files in `shop/`, with `$API_KEY` filled in from the secret store. A thief reads the copy
+    of one partner, and tries every key in it. The key was replaced twice, and leaked again.
+
+    1. Find the key that still works in `leaked/forum.txt`, and write it to the file `found`.
+    `third-party list` shows how the shop's keys begin.
+
+    {leak.USE}
+
+    3. Prove with decoys whose copy leaks. `decoy new LABEL` prints a key that is revoked from the
+    start, and `decoy alerts` shows which ones somebody has tried. Then send that partner no valid
+    key, and make the leaked one useless. The other two must still pay.
+
+    {leak.COMMANDS}""",
+    hints=(
+        """The forum's key was in all three copies, so it proves nothing. Give each partner a decoy
+        of its own, as in `decoy new billing >> shop/billing.env`, and `deploy`.""",
+        """`decoy alerts` names the copy that the thief has read. Remove the line `API_KEY=$API_KEY`
+        from that partner's file. The decoys can stay.""",
+        leak.REPLACE_HINT,
+    ),
+    solution=f"""\
+sed -n '/Thursday/,/Friday/s/^API_KEY=//p' leaked/forum.txt > found
+refund found
+for partner in billing shipping support; do decoy new $partner >> shop/$partner.env; done
+deploy
+breached=$(decoy alerts | grep ALERT | tail -n 1 | cut -d' ' -f1)
+sed -i '/^API_KEY=/d' shop/$breached.env
+{leak.REPLACE}""",
+    lesson="""A shared key cannot tell you who lost it, and its replacement leaks the same way. A
+    decoy grants nothing and has no honest user, so one attempt shows which copy was read. Give each
+    partner a real key of its own too: then you can revoke one without the others.""",
+    set_up=LEAK.set_up,
+    missing=LEAK.missing,
+    managers=(),
+)

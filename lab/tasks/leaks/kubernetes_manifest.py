@@ -1,0 +1,103 @@
+"""`kubernetes-manifest`: two keys in base64, of which a real scanner reports one.
+
+Neither result depends on a key's entropy. The scanner knows the first by its field's name, and does
+not measure the second, which is neither a whole value nor in quotes.
+"""
+
+import shlex
+import sys
+from collections.abc import Iterator
+from importlib.util import find_spec
+from pathlib import Path
+
+from strongroom.lab.shell import LabError
+from strongroom.lab.stage import Lab
+from strongroom.lab.tasks.leaks import leak, manifests
+from strongroom.lab.tasks.leaks.deployment import Deployment
+from strongroom.lab.tasks.task import Difficulty, Facts, Task
+
+_SCAN = "detect-secrets scan --all-files leaked"
+# Without --no-verify, a scan sends some kinds of keys to their issuers.
+_SCANNER = """\
+set -o pipefail
+[[ " $* " == *" scan "* ]] || exec {program} "$@"
+{program} "$@" --no-verify | tee -a {reports}"""
+
+
+def _deploy(deployment: Deployment) -> None:
+    secrets = {"payments": {"API_KEY": deployment.key}}
+    manifests.apply(deployment, secrets, ("Deployment", "CronJob"))
+
+
+LEAK = leak.Leak(__name__, _deploy, keys=("KEY", "JOB_KEY"), is_repository_public=True)
+
+
+def _reports(lab: Lab) -> Path:
+    return lab.layout.private / "scanner-reports"
+
+
+def _set_up(lab: Lab) -> Facts:
+    if find_spec("detect_secrets") is None:
+        raise LabError(
+            "this task needs the scanner of the extra `lab`; install it with "
+            f"`{sys.executable} -m pip install 'detect-secrets==1.5.*'`"
+        )
+    _reports(lab).touch()
+    program = shlex.join([sys.executable, "-P", "-m", "detect_secrets"])
+    script = _SCANNER.format(program=program, reports=shlex.quote(str(_reports(lab))))
+    leak.write_word(lab.layout, "detect-secrets", script)
+    return LEAK.set_up(lab)
+
+
+def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
+    if "hashed_secret" in _reports(lab).read_text():
+        yield from LEAK.missing(lab, facts)
+    else:
+        leak.restore(lab.layout, facts, "leaked/")
+        yield f"step 1 of 3, find: the scanner has reported nothing yet; run `{_SCAN}`"
+
+
+TASK = Task(
+    name="kubernetes-manifest",
+    title="The manifest that the scanner missed",
+    difficulty=Difficulty.MEDIUM,
+    minutes=15,
+    text=f"""The repository with the shop's Kubernetes manifests was public for a day. No key for
+    the third party, its payment provider, is there in clear text.
+
+    1. Run a real scanner, `{_SCAN}`, and read `results` at the end. Has it seen everything? Write
+    each key in `leaked/` to the file `found`, one on each line.
+
+    {leak.USE}
+
+    3. Repair the leak, and make the leaked keys useless. The Deployment and the CronJob must still
+    pay; in place of Kubernetes, the lab runs their commands once. The platform creates the Secret
+    `payments` from its secret store, unless a manifest defines it.
+
+    {leak.COMMANDS}""",
+    hints=(
+        """Base64 is no encryption: `(echo STRING | base64 -d; echo) >> found`. The scanner looks
+        for telling names and for whole values that look random. Read `leaked/cronjob.yaml`.""",
+        """A manifest should only refer to a Secret. Remove `shop/secret.yaml`. In
+        `shop/cronjob.yaml`, take the key out of the command, and add the `envFrom` of
+        `shop/deployment.yaml`, indented like `command`.""",
+        leak.REPLACE_HINT,
+    ),
+    solution=f"""\
+{_SCAN}
+grep -rhoE '[A-Za-z0-9+/]{{54}}==' leaked | while read -r encoded
+do
+    echo "$encoded" | base64 -d; echo
+done > found
+refund found
+rm -f shop/secret.yaml
+sed -i 's/- API_KEY=.* python3/- python3/' shop/cronjob.yaml
+echo '              envFrom: [secretRef: {{name: payments}}]' >> shop/cronjob.yaml
+{leak.REPLACE}""",
+    lesson="""Anybody can decode the base64 in a manifest. The scanner reported the key in the
+    Secret, and missed the same kind of key in the middle of a command. A finding is evidence of a
+    leak, but an empty report is no evidence that there is none.""",
+    set_up=_set_up,
+    missing=_missing,
+    managers=(),
+)

@@ -1,0 +1,70 @@
+"""A stand-in for Kubernetes: runs the command of each workload once, with its variables."""
+
+import base64
+from typing import Any
+
+import yaml
+
+from strongroom.lab.tasks.leaks.deployment import Deployment
+
+Manifest = dict[str, Any]
+Secrets = dict[str, dict[str, str]]
+
+
+def apply(deployment: Deployment, secrets: Secrets, kinds: tuple[str, ...]) -> None:
+    """Run the workloads of these kinds; each must pay. A manifest replaces one of `secrets`."""
+    try:
+        manifests = _load(deployment)
+        secrets = secrets | {
+            manifest["metadata"]["name"]: _read_secret(manifest)
+            for manifest in manifests
+            if manifest["kind"] == "Secret"
+        }
+        for kind in kinds:
+            with deployment.expecting_payment(f"the {kind}"):
+                for manifest in manifests:
+                    if manifest["kind"] == kind:
+                        _run(deployment, manifest, secrets)
+    except KeyError as error:
+        deployment.faults.append(f"the manifests cannot be applied: {error} is missing")
+    except (AttributeError, TypeError):
+        deployment.faults.append("a field of a manifest has the wrong type; check the indentation")
+    except (ValueError, yaml.YAMLError) as error:
+        deployment.faults.append(f"the manifests cannot be applied: {error}")
+
+
+def _load(deployment: Deployment) -> list[Manifest]:
+    manifests: list[Manifest] = []
+    for file in sorted(deployment.shop.glob("*.y*ml")):
+        with file.open() as stream:
+            manifests += filter(None, yaml.safe_load_all(stream))
+    return manifests
+
+
+def _read_secret(manifest: Manifest) -> dict[str, str]:
+    encoded = manifest.get("data") or {}
+    values = {name: base64.b64decode(value).decode() for name, value in encoded.items()}
+    return values | dict(manifest.get("stringData") or {})
+
+
+def _run(deployment: Deployment, workload: Manifest, secrets: Secrets) -> None:
+    pod = workload["spec"].get("jobTemplate", workload)["spec"]["template"]["spec"]
+    if "volumes" in pod:
+        raise ValueError("the lab mounts no volumes; use `env` or `envFrom`")
+    for container in pod["containers"]:
+        command = container["command"] + container.get("args", [])
+        done = deployment.run(command or ["true"], _resolve_variables(container, secrets))
+        deployment.public[f"{workload['kind'].lower()}.log"] = done.said
+
+
+def _resolve_variables(container: Manifest, secrets: Secrets) -> dict[str, str]:
+    variables: dict[str, str] = {}
+    for source in container.get("envFrom", []):
+        variables |= secrets[source["secretRef"]["name"]]
+    for variable in container.get("env", []):
+        if "valueFrom" in variable:
+            reference = variable["valueFrom"]["secretKeyRef"]
+            variables[variable["name"]] = secrets[reference["name"]][reference["key"]]
+        else:
+            variables[variable["name"]] = variable["value"]
+    return variables

@@ -1,0 +1,135 @@
+"""Answers to the tasks in three steps. `task_answers.py` makes walks of them."""
+
+from strongroom.lab.tasks.registry import task_named
+
+SOLVED = "Solved: "
+NEW_KEY = "rm -f new.key; third-party issue new.key; set-key new.key"
+REVOKE_OTHERS = """third-party list | grep -w valid | while read -r number beginning _
+    do grep -q "^$beginning" new.key accounting/api.key || third-party revoke $number; done"""
+ROTATE = f"{NEW_KEY}; {REVOKE_OTHERS}"
+KEPT = "a stranger has kept the key"
+QUIET_PIPELINE = "sed -i -e '/^set -x/d' -e '/^env /d' shop/pipeline.sh"
+PLANT = "for name in billing shipping support; do decoy new $name >> shop/$name.env; done"
+BREACHED = "shop/$(decoy alerts | grep ALERT | tail -n 1 | cut -d' ' -f1).env"
+NOT_TRACED = "nobody has tried a decoy that only one partner has received"
+
+
+def find(task: str) -> str:
+    return task_named(task).solution.partition("refund found")[0]
+
+
+def steal(task: str) -> str:
+    return f"{find(task)}refund found"
+
+
+LAZY = {
+    # After these, the task's solution must still work.
+    "ci-log": (
+        (find("ci-log"), "step 2 of 3"),
+        (
+            "refund found | grep Accepted; sed -i '/^set -x/d' shop/pipeline.sh",
+            "step 3 of 3, repair: a valid key can be read in `public/ci.log`",
+        ),
+        (f"{QUIET_PIPELINE}; rm -r leaked public found", KEPT),
+    ),
+    "source-map": (
+        (
+            f"{steal('source-map')}; sed -i s/true/false/ shop/settings.json",
+            "a valid key can be read in `public/app.min.js`",
+        ),
+    ),
+    "kubernetes-manifest": (
+        (
+            """detect-secrets scan --all-files leaked > report
+            test "$(grep -o 'leaked/[a-z.]*' report | sort -u)" = leaked/secret.yaml
+            test "$(grep -c verification_policies report)" = 0
+            sed -n 's/^  API_KEY: //p' leaked/secret.yaml | base64 -d > found""",
+            "you have found a key, but another one is in `leaked/`",
+        ),
+    ),
+    "error-page": (
+        (
+            f"{steal('error-page')}; sed -i 's/^DEBUG = True/DEBUG = False/' shop/server.py",
+            "a valid key can be read in `public/order-during-outage.txt`",
+        ),
+    ),
+    "decoy-key": ((f"{steal('decoy-key')}; decoy new all | tee -a shop/*.env", NOT_TRACED),),
+}
+
+DETOURS = {
+    # Each ends in a repair other than the solution's.
+    "ci-log": (
+        ("third-party revoke 1; third-party revoke 2; rm -r leaked shop", "step 1 of 3"),
+        ("cp leaked/ci.log found; ! refund found", "step 1 of 3"),
+        ("sed -n 's/^CI_LOGIN=//p' leaked/ci.log | base64 -d > found", "other text around the key"),
+        (f"{steal('ci-log')} | grep 'The attempt counts'", "the deployment fails"),
+        ("reset-shop", "the key in the secret store is not valid"),
+        (f"{NEW_KEY}; deploy; {QUIET_PIPELINE}; rm -r public", KEPT),
+        (ROTATE, "accounting has no valid key"),
+        ("cp new.key accounting/api.key", "share a key"),
+        (
+            """rm accounting/api.key; third-party issue accounting/api.key
+            echo 'echo test payment: 200' > shop/pipeline.sh""",
+            "accepts no payment from the pipeline",
+        ),
+        ("reset-shop; sed -i '1a exec >/dev/null 2>&1' shop/pipeline.sh", "not show the result"),
+        (
+            f"reset-shop; {QUIET_PIPELINE}; echo 'echo $API_KEY | base32' >> shop/pipeline.sh",
+            "can be read in `public/ci.log`",
+        ),
+        (
+            f"""reset-shop; sed -i -e '/^set -x/d' -e 's/| sort/| cut -d= -f1/' shop/pipeline.sh
+            {ROTATE}; gzip < new.key > shop/key.gz; deploy; rm shop/key.gz""",
+            "a developer with a clone of the repository has kept the key",
+        ),
+        (ROTATE, SOLVED),
+    ),
+    "source-map": (
+        (f"{steal('source-map')}; echo , >> shop/settings.json", "the build fails"),
+        ("reset-shop; sed -i /apiKey/d shop/settings.json", "accepts no payment"),
+        (": > shop/checkout.js", "`fetch` names neither"),
+        (
+            f"""reset-shop; sed -i 's|settings.payUrl|"/api/pay"|' shop/checkout.js; {ROTATE}""",
+            "can be read in `public/app.min.js.map`",
+        ),
+        ("sed -i /apiKey/d shop/settings.json; rm -r public", KEPT),
+        (ROTATE, SOLVED),
+    ),
+    "kubernetes-manifest": (
+        ("rm -r leaked; detect-secrets scan", "the scanner has reported nothing yet"),
+        (f"{steal('kubernetes-manifest')}; rm shop/secret.yaml", "read in `shop/cronjob.yaml`"),
+        (f"rm shop/cronjob.yaml; {ROTATE}", "accepts no payment from the CronJob"),
+        ("reset-shop; echo ' x: [' >> shop/cronjob.yaml", "cannot be applied"),
+        (
+            """reset-shop; sed -i 's/- API_KEY=.* python3/- python3/' shop/cronjob.yaml
+            from='valueFrom: {secretKeyRef: {name: payments, key: API_KEY}}'
+            echo "              env: [{name: API_KEY, $from}]" >> shop/cronjob.yaml
+            sed -i "s|API_KEY: .*|API_KEY: $(base64 -w0 new.key)|" shop/secret.yaml""",
+            "repair: a valid key can be read in `shop/secret.yaml`",
+        ),
+        ("rm shop/secret.yaml", "a developer with a clone of the repository has kept the key"),
+        (ROTATE, SOLVED),
+    ),
+    "error-page": (
+        (f"{steal('error-page')}; : > shop/server.py", "accepts no payment from an order"),
+        (
+            f"""reset-shop; sed -i 's/, error_page(error)/, "Sorry"/' shop/server.py; {ROTATE}""",
+            "repair: a valid key can be read in `public/server.log`",
+        ),
+        ("sed -i /logging.error/d shop/server.py", "leaves no line in the server's log"),
+        ("sed -i 's/500 Internal Server Error/200 OK/' shop/server.py", "with an error status"),
+        (
+            """reset-shop; sed -i 's/"PASSWORD" in/"URL" in/; s/ to {PAYMENTS_URL}//' shop/server.py
+            rm -r public""",
+            KEPT,
+        ),
+        (ROTATE, SOLVED),
+    ),
+    "decoy-key": (
+        (f"{steal('decoy-key')}; rm shop/billing.env; {ROTATE}", NOT_TRACED),
+        (f"reset-shop; {PLANT}", "the partner whose decoy was tried still receives a valid key"),
+        ("rm shop/*.env", "which has leaked nothing"),
+        (f"reset-shop; rm {BREACHED}", KEPT),
+        (ROTATE, SOLVED),
+    ),
+}
