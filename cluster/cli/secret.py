@@ -22,10 +22,10 @@ from strongroom.cluster.cli.bulk import (
     usage_cell,
 )
 from strongroom.cluster.cli.features import add_feature_verbs
+from strongroom.cluster.client import cautions
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import (
     Columns,
-    cell,
     print_json,
     print_rows,
     say,
@@ -161,8 +161,5 @@ def _remove(args: Namespace) -> int:
 
 
 def _warn_of_unrevoked(removed: api.SecretRemoved) -> None:
-    if versions := removed.get("not_revoked"):
-        warn(
-            f"version {cell(versions)} of secret {removed['name']} was not revoked by its hook: "
-            "the third party may accept it until you revoke it there"
-        )
+    for caution in cautions.of_unrevoked(removed):
+        warn(caution)

@@ -9,7 +9,12 @@ from strongroom.cluster.client.output import cell
 from strongroom.cluster.protocol import read_once
 from strongroom.cluster.protocol.api.exposure import EvictionReport, NodeExposure, Receipt
 from strongroom.cluster.protocol.api.rotations import RotationStarted
-from strongroom.cluster.protocol.api.secrets import PrimarySet, SecretRolledBack, SecretRotated
+from strongroom.cluster.protocol.api.secrets import (
+    PrimarySet,
+    SecretRemoved,
+    SecretRolledBack,
+    SecretRotated,
+)
 from strongroom.cluster.protocol.ids import FORMER_MANAGER
 
 
@@ -69,6 +74,15 @@ def of_rollback(response: SecretRolledBack) -> Iterator[str]:
             "--generate` makes a new one"
         )
     yield from of_exposed_value(response)
+
+
+def of_unrevoked(removed: SecretRemoved) -> Iterator[str]:
+    """Warn if the hook of a removed secret has not revoked all its versions."""
+    if versions := removed.get("not_revoked"):
+        yield (
+            f"version {cell(versions)} of secret {removed['name']} was not revoked by its hook: "
+            "the third party may accept it until you revoke it there"
+        )
 
 
 def is_removed_secret(row: Receipt) -> bool:

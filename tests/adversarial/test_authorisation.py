@@ -192,6 +192,7 @@ TABLE = (
     Row("GET", "/v1/deliveries", ALL),
     Row("GET", "/v1/search", ALL),
     Row("GET", "/v1/nodes/{name}/exposure", READERS, "/v1/nodes/n1/exposure"),
+    Row("GET", "/v1/timeline/{name}", VIEWERS, "/v1/timeline/idle"),
     Row("GET", "/v1/topology", READERS),
     Row(
         "POST", "/v1/nodes/{name}/evict", "admin", "/v1/nodes/no-such-node/evict",

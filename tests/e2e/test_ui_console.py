@@ -73,7 +73,8 @@ def test_no_link_is_refused_and_every_command_exists(
     pages = crawl(Browser(application(Namespace(context=role), Clock()), "page"))
     assert {f"/secrets/{LONG}", "/services/sick", "/configs/site"} <= pages.keys()
     assert ("/teams/red" in pages) == (role != "deployer")
-    assert '<a href="/services/sick">sick</a> lacks tasks' in pages["/"]
+    assert '<a href="/services/sick">sick</a> lacks nodes' in pages["/"]
+    assert "<li>v1: from" in pages[f"/secrets/{LONG}"]
     assert ("Who can get it" in pages[f"/secrets/{LONG}"]) == (role != "member")
     everything = "".join(pages.values())
     assert "may not see" not in everything

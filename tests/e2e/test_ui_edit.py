@@ -104,6 +104,7 @@ def test_an_upload_is_attached_detached_and_restored(
     person.choose(target="server.key")
     assert_usable(person)
     person.follow("Detach")
+    person.sees("the file is removed from 1 of 1 node")
     assert_file(cluster, "keys", "server.key", None)
     person.follow("Open the service")
     person.follow("Roll back")
@@ -147,6 +148,40 @@ def test_a_rotation_is_watched_and_rolled_back(cluster: RunningCluster, person: 
     assert_usable(person)
     person.follow("Roll back")
     assert_file(cluster, "api", "made", first)
+    person.follow("Open the secret")
+    periods = "[...document.querySelectorAll('#periods li')].map((li) => li.textContent)"
+    assert [text[:2] for text in person.tab.evaluate(periods)] == ["v1", "v2", "v1"]
+
+
+@pytest.mark.threat("T-196")
+def test_secrets_and_services_are_removed(cluster: RunningCluster, person: Person) -> None:
+    cluster.create_secret("typo", b"one")
+    cluster.create_secret("stays", b"two")
+    cluster.create_service("brief", 20006, "typo", "stays")
+    person.open("/secrets/typo")
+    person.follow("Remove\u2026")
+    assert "cannot be removed while services use it" in person.text()
+    person.open("/edit/detach?service=brief")
+    person.choose(target="typo")
+    person.follow("Detach")
+    person.sees("the file is removed from 1 of 1 node", ".is-good")
+    person.open("/edit/remove-secret?secret=typo")
+    person.fill(confirm="typo")
+    person.follow("Remove secret")
+    assert "only for a rollback" in person.text("#drop_rollback-error")
+    assert_usable(person)
+    person.choose(drop_rollback="yes")
+    person.follow("Remove secret")
+    assert cluster.call("GET", "/v1/secrets/typo").status == 404
+    person.open("/services/brief")
+    person.follow("Remove\u2026")
+    assert (person.text("form dd"), person.text("form li")) == ("stays", "n1")
+    assert_usable(person)
+    assert cluster.agents[0].read("brief", "stays") == b"two"
+    person.fill(confirm="brief")
+    person.follow("Remove service")
+    assert_file(cluster, "brief", "stays", None)
+    assert cluster.ok("GET", "/v1/secrets/stays")["used_by"] == []
 
 
 @pytest.mark.threat("T-165")
@@ -198,3 +233,7 @@ def test_an_eviction_follows_its_preview(cluster: RunningCluster, person: Person
     person.fill(value="known")
     person.follow("Rotate")
     assert f"the same value that node {agent.name} had" in person.text()
+    person.open("/")
+    assert "stolen must be rotated" in person.text(".findings li")  # before edge's missing node
+    person.follow("Rotate stolen")
+    assert "secret rotate stolen" in person.text("#same")

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from strongroom.cluster.protocol.api.topology import (
     FailingTask,
     NodeGroup,
+    NotGiven,
     PlacedService,
     SentVersion,
     Topology,
@@ -27,6 +28,7 @@ LINES: Final = (6, 8, 10, 13, 16, 20, 26)
 """The heights, in lines of all rows of nodes together, for which the style sheet has a type size.
 The last one fills a screen of 1080 pixels with the smallest type."""
 HEADING_LINES: Final = 2
+NOT_GIVEN_LINES: Final = 3
 LONG_NAME: Final = 22
 """Names with more letters get a smaller type, so that few of them wrap."""
 MOSAIC_SHAPE: Final = 1.5
@@ -86,6 +88,7 @@ class Node(NamedTuple):
     """Why it is not connected, and since when; "" if it is."""
     services: Sequence[Service]
     more: int
+    not_given: NotGiven | None
 
     @property
     def failing(self) -> int:
@@ -192,7 +195,14 @@ def _of_nodes(managers: Sequence[Manager], quorum: Quorum, nodes: list[Node]) ->
 
 def _node(node: TopologyNode, chosen: str) -> Node:
     services = [_service(one, chosen) for one in node["services"]]
-    return Node(node["name"], node.get("manager"), _away(node), services, node.get("more", 0))
+    return Node(
+        node["name"],
+        node.get("manager"),
+        _away(node),
+        services,
+        node.get("more", 0),
+        node.get("not_given"),
+    )
 
 
 def _service(service: PlacedService, chosen: str) -> Service:
@@ -217,7 +227,8 @@ def _height(rows: Sequence[Sequence[Node]], *, is_compact: bool) -> int:
         return 1 + bool(one.error) + (0 if is_compact else len(one.secrets) + bool(one.more))
 
     def of_node(one: Node) -> int:
-        return HEADING_LINES + max(sum(map(of_service, one.services)) + bool(one.more), 1)
+        services = max(sum(map(of_service, one.services)) + bool(one.more), 1)
+        return HEADING_LINES + services + (NOT_GIVEN_LINES if one.not_given else 0)
 
     return sum(max(map(of_node, row)) for row in rows)
 

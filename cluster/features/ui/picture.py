@@ -22,9 +22,11 @@ _NOTHING_KNOWN: Final[Topology] = {"found": 0, "nodes": []}
 def picture(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
     """Return the live picture; `secret` in the query is highlighted.
 
+    With `not_given` in the query, it also shows the secrets that each node did not receive.
     While no manager can answer, it shows the nodes as they were last: they keep their secrets then.
     """
     chosen = query.get("secret", "").strip()
+    not_given = bool(query.get("not_given"))
     seen_at, is_answered = "", True
     managers: list[Manager] = []
     try:
@@ -32,7 +34,7 @@ def picture(client: PageClient, _commands: Commands, query: Mapping[str, str]) -
             Manager(one["name"], one["api_address"], one["state"], one["leader"])
             for one in client.send(list_managers())["managers"]
         ]
-        topology = _topology(client, chosen)
+        topology = _topology(client, chosen, not_given=not_given)
         client.kept[KEPT] = (managers, topology, client.now())
     except Unavailable:
         is_answered = False
@@ -49,14 +51,15 @@ def picture(client: PageClient, _commands: Commands, query: Mapping[str, str]) -
         "is_outage": drawn.quorum.is_lost or not is_answered,
         "topology": topology,
         "chosen": chosen,
+        "shows_not_given": not_given,
         "is_answered": is_answered,
         "seen_at": seen_at,
     }
 
 
-def _topology(client: PageClient, chosen: str) -> Topology:
+def _topology(client: PageClient, chosen: str, *, not_given: bool) -> Topology:
     try:
-        return client.send(show_topology(services=SERVICES, secret=chosen))
+        return client.send(show_topology(services=SERVICES, secret=chosen, not_given=not_given))
     except NotFound:
         raise NotFound(
             "the managers run an older release, which has no picture: use `strongroom node ls`"
@@ -86,4 +89,8 @@ def _unconnected(topology: Topology) -> Topology:
     """Return what was known of the nodes, without their connections to managers."""
     known: Topology = {**topology, "nodes": [{**one, "manager": None} for one in topology["nodes"]]}
     known.pop("chosen", None)  # it may be of another secret
+    # Managers that this page cannot reach may deliver meanwhile.
+    known.pop("not_given", None)
+    for node in known["nodes"]:
+        node.pop("not_given", None)
     return known

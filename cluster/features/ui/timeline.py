@@ -1,4 +1,4 @@
-"""The time line of a secret's versions: bars and an axis, in percent of its width. Pure."""
+"""When each version of a secret was primary: bars and an axis, in percent of its width. Pure."""
 
 import math
 from collections.abc import Sequence
@@ -6,10 +6,10 @@ from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from strongroom.cluster.protocol.api.secrets import Version
+from strongroom.cluster.protocol.api.timeline import PrimaryPeriod
 
 BARS: Final = 12
-"""Versions on the time line, the newest ones; the table below it has all."""
+"""Periods on the time line, the newest ones."""
 NARROWEST: Final = 0.4
 MOST_TICKS: Final = 6
 _MINUTE, _HOUR, _DAY = 60, 3600, 86_400
@@ -22,10 +22,13 @@ _STEPS_S: Final = (
 
 
 class Bar(NamedTuple):
-    """The time in which a version was the newest one."""
+    """The time in which a version was primary."""
 
-    version: int
-    state: str
+    version: int | None
+    """None: not known."""
+    since: str
+    until: str | None
+    """None: until now."""
     x: float
     width: float
 
@@ -43,13 +46,18 @@ class Timeline(NamedTuple):
     bars: list[Bar]
     ticks: list[Tick]
 
+    @property
+    def rows(self) -> list[int | None]:
+        """The versions that have a bar, the newest first and None last."""
+        return sorted({bar.version for bar in self.bars}, key=lambda version: -(version or 0))
 
-def timeline(versions: Sequence[Version], now: datetime) -> Timeline:
-    """Return a bar for each of the newest versions, from its creation to that of the next."""
-    visible = versions[-BARS:]
+
+def timeline(periods: Sequence[PrimaryPeriod], now: datetime) -> Timeline:
+    """Return a bar for each of the newest periods."""
+    visible = periods[-BARS:]
     if not visible:
         return Timeline([], [])
-    starts_s = [datetime.fromisoformat(version["created_at"]).timestamp() for version in visible]
+    starts_s = [datetime.fromisoformat(period["since"]).timestamp() for period in visible]
     # To the minute, so that a page that updates itself is the same most of the time.
     end = now.replace(second=0, microsecond=0) + timedelta(minutes=1)
     first_s = min(starts_s)
@@ -59,9 +67,10 @@ def timeline(versions: Sequence[Version], now: datetime) -> Timeline:
         return round(100 * (at_s - first_s) / (end_s - first_s), 1)
 
     edges = pairwise(map(percent, (*starts_s, end_s)))
+    ends = [*(period["since"] for period in visible[1:]), None]
     bars = [
-        Bar(version["number"], version["state"], x, max(NARROWEST, round(after - x, 1)))
-        for version, (x, after) in zip(visible, edges, strict=True)
+        Bar(period["version"], period["since"], until, x, max(NARROWEST, round(after - x, 1)))
+        for period, until, (x, after) in zip(visible, ends, edges, strict=True)
     ]
     return Timeline(bars, [Tick(percent(at_s), text) for at_s, text in _ticks(first_s, end_s)])
 

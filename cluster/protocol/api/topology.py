@@ -27,6 +27,16 @@ class PlacedService(TypedDict):
     """Present if its files, health check or on-change action fail on this node."""
 
 
+class NotGiven(TypedDict):
+    """The secrets of which no delivery is recorded, not even one that was dropped since."""
+
+    names: list[str]
+    """Some of them: `secret`, then by name."""
+    found: int
+    incomplete: bool
+    """Whether a restore or recovery may have lost records of deliveries."""
+
+
 class TopologyNode(TypedDict):
     """A node with some of its services: those that fail, those with `secret`, then by name."""
 
@@ -37,6 +47,7 @@ class TopologyNode(TypedDict):
     services: list[PlacedService]
     more: int
     """The number of further services."""
+    not_given: NotRequired[NotGiven]
 
 
 class NodeGroup(TypedDict):
@@ -91,12 +102,20 @@ class Topology(TypedDict):
     failing: NotRequired[list[FailingTask]]
     """Some of the tasks that fail."""
     failing_found: NotRequired[int]
+    not_given: NotRequired[NotGiven]
+    """What none of the nodes was given."""
+    chosen_not_given: NotRequired[int]
+    """The number of nodes that were not given `secret`."""
 
 
 @operation("GET", "/v1/topology")
 def show_topology(
-    *, services: Annotated[int | None, Bounds(ge=0, le=100)] = None, secret: str = ""
+    *,
+    services: Annotated[int | None, Bounds(ge=0, le=100)] = None,
+    secret: str = "",
+    not_given: bool = False,
 ) -> Topology:
     """Show which node is connected to which manager. Each has the newest version of every secret
     that was sent there; of more than 12 nodes, show groups of them. `services`: the most of each
-    node, by default 4. `secret`: the name of a secret that is never left out."""
+    node, by default 4. `secret`: the name of a secret that is never left out. `not_given`: also
+    show the secrets that were not sent."""

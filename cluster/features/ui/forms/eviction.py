@@ -6,7 +6,6 @@ from strongroom.cluster.client import cautions
 from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.features.ui.forms.form import (
     Entries,
-    FieldError,
     Form,
     Outcome,
     Submission,
@@ -56,8 +55,7 @@ def _evict(submission: Submission) -> Outcome:
     exposure = submission.connection.send(api.show_node_exposure(check_name(entries.text("node"))))
     name = exposure["name"]
     submission.require_unchanged(f"node {name}, or the list of its secrets,", _state(exposure))
-    if entries.text("confirm") != name:
-        raise FieldError("confirm", f"to evict this node, type {name}")
+    submission.require_confirmed("evict this node", name)
     body = api.Eviction(rotate=entries.text("rotate") == "yes")
     report = submission.change(api.evict_node(entries.text("node"), body=body))
     warnings = [*cautions.of_damage(report), *cautions.of_removed_secrets(exposure)]

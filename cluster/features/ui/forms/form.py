@@ -109,6 +109,11 @@ class Submission:
         """Send the form's one write."""
         return self.connection.send(request, request_id=self.request_id)
 
+    def require_confirmed(self, action: str, name: str) -> None:
+        """Raise FieldError unless the operator has typed the object's name."""
+        if self.entries.text("confirm") != name:
+            raise FieldError("confirm", f"to {action}, type {name}")
+
     def require_unchanged(self, what: str, state: str) -> None:
         """Raise FieldError unless an object is in the state that the form showed."""
         if self.entries.text("seen") != state:
@@ -129,6 +134,10 @@ class Outcome:
     warnings: Sequence[str] = ()
     notes: Sequence[str] = ()
     rollout: str | None = None
+    reached: str = "arrived on"
+    """What the rollout has done, before a number of nodes."""
+    removed_from: str = ""
+    """After a removal, the list that had the object: `secrets` or `services`."""
     rotation: RotationStarted | None = None
     eviction: EvictionReport | None = None
     words: Sequence[str] = ()

@@ -45,7 +45,7 @@ def progress_of(client: PageClient, outcome: Outcome) -> dict[str, object]:
         rollout_id = own.get("rollout") if own else None
     if rollout_id is not None:
         rollout = client.send(inspect_rollout(rollout_id))
-        lines.insert(0, describe_rollout(rollout))
+        lines.insert(0, describe_rollout(rollout, outcome.reached))
         if outcome.service and (waiting := client.send(list_tasks(outcome.service)).get("waiting")):
             lines.append(Line("warn", waiting))
         targets = sorted(rollout["targets"], key=lambda one: (not one["error"], bool(one["at"])))
@@ -53,12 +53,12 @@ def progress_of(client: PageClient, outcome: Outcome) -> dict[str, object]:
     return shown
 
 
-def describe_rollout(rollout: RolloutProgress) -> Line:
+def describe_rollout(rollout: RolloutProgress, reached: str = "arrived on") -> Line:
     """Return how far a change has come, and the next step if it has stopped."""
     total, nodes = rollout["total"], describe_reach(rollout)
     state, reason = rollout.get("state", "finished"), rollout.get("reason")
     if not rollout["done"]:
-        so_far = f"delivering: on {nodes} so far"
+        so_far = f"{reached} {nodes} so far"
         return Line("warn", so_far if total else "stored, but no node has it yet")
     if rollout.get("superseded_by"):
         return Line("bad", "a newer change superseded this one before it was on every node")
@@ -71,10 +71,10 @@ def describe_rollout(rollout: RolloutProgress) -> Line:
         ended = "was rolled back" if state == "rolled_back" else f"ended as {state} on {nodes}"
         return Line("bad", f"the rollout {ended}: {reason}")
     if reason:
-        return Line("warn", f"on {nodes}; {reason}; these get it when they reconnect")
+        return Line("warn", f"{reached} {nodes}; {reason}; these follow when they reconnect")
     if outstanding := list_not_notified(rollout):
-        return Line("warn", "; ".join([f"arrived on {nodes}", *outstanding]))
-    return Line("good", f"arrived on {nodes}" if total else describe_no_tasks(rollout))
+        return Line("warn", "; ".join([f"{reached} {nodes}", *outstanding]))
+    return Line("good", f"{reached} {nodes}" if total else describe_no_tasks(rollout))
 
 
 def describe_rotation(

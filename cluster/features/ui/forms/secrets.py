@@ -1,5 +1,6 @@
-"""The forms of `secret create`, `secret rotate` and `secret rollback`."""
+"""The forms of `secret create`, `secret rotate`, `secret rollback` and `secret rm`."""
 
+from collections.abc import Callable
 from typing import Final
 
 from strongroom.cluster.client import cautions
@@ -73,9 +74,14 @@ def _primary(secret: api.Secret) -> api.Version:
     return next(one for one in secret["versions"] if one["state"] == "primary")
 
 
-def _secret_view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
+def _fetch_controlled(client: PageClient, offers: Offers, entries: Entries) -> api.Secret:
     secret = client.send(api.inspect_secret(check_name(entries.text("secret"))))
     require_offer(offers.may("control", secret["labels"]))
+    return secret
+
+
+def _secret_view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
+    secret = _fetch_controlled(client, offers, entries)
     generated = {"source": "generated", "kind": values.SCHEDULE}
     return {
         "secret": secret,
@@ -85,11 +91,13 @@ def _secret_view(client: PageClient, offers: Offers, entries: Entries) -> dict[s
     }
 
 
-def _unchanged_secret(submission: Submission) -> str:
-    """Return the name of the form's secret. Raises FieldError if its value was changed since."""
+def _unchanged_secret(
+    submission: Submission, state_of: Callable[[api.Secret], str] = _state
+) -> str:
+    """Return the name of the form's secret. Raises FieldError if it was changed since."""
     name = check_name(submission.entries.text("secret"))
     secret = submission.connection.send(api.inspect_secret(name))
-    submission.require_unchanged(f"secret {name}", _state(secret))
+    submission.require_unchanged(f"secret {name}", state_of(secret))
     return name
 
 
@@ -168,8 +176,39 @@ def _roll_back(submission: Submission) -> Outcome:
     )
 
 
+def _removal_state(secret: api.Secret) -> str:
+    """Return what also changes with its labels, and with the rollbacks that a removal drops."""
+    rollbacks = *secret.get("rollback_only", ()), secret.get("rollback_only_others", 0)
+    return f"{_state(secret)}.{hash((frozenset(secret['labels'].items()), rollbacks))}"
+
+
+def _remove_view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
+    secret = _fetch_controlled(client, offers, entries)
+    return {"secret": secret, "primary": _primary(secret), "seen": _removal_state(secret)}
+
+
+def _remove_words(entries: Entries) -> list[str]:
+    drop = ["--drop-rollback"] if entries.text("drop_rollback") else []
+    return ["secret", "rm", entries.text("secret"), *drop]
+
+
+def _remove(submission: Submission) -> Outcome:
+    name = _unchanged_secret(submission, _removal_state)
+    submission.require_confirmed("remove this secret", name)
+    drop_rollback = bool(submission.entries.text("drop_rollback"))
+    with beside("drop_rollback", Conflict, about="--drop-rollback"):
+        response = submission.change(api.remove_secret(name, drop_rollback=drop_rollback))
+    return Outcome(
+        f"Secret {name} removed",
+        warnings=list(cautions.of_unrevoked(response)),
+        notes=["all its versions are deleted from the store"],
+        removed_from="secrets",
+    )
+
+
 FORMS: Final = (
     Form("new-secret", "/secrets", _new_view, _new_words, _create),
     Form("rotate", "/secrets", _secret_view, _rotate_words, _rotate),
     Form("roll-back", "/secrets", _roll_back_view, _roll_back_words, _roll_back),
+    Form("remove-secret", "/secrets", _remove_view, _remove_words, _remove),
 )

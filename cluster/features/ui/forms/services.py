@@ -1,4 +1,4 @@
-"""The forms of `service create`, `update --secret-add`, `update --secret-rm` and `rollback`.
+"""The forms of `service create`, `update --secret-add`, `update --secret-rm`, `rollback` and `rm`.
 
 An update is made to the spec as it is when the form is sent, and names that spec's number, so it
 keeps what a colleague changed meanwhile.
@@ -205,6 +205,7 @@ def _detach(submission: Submission) -> Outcome:
         f"Secret {gone[0].source} detached from service {service['name']}",
         service=service["name"],
         rollout=response["rollout"],
+        reached="the file is removed from",
     )
 
 
@@ -215,7 +216,28 @@ def _roll_back_words(entries: Entries) -> list[str]:
 def _roll_back(submission: Submission) -> Outcome:
     name = _unchanged_service(submission)["name"]
     response = submission.change(api.roll_back_service(name))
-    return Outcome(f"Service {name} rolled back", service=name, rollout=response["rollout"])
+    heading = f"Service {name} rolled back"
+    return Outcome(heading, service=name, rollout=response["rollout"], reached="applied on")
+
+
+def _remove_view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
+    shown = _service_view(client, offers, entries)
+    return {**shown, "tasks": client.send(api.list_tasks(entries.text("service")))["tasks"]}
+
+
+def _remove_words(entries: Entries) -> list[str]:
+    return ["service", "rm", entries.text("service")]
+
+
+def _remove(submission: Submission) -> Outcome:
+    name = _unchanged_service(submission)["name"]
+    submission.require_confirmed("remove this service", name)
+    submission.change(api.remove_service(name))
+    notes = [
+        "its nodes are told to delete its files; a node that is cut off does so when it reconnects",
+        "its secrets stay in the store, and their pages show which nodes still have them",
+    ]
+    return Outcome(f"Service {name} removed", notes=notes, removed_from="services")
 
 
 FORMS: Final = (
@@ -223,4 +245,5 @@ FORMS: Final = (
     Form("attach", "/services", _attach_view, _attach_words, _attach),
     Form("detach", "/services", _service_view, _detach_words, _detach),
     Form("roll-back-service", "/services", _service_view, _roll_back_words, _roll_back),
+    Form("remove-service", "/services", _remove_view, _remove_words, _remove),
 )

@@ -1,4 +1,4 @@
-"""The manager's side of the page: the search, the cluster's picture and the table of deliveries."""
+"""The manager's side of the page: the search, the picture, the deliveries and the time line."""
 
 from typing import Final
 
@@ -6,13 +6,21 @@ from strongroom.cluster.manager.feature_interfaces import FeatureRoutes, Manager
 
 
 def _load(parts: ManagerParts) -> Routers:
-    from strongroom.cluster.features.ui.manager.routes import search_routes, topology_routes
+    from strongroom.cluster.features.ui.manager.routes import (
+        search_routes,
+        timeline_routes,
+        topology_routes,
+    )
 
     edge, requests = parts.cases.edge, parts.cases.requests
     return Routers(
-        api=[search_routes(edge, requests), topology_routes(edge, requests)],
+        api=[
+            search_routes(edge, requests),
+            timeline_routes(edge, requests),
+            topology_routes(edge, requests),
+        ],
         local=[topology_routes(parts.local_edge, requests)],
     )
 
 
-ROUTES: Final = FeatureRoutes(_load, "/v1/(search|topology|deliveries)")
+ROUTES: Final = FeatureRoutes(_load, "/v1/(search|timeline|topology|deliveries)")

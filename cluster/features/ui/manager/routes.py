@@ -1,4 +1,4 @@
-"""`/v1/search` finds objects; `/v1/topology` and `/v1/deliveries` show what the nodes have."""
+"""The routes `/v1/search`, `/v1/timeline`, `/v1/topology` and `/v1/deliveries`."""
 
 from collections.abc import Sequence
 
@@ -7,10 +7,12 @@ from strongroom.cluster.api.router import Router
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.features.ui.manager.deliveries import Deliveries
+from strongroom.cluster.features.ui.manager.primary_history import HistoryReader
 from strongroom.cluster.features.ui.manager.search import Query, Search
 from strongroom.cluster.features.ui.manager.topology import TopologyReader
 from strongroom.cluster.protocol.api import search as api
 from strongroom.cluster.protocol.api.exposure import list_deliveries
+from strongroom.cluster.protocol.api.timeline import show_timeline
 from strongroom.cluster.protocol.api.topology import show_topology
 
 
@@ -42,4 +44,11 @@ def topology_routes(edge: Edge, requests: Requests) -> Router:
     router = Router(edge)
     router.read(show_topology)(TopologyReader(requests).read)
     router.read(list_deliveries)(Deliveries(requests).matrix)
+    return router
+
+
+def timeline_routes(edge: Edge, requests: Requests) -> Router:
+    """Return the route of a secret's time line."""
+    router = Router(edge)
+    router.read(show_timeline)(HistoryReader(requests).read)
     return router

@@ -17,6 +17,7 @@ from strongroom.cluster.control.rules.holders import holding_services
 from strongroom.cluster.control.rules.placement import short_of_tasks
 from strongroom.cluster.control.rules.receipts import EVICTED, node_state
 from strongroom.cluster.control.rules.responses import failure_of, notification_failure_of
+from strongroom.cluster.features.ui.manager.not_given import find_given, find_not_given
 from strongroom.cluster.protocol.api.topology import (
     FailingTask,
     NewestChange,
@@ -53,14 +54,29 @@ class TopologyReader:
         self._requests = requests
 
     def read(
-        self, principal: Principal, *, services: int | None = None, secret: str = ""
+        self,
+        principal: Principal,
+        *,
+        services: int | None = None,
+        secret: str = "",
+        not_given: bool = False,
     ) -> Topology:
         """Return the nodes with what was last sent to them, or groups of nodes."""
         self._requests.check(principal, Action.NODE_EXPOSURE, Resource(Kind.NODE.value))
-        return topology(self._requests.store.view, self._requests.clock.now_s(), services, secret)
+        if not_given:  # root on a manager's machine sees deliveries, but lists no secrets
+            self._requests.check(principal, Action.SECRET_LIST, Resource(Kind.SECRET.value))
+        view, now_s = self._requests.store.view, self._requests.clock.now_s()
+        return topology(view, now_s, services, secret, not_given=not_given)
 
 
-def topology(view: View, now_s: float, services: int | None = None, secret: str = "") -> Topology:
+def topology(
+    view: View,
+    now_s: float,
+    services: int | None = None,
+    secret: str = "",
+    *,
+    not_given: bool = False,
+) -> Topology:
     """Return the nodes one by one, or in groups by the manager that they are connected to.
 
     `services`: the most of each node. `secret`: the name of one that is never left out.
@@ -80,13 +96,28 @@ def topology(view: View, now_s: float, services: int | None = None, secret: str 
         most = SERVICES if services is None else services
         result = {"found": len(nodes), "nodes": [_node(view, one, most, chosen) for one in nodes]}
     else:
-        result = _groups(view, [node for node in nodes if node.revoked_at is None], chosen)
+        nodes = [node for node in nodes if node.revoked_at is None]
+        result = _groups(view, nodes, chosen)
+    if not_given:
+        _add_not_given(result, view, nodes, chosen)
     short = (one.record for one in view.services.intact() if short_of_tasks(view, one.record))
     if waiting := sorted(service.name for service in short):
         result["waiting"], result["waiting_found"] = waiting[:NAMED], len(waiting)
     if secret:
         result["chosen"] = None if chosen is None else _spread_of(view, chosen)
     return result
+
+
+def _add_not_given(
+    result: Topology, view: View, nodes: list[NodeRecord], chosen: SecretId | None
+) -> None:
+    if "groups" not in result:
+        for described, node in zip(result["nodes"], nodes, strict=True):
+            described["not_given"] = find_not_given(view, [node], chosen)
+        return
+    result["not_given"] = find_not_given(view, nodes, chosen)
+    if chosen is not None:
+        result["chosen_not_given"] = sum(chosen not in find_given(view, node) for node in nodes)
 
 
 def _spread_of(view: View, secret_id: SecretId) -> SecretSpread:

@@ -18,6 +18,11 @@ _FOR_ALL: Final = frozenset({"cluster", "secret", "config", "service", "rollout"
 _RESTRICTED: Final = frozenset({"node", "operator"})
 _ORDER: Final = ("cluster", "node", "service", "rollout")
 """Kinds whose findings come first: one of them is often the cause of many others."""
+_EXPOSED: Final = re.compile(
+    r"secret (?P<rotate>\S+) must be rotated:|secret \S+ version [\d, ]+ must be retired:"
+    r"|secrets to rotate because "
+)
+"""The starts of the findings about exposed values; findings have no code."""
 _SEE: Final = re.compile(r"[;:] see `strongroom [^`]+`$")
 
 
@@ -30,24 +35,31 @@ class ShownFinding(NamedTuple):
     """Text and path for the objects that the text does not name."""
     commands: list[tuple[str, str]]
     """Each line, and when it is the right one."""
+    rotate: str | None
+    """The name of the secret, if it must be rotated and the operator may do that."""
 
 
 def attention(
     client: PageClient, commands: Commands, _query: Mapping[str, str]
 ) -> dict[str, object]:
-    """Return the cluster's numbers and the findings, those that are unhealthy first."""
+    """Return the cluster's numbers and the findings, those of exposed secrets first."""
     status = client.send(read_status())
     client.remember_managers(list_api_addresses(status))
-    shown: dict[bool, list[ShownFinding]] = {True: [], False: []}
+    shown: dict[str, list[ShownFinding]] = {"exposed": [], "unhealthy": [], "weak": []}
     for finding in sorted(status["findings"], key=_rank):
-        shown[finding.get("level") == "unhealthy"].append(_shown(finding, client, commands))
+        shown[_section(finding)].append(_shown(finding, client, commands))
     return {
-        "unhealthy": shown[True],
-        "weak": shown[False],
+        **shown,
         "managers": status["managers"],
         "nodes": status.get("nodes") or {},
         "status": status,
     }
+
+
+def _section(finding: Finding) -> str:
+    if _EXPOSED.match(finding.get("why") or ""):
+        return "exposed"
+    return "unhealthy" if finding.get("level") == "unhealthy" else "weak"
 
 
 def _rank(finding: Finding) -> int:
@@ -58,7 +70,7 @@ def _rank(finding: Finding) -> int:
 def _shown(finding: Finding, client: PageClient, commands: Commands) -> ShownFinding:
     kinds = _FOR_ALL | _RESTRICTED if client.sees_all else _FOR_ALL
     objects = [one for one in finding.get("objects") or [] if one["kind"] in kinds]
-    why = finding.get("why") or ""
+    why = (finding.get("why") or "").replace(" lacks tasks", " lacks nodes")
     if any(one["name"] or why.endswith(f" {one['kind']} ls`") for one in objects):
         why = _SEE.sub("", why)  # the linked page shows the same
     parts = [(why, "")]
@@ -69,7 +81,10 @@ def _shown(finding: Finding, client: PageClient, commands: Commands) -> ShownFin
         for one in finding.get("fixes") or []
         if (line := commands.offered(one["command"]))
     ]
-    return ShownFinding(parts, links, [*fixes, *((line, "") for line in commands.named_in(why))])
+    # The managers send fixes only to those who may run them.
+    rotate = exposed["rotate"] if fixes and (exposed := _EXPOSED.match(why)) else None
+    named = [(line, "") for line in commands.named_in(why)]
+    return ShownFinding(parts, links, [*fixes, *named], rotate)
 
 
 def _link_name(parts: list[tuple[str, str]], named: FindingObject) -> bool:

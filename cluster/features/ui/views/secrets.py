@@ -1,6 +1,7 @@
 """The list of secrets, one secret, and the matrix of secrets and nodes."""
 
 from collections.abc import Mapping
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
 
@@ -13,6 +14,7 @@ from strongroom.cluster.protocol.api import exposure as exposure_api
 from strongroom.cluster.protocol.api.access import list_secret_access
 from strongroom.cluster.protocol.api.rotations import inspect_rotation
 from strongroom.cluster.protocol.api.secrets import Secret, inspect_secret, list_secrets
+from strongroom.cluster.protocol.api.timeline import show_timeline
 from strongroom.cluster.protocol.errors import NotFound
 
 MATRIX_ROWS: Final = 20
@@ -36,6 +38,9 @@ def index(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> 
         lambda secret: problem_of(secret, now) is not None,
     )
     listing = searchable.search(client, "secret", query, list_secrets)
+    if listing.selection.sort == "state":
+        exposed_first = sorted(listing.rows, key=lambda secret: not secret.get("must_rotate"))
+        listing = replace(listing, rows=exposed_first)
     return {"listing": listing, "problems": [problem_of(one, now) for one in listing.rows]}
 
 
@@ -112,13 +117,15 @@ def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) ->
     except NotFound:
         secret = None  # removed; its receipts are kept for some time
     versions = secret["versions"] if secret is not None else []
+    history = client.send_optional(show_timeline(name)) if secret else None
     now = client.now()
     return {
         "name": name,
         "secret": secret,
         "problem": secret and problem_of(secret, now),
         "versions": versions[::-1],
-        "timeline": timeline(versions, now),
+        "history": history,
+        "timeline": timeline(history["periods"] if history else [], now),
         "rollback_to": secret and rollback_target(secret),
         "backlog": client.send_optional(inspect_rotation(name)) if secret else None,
         "access": secret and client.send_optional(list_secret_access(name)),

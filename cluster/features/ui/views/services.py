@@ -17,7 +17,7 @@ def problem_of(service: api.Service) -> tuple[str, str] | None:
     if failing := service.get("tasks_failing"):
         return f"{failing} failing", "bad"
     if service["tasks_running"] < service["tasks_desired"]:
-        return "lacks tasks", "bad"
+        return "lacks nodes", "bad"
     return None
 
 

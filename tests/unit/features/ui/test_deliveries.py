@@ -176,7 +176,7 @@ def test_secret_has_its_versions_services_and_nodes(page: Browser, manager: Cann
     assert '<a href="/services/web">web</a>' in text
     assert "2 of others" in text
     assert "strongroom secret rotate db FILE" in text
-    assert text.count("<rect") == 2
+    assert "It is not known when each version was primary" in text
     scheduled = {"every_s": 60, "next_at": at(9), "generator": "hex", "length": 1, "hook": ""}
     assert "signed by" not in text
     changed = {"schedule": scheduled, "signed_by": ["release", "security"]}
@@ -185,6 +185,15 @@ def test_secret_has_its_versions_services_and_nodes(page: Browser, manager: Cann
     assert "signed by</dt><dd>release and security<" in text
     assert "2026-01-01 09:00:00" in text
     assert "strongroom secret rotate db --generate" in text
+
+
+def test_the_time_line_says_what_is_not_known(page: Browser, manager: Canned) -> None:
+    periods = [{"since": at(hour), "version": v} for hour, v in enumerate((1, 2, None, 1))]
+    manager.on("GET /v1/timeline/db", (200, {"periods": periods, "restored_at": at(3)}))
+    text = page.get("/secrets/db").text
+    drawn = re.findall(r'>(v\d|not known)</text>|<rect class="(\w+)"', text)
+    assert " ".join(map("".join, drawn)) == "v2 former v1 former primary not known unknown"
+    assert "The store was restored" in text
 
 
 def test_removed_secret_shows_its_receipts(page: Browser, manager: Canned) -> None:

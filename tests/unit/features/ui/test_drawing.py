@@ -174,3 +174,16 @@ def test_hostile_text_stays_text(page: Browser, manager: Canned) -> None:
         text = page.get(f"/picture?secret={quote(HOSTILE)}").text
         assert "&lt;script&gt;" in text
         assert not re.search(r"<(script>|img|b>)|[\x1b\u202e]|\b49\b", text)
+
+
+@pytest.mark.parametrize(
+    ("incomplete", "said"), [(False, "Not given"), (True, "No delivery recorded")]
+)
+def test_what_a_node_was_not_given_is_shown_only_if_known(page, manager, incomplete, said) -> None:
+    assert "What was not given is not known" in page.get("/picture?not_given=1").text
+    not_given = {"names": ["key"], "found": 900, "incomplete": incomplete}
+    nodes = [{**node("n1"), "not_given": not_given}]
+    manager.on("GET /v1/topology", (200, {"found": 1, "nodes": nodes}))
+    assert f"{said}: key and&nbsp;899" in text_of(page.get("/picture?not_given=1").text)
+    manager.on("GET /v1/topology", (200, {**groups(9, 9, 9, away=0), "not_given": not_given}))
+    assert ": key and&nbsp;899" in text_of(page.get("/picture?not_given=1").text)

@@ -5,23 +5,24 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from strongroom.cluster.features.ui.timeline import MOST_TICKS, timeline
-from tests.unit.features.ui.test_deliveries import SECRET, VERSION
+from tests.unit.features.ui.test_deliveries import at
 
 START = datetime(2026, 1, 1, 1, tzinfo=UTC)
+PERIOD = {"since": at(1), "version": 2}
 
 
-def test_each_version_has_a_bar_above_an_axis() -> None:
+def test_each_period_has_a_bar_above_an_axis() -> None:
     now = START + timedelta(hours=5, minutes=59, seconds=30)
-    (first, second), ticks = timeline(SECRET["versions"], now)
+    (first, second), ticks = timeline([PERIOD, {"since": at(4), "version": 1}], now)
     assert (first.x, first.width, second.x, second.width) == (0, 50, 50, 50)
     assert ticks[::3] == [(0, "01:00"), (50, "04:00")]
     assert timeline([], now) == ([], [])
-    many = [{**VERSION, "number": number} for number in range(30)]
+    many = [{**PERIOD, "version": number} for number in range(30)]
     assert [bar.version for bar in timeline(many, now).bars] == [*range(18, 30)]
 
 
 @pytest.mark.parametrize("age_s", [-600, 0, 200, 4_000, 90_000, 3e6, 9e7, 9e8])
 def test_the_axis_has_few_different_marks_at_any_age(age_s: float) -> None:
-    ticks = timeline([VERSION], START + timedelta(seconds=age_s)).ticks
+    ticks = timeline([PERIOD], START + timedelta(seconds=age_s)).ticks
     assert 1 <= len({tick.text for tick in ticks}) == len(ticks) <= MOST_TICKS
     assert all(0 <= tick.x <= 100 for tick in ticks)

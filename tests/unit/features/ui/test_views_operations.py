@@ -64,7 +64,7 @@ def test_rollouts_are_listed_with_their_progress(page: Browser, manager: Canned)
     manager.on("GET /v1/rollouts", (200, {"rollouts": [ROLLOUT, *others]}))
     text = page.get("/rollouts").text
     assert "db, version 2" in text
-    assert "web, spec 7" in text
+    assert "web, settings v7" in text
     assert '<progress value="1" max="3"' in text
     assert "1 to 50 of 61" in text
     assert "51 to 61 of 61" in page.get("/rollouts?from=50").text

@@ -44,20 +44,24 @@ def secret(primary: int) -> dict[str, object]:
     return {"id": "s1", "name": "db", "labels": {}, "versions": versions, "used_by": []}
 
 
+def service() -> dict[str, object]:
+    references = [{"source": "db", "target": "pw", "mode": "0400", "config": False}]
+    spec = {"references": references, "constraints": [], "labels": {"a": "b"}, "replicas": 2}
+    return {"id": "w1", "name": "web", "spec": spec, "previous_spec": None, "spec_number": 7}
+
+
 @pytest.fixture(autouse=True)
 def objects(manager: Canned) -> None:
     """The secret db, the service web and the node n1; every write succeeds."""
     manager.follows_declarations = False
-    references = [{"source": "db", "target": "pw", "mode": "0400", "config": False}]
-    spec = {"references": references, "constraints": [], "labels": {"a": "b"}, "replicas": 2}
-    service = {"id": "w1", "name": "web", "spec": spec, "previous_spec": None, "spec_number": 7}
     node = {"id": "i1", "name": "n1", "receipts": [], "eviction": [], "held": 0}
     reads = {
         "secrets": {"secrets": [], "next": None},
         "secrets/db": secret(2),
         "secrets/db/versions": secret(2),
         "services": {"services": [], "next": None},
-        "services/web": service,
+        "services/web": service(),
+        "services/web/tasks": {"tasks": []},
         "nodes/n1/exposure": node,
     }
     for path, response in reads.items():
@@ -67,6 +71,8 @@ def objects(manager: Canned) -> None:
         manager.on(f"POST /v1/secrets{path}", (200, done))
     for request in ("POST /v1/services", "PUT /v1/services/web", "POST /v1/services/web/rollback"):
         manager.on(request, (200, done))
+    for path in ("secrets/db", "services/web"):
+        manager.on(f"DELETE /v1/{path}", (200, done))
     manager.on("POST /v1/nodes/n1/evict", (200, {"id": "i1", "name": "n1", "secrets": []}))
 
 
@@ -138,6 +144,9 @@ def writes(manager: Canned) -> list[tuple[str, str, object]]:
         ("roll-back-service?service=web", {}),
         ("evict?node=n1", {"confirm": "n1", "rotate": "yes"}),
         ("evict?node=n1", {"confirm": "n1", "rotate": "no"}),
+        ("remove-secret?secret=db", {"confirm": "db"}),
+        ("remove-secret?secret=db", {"confirm": "db", "drop_rollback": "yes"}),
+        ("remove-service?service=web", {"confirm": "web"}),
     ],
 )  # fmt: skip
 def test_the_shown_command_sends_the_same_request(
@@ -148,7 +157,8 @@ def test_the_shown_command_sends_the_same_request(
     shown = re.search(r"<code data-copy>(.*?)</code>", outcome)[1]
     (by_form,) = writes(manager)
     (tmp_path / "FILE").write_text(VALUE)
-    run(*shlex.split(shown.replace("FILE", str(tmp_path / "FILE")))[1:], "--detach")
+    no_wait = [] if path.startswith("remove") else ["--detach"]
+    run(*shlex.split(shown.replace("FILE", str(tmp_path / "FILE")))[1:], *no_wait)
     assert writes(manager) == [by_form, by_form]
 
 
@@ -169,6 +179,8 @@ def test_the_shown_command_sends_the_same_request(
         ("attach", {"service": "web", "secret": "db", "target": "../x"}, "target", "file name"),
         ("attach", {"service": "web", "secret": "x", "target": "pw"}, "target", "has secret db"),
         ("detach?service=web", {"target": "other"}, "target", "choose one"),
+        ("remove-secret?secret=db", {"confirm": "web"}, "confirm", "type db"),
+        ("remove-service?service=web", {}, "confirm", "type web"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
@@ -272,6 +284,32 @@ def test_a_stale_form_does_not_replace_a_newer_value(
     assert len(writes(manager)) == 1
 
 
+@pytest.mark.threat("T-196")
+@pytest.mark.control("T-196", without="cluster/features/ui/forms/form.py::Submission")
+@pytest.mark.parametrize(
+    ("kind", "changed"),
+    [
+        ("secret", secret(2) | {"id": "created-anew"}),
+        ("secret", secret(3)),
+        ("secret", secret(2) | {"labels": {"team": "blue"}}),
+        ("secret", secret(2) | {"used_by": ["web"], "rollback_only": ["web"]}),
+        ("service", service() | {"id": "created-anew"}),
+        ("service", service() | {"spec_number": 8}),
+    ],
+)
+def test_only_what_was_previewed_is_removed(page, manager, monkeypatch, kind, changed) -> None:
+    name = changed["name"]
+    path = f"remove-{kind}?{kind}={name}"
+    stale = {**opened(page, path), "confirm": name}
+    assert post(page, path, {**stale, "token": ""}).status == 403
+    manager.on(f"GET /v1/{kind}s/{name}", (200, changed))
+    assert "has changed since" in page.get(post(page, path, stale).headers["location"]).text
+    assert writes(manager) == []
+    monkeypatch.setattr(Submission, "require_unchanged", lambda *_arguments: None)
+    post(page, path, stale)
+    assert len(writes(manager)) == 1
+
+
 @pytest.mark.threat("T-165")
 @pytest.mark.control("T-165", without="cluster/features/ui/forms/multipart.py::parse_parts")
 def test_no_value_is_retained_with_the_entries(
@@ -305,4 +343,5 @@ def test_an_unknown_outcome_is_reported_while_no_manager_answers(
 def test_without_edit_there_is_no_form(context: Context) -> None:
     plain = Browser(application(Namespace(context=None, edit=False), Clock()), HOST)
     assert plain.get("/edit/new-secret").status == 404
+    assert plain.send("POST", "/edit/remove-secret").status == 404
     assert "/edit/" not in plain.get("/secrets/db").text

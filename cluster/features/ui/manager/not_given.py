@@ -1,0 +1,39 @@
+"""Finds the secrets that nodes were not given. Pure.
+
+A node that has dropped a secret was still given it, and so was one that reported it after a
+restore. The caller must be allowed to list all secrets.
+"""
+
+from collections.abc import Sequence
+from itertools import chain, islice
+from typing import Final
+
+from strongroom.cluster.control.rules.restored import may_lack_receipts
+from strongroom.cluster.protocol.api.topology import NotGiven
+from strongroom.cluster.protocol.ids import NodeId, SecretId
+from strongroom.cluster.store.records.members import NodeRecord
+from strongroom.cluster.store.view import View
+
+NAMED: Final = 4
+"""The most names; the other secrets are counted."""
+
+
+def find_given(view: View, node: NodeRecord) -> set[str]:
+    """Return the ids of the secrets and configs that a node is known to have received."""
+    status = view.node_statuses.get(node.id)
+    reported = (lost.secret_id for lost in (status.record.lost if status else ()))
+    recorded = (stored.record.secret_id for stored in view.receipts_of_node(NodeId(node.id)))
+    return {*recorded, *reported}
+
+
+def find_not_given(view: View, nodes: Sequence[NodeRecord], chosen: SecretId | None) -> NotGiven:
+    """Return the secrets that none of these nodes received; `chosen` comes first."""
+    given = {secret_id for node in nodes for secret_id in find_given(view, node)}
+    others = (stored for stored in view.secrets.by_name() if stored.record.id != chosen)
+    ordered = chain([view.secrets[chosen]] if chosen else [], others)
+    names = (stored.record.name for stored in ordered if stored.record.id not in given)
+    return {
+        "names": list(islice(names, NAMED)),
+        "found": len(view.secrets) - sum(secret_id in view.secrets for secret_id in given),
+        "incomplete": any(may_lack_receipts(view, node.created_at) for node in nodes),
+    }

@@ -1,0 +1,163 @@
+"""Derives when each version of a secret was primary, without the audit log.
+
+A *turn* is the time between two changes of the primary version; turns are numbered from 1. The
+store has no list of them, but it has these facts:
+
+- A version's first turn begins when it is created, and `left_turn` is the number of its last one.
+- A rollback has no overlap, so the `retire_at` of the version that it replaces is its time.
+- The newest rollouts have the time and the version of their change.
+
+Repeated rollbacks overwrite some of them. So a time counts as known only if it lies between two
+changes with known numbers, and as many changes were found between them as the numbers require.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import groupby, pairwise
+from typing import NamedTuple
+
+from strongroom.cluster.control.operations.secrets import SECRETS
+from strongroom.cluster.control.policy import Action, Principal
+from strongroom.cluster.control.requests import Requests
+from strongroom.cluster.control.rules.restored import may_lack_receipts
+from strongroom.cluster.control.rules.versions import DESTROYED_KEPT
+from strongroom.cluster.protocol.api.timeline import PrimaryHistory
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
+from strongroom.cluster.store.records.secrets import SecretRecord, SecretVersion
+from strongroom.cluster.system import iso_time
+
+
+class Change(NamedTuple):
+    """From this time on a version was primary. None stands for what is not known."""
+
+    at: float
+    version: int | None
+    turn: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class HistoryReader:
+    """Shows a secret's history to those who may inspect the secret."""
+
+    requests: Requests
+
+    def read(self, principal: Principal, name: str) -> PrimaryHistory:
+        """Return the periods of a secret. Raises SecretNotFound."""
+        view = self.requests.store.view
+        self.requests.check(principal, Action.SECRET_INSPECT, SECRETS.resource(view, name))
+        secret = SECRETS.get(view, name).record
+        rollouts = (stored.record for stored in view.rollouts.intact())
+        recent = [Change(r.started_at, r.version) for r in rollouts if r.secret_id == secret.id]
+        changes, restored_at = derive_history(secret, recent), None
+        if may_lack_receipts(view, secret.created_at):
+            restored_at = view.cluster[CLUSTER_ID].record.incarnation_counter
+            changes = _with_restore(changes, restored_at)
+        starts = (next(same) for _, same in groupby(changes, lambda change: change.version))
+        return {
+            "periods": [{"since": iso_time(s.at), "version": s.version} for s in starts],
+            "restored_at": iso_time(restored_at),
+        }
+
+
+def derive_history(secret: SecretRecord, rollouts: Iterable[Change]) -> list[Change]:
+    """Return the changes of the primary version, the oldest first."""
+    turns = _Turns(secret)
+    by_time = {change.at: change for change in rollouts}
+    for change in (*turns.list_rollbacks(), *turns.list_creations()):
+        version = change.version or by_time.get(change.at, change).version
+        by_time[change.at] = change._replace(version=version)
+    found = [by_time[at] for at in sorted(by_time)]
+    numbered = [(index, change.turn) for index, change in enumerate(found) if change.turn]
+    complete: set[int] = set()
+    for (start, first), (end, last) in pairwise([*numbered, (len(found), turns.present + 1)]):
+        if end - start == last - first:
+            complete.update(range(start, end))
+    history = [Change(secret.created_at, None)] if secret.created_at < found[0].at else []
+    for index, change in enumerate(found):
+        history.append(change)
+        is_present = change is found[-1] and change.at >= secret.updated_at
+        if index not in complete and not is_present:
+            history.append(Change(change.at, None))
+    # Every change sets `updated_at`, so there was none after it.
+    return [*history, Change(max(secret.updated_at, found[-1].at), secret.primary.number)]
+
+
+def _with_restore(changes: Sequence[Change], restored_at: float) -> list[Change]:
+    """Mark the time from the backup's last change to the restore as not known."""
+    before = [change for change in changes if change.at <= restored_at]
+    gap = Change(before[-1].at, None), Change(restored_at, before[-1].version)
+    return [*before, *gap, *changes[len(before) :]]
+
+
+class _Turns:
+    """Which turns the versions of a secret can have had."""
+
+    def __init__(self, secret: SecretRecord) -> None:
+        self.present = 1 + max(version.left_turn for version in secret.versions)
+        primary = secret.primary
+        # The version of a rotation that failed early is listed, but was never primary.
+        self._versions = [v for v in secret.versions if v.left_turn or v is primary]
+        self._by_last_turn = {self._last(version): version for version in self._versions}
+        destroyed = [version.left_turn for version in secret.versions if version.destroyed]
+        self._forgotten_before = min(destroyed) if len(destroyed) >= DESTROYED_KEPT else 0
+        self._first = self._find_first_turns()
+
+    def list_creations(self) -> Iterator[Change]:
+        """Yield the change that began the first turn of each version."""
+        for version, turns in zip(self._versions, self._first, strict=True):
+            yield Change(version.created_at, version.number, turns[0] if len(turns) == 1 else None)
+
+    def list_rollbacks(self) -> Iterator[Change]:
+        """Yield the changes that cannot have been a creation, and whose time is still stored."""
+        for left in self._versions:
+            turn = left.left_turn + 1
+            may_be_first = turn <= self._forgotten_before or any(turn in t for t in self._first)
+            if left.retire_at is not None and not may_be_first:
+                yield Change(left.retire_at, self._find_owner(turn), turn)
+
+    def _last(self, version: SecretVersion) -> int:
+        return version.left_turn or self.present
+
+    def _find_owner(self, turn: int) -> int | None:
+        """Return the version that a rollback made primary, if only one can have been it."""
+        if turn in self._by_last_turn:
+            return self._by_last_turn[turn].number
+        possible = [
+            version.number
+            for version, first in zip(self._versions, self._first, strict=True)
+            if min(first, default=0) < turn < self._last(version) - 1
+        ]
+        return possible[0] if len(possible) == 1 else None
+
+    def _find_first_turns(self) -> list[list[int]]:
+        """Return for each version the turns that can have been its first, in ascending order."""
+        found: list[list[int]] = []
+        previous = [0]
+        for index in range(len(self._versions)):
+            earliest = min(previous, default=0)
+            older = self._versions[: max(index - 1, 0)]
+            can_roll_back = any(self._last(version) > earliest for version in older)
+            if len(previous) == 1 and earliest >= self._forgotten_before and not can_roll_back:
+                previous = [earliest + 1]
+            else:
+                previous = [turn for turn in self._list_candidates(index) if turn > earliest]
+            found.append(previous)
+        for later, earlier in pairwise(reversed(found)):
+            latest = max(later, default=0)
+            earlier[:] = [turn for turn in earlier if turn < latest]
+        return found
+
+    def _list_candidates(self, index: int) -> list[int]:
+        """Return a version's last turn, and the earlier ones that are no other version's last."""
+        version = self._versions[index]
+        last = self._last(version)
+        replaced = self._by_last_turn.get(last - 1)
+        if replaced is not None and replaced.retire_at in {None, version.created_at}:
+            return [last]  # not begun by a rollback
+        # The one assumption: of the versions that are older than a forgotten turn, fewer than
+        # half a full list were rolled back to after it.
+        start = 1 if index < DESTROYED_KEPT // 2 else max(self._forgotten_before, 1)
+        for other in self._versions[:index]:
+            if other.retire_at is not None and other.retire_at < version.created_at:
+                start = max(start, other.left_turn)
+        return [*(turn for turn in range(start, last - 1) if turn not in self._by_last_turn), last]
