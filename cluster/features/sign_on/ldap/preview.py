@@ -71,7 +71,8 @@ def _list_losses(
     remaining = {team.record.id for team in teams_of(view, after)}
     teams = [team.record.id for team in teams_of(view, before)]
     if after.role is OperatorRole.ADMIN:
-        return []
+        # Until the next check, the stored groups decide, and may even demote an admin.
+        return [] if sign_on.admin_group in before.groups else ["are admins after the next check"]
     losses = [f"leave team {team}" for team in teams if team not in remaining]
     # `changes.list_warnings` names those who lose the role to another admin group.
     if before.role is OperatorRole.ADMIN and sign_on.admin_group in before.groups:

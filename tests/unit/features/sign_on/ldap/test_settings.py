@@ -54,6 +54,8 @@ async def test_posix_people_and_groups_count_only_with_the_flag(scene):
     with pytest.raises(NotFound, match="--full-schema"):
         await scene.test("pat")
 
+    preview = await scene.connect(full_schema=True, admin_group=ops, dry_run=True)
+    assert preview["warnings"][0].endswith("are admins after the next check: bob")
     assert (await scene.connect(full_schema=True, required_groups=[ops]))["warnings"] == []
     pat = await scene.login("pat")
     assert (await scene.check(), scene.access(bob), scene.access(pat)) == ([], {"ops"}, {"ops"})
