@@ -182,7 +182,11 @@ async def test_an_equal_id_under_other_settings_is_another_person(
     await scene.connect(**settings)
     await scene.login("bob")
     await scene.connect(**settings | {changed: unit if changed == "base" else "gidNumber"})
-    assert (await scene.login("eve"))["name"] == ("eve" if is_scoped else "bob")
+    operator = (await scene.login("eve"))["name"]
+    if is_scoped:
+        assert operator == "eve"
+    else:
+        assert operator == "bob"
 
 
 @pytest.mark.threat("T-195")
