@@ -164,8 +164,8 @@ def test_script_is_judged_at_its_end(place: Place, more: str, code: int) -> None
 def test_task_without_its_scanner_says_how_to_install_it(place: Place) -> None:
     start = "import runpy, sys; sys.modules['detect_secrets'] = None; "
     start += "runpy.run_module('strongroom', run_name='__main__')"
-    words = place.command("task", "kubernetes-manifest")[1:]
-    done = worked([sys.executable, "-c", start, *words], "")
+    words = place.command("task", "kubernetes-manifest")[2:]
+    done = worked([sys.executable, "-c", start, "lab", *words], "")
     assert done.returncode == UNUSABLE, done
     assert "pip install 'detect-secrets" in done.stderr
     assert place.left_behind() == []
