@@ -51,6 +51,7 @@ part-package: ## The wheel, the fuzzer's view of the code, and a client generate
 	@$(MAKE) test-client
 
 ON_NEWEST_PYTHON := tests/e2e/test_chain.py tests/unit/cli/test_main*.py tests/unit/agent/cli/test_main.py
+ON_NEWEST_PYTHON += tests/unit/pki/test_ca_files.py
 
 part-newest-python: ## In a minimal root with Python 3.14: the lab, the chain, the parsers, the installed package
 	@SUITE=forky tools/keep_ownership.sh tools/test_fresh.sh \

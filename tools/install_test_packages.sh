@@ -26,6 +26,11 @@ command -v sudo >/dev/null || missing+=(sudo)
 command -v gunicorn >/dev/null || missing+=(gunicorn)
 [[ -x /usr/sbin/nginx ]] || { missing+=(nginx); services+=(nginx); }
 [[ -x /usr/sbin/sshd ]] || { missing+=(openssh-server); services+=(ssh); }
+# Its dependency on a web server is met by nginx.
+[[ -d /usr/share/lemonldap-ng/portal ]] || {
+    missing+=(liblemonldap-ng-portal-perl libcrypt-openssl-bignum-perl)
+    services+=(liblemonldap-ng-{portal,handler}-perl.timer)
+}
 command -v ldapmodify >/dev/null || missing+=(ldap-utils)
 [[ -x /usr/sbin/slapd ]] || { missing+=(slapd); services+=(slapd); }
 [[ -x /usr/sbin/ns-slapd ]] || missing+=(389-ds-base python3-lib389)

@@ -1,4 +1,4 @@
-"""`strongroom operator login` at a real provider, typed as people type it."""
+"""`strongroom operator login` at real providers, typed as people type it."""
 
 import re
 import time
@@ -10,8 +10,11 @@ import pytest
 
 from tests.e2e.how_to_pages import commands_of
 from tests.support.command_line import CommandLine, Done
+from tests.support.hook_endpoint import system_bundle
 from tests.support.id_tokens import claims_of, id_token, signing_provider
-from tests.support.provider import CLIENT_SECRET, IdentityProvider, Visitor, identity_provider
+from tests.support.lemonldap import lemonldap
+from tests.support.ports import free_ports
+from tests.support.provider import CLIENT_SECRET, OidcProvider, Visitor, identity_provider
 from tests.support.proxy import tunnel_proxy
 from tests.support.running import RunningCluster, running_cluster, wait_until
 
@@ -25,7 +28,7 @@ class Stage:
     """A cluster whose admin has connected a provider."""
 
     cluster: RunningCluster
-    provider: IdentityProvider
+    provider: OidcProvider
     admin: CommandLine
     as_root: tuple[str, str]
     place: str
@@ -208,3 +211,31 @@ def test_tokens_with_hundreds_of_groups_are_accepted(changed: Stage, tmp_path: P
         heidi = changed.shell("heidi")
         heidi.ok("operator", "login", "--device", "--manager", changed.place)
         assert "heidi-example.org" in heidi.ok("operator", "ls")
+
+
+def test_people_sign_on_at_lemonldap(changed: Stage, tmp_path: Path) -> None:
+    """The groups come from userinfo, so an admin's login shows that `at_hash` was understood."""
+    stage, (port,) = changed, free_ports(1)
+    with lemonldap(tmp_path, port) as provider:
+        bundle, secret = tmp_path / "bundle.pem", tmp_path / "secret"
+        bundle.write_bytes(system_bundle() + provider.ca_file.read_bytes())
+        secret.write_text(CLIENT_SECRET)
+        connect = ("sign-on", "set", "--issuer", provider.issuer, "--ca-file", str(bundle))
+        connect += ("--port", str(port), "--admin-group", "timelords", "--client-id")
+        with_secret = ("--client-secret-file", str(secret))
+        shell = stage.shell("dwho")
+
+        def sign_on(address: str) -> None:
+            Visitor(provider).visit(address, user="dwho", password="dwho")
+
+        def login_with(*client: str) -> str:
+            stage.admin.ok(*connect, *client)
+            return stage.login(shell, sign_on, "--manager", stage.place).stdout
+
+        assert "(admin)" in login_with("rs384")
+        # This provider does not unescape the secret in HTTP Basic.
+        assert "--client-secret-in-form" in stage.admin.refused(1, *connect, "rs512", *with_secret)
+        assert "(admin)" in login_with("rs512", *with_secret, "--client-secret-in-form")
+        assert "dwho-badwolf.org" in shell.ok("operator", "ls")
+        refusal = login_with("hs512", *with_secret, "--client-secret-in-form")
+        assert ("algorithm HS512" in refusal, "again" in refusal) == (True, False), refusal

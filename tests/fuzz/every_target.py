@@ -5,6 +5,7 @@ from typing import Final
 from tests.fuzz import (
     adopted,
     asked,
+    ca_files,
     directory,
     etcd_database,
     imported,
@@ -23,6 +24,7 @@ _MODULES: Final = (
     signed,
     etcd_database,
     directory,
+    ca_files,
     web_form,
 )
 TARGETS: Final = {target.name: target for module in _MODULES for target in module.TARGETS}

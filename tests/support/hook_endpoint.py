@@ -21,14 +21,16 @@ PEM = serialization.Encoding.PEM
 class Authority:
     """A certificate authority of a third party; it has nothing to do with a cluster's."""
 
-    def __init__(self, name: str = "third party") -> None:
+    def __init__(self, name: str = "third party", parent: "Authority | None" = None) -> None:
         self.key = ec.generate_private_key(ec.SECP256R1())
         self.name = _name(name)
+        self.parent = parent
+        issuer = parent or self
         self.certificate = (
-            self._builder(self.name, self.key)
-            .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+            issuer._builder(self.name, self.key)
+            .add_extension(x509.BasicConstraints(ca=True, path_length=1), critical=True)
             .add_extension(_usage(signs=True), critical=True)
-            .sign(self.key, hashes.SHA256())
+            .sign(issuer.key, hashes.SHA256())
         )
 
     def issue(self, directory: Path, name: str, *, server: bool) -> tuple[Path, Path]:
@@ -51,7 +53,8 @@ class Authority:
             .sign(self.key, hashes.SHA256())
         )
         chain, private = directory / f"{name}.crt", directory / f"{name}.key"
-        chain.write_bytes(leaf.public_bytes(PEM))
+        issuing = self.certificate.public_bytes(PEM) if self.parent else b""
+        chain.write_bytes(leaf.public_bytes(PEM) + issuing)
         private.touch(0o600)
         private.write_bytes(
             key.private_bytes(PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
@@ -62,6 +65,12 @@ class Authority:
         """Write the authority's certificate."""
         path = directory / "ca.crt"
         path.write_bytes(self.certificate.public_bytes(PEM))
+        return path
+
+    def write_der(self, directory: Path) -> Path:
+        """Write the authority's certificate as Windows exports it."""
+        path = directory / "ca.cer"
+        path.write_bytes(self.certificate.public_bytes(serialization.Encoding.DER))
         return path
 
     def _builder(
@@ -80,6 +89,12 @@ class Authority:
                 x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False
             )
         )
+
+
+def system_bundle() -> bytes:
+    """Return this machine's CA certificates."""
+    paths = (Path("/etc/ssl/certs/ca-certificates.crt"), Path("/etc/pki/tls/certs/ca-bundle.crt"))
+    return next(path for path in paths if path.exists()).read_bytes()
 
 
 @dataclass

@@ -29,10 +29,16 @@ CLIENT_SECRET = "c4n4ry+secret/of:the%client"
 
 @dataclass(frozen=True)
 class IdentityProvider:
-    """A running provider; a person signs on with their name and any password."""
+    """A running provider."""
 
     issuer: str
     ca_file: Path
+
+
+@dataclass(frozen=True)
+class OidcProvider(IdentityProvider):
+    """`oidc-provider`, where a person signs on with their name and any password."""
+
     accounts: Path
 
     def know(self, **people: Mapping[str, Any]) -> None:
@@ -41,7 +47,7 @@ class IdentityProvider:
 
 
 @contextmanager
-def identity_provider(directory: Path) -> Iterator[IdentityProvider]:
+def identity_provider(directory: Path) -> Iterator[OidcProvider]:
     """Run a provider; skip the test where it is not installed."""
     node = shutil.which("node")
     if node is None or not PACKAGES.exists():
@@ -56,14 +62,15 @@ def identity_provider(directory: Path) -> Iterator[IdentityProvider]:
     with log.open("wb") as output:
         child = subprocess.Popen(words, stdout=output, stderr=output)
     try:
-        wait_until(lambda: _listens(child, port, log), "the identity provider listens")
-        yield IdentityProvider(f"https://127.0.0.1:{port}", authority.write(directory), accounts)
+        wait_until(lambda: listens(child, port, log), "the identity provider listens")
+        yield OidcProvider(f"https://127.0.0.1:{port}", authority.write(directory), accounts)
     finally:
         child.kill()
         child.wait()
 
 
-def _listens(child: subprocess.Popen[bytes], port: int, log: Path) -> bool:
+def listens(child: subprocess.Popen[bytes], port: int, log: Path) -> bool:
+    """Return True once a provider accepts connections; fail if it has ended."""
     assert child.poll() is None, log.read_text()
     with socket.create_connection(("127.0.0.1", port), timeout=5):
         return True
@@ -83,7 +90,7 @@ class Visitor:
         page, address = self._open(address)
         while form := re.search(r'<form[^>]* action="([^"]+)"', page):
             hidden = dict(re.findall(r'type="hidden" name="([^"]+)" value="([^"]*)"', page))
-            fields = {**hidden, **typed, "password": "any"}
+            fields = {**hidden, "password": "any", **typed}
             target = urljoin(address, html.unescape(form[1]))
             page, address = self._open(target, urlencode(fields).encode())
         return page

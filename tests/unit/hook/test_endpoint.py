@@ -13,7 +13,7 @@ from strongroom.cluster.hook.endpoint import post, read_endpoint
 from strongroom.cluster.protocol.errors import HookFailed
 from strongroom.cluster.protocol.ids import VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.support.hook_endpoint import Authority, Received, endpoint
+from tests.support.hook_endpoint import Authority, Received, endpoint, system_bundle
 
 CALL = HookCall(
     operation="op1",
@@ -137,6 +137,14 @@ async def test_words_between_certificates_are_comments(party: Party) -> None:
     (party.directory / "ca.crt").write_bytes(b"Bag Attributes\n    localKeyID: 01\n" + pem)
     await party.describe().call("party", CALL)
     assert len(party.received.bodies) == 1
+
+
+async def test_ca_file_may_be_der_or_a_system_bundle(party: Party) -> None:
+    bundle = party.directory / "bundle.pem"
+    bundle.write_bytes(system_bundle() + (party.directory / "ca.crt").read_bytes())
+    for file in (bundle, party.authority.write_der(party.directory)):
+        await party.describe(ca_file=file.name).call("party", CALL)
+    assert len(party.received.bodies) == 2
 
 
 async def test_endpoint_refuses_a_certificate_it_does_not_know(party: Party) -> None:

@@ -44,7 +44,9 @@ def certificates() -> Iterator[Path]:
         directory.chmod(0o755)
         authority.write(directory)
         authority.issue(directory, "client", server=False)
-        authority.issue(directory, "server", server=True)[1].chmod(0o644)
+        issuing = Authority("issuing", parent=authority)
+        issuing.write_der(directory)
+        issuing.issue(directory, "server", server=True)[1].chmod(0o644)
         yield directory
 
 
@@ -248,3 +250,12 @@ async def test_client_certificate_is_presented(
     assert (
         await tell(hook(server, tmp_path, **tls), HookAction.PREPARE, NEW, "first") == HookResult()
     )
+
+
+async def test_issuing_ca_alone_verifies_the_server(server, port, certificates, tmp_path):
+    tls = {"address": f"127.0.0.1:{port}", "ca_file": f"{certificates}/ca.cer"}
+    await tell(hook(server, tmp_path, **tls), HookAction.PREPARE, NEW, "first")
+    assert accepted(server) == (False, True)
+    tls["ca_file"] = str(Authority("issuing", parent=Authority()).write_der(tmp_path))
+    with pytest.raises(HookFailed, match="certificate"):
+        await run_hook_test(hook(server, tmp_path, **tls))

@@ -302,9 +302,10 @@ async def test_password_crosses_the_network_in_clear_only_with_permission(
     assert ('connection authenticated: identity="web"' in server.log[start:]) == is_checked
 
 
-async def test_client_certificate_is_presented(server: PostgreSQL, tmp_path: Path) -> None:
+async def test_both_sides_are_verified_by_certificates(server: PostgreSQL, tmp_path: Path) -> None:
     authority, data = Authority(), server.base / "data"
-    for file in (*authority.issue(data, "server", server=True), authority.write(data)):
+    issuing = Authority("issuing", parent=authority)
+    for file in (*issuing.issue(data, "server", server=True), authority.write(data)):
         shutil.chown(file, data.stat().st_uid)
     server.query("ALTER SYSTEM SET ssl_ca_file = 'ca.crt'")
     server.query("ALTER SYSTEM SET ssl = on")
@@ -313,5 +314,9 @@ async def test_client_certificate_is_presented(server: PostgreSQL, tmp_path: Pat
     with pytest.raises(HookFailed, match="requires a valid client certificate"):
         await run_hook_test(hook(server, tmp_path, **tls))
     chain, key = authority.issue(tmp_path, "client", server=False)
+    tls["ca_file"] = str(issuing.write_der(tmp_path))
     hooks = hook(server, tmp_path, **tls, certificate_file=str(chain), key_file=str(key))
     assert await run_hook_test(hooks) == HookResult()
+    Authority("issuing", parent=authority).write_der(tmp_path)
+    with pytest.raises(HookFailed, match="certificate verify failed"):
+        await run_hook_test(hooks)

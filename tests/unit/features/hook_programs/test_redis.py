@@ -111,19 +111,19 @@ async def test_server_that_would_forget_the_password_is_refused(tmp_path: Path) 
 @pytest.mark.threat("T-38")
 async def test_login_goes_to_no_server_but_the_one_that_is_named(tmp_path: Path) -> None:
     """A certificate of another authority, or for another host, ends the connection."""
-    authority = Authority()
+    authority = Authority("issuing", parent=Authority())
     chain, key = authority.issue(tmp_path, "server", server=True)
     (port,) = free_ports(1)
     tls = (f"tls-port {port}", f"tls-cert-file {chain}", f"tls-key-file {key}")
     with redis(*tls, "tls-auth-clients no") as base:
         redis_says(base, "ACL", "SETUSER", "strongroom", "on", f">{MANAGERS}", *RIGHTS)
         redis_says(base, "ACL", "SETUSER", "web", "on", ">first")
-        named = {"address": f"127.0.0.1:{port}", "ca_file": str(authority.write(tmp_path))}
+        named = {"address": f"127.0.0.1:{port}", "ca_file": str(authority.write_der(tmp_path))}
         await hook(base, tmp_path, **named).test("db", "a" * 26, "")
         other_name = {**named, "address": f"localhost:{port}"}
         with pytest.raises(HookFailed, match="certificate of Redis does not verify"):
             await hook(base, tmp_path, **other_name).test("db", "a" * 26, "")
-        Authority("stranger").write(tmp_path)
+        Authority("stranger").write_der(tmp_path)
         with pytest.raises(HookFailed, match="certificate of Redis does not verify"):
             await hook(base, tmp_path, **named).test("db", "a" * 26, "")
 

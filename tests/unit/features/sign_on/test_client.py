@@ -15,7 +15,7 @@ import pytest
 
 from strongroom.cluster.features.sign_on.client import Client, TokenAnswer, check_tokens
 from strongroom.cluster.features.sign_on.flows import by_browser, by_device_code
-from strongroom.cluster.features.sign_on.provider import Web
+from strongroom.cluster.features.sign_on.provider import ANSWER_BYTES, Web
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     Conflict,
@@ -132,8 +132,23 @@ def test_refusals_say_what_to_do(
     told: str,
 ) -> None:
     provider.replies = [reply]
-    with pytest.raises(error, match=told):
+    with pytest.raises(error, match=told) as refused:
         tokens_by_browser(client_of(provider), browser(**answer))
+    assert ("again" in refused.value.message) == (answer.get("error") == "login_required")
+
+
+def test_only_an_outage_advises_trying_again(provider: SigningProvider) -> None:
+    provider.answers["/large"] = (200, bytes(ANSWER_BYTES + 1))
+    with socket.socket() as not_listening:
+        not_listening.bind(("127.0.0.1", 0))
+        for authorities, url, told in (
+            ("", provider.issuer, "does not verify"),
+            (provider.authorities, f"{provider.issuer}/large", "too large"),
+            ("", f"https://127.0.0.1:{not_listening.getsockname()[1]}", "refused"),
+        ):
+            with pytest.raises(Unavailable, match=told) as failed:
+                Web(authorities, Clock()).get(url, dict)
+            assert ("again" in failed.value.message) == (told == "refused")
 
 
 def test_given_scopes_replace_those_that_the_provider_lists(provider: SigningProvider) -> None:

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from joserfc.errors import SecurityWarning
-from joserfc.jwk import Key, KeySet, OctKey, OKPKey, RSAKey
+from joserfc.jwk import ECKey, Key, KeySet, OctKey, OKPKey, RSAKey
 
 from strongroom.cluster.features.sign_on.claims import read_person
 from strongroom.cluster.features.sign_on.id_token import (
@@ -27,6 +27,7 @@ NOW_S = 1_800_000_000.0
 OURS = "a" * 64
 """The digest of the key that gets the certificate."""
 SIGNER = new_signer()
+RSA = RSAKey.generate_key(2048, {"kid": "rsa"})
 KEYS = KeySet([SIGNER])
 
 
@@ -77,8 +78,26 @@ def test_a_person_has_a_subject_a_name_and_groups() -> None:
     ],
 )
 def test_wrong_claims_are_refused_with_their_reason(claims: dict[str, Any], reason: str) -> None:
-    with pytest.raises(PermissionDenied, match=reason):
+    with pytest.raises(PermissionDenied, match=reason) as refused:
         read(ada(**claims))
+    assert "again" not in refused.value.message
+
+
+@pytest.mark.parametrize(
+    ("alg", "told"),
+    [
+        ("HS512", "algorithm HS512"),
+        ("none", "algorithm none"),
+        ("RSA-OAEP", "algorithm RSA-OAEP.*unencrypted"),
+        ("any text", "not signed"),
+        (["RS256"], "not signed"),
+    ],
+)
+def test_a_refused_algorithm_is_named(alg, told):
+    header = urlsafe_b64encode(json.dumps({"alg": alg}).encode()).rstrip(b"=").decode()
+    with pytest.raises(PermissionDenied, match=told) as refused:
+        read(f"{header}.{ada().partition('.')[2]}")
+    assert "again" not in refused.value.message
 
 
 @pytest.mark.threat("T-106")
@@ -109,8 +128,9 @@ def test_only_signatures_of_the_providers_keys_count() -> None:
 @pytest.mark.parametrize(
     ("key", "alg"),
     [
-        (RSAKey.generate_key(2048, {"kid": "rsa"}), "RS256"),
-        (RSAKey.generate_key(2048, {"kid": "rsa"}), "PS256"),
+        *((RSA, f"{kind}{bits}") for kind in ("RS", "PS") for bits in (256, 384, 512)),
+        (ECKey.generate_key("P-384", {"kid": "ec"}), "ES384"),
+        (ECKey.generate_key("P-521", {"kid": "ec"}), "ES512"),
         (OKPKey.generate_key("Ed25519", {"kid": "okp"}), "Ed25519"),
     ],
 )

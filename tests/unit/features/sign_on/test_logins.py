@@ -118,3 +118,20 @@ async def test_a_refusal_is_audited_and_does_not_quote_the_secret(scene):
         await scene.sign_on.logins.redeem(PEER, code)
     refused = scene.founded.cases.refusals.take()
     assert [(one.detail, one.count) for one in refused] == [("the provider refused the code", 1)]
+
+
+@pytest.mark.parametrize("in_form", [False, True])
+async def test_the_secret_goes_in_the_form_on_request_also_for_device_codes(scene, in_form):
+    await connect_with_secret(scene, device_codes=True, client_secret_in_form=in_form)
+    scene.provider.replies = [{"device_code": "d"}, {"error": "authorization_pending"}]
+    csr = make_csr(new_key())
+    await scene.sign_on.logins.start_device(DeviceLogin(csr=csr, code_challenge=VERIFIER))
+    await scene.sign_on.logins.redeem(PEER, CodeLogin(csr=csr, code="d", code_verifier=VERIFIER))
+    sent = {path: form.get("client_secret") for path, form in scene.provider.forms}
+    assert sent == dict.fromkeys(("/device", "/token"), "c4n4ry-secret" if in_form else None)
+    assert scene.sign_on.show(ADMIN).get("client_secret_in_form", False) == in_form
+
+
+async def test_the_form_needs_a_secret(scene):
+    with pytest.raises(InvalidRequest, match="add --client-secret-file"):
+        await scene.connect(client_secret_in_form=True)

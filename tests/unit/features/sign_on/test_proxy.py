@@ -44,7 +44,7 @@ def test_a_provider_that_the_proxy_refuses_is_called_directly(site, monkeypatch)
     provider, proxy, hidden = site
     web, proxy.status = Web(provider.authorities, Clock()), 407
     assert web.find(provider.issuer).issuer == provider.issuer
-    with pytest.raises(Unavailable, match="HTTPS_PROXY: status 407"):
+    with pytest.raises(Unavailable, match=r"cannot be used .*HTTPS_PROXY: status 407"):
         web.get(hidden, dict)
     monkeypatch.setenv("HTTPS_PROXY", "socks5://ada:c4n4ry@127.0.0.1:1")
     with pytest.raises(Unavailable, match="must read http://") as refused:

@@ -151,7 +151,7 @@ async def test_the_size_limit_of_a_search_never_gives_part_of_the_groups(scene):
     reading = ("-D", server.reader, "-w", READER_PASSWORD, "-E", "pr=100/noprompt", "-b", PEOPLE)
     assert server.tool("ldapsearch", *reading, "uid").returncode == 4
     assert (await scene.login("u509"))["name"] == "u509"
-    with pytest.raises(Unavailable, match="cannot be used; try again"):
+    with pytest.raises(Unavailable, match="cannot be used; ask an admin"):
         await scene.login("u1")
     with pytest.raises(Unavailable, match="result 4, size limit exceeded"):
         await scene.test("u1")

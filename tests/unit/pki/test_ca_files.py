@@ -1,0 +1,127 @@
+"""CA files as openssl and editors write them, judged by a handshake."""
+
+import codecs
+import ssl
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from strongroom.cluster.pki.ca_files import (
+    CA_FILE_BYTES,
+    mark_trust_anchors,
+    read_authorities,
+    tls_context,
+)
+from strongroom.cluster.protocol.errors import InvalidRequest
+from tests.support.hook_endpoint import system_bundle
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory) -> Path:
+    """Certificates as most guides make them: without keyUsage, which Python 3.13 would require."""
+    directory = tmp_path_factory.mktemp("ca")
+    new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
+    for name, more in {
+        "root": "",
+        "issuing": "-CA root.pem -CAkey root.key",
+        "sibling": "-CA root.pem -CAkey root.key",
+        "server": "-CA issuing.pem -CAkey issuing.key -addext subjectAltName=DNS:server.test "
+        "-addext basicConstraints=CA:FALSE",
+    }.items():
+        output_of(f"{new} -subj /CN={name} -keyout {name}.key -out {name}.pem {more}", directory)
+    output_of("cat server.pem issuing.pem >chain.pem", directory)
+    (directory / "system.pem").write_bytes(system_bundle())
+    (directory / "bom").write_bytes(codecs.BOM_UTF8)
+    return directory
+
+
+def output_of(script, directory):
+    words = ["/bin/sh", "-ec", script]
+    return subprocess.run(words, cwd=directory, check=True, capture_output=True).stdout
+
+
+def verifies(client, site, name="server.test"):
+    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    server.load_cert_chain(site / "chain.pem", site / "server.key")
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client_end = client.wrap_bio(to_client, to_server, server_hostname=name)
+    for end in (client_end, server.wrap_bio(to_server, to_client, server_side=True)):
+        with suppress(ssl.SSLWantReadError):
+            end.do_handshake()
+    try:
+        client_end.do_handshake()
+    except ssl.SSLCertVerificationError:
+        return False
+    return True
+
+
+def context_like_psql(authorities, directory):
+    (directory / "marked.pem").write_bytes(mark_trust_anchors(authorities))
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(directory / "marked.pem")
+    return context
+
+
+PKCS_7 = "openssl crl2pkcs7 -nocrl -certfile sibling.pem -certfile root.pem"
+RIGHT = {
+    "root": "cat root.pem",
+    "issuing CA alone": "cat issuing.pem",
+    "server's own": "cat server.pem",
+    "BOMs": "cat bom sibling.pem bom root.pem",
+    "Latin-1 comment": r"printf '# Universit\344t\n'; cat root.pem",
+    "description": "openssl x509 -text -in root.pem",
+    "CRLF and indented": r"sed 's/.*/  &\r/' root.pem",
+    "UTF-16": "iconv -t UTF-16 root.pem",
+    "joined without a line end": "head -c -1 sibling.pem; cat root.pem",
+    "system bundle": "cat system.pem root.pem",
+    "with a key": "cat root.key root.pem server.key",
+    "trusted": "openssl x509 -addtrust serverAuth -in root.pem",
+    "DER": "openssl x509 -outform DER -in root.pem",
+    "PKCS 7": PKCS_7,
+    "PKCS 7 of Windows": f"{PKCS_7} | sed 's/ PKCS7/ CERTIFICATE/'",
+    "PKCS 7 in DER": f"{PKCS_7} -certfile system.pem -outform DER",
+}
+WRONG = {
+    "another CA of the root": "cat sibling.pem",
+    "commented out": "cat sibling.pem; sed '1s/^/# /' root.pem",
+    "rejected": "openssl x509 -addreject serverAuth -in root.pem",
+}
+
+
+@pytest.mark.parametrize("form", [*RIGHT, *WRONG])
+def test_a_file_verifies_exactly_the_servers_of_its_certificates(site, tmp_path, form):
+    authorities = read_authorities(output_of((RIGHT | WRONG)[form], site), "file")
+    assert "PRIVATE" not in authorities
+    assert read_authorities(authorities.encode(), "request") == authorities
+    for context in (tls_context(authorities), context_like_psql(authorities, tmp_path)):
+        assert verifies(context, site) == (form in RIGHT)
+        assert not verifies(context, site, "other.test")
+
+
+def test_the_system_is_trusted_only_without_a_file(site, monkeypatch):
+    monkeypatch.setenv("SSL_CERT_FILE", str(site / "root.pem"))
+    assert verifies(tls_context(""), site)
+    assert not verifies(tls_context((site / "sibling.pem").read_text()), site)
+
+
+@pytest.mark.parametrize(
+    ("script", "told"),
+    [
+        ("true", "is empty"),
+        ("echo", "is empty"),
+        ("cat bom", "holds no certificate"),
+        ("cat root.key", "holds no certificate"),
+        ("cat sibling.pem; head -n 3 root.pem", "is damaged"),
+        ("cat sibling.pem; sed 3d root.pem", "is damaged"),
+        ("sed 's/PRIVATE KEY/CERTIFICATE/' root.key", "is damaged"),
+        ("openssl x509 -outform DER <root.pem; openssl pkey -outform DER <root.key", "is damaged"),
+        ("openssl pkcs12 -export -in root.pem -inkey root.key -passout pass:", "another format"),
+        ("openssl crl2pkcs7 -nocrl", "is damaged|holds no certificate"),
+        (f"cat root.pem; head -c {CA_FILE_BYTES} /dev/zero", "larger than 4 MiB"),
+    ],
+)
+def test_a_useless_file_is_refused_with_the_cause(site, script, told):
+    with pytest.raises(InvalidRequest, match=told):
+        read_authorities(output_of(script, site), "file")
