@@ -75,7 +75,7 @@ def tls_context(authorities: str) -> ssl.SSLContext:
 
 
 def mark_trust_anchors(authorities: str) -> bytes:
-    """Return a CA file with which a program such as psql trusts what `tls_context` does.
+    """Return a CA file with which a program such as psql trusts an issuing CA alone, too.
 
     Such programs accept a chain without its root only if it ends at a certificate that is marked as
     trusted. OpenSSL uses the first copy of a certificate, and other libraries skip the marked one.
@@ -85,11 +85,11 @@ def mark_trust_anchors(authorities: str) -> bytes:
         zip(context.get_ca_certs(binary_form=True), context.get_ca_certs(), strict=True)
     )
     subjects = [fields["subject"] for fields in described.values()]
-    with_issuer = {der for der, fields in described.items() if fields["issuer"] in subjects}
+    without_root = {der for der, fields in described.items() if fields["issuer"] not in subjects}
     marked = (
         _encode(der + _TRUSTED_FOR_SERVERS, _TRUSTED)
         for label, der in _find_blocks(authorities)
-        if label == _PLAIN and der not in with_issuer
+        if label == _PLAIN and der in without_root
     )
     return ("".join(marked) + authorities).encode()
 

@@ -68,7 +68,6 @@ PKCS_7 = "openssl crl2pkcs7 -nocrl -certfile sibling.pem -certfile root.pem"
 RIGHT = {
     "root": "cat root.pem",
     "issuing CA alone": "cat issuing.pem",
-    "server's own": "cat server.pem",
     "BOMs": "cat bom sibling.pem bom root.pem",
     "Latin-1 comment": r"printf '# Universit\344t\n'; cat root.pem",
     "description": "openssl x509 -text -in root.pem",
@@ -98,6 +97,10 @@ def test_a_file_verifies_exactly_the_servers_of_its_certificates(site, tmp_path,
     for context in (tls_context(authorities), context_like_psql(authorities, tmp_path)):
         assert verifies(context, site) == (form in RIGHT)
         assert not verifies(context, site, "other.test")
+
+
+def test_a_server_is_verified_by_its_own_certificate(site):
+    assert verifies(tls_context((site / "server.pem").read_text()), site)
 
 
 def test_the_system_is_trusted_only_without_a_file(site, monkeypatch):

@@ -12,8 +12,8 @@ from tests.unit.features.sign_on.scene import ADMIN, scene
 __all__ = ["scene"]
 
 
-@pytest.mark.threat("T-NEW")
-@pytest.mark.control("T-NEW", without="cluster/pki/ca_files.py::read_authorities")
+@pytest.mark.threat("T-197")
+@pytest.mark.control("T-197", without="cluster/pki/ca_files.py::read_authorities")
 async def test_a_private_key_is_neither_stored_nor_published(scene, tmp_path, monkeypatch):
     certificate, key = scene.provider.authorities, (tmp_path / "provider.key").read_text()
     scene.provider.authorities += key
