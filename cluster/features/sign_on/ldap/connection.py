@@ -32,6 +32,7 @@ _SEQUENCE: Final = 0x30
 _LONG_FORM: Final = 0x80
 _MAX_LENGTH_BYTES: Final = 4
 _NOT_LDAP: Final = "its response is not LDAP; ldaps:// usually has port 636, ldap:// port 389"
+_NO_CLIENT_CERTIFICATE: Final = "; it must not require a client certificate, as managers send none"
 _TOO_LARGE: Final = "its response is too large"
 _REFUSED_BINDS: Final = frozenset(
     {
@@ -90,6 +91,7 @@ class Connection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._arrived = asyncio.Event()
         self._why_closed = ""
+        self._has_answered_bind = False
 
     @classmethod
     async def open(cls, server: Server, context: ssl.SSLContext) -> Self:
@@ -140,7 +142,8 @@ class Connection(asyncio.Protocol):
 
     def connection_lost(self, _error: Exception | None) -> None:
         """Fail the request that waits."""
-        self._why_closed = self._why_closed or "it closed the connection"
+        hint = "" if self._has_answered_bind else _NO_CLIENT_CERTIFICATE
+        self._why_closed = self._why_closed or f"it closed the connection{hint}"
         self._arrived.set()
 
     async def bind(self, name: str, password: SecretBytes) -> bool:
@@ -149,6 +152,7 @@ class Connection(asyncio.Protocol):
             return False  # servers take this for an anonymous bind, and report success
         self._decoder.session.bind_simple(name, password.reveal().decode())
         response = (await self._exchange())[-1]
+        self._has_answered_bind = True
         if not isinstance(response, sansldap.BindResponse):
             raise ServerFailed(_NOT_LDAP)
         code = response.result.result_code

@@ -142,3 +142,22 @@ def test_no_other_module_imports_the_library():
         one.name for one in modules if re.search(r"(from|import) sansldap", one.read_text())
     ]
     assert importing == ["connection.py"]
+
+
+async def test_a_server_that_hangs_up_at_the_first_bind_may_want_a_certificate(tmp_path):
+    authority = Authority()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*authority.issue(tmp_path, "server", server=True))
+    context.verify_mode = ssl.CERT_REQUIRED
+
+    async def demand(outgoing):
+        outgoing.write(START_TLS_DONE)
+        await outgoing.start_tls(context)
+
+    async with serving(demand) as server:
+        trusted = tls_context(authority.write(tmp_path).read_text())
+        with (
+            closing(await Connection.open(server, trusted)) as opened,
+            pytest.raises(ServerFailed, match="client certificate"),
+        ):
+            await opened.bind(READER, SecretBytes(b"any"))
