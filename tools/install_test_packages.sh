@@ -28,7 +28,8 @@ command -v gunicorn >/dev/null || missing+=(gunicorn)
 [[ -x /usr/sbin/sshd ]] || { missing+=(openssh-server); services+=(ssh); }
 # Its dependency on a web server is met by nginx.
 [[ -d /usr/share/lemonldap-ng/portal ]] || {
-    missing+=(liblemonldap-ng-portal-perl libcrypt-openssl-bignum-perl)
+    missing+=(liblemonldap-ng-portal-perl libcrypt-openssl-bignum-perl libstring-random-perl libio-string-perl)
+    missing+=(libgd-securityimage-perl libimage-magick-perl) # it does not start without its captcha
     services+=(liblemonldap-ng-{portal,handler}-perl.timer)
 }
 command -v ldapmodify >/dev/null || missing+=(ldap-utils)

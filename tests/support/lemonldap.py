@@ -41,7 +41,7 @@ def lemonldap(directory: Path, redirect_port: int) -> Iterator[IdentityProvider]
     (directory / "lmConf-1.json").write_text(json.dumps(settings))
     ini, log = directory / "lemonldap-ng.ini", directory / "portal.log"
     ini.write_text(
-        "[all]\nlogger = Lemonldap::NG::Common::Logger::Std\n"
+        "[all]\nlogLevel = warn\nlogger = Lemonldap::NG::Common::Logger::Std\n"
         f"[configuration]\ntype = File\ndirName = {directory}\n"
         f"[portal]\ntemplateDir = {PORTAL}/templates\nstaticPrefix = /static\nlanguages = en\n"
     )
@@ -65,8 +65,11 @@ def _portal_settings(directory, issuer):
     sessions = {"Directory": str(directory), "LockDirectory": str(directory)}
     return {
         "cfgNum": 1,
+        "cfgDate": 1,
+        "key": "only for tests",
         "portal": f"{issuer}/",
         "domain": "127.0.0.1",
+        "locationRules": {"127.0.0.1": {"default": "accept"}},
         "authentication": "Demo",
         "userDB": "Same",
         "globalStorage": "Apache::Session::File",

@@ -5,7 +5,6 @@ import json
 import re
 import shutil
 import socket
-import ssl
 import subprocess
 import urllib.request
 from collections.abc import Iterator, Mapping
@@ -17,6 +16,7 @@ from urllib.parse import urlencode, urljoin
 
 import pytest
 
+from strongroom.cluster.pki.ca_files import tls_context
 from tests.support.hook_endpoint import Authority
 from tests.support.ports import free_ports
 from tests.support.running import PATIENCE_S, wait_until
@@ -80,7 +80,7 @@ class Visitor:
     """A person with a browser, as far as the provider's plain forms need one."""
 
     def __init__(self, provider: IdentityProvider) -> None:
-        context = ssl.create_default_context(cafile=provider.ca_file)
+        context = tls_context(provider.ca_file.read_text())
         self._opener = urllib.request.build_opener(
             urllib.request.HTTPSHandler(context=context), urllib.request.HTTPCookieProcessor()
         )
