@@ -7,7 +7,7 @@ import sansldap
 from strongroom.cluster.features.sign_on.ldap import connection, names
 from strongroom.cluster.features.sign_on.ldap.connection import Decoder
 from strongroom.cluster.features.sign_on.ldap.searches import ServerFailed
-from strongroom.cluster.features.sign_on.ldap.states import reader
+from strongroom.cluster.features.sign_on.ldap.states import active_directory, marks
 from strongroom.cluster.protocol.errors import InvalidRequest
 from tests.fuzz.networked import text
 from tests.fuzz.target import CANARY, Target
@@ -30,8 +30,8 @@ def _responses(data: bytes) -> None:
         if isinstance(message, sansldap.SearchResultEntry):
             entry = connection._read_entry(message)
             names.normalise_dn(entry.dn)
-            reader._why_disabled_in_ad(entry, 1.8e9)
-            reader._why_disabled_in_openldap(entry, 1.8e9)
+            marks.why_ended(entry, 1.8e9)
+            active_directory.why_ended(entry, 1.8e9)
         elif hasattr(message, "result"):
             connection._describe_result(message.result.result_code)
     if decoder.pending:
@@ -42,6 +42,7 @@ def _seeds() -> tuple[bytes, ...]:
     server = sansldap.LDAPServer()
     server.receive(_open_searches().session.data_to_send())
     values = {"userAccountControl": b"512", "accountExpires": b"0", "uid": CANARY}
+    values |= {"pwdEndTime": b"20990101000000.5+0130", "shadowExpire": b"-1"}
     attributes = [sansldap.PartialAttribute(name, [value]) for name, value in values.items()]
     server.search_result_entry(1, "CN=Lovelace\\, Ada,DC=example", attributes)
     server.search_result_reference(1, ["ldap://example.org/CN=Configuration"])

@@ -1,6 +1,6 @@
 """A private instance of Debian's 389 Directory Server on loopback, made with its own tools.
 
-It has the entries and access rules of `dscreate`, so the reader may read only what anybody may.
+It has the entries and access rules of `dscreate`.
 """
 
 import configparser
@@ -27,6 +27,7 @@ from tests.support.running import Process
 
 _INSTANCE = f"test{os.getpid()}"  # it names a semaphore of the whole machine
 _DEFAULTS = "share/dirsrv/inf/defaults.inf"
+_RIGHTS_PAGE = Path(__file__).parents[2] / "docs/design/directory-accounts.md"
 _ANSWERS = """\
 [general]
 full_machine_name = localhost
@@ -134,14 +135,14 @@ class Ds389(Server):
 
 @contextmanager
 def running_389(directory: Path) -> Iterator[Ds389]:
-    """Run a new instance with the reader, who may also read the attributes of an identity."""
+    """Run a new instance with the reader, who gets the rights that the docs ask for."""
     server = Ds389(directory)
     server.create()
     try:
         server.start()
         server.dsidm("service", "create", "--cn=strongroom", "--description=reader")
         server.set_password(server.reader, READER_PASSWORD)
-        server.let_reader_read(SUFFIX, "objectClass", "uid", "entryUUID", "member", "memberUid")
+        server.apply(_RIGHTS_PAGE.read_text().partition("```ldif\n")[2].partition("```")[0])
         yield server
     finally:
         server.stop()

@@ -1,7 +1,7 @@
 """Sign-on with a name and a password at a directory: LDAP and Active Directory."""
 
 from collections.abc import Sequence
-from typing import Annotated, Literal, TypedDict
+from typing import Annotated, Literal, NotRequired, TypedDict
 
 from strongroom.cluster.protocol.api.declaration import Body, Bounds, operation
 from strongroom.cluster.protocol.api.sign_on import LoginEnrolment, SignOnSettings
@@ -39,7 +39,8 @@ class PasswordLogin(Body):
 
 
 class DirectoryPerson(TypedDict):
-    """What a login would give a person. `refusal` is why it would fail with the right password."""
+    """What a login would give a person. `refusal` is why it would fail with the right password;
+    `doubt` is why the manager cannot tell whether the directory would accept it."""
 
     server: str
     entry: str
@@ -49,6 +50,7 @@ class DirectoryPerson(TypedDict):
     groups: list[str]
     teams: list[str]
     refusal: str | None
+    doubt: NotRequired[str]
 
 
 class DirectoryGroup(TypedDict):

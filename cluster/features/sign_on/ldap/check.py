@@ -2,13 +2,13 @@
 
     the directory shows                              the operator
     other groups                                     gets them, and the role that they give
-    a disabled or expired account                    loses all certificates
+    a disabled, expired or inactive account          loses all certificates
     none of the required groups                      loses all certificates
     no entry, but other people in the same unit      loses all certificates
     no entry, and none of their memberships          loses all certificates
     no entry otherwise                               stays; `status` warns
     no membership, and no members of other groups    retains the group; `status` warns
-    an error                                         stays; `status` warns
+    an error, or hides the state or its policy       stays; `status` warns
 
 An operator is never removed here: a person who is enabled again simply signs on again. People whose
 certificates have expired are checked too, because a stream that they opened may still be open.
@@ -77,13 +77,14 @@ async def judge(reader: Reader, operator: OperatorRecord) -> Verdict:
         if await reader.proves_person_gone(last_seen, known):
             return Verdict(last_seen, why_ended="the entry is gone")
         return Verdict(doubt=f"the reader sees nobody in {parent_of(last_seen)}")
-    if account.why_disabled:
-        return Verdict(account.normal_dn, why_ended=account.why_disabled)
+    end = await reader.states.fetch_end(account.entry)
+    if end.reason:
+        return Verdict(account.normal_dn, why_ended=end.reason)
     groups = await reader.fetch_groups(account)
     lost = sorted(known - groups)
     unproven = [group for group in lost if not await reader.proves_group_left(group)]
     if not unproven:
-        return Verdict(account.normal_dn, groups)
+        return Verdict(account.normal_dn, groups, doubt=end.doubt)
     groups = await reader.fetch_groups(account, unproven)
     doubt = f"the reader sees no members of groups in {parent_of(unproven[0])}"
     return Verdict(account.normal_dn, groups, doubt=doubt)

@@ -121,7 +121,8 @@ def _test(args: Namespace) -> int:
     else:
         fields = {key: one for key, one in person.items() if key not in {"groups", "refusal"}}
         refusal = person["refusal"]
-        login = f"refused: {refusal}" if refusal else "allowed, with the right password"
+        condition = "if the directory agrees" if person.get("doubt") else "with the right password"
+        login = f"refused: {refusal}" if refusal else f"allowed, {condition}"
         print_object(args, {**fields, "login": login}, name=None)
         say("groups:" if person["groups"] else "groups: -")
         for group in person["groups"]:

@@ -37,7 +37,8 @@ _TOO_LARGE: Final = "its response is too large"
 _REFUSED_BINDS: Final = frozenset(
     {
         sansldap.LDAPResultCode.INVALID_CREDENTIALS,
-        # 389 Directory Server gives these for a locked and for an inactive account.
+        # 389 Directory Server gives these for no password, a lockout and a disabled account.
+        sansldap.LDAPResultCode.INAPPROPRIATE_AUTHENTICATION,
         sansldap.LDAPResultCode.CONSTRAINT_VIOLATION,
         sansldap.LDAPResultCode.UNWILLING_TO_PERFORM,
     }
@@ -231,11 +232,14 @@ def is_filter(text: str) -> bool:
 def _make_filter(condition: Condition) -> sansldap.LDAPFilter:
     if isinstance(condition, str):
         return sansldap.LDAPFilter.from_string(condition)
-    filters = [
-        sansldap.FilterPresent(name) if value is None else sansldap.FilterEquality(name, value)
-        for name, value in condition
-    ]
+    filters = [_make_test(match) for match in condition]
     return filters[0] if len(filters) == 1 else sansldap.FilterOr(list(filters))
+
+
+def _make_test(match: Match) -> sansldap.LDAPFilter:
+    name, value, is_negated = match
+    test = sansldap.FilterPresent(name) if value is None else sansldap.FilterEquality(name, value)
+    return sansldap.FilterNot(test) if is_negated else test
 
 
 def _read_entry(message: sansldap.SearchResultEntry) -> Entry:

@@ -42,6 +42,7 @@ from strongroom.cluster.features.sign_on.ldap.review import (
     review_settings,
 )
 from strongroom.cluster.features.sign_on.ldap.settings import ISSUER, make_record, verify_servers
+from strongroom.cluster.features.sign_on.ldap.states.reader import AccountState
 from strongroom.cluster.features.sign_on.operations import SignOn
 from strongroom.cluster.protocol.api import directory as api
 from strongroom.cluster.protocol.api.sign_on import LoginEnrolment, SignOnSettings
@@ -134,7 +135,7 @@ class DirectorySignOn:
         sign_on, servers = self._get_servers()
         view, settings = self._requests.store.view, servers.settings
 
-        async def look_up(reader: Reader) -> tuple[str, Account, frozenset[str]]:
+        async def look_up(reader: Reader) -> tuple[str, Account, AccountState, frozenset[str]]:
             _, found = await fetch_by_login_name(reader, user)
             wanted = f"with this {settings.name_attribute} below {settings.base}"
             if not found and await reader.full.fetch_by_name(user):
@@ -153,15 +154,16 @@ class DirectorySignOn:
                     f"{len(found)} people {wanted}, such as {found[0].dn!r} and {found[1].dn!r}, "
                     "so none of them can sign on; rename one, or narrow --base"
                 )
-            return reader.url, found[0], await reader.fetch_groups(found[0])
+            state = await reader.states.fetch_refusal(found[0].entry)
+            return reader.url, found[0], state, await reader.fetch_groups(found[0])
 
         async with _deadline():
-            url, account, groups = await servers.read(self._requests.clock.now_s(), look_up)
+            url, account, state, groups = await servers.read(self._requests.clock.now_s(), look_up)
         who = self._identify(account, groups, b"")
         operator, refusal = self._predict(sign_on.record, servers, account, who)
         role = choose_role(sign_on.record, who.groups)
         record = OperatorRecord(id=operator or "", role=role, created_at=0.0, groups=who.groups)
-        return {
+        person: api.DirectoryPerson = {
             "server": url,
             "entry": account.dn,
             "subject": account.subject,
@@ -169,13 +171,16 @@ class DirectorySignOn:
             "role": role.value,
             "groups": sorted(groups),
             "teams": [team.record.id for team in teams_of(view, record)],
-            "refusal": refusal or None,
+            "refusal": state.reason or refusal or None,
         }
+        if state.doubt:
+            person["doubt"] = state.doubt
+        return person
 
     def _predict(
         self, sign_on: SignOnRecord, servers: Servers, account: Account, who: SignedOn
     ) -> tuple[str | None, str]:
-        """Return a person's operator, and why their login would be refused."""
+        """Return a person's operator, and why the cluster would refuse their login."""
         view, operator = self._requests.store.view, None
         limit = {failures.entry_key(account.subject): servers.settings.max_failures}
         try:
@@ -184,8 +189,8 @@ class DirectorySignOn:
             check_requirements(sign_on, who)
             failures.check_limits(view, limit, self._requests.clock.now_s())
         except (PermissionDenied, TooManyRequests) as error:
-            return operator, account.why_disabled or error.message
-        return operator, account.why_disabled
+            return operator, error.message
+        return operator, ""
 
     async def login(
         self, name: str, password: SecretBytes, csr: bytes, peer_ip: str

@@ -69,7 +69,7 @@ class Reader:
         self.url = connection.server.url
         self.connection = connection
         self.settings = settings
-        self._states = StateReader(settings.preset, now_s)
+        self.states = StateReader(connection, settings, now_s)
         self._preset = PRESETS[settings.preset]
         self._now_s = now_s
         self._people = choose_people(settings)
@@ -123,12 +123,11 @@ class Reader:
         self, base: str, conditions: Sequence[Condition], *, subtree: bool = True, limit: int = 0
     ) -> list[Account]:
         keys = (self._id_attribute, self.settings.name_attribute, *self._preset.person_keys)
-        state_attributes = await self._states.fetch_attribute_names()
-        wanted = list(dict.fromkeys((*keys, *state_attributes)))
+        wanted = list(dict.fromkeys((*keys, *self.states.attributes)))
         found = await self.connection.search(base, conditions, wanted, subtree=subtree, limit=limit)
-        return [await self._read_account(entry) for entry in found]
+        return [self._read_account(entry) for entry in found]
 
-    async def _read_account(self, entry: Entry) -> Account:
+    def _read_account(self, entry: Entry) -> Account:
         try:
             (value,) = entry.get_values(self._id_attribute)
             subject = make_subject(self.settings, value)
@@ -142,7 +141,7 @@ class Reader:
         normal_dn = normalise_dn(entry.dn)
         if normal_dn is None:
             raise SearchFailed("an entry's name cannot be read")
-        why_disabled = await self._states.fetch_state(entry)
+        why_disabled = self.states.why_ended(entry)
         return Account(
             entry, entry.dn, normal_dn, subject, name.decode(errors="replace"), why_disabled
         )

@@ -23,6 +23,7 @@ class Match(NamedTuple):
     attribute: str
     value: bytes | None = None
     """None: any value."""
+    is_negated: bool = False
 
 
 Condition: TypeAlias = Sequence[Match] | str

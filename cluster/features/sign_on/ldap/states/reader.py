@@ -1,55 +1,88 @@
-"""Reads the state of accounts.
+"""Reads the state of accounts with the rules of the server at hand.
 
-A lockout after wrong passwords does not count as disabled: anybody can cause one, and so would end
-another person's access.
+A login needs only `why_ended`, because the server applies its policies to the bind. The periodic
+check and `sign-on test` have no password, so they compute what the policies would do.
 """
 
-from typing import Final
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from strongroom.cluster.features.sign_on.ldap.searches import Entry, SearchFailed
+from strongroom.cluster.features.sign_on.ldap.states import active_directory, marks, openldap
+from strongroom.cluster.features.sign_on.ldap.states.ds389 import Ds389
+from strongroom.cluster.features.sign_on.ldap.states.entries import Entries
+from strongroom.cluster.features.sign_on.ldap.states.values import read_text
+from strongroom.cluster.store.records.directory import Directory
 
-_DISABLED: Final = "the account is disabled"
-_ACCOUNT_DISABLE: Final = 2
-"""The bit of `userAccountControl`."""
-_TICKS_PER_S: Final = 10_000_000
-_UNIX_EPOCH_S: Final = 11_644_473_600
-"""Active Directory counts time in ticks since 1601."""
-_LOCKED_BY_ADMIN: Final = b"000001010000Z"
-"""The `pwdAccountLockedTime` of a permanent lock (slapo-ppolicy)."""
-
-
-def _why_disabled_in_ad(entry: Entry, now_s: float) -> str:
-    try:
-        (flags,) = map(int, entry.get_values("userAccountControl"))
-        expiries = [int(ticks) for ticks in entry.get_values("accountExpires")]
-    except ValueError:
-        raise SearchFailed("the reader cannot read userAccountControl") from None
-    if flags & _ACCOUNT_DISABLE:
-        return _DISABLED
-    has_expired = any(0 < ticks <= (now_s + _UNIX_EPOCH_S) * _TICKS_PER_S for ticks in expiries)
-    return "the account has expired" if has_expired else ""
+if TYPE_CHECKING:
+    from strongroom.cluster.features.sign_on.ldap.connection import Connection
 
 
-def _why_disabled_in_openldap(entry: Entry, _now_s: float) -> str:
-    is_locked = _LOCKED_BY_ADMIN in entry.get_values("pwdAccountLockedTime")
-    is_inactive = any(value.lower() == b"true" for value in entry.get_values("nsAccountLock"))
-    return _DISABLED if is_locked or is_inactive else ""
+class AccountState(NamedTuple):
+    """Why an account cannot be used, or why that is not known; both empty if it can."""
+
+    reason: str = ""
+    doubt: str = ""
+
+
+class Policies(Protocol):
+    """The rules of a kind of server. Raises SearchFailed where the reader cannot tell."""
+
+    async def fetch_why_ended(self, entry: Entry) -> str:
+        """Return why a policy has ended an account."""
+
+    async def fetch_why_blocked(self, dn: str) -> str:
+        """Return why the server would refuse the right password."""
 
 
 class StateReader:
-    """Reads the state of accounts on one connection."""
+    """Reads on one connection. Its methods take entries that were read with `attributes`."""
 
-    def __init__(self, preset: str, now_s: float) -> None:
-        self._is_ad = preset == "ad"
+    def __init__(self, connection: "Connection", settings: Directory, now_s: float) -> None:
+        self._entries = Entries(connection)
+        self._is_ad = settings.preset == "ad"
+        self._base = settings.base
         self._now_s = now_s
-
-    async def fetch_attribute_names(self) -> tuple[str, ...]:
-        """Return the attributes that `fetch_state` needs of an entry."""
+        self._policies: Policies | None = None
+        self.attributes: tuple[str, ...] = ("objectClass", *marks.ATTRIBUTES, *openldap.ATTRIBUTES)
         if self._is_ad:
-            return ("userAccountControl", "accountExpires")
-        return ("pwdAccountLockedTime", "nsAccountLock")
+            self._policies = active_directory.ActiveDirectory(self._entries, now_s)
+            self.attributes = active_directory.ATTRIBUTES
 
-    async def fetch_state(self, entry: Entry) -> str:
-        """Return why an account is disabled; empty if it may be used."""
-        read = _why_disabled_in_ad if self._is_ad else _why_disabled_in_openldap
-        return read(entry, self._now_s)
+    def why_ended(self, entry: Entry) -> str:
+        """Return why an account has ended, as far as its entry says. Raises SearchFailed."""
+        rule = active_directory.why_ended if self._is_ad else marks.why_ended
+        return rule(entry, self._now_s)
+
+    async def fetch_end(self, entry: Entry) -> AccountState:
+        """Return whether an account has ended, by its entry or by a policy."""
+        if reason := self.why_ended(entry):
+            return AccountState(reason)
+        try:
+            policies = await self._fetch_policies()
+            if policies and (reason := await policies.fetch_why_ended(entry)):
+                return AccountState(reason)
+            for name in entry.get_values("objectClass") if policies else ():
+                await self._entries.check_complete(entry, marks.BY_CLASS.get(name.lower(), ()))
+        except SearchFailed as error:
+            return AccountState(doubt=str(error))
+        return AccountState()
+
+    async def fetch_refusal(self, entry: Entry) -> AccountState:
+        """Return whether a login with the right password would be refused."""
+        end = await self.fetch_end(entry)
+        if end.reason or self._policies is None:
+            return end
+        try:
+            return AccountState(await self._policies.fetch_why_blocked(entry.dn), end.doubt)
+        except SearchFailed as error:
+            return AccountState(doubt=end.doubt or str(error))
+
+    async def _fetch_policies(self) -> Policies | None:
+        """Return None for a server of another make."""
+        if self._policies is None:
+            root = await self._entries.fetch_root()
+            if read_text(root, "vendorName").startswith(("389", "Red Hat")):
+                self._policies = Ds389(self._entries, self._now_s)
+            elif not root.attributes or b"OpenLDAProotDSE" in root.get_values("objectClass"):
+                self._policies = openldap.OpenLdap(self._entries, root, self._base, self._now_s)
+        return self._policies

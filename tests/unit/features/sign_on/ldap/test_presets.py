@@ -1,9 +1,11 @@
 """The preset for Active Directory, against Samba's domain controller."""
 
+from base64 import b64encode
 from itertools import pairwise
 
 import pytest
 
+from strongroom.cluster.features.sign_on.ldap.states import reasons
 from strongroom.cluster.protocol.errors import (
     InvalidRequest,
     NotFound,
@@ -12,7 +14,9 @@ from strongroom.cluster.protocol.errors import (
 )
 from tests.e2e.how_to_pages import commands_of
 from tests.support.directory import READER_PASSWORD, SUFFIX, password_of, running_samba
+from tests.support.running import wait_until
 from tests.unit.features.sign_on.ldap.scene import scene_with
+from tests.unit.features.sign_on.ldap.states import outcomes
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_root]
 
@@ -189,3 +193,59 @@ async def test_a_hidden_unit_is_told_from_one_whose_last_person_was_deleted(scen
 async def test_a_computer_is_not_a_person(scene):
     with pytest.raises(NotFound):
         await scene.test("DC1$")
+
+
+@pytest.fixture
+async def present(samba, tmp_path, seed):
+    async with outcomes.present_scene(samba, tmp_path, seed) as scene:
+        yield scene
+
+
+@pytest.mark.threat("T-161")
+async def test_what_samba_tool_disables_or_expires_has_ended(present, samba):
+    samba.samba_tool("user", "create", "yara", password_of("yara"))
+    login = await present.login("yara")
+    samba.samba_tool("user", "disable", "yara")
+    assert await outcomes.observe(present, login) == outcomes.DISABLED
+    samba.samba_tool("user", "enable", "yara")
+    login = await present.login("yara")
+    samba.samba_tool("user", "setexpiry", "yara", "--days=0")
+    assert await outcomes.observe(present, login) == outcomes.EXPIRED
+
+
+async def test_the_state_of_a_password_ends_no_certificate(present, samba):
+    dn = samba.add_person("yves")
+    login = await present.login("yves")
+    samba.change(dn, "replace", "pwdLastSet", "0")  # it must be changed
+    assert await outcomes.observe(present, login) == outcomes.PASSWORD_EXPIRED
+    samba.change(dn, "replace", "pwdLastSet", "-1")
+    assert await outcomes.observe(present, login) == outcomes.USABLE
+    policies = ("domain", "passwordsettings", "pso")
+    samba.samba_tool(*policies, "create", "strict", "1", "--account-lockout-threshold=3")
+    policy = f"CN=strict,CN=Password Settings Container,CN=System,{SUFFIX}"
+    samba.change(policy, "add", "msDS-PSOAppliesTo", dn)
+    outcomes.guess_passwords(samba, dn)
+    assert await outcomes.observe(present, login) == outcomes.LOCKED_OUT
+    samba.change(dn, "replace", "lockoutTime", "0")
+    samba.change(policy, "replace", "msDS-MaximumPasswordAge", "-2")
+    wait_until(lambda: not samba.accepts(dn, password_of("yves")), "the password expires")
+    assert await outcomes.observe(present, login) == outcomes.PASSWORD_EXPIRED
+    samba.change(dn, "replace", "userAccountControl", str(0x4_0200))
+    needs_card = outcomes.Outcome(reasons.NEEDS_SMART_CARD, retains_certificate=True)
+    assert await outcomes.observe(present, login) == needs_card
+
+
+async def test_logon_hours_end_an_account_only_if_there_are_none(present, samba):
+    dn = samba.add_person("zoe")
+    login = await present.login("zoe")
+    hour = int(present.founded.clock.now_s() // 3600) + 4 * 24  # 1970 began on a Thursday
+    soon = 1 << hour % 168 | 1 << (hour + 1) % 168
+    outside = outcomes.Outcome(reasons.OUTSIDE_HOURS, retains_certificate=True)
+    for hours, expected in {
+        soon: outcomes.USABLE,
+        2**168 - 1 - soon: outside,
+        0: outcomes.DISABLED,
+    }.items():
+        value = b64encode(hours.to_bytes(21, "little")).decode()
+        samba.apply(f"dn: {dn}\nchangetype: modify\nreplace: logonHours\nlogonHours:: {value}\n")
+        assert await outcomes.observe(present, login) == expected

@@ -1,0 +1,48 @@
+"""The marks of an ended account in its own entry, on all servers but Active Directory. Pure.
+
+They count whether or not the server enforces them: those of RFC 2307 are left to its clients.
+"""
+
+from typing import Final
+
+from strongroom.cluster.features.sign_on.ldap.searches import Entry
+from strongroom.cluster.features.sign_on.ldap.states import reasons
+from strongroom.cluster.features.sign_on.ldap.states.values import read_number, read_text, read_time
+
+PPOLICY: Final = ("pwdAccountLockedTime", "pwdStartTime", "pwdEndTime")
+BY_CLASS: Final = {
+    b"shadowaccount": ("shadowExpire", "shadowLastChange", "shadowMax", "shadowInactive"),
+    b"krbprincipalaux": ("krbPrincipalExpiration",),
+}
+ATTRIBUTES: Final = (
+    *PPOLICY,
+    "nsAccountLock",
+    *(name for names in BY_CLASS.values() for name in names),
+)
+_DAY_S: Final = 86_400
+
+
+def why_ended(entry: Entry, now_s: float) -> str:
+    """Return why an account has ended; empty if its entry does not say so."""
+    # Wrong passwords set the present time; only an admin sets the time zero.
+    is_locked_by_admin = read_time(entry, "pwdAccountLockedTime") <= 0
+    if is_locked_by_admin or read_text(entry, "nsAccountLock").lower() == "true":
+        return reasons.DISABLED
+    if now_s < read_time(entry, "pwdStartTime", 0):
+        return reasons.NOT_YET_VALID
+    if (
+        read_time(entry, "pwdEndTime") <= now_s
+        or 0 < read_time(entry, "krbPrincipalExpiration") <= now_s
+    ):
+        return reasons.EXPIRED
+    return _why_ended_by_shadow(entry, today=int(now_s // _DAY_S))
+
+
+def _why_ended_by_shadow(entry: Entry, today: int) -> str:
+    """Apply shadow(5). Tools write both 0 and -1 for "never"."""
+    if 0 < read_number(entry, "shadowExpire") <= today:
+        return reasons.EXPIRED
+    changed, max_age = read_number(entry, "shadowLastChange"), read_number(entry, "shadowMax")
+    grace = read_number(entry, "shadowInactive", -1)
+    has_limit = changed > 0 and max_age > 0 and grace >= 0
+    return reasons.INACTIVE if has_limit and changed + max_age + grace < today else ""

@@ -1,0 +1,45 @@
+"""The edges of the marks in an entry, and those of servers that no test runs."""
+
+import pytest
+
+from strongroom.cluster.features.sign_on.ldap.searches import Entry, SearchFailed
+from strongroom.cluster.features.sign_on.ldap.states.marks import why_ended
+
+NOW_S = 20_000 * 86_400  # 2024-10-04, midnight
+
+
+def has_ended(values):
+    attributes = {name.lower(): [str(value).encode()] for name, value in values.items()}
+    return bool(why_ended(Entry("uid=bob", attributes), NOW_S))
+
+
+@pytest.mark.parametrize(
+    ("attribute", "ended", "usable"),
+    [
+        ("shadowExpire", 20_000, 20_001),
+        ("shadowExpire", 1, 0),
+        ("krbPrincipalExpiration", "20241004000000Z", "20241004000001Z"),
+        ("krbPrincipalExpiration", "19700101000001Z", "19700101000000Z"),
+        ("pwdEndTime", "2024100401,5+0130", "2024100401.6+0130"),
+        ("pwdEndTime", "20241003235960Z", "99991231235959-12"),
+        ("pwdAccountLockedTime", "000001010000Z", "20200101000000Z"),
+        ("nsAccountLock", "TRUE", "false"),
+    ],
+)
+def test_a_mark_counts_from_its_exact_value(attribute, ended, usable):
+    assert (has_ended({attribute: ended}), has_ended({attribute: usable})) == (True, False)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [{"shadowLastChange": 0}, {"shadowMax": -1}, {"shadowInactive": -1}, {"shadowInactive": 10}],
+)
+def test_shadow_inactivity_needs_all_three_values(change):
+    values = {"shadowLastChange": 19_900, "shadowMax": 90, "shadowInactive": 9}
+    assert (has_ended(values), has_ended(values | change)) == (True, False)
+
+
+@pytest.mark.parametrize("values", [{"shadowExpire": "soon"}, {"pwdEndTime": "20241304000000Z"}])
+def test_a_malformed_mark_is_an_error(values):
+    with pytest.raises(SearchFailed, match=f"{next(iter(values))} is not a"):
+        has_ended(values)
