@@ -108,13 +108,6 @@ class Ds389(Server):
     def dsconf(self, *words: str) -> str:
         return self._run("dsconf", _INSTANCE, *words)
 
-    def let_reader_read(self, base: str, *attributes: str) -> None:
-        rule = (
-            f'(targetattr="{" || ".join(attributes)}")(version 3.0; acl "strongroom"; '
-            f'allow (read, search) userdn="ldap:///{self.reader}";)'
-        )
-        self.change(base, "add", "aci", rule)
-
     def add_person(self, name: str, gid: int | None = None) -> str:
         """Add an `nsPerson`, which is no `person`."""
         self._next_number += 1

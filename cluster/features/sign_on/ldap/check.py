@@ -62,6 +62,8 @@ class Verdict:
     groups: frozenset[str] = frozenset()
     why_ended: str = ""
     doubt: str = ""
+    state_doubt: str = ""
+    """Why an end of the account would go unnoticed. Unlike `doubt`, it affects no login."""
 
 
 async def judge(reader: Reader, operator: OperatorRecord) -> Verdict:
@@ -84,7 +86,7 @@ async def judge(reader: Reader, operator: OperatorRecord) -> Verdict:
     lost = sorted(known - groups)
     unproven = [group for group in lost if not await reader.proves_group_left(group)]
     if not unproven:
-        return Verdict(account.normal_dn, groups, doubt=end.doubt)
+        return Verdict(account.normal_dn, groups, state_doubt=end.doubt)
     groups = await reader.fetch_groups(account, unproven)
     doubt = f"the reader sees no members of groups in {parent_of(unproven[0])}"
     return Verdict(account.normal_dn, groups, doubt=doubt)
@@ -159,8 +161,8 @@ class DirectoryDuty:
                 await store.update(
                     partial(self._write_verdict, sign_on, operator, verdict, spellings)
                 )
-                if verdict.doubt:
-                    doubted.setdefault(verdict.doubt, []).append(operator.id)
+                if doubt := verdict.doubt or verdict.state_doubt:
+                    doubted.setdefault(doubt, []).append(operator.id)
         doubts = (f"{list_some(sorted(names))}: {doubt}" for doubt, names in doubted.items())
         now_s = self._holder.clock.now_s()
         warnings = await review_settings(servers, sign_on, store.view, people, now_s)

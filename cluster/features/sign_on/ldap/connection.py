@@ -18,6 +18,7 @@ from strongroom.cluster.features.sign_on.ldap.names import Server, escape_for_se
 from strongroom.cluster.features.sign_on.ldap.searches import (
     Condition,
     Entry,
+    Match,
     ResponseTooLarge,
     SearchFailed,
     ServerFailed,

@@ -91,7 +91,10 @@ async def test_the_state_of_a_password_ends_no_certificate(scene, server):
     assert await observe(scene, login) == USABLE
     server.change(dn, "replace", "passwordExpirationTime", in_days(-1))
     assert await observe(scene, login) == PASSWORD_EXPIRED
-    server.dsconf("localpwp", "adduser", dn, "--pwdexpire=on", "--pwdgracelimit=2", "--pwdmustchange=on", "--pwdlockout=on", "--pwdunlock=off")  # fmt: skip
+    server.dsconf(
+        "localpwp", "adduser", dn, "--pwdexpire=on", "--pwdgracelimit=2", "--pwdmustchange=on",
+        "--pwdlockout=on", "--pwdunlock=off",
+    )  # fmt: skip
     assert await observe(scene, login) == USABLE
     assert await observe(scene, login) == PASSWORD_EXPIRED
     server.set_password(dn, password_of("dan"))  # it must be changed now
