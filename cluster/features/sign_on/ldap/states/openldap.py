@@ -15,7 +15,7 @@ from strongroom.cluster.features.sign_on.ldap.states.values import (
 )
 
 _OWN_POLICY: Final = "pwdPolicySubentry"
-ATTRIBUTES: Final = (_OWN_POLICY, "pwdLastSuccess")
+ATTRIBUTES: Final = (_OWN_POLICY, "pwdLastSuccess", "pwdChangedTime")
 _BLOCKING_TIMES: Final = ("pwdChangedTime", "pwdAccountLockedTime", "pwdAccountTmpLockoutEnd")
 _PASSWORD: Final = (_OWN_POLICY, *_BLOCKING_TIMES, "pwdReset", "pwdGraceUseTime")
 _POLICY: Final = (
@@ -75,8 +75,6 @@ class OpenLdap:
         entry = await self._entries.fetch(dn, (*_PASSWORD, "pwdLastSuccess"))
         if not any(map(entry.get_values, _BLOCKING_TIMES)):
             return ""
-        if not entry.get_values(_OWN_POLICY) and not await self._fetch_policies():
-            raise SearchFailed("the reader sees no password policy")
         # Before the first login, the password's age counts, if the server records logins at all.
         if await self._apply(_why_idle, entry) and await self._finds(Match("pwdLastSuccess")):
             return reasons.INACTIVE
@@ -88,6 +86,8 @@ class OpenLdap:
             dn: rule(entry, await self._entries.fetch(dn, _POLICY), self._now_s)
             for dn in ([own] if own else await self._fetch_policies())
         }
+        if not by_policy and any(map(entry.get_values, _BLOCKING_TIMES)):
+            raise SearchFailed("the reader sees no password policy")
         if own or not any(by_policy.values()):
             return by_policy.get(own, "")
         results = {by_policy[dn] for dn in await self._fetch_defaults()}

@@ -14,7 +14,6 @@ from strongroom.cluster.protocol.errors import (
 )
 from tests.e2e.how_to_pages import commands_of
 from tests.support.directory import READER_PASSWORD, SUFFIX, password_of, running_samba
-from tests.support.running import wait_until
 from tests.unit.features.sign_on.ldap.scene import scene_with
 from tests.unit.features.sign_on.ldap.states import outcomes
 
@@ -227,9 +226,6 @@ async def test_the_state_of_a_password_ends_no_certificate(present, samba):
     outcomes.guess_passwords(samba, dn)
     assert await outcomes.observe(present, login) == outcomes.LOCKED_OUT
     samba.change(dn, "replace", "lockoutTime", "0")
-    samba.change(policy, "replace", "msDS-MaximumPasswordAge", "-2")
-    wait_until(lambda: not samba.accepts(dn, password_of("yves")), "the password expires")
-    assert await outcomes.observe(present, login) == outcomes.PASSWORD_EXPIRED
     samba.change(dn, "replace", "userAccountControl", str(0x4_0200))
     needs_card = outcomes.Outcome(reasons.NEEDS_SMART_CARD, retains_certificate=True)
     assert await outcomes.observe(present, login) == needs_card

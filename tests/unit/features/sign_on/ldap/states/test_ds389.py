@@ -36,6 +36,7 @@ def server(ds389):
     ds389.change(PLUGIN, "replace", "nsslapd-pluginEnabled", "on")
     ds389.change(SETTINGS, "replace", "accountInactivityLimit", str(30 * DAY_S))
     restart(ds389)
+    ds389.change(ds389.add_person("newcomer"), "delete", "userPassword")
     return ds389
 
 
@@ -105,7 +106,7 @@ async def test_the_state_of_a_password_ends_no_certificate(scene, server):
 
 async def test_an_account_without_a_password_is_no_outage(scene):
     with pytest.raises(PermissionDenied):
-        await scene.login("demo_user")
+        await scene.login("newcomer")
 
 
 @pytest.mark.threat("T-162")

@@ -63,7 +63,13 @@ def overwrite(server, dn, values):
         return
     changes = "".join(f"replace: {name}\n{name}: {value}\n-\n" for name, value in values.items())
     ldif = f"dn: {dn}\nchangetype: modify\n{changes}"
-    words = [find_program("slapd"), "-T", "modify", "-f", server.directory / "slapd.conf"]
+    if "pwdLastSuccess" not in values:
+        assert server.tool("ldapmodify", "-e", "relax", stdin=ldif).returncode == 0
+        return
+    # This one can only be set offline, where `lastmod` would replace the entry's UUID.
+    settings = server.directory / "offline.conf"
+    settings.write_text((server.directory / "slapd.conf").read_text() + "lastmod off\n")
+    words = [find_program("slapd"), "-T", "modify", "-f", settings]
     server.stop()
     subprocess.run(words, input=ldif, text=True, check=True, timeout=60)
     server.start()
@@ -140,6 +146,12 @@ async def test_a_hidden_attribute_is_named_and_ends_nothing(scene, slapd, login,
     doubt = f"the reader cannot read {hidden}"
     assert f"for bob: {doubt};" in (await scene.check())[0]
     assert await observe(scene, login) == USABLE._replace(doubt=doubt)
+
+
+async def test_a_hidden_default_policy_is_reported(scene, slapd, login):
+    slapd.restart(access=f'{DATABASE}access to dn.base="{POLICY}" by * none')
+    assert "for bob: the reader sees no password policy" in (await scene.check())[0]
+    assert scene.access(login) is not None
 
 
 async def test_a_server_without_password_policies_hides_nothing(slapd, tmp_path, seed):
