@@ -231,7 +231,7 @@ async def test_a_provider_that_does_not_answer_is_named(scene: Scene) -> None:
     [
         ({"issuer": "http://127.0.0.1"}, "reads https://"),
         ({"issuer": "https://ada:pw@idp.test"}, "reads https://"),
-        ({"authorities": "no certificate"}, "no PEM"),
+        ({"authorities": "no PEM"}, "no certificate"),
         ({"ttl_s": 25 * 3600.0}, "5 minutes to 24 hours"),
         ({"client_id": ""}, "not empty"),
         ({"admin_group": "\x1b"}, "printable"),
