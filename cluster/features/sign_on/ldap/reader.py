@@ -105,7 +105,7 @@ class Reader:
         """Add another entry with a person's id, even outside the filter: it may be an operator."""
         if not self.settings.id_attribute or len(found) != 1:
             return found
-        same_id = [Match(self._id_attribute, *found[0].entry.get_values(self._id_attribute))]
+        same_id = [Match(self._id_attribute, found[0].entry.get_values(self._id_attribute)[0])]
         return await self._fetch_accounts(self.settings.base, [*self._keys, same_id], limit=2)
 
     async def fetch_by_dn(self, dn: str) -> Account | None:
