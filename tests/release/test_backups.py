@@ -103,7 +103,7 @@ def test_a_backup_is_exported_and_gets_new_authorities(told: Tellings, earlier: 
 def test_restrictions_and_signatures_of_format_3_are_restored(
     told: Tellings, creator: Release, restorer: Release
 ) -> None:
-    source, _ = told(creator, creator)
+    source, _ = told(creator, V3)  # a store of format 3
     with empty_cluster() as cluster:
         admin = Shell(cluster.base / "admin", restorer)
         manager = Site(cluster, admin, source.key_file).add_manager(restorer)
