@@ -228,8 +228,13 @@ def _credential(version: dict[str, Any]) -> str:
     return base64.b64decode(version["value"] or "").decode()
 
 
-def issue(path: str, file: str) -> str:
-    """Write a new credential to a new file, and return what to tell the customer."""
+def report(sentence: str, counts: dict[str, Any]) -> None:
+    """Print a sentence for a person at a terminal, or the counts as JSON for a program."""
+    sys.stdout.write(f"{sentence if sys.stdout.isatty() else json.dumps(counts)}\n")
+
+
+def issue(path: str, file: str) -> None:
+    """Write a new credential to a new file."""
     # The file comes first: a credential that cannot be written would be valid and nobody's.
     try:
         descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
@@ -243,26 +248,27 @@ def issue(path: str, file: str) -> str:
         except (OSError, ValueError):
             Path(file).unlink()
             raise
-        new.write(answer["credential"])
-    return f"key {len(answer['accepted'])} is issued, and written to {file}"
+        new.write(answer.pop("credential"))
+    report(f"key {len(answer['accepted'])} is issued, and written to {file}", answer)
 
 
-def revoke(path: str, number: str) -> str:
-    """Revoke a credential, and return what to tell the customer."""
+def revoke(path: str, number: str) -> None:
+    """Revoke a credential."""
     # A number that is not given out yet would revoke a later credential.
     issued = len(ask(path, do="list")["credentials"])
     if not number.isdecimal() or not 1 <= int(number) <= issued:
         raise ValueError(f"no credential has the number {number}; `list` shows the numbers")
-    ask(path, do="revoke", number=int(number))
-    return f"key {number} is revoked"
+    report(f"key {number} is revoked", ask(path, do="revoke", number=int(number)))
 
 
-def revoke_older(path: str) -> str:
-    """Revoke all credentials but the newest, and return what to tell the customer."""
-    newest = len(ask(path, do="revoke-older")["accepted"])
+def revoke_older(path: str) -> None:
+    """Revoke all credentials but the newest."""
+    counts = ask(path, do="revoke-older")
+    newest = len(counts["accepted"])
     if newest <= 1:
-        return "nothing is revoked: without a number, the newest key is left alone"
-    return f"all keys before key {newest} are revoked"
+        report("nothing is revoked: without a number, the newest key is left alone", counts)
+    else:
+        report(f"all keys before key {newest} are revoked", counts)
 
 
 def write_list(path: str) -> None:
@@ -279,11 +285,11 @@ def main(words: list[str]) -> None:
         case ["serve", port, path, *host]:
             serve(int(port), path, *host)
         case ["issue", path, file]:
-            sys.stdout.write(f"{issue(path, file)}\n")
+            issue(path, file)
         case ["revoke", path, number]:
-            sys.stdout.write(f"{revoke(path, number)}\n")
+            revoke(path, number)
         case ["revoke", path]:
-            sys.stdout.write(f"{revoke_older(path)}\n")
+            revoke_older(path)
         case ["hook", path]:
             sys.exit(0 if rotate(path, json.load(sys.stdin)) else 1)
         case ["knows", path, file]:

@@ -1,6 +1,7 @@
 """The third party's console issues no credential that nobody holds, and revokes only its own."""
 
 import json
+import os
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -41,13 +42,25 @@ def test_credential_is_issued_only_into_a_new_file(console: Path, tmp_path: Path
     assert json.loads(ask("usage", console).stdout)["accepted"] == [0]
 
 
-def test_console_says_what_it_did(console: Path, tmp_path: Path) -> None:
+def ask_at_terminal(*words):
+    screen, terminal = os.openpty()
+    with os.fdopen(screen) as shown, os.fdopen(terminal, "w") as output:
+        subprocess.run([*PROGRAM, *words], stdout=output, check=True)
+        return shown.readline()
+
+
+def test_console_tells_a_person_what_it_did(console, tmp_path):
     first = tmp_path / "first"
-    assert ask("issue", console, first).stdout == f"key 1 is issued, and written to {first}\n"
-    assert ask("revoke", console).stdout.startswith("nothing is revoked")
+    assert ask_at_terminal("issue", console, first) == f"key 1 is issued, and written to {first}\n"
+    assert ask_at_terminal("revoke", console).startswith("nothing is revoked")
     ask("issue", console, tmp_path / "second")
-    assert ask("revoke", console).stdout == "all keys before key 2 are revoked\n"
-    assert ask("revoke", console, "2").stdout == "key 2 is revoked\n"
+    assert ask_at_terminal("revoke", console) == "all keys before key 2 are revoked\n"
+    assert ask_at_terminal("revoke", console, "2") == "key 2 is revoked\n"
+
+
+def test_console_gives_a_program_the_counts(console, tmp_path):
+    for verb, *rest in (("issue", tmp_path / "first"), ("revoke",), ("revoke", "1")):
+        assert json.loads(ask(verb, console, *rest).stdout) == {"accepted": [0], "refused": 0}
 
 
 def test_no_file_is_left_when_nothing_was_issued(tmp_path: Path) -> None:
