@@ -34,8 +34,8 @@ def test_the_service_fails_alone_and_keeps_its_files() -> None:
 def test_a_field_reaches_only_new_agents_also_through_an_older_manager() -> None:
     with empty_cluster() as cluster:
         site = Site.found(cluster, V3, NEW)
-        site.restart(cluster.managers[0], NEW)
         new, old, admin = site.add_agent(NEW), site.add_agent(V3, "n2"), site.admin
+        site.restart(cluster.managers[0], NEW)
 
         def wait_for_error(text: str) -> None:
             wait_until(lambda: text in admin.json("service", "ps", "on-n2")[0]["error"], text)
