@@ -98,13 +98,17 @@ def _read_dn(text: str, flag: str) -> str:
 
 
 async def verify_servers(sign_on: SignOnRecord, directory: Directory, now_s: float) -> None:
-    """Raise InvalidRequest unless the reader finds people, also in the groups, on all servers."""
+    """Raise InvalidRequest unless every server has the groups, and people who may log in.
+
+    An empty group that locks nobody out gets only a warning: scripts may add its members later.
+    """
 
     async def verify_server(server: Servers) -> None:
         await server.read(now_s, partial(_verify_entries, sign_on))
-        for problem in await review_groups(server, list_access_groups(sign_on), now_s):
-            if problem.matches_nobody:
-                raise InvalidRequest(problem.message)
+        problems = await review_groups(server, sign_on.required_groups, now_s)
+        empty = [problem for problem in problems if problem.matches_nobody]
+        if empty and len(empty) == len(sign_on.required_groups):
+            raise InvalidRequest(empty[0].message)
 
     each = [Servers(replace(directory, urls=(u,)), sign_on.authorities) for u in directory.urls]
     for outcome in await asyncio.gather(*map(verify_server, each), return_exceptions=True):

@@ -44,7 +44,7 @@ async def test_posix_people_and_groups_count_only_with_the_flag(scene):
     server.add_person("bob")
     await scene.add_team("ops", ops := add_posix_group(server, "ops", "bob"))
     with pytest.raises(InvalidRequest, match="--full-schema"):
-        await scene.connect(admin_group=ops)
+        await scene.connect(required_groups=[ops])
     people, group = (await scene.connect())["warnings"]
     assert ("posixAccount" in people, ops in group) == (True, True)
     bob = await scene.login("bob")
@@ -106,6 +106,16 @@ async def test_hidden_member_uids_are_told_from_the_last_one_leaving(scene):
     server.change(ops, "delete", "memberUid")
     await scene.check()
     assert scene.access(bob) == set()
+
+
+async def test_an_empty_group_that_locks_nobody_out_is_a_warning(scene):
+    bob = scene.server.add_person("bob")
+    staff, later = scene.server.add_group("staff", bob), scene.server.add_group("later")
+    for settings in ({"required_groups": [staff, later]}, {"admin_group": later}):
+        warnings = (await scene.connect(**settings))["warnings"]
+        assert any("finds no person in the group cn=later" in one for one in warnings)
+    scene.server.change(later, "add", "member", bob)
+    assert scene.access(await scene.login("bob")) == {"admin"}
 
 
 async def test_a_group_without_a_person_is_refused_and_for_a_team_a_warning(scene):
