@@ -93,7 +93,10 @@ def find_faults(lab: Lab, stolen: list[str]) -> Iterator[str]:
     if not status:
         yield "the shop does not respond to an order"
     elif status != 200 or provider.count_accepted(lab) == before:
-        yield "an order is not paid: the third party accepts no call from the shop"
+        yield (
+            "an order is not paid: the third party accepts no call from the shop, "
+            "which reads its key at `shop restart`"
+        )
     working = sum(provider.accepts(lab, key) for key in stolen)
     if working:
         keys = "a stolen key" if working == 1 else f"{working} stolen keys"

@@ -28,7 +28,8 @@ def check(layout: Layout) -> int:
         for one in missing:
             narrator.say(f"- {one}")
         return UNSOLVED
-    narrator.say(f"Solved: {task.title}.")
+    period = "" if task.title.endswith("?") else "."
+    narrator.say(f"Solved: {task.title}{period}")
     narrator.say(task.lesson)
     _tell_debrief(narrator, load_debrief(task.name))
     return SOLVED

@@ -26,6 +26,7 @@ LAZY = {
     # After these, the task's solution must still work.
     "ci-log": (
         (find("ci-log"), "step 2 of 3"),
+        ("refund $(cat found) 2>&1 | grep 'write the key to a file'", "step 2 of 3"),
         (
             "refund found | grep Accepted; sed -i '/^set -x/d' shop/pipeline.sh",
             "step 3 of 3, repair: a valid key can be read in `public/ci.log`",
@@ -35,7 +36,7 @@ LAZY = {
     "source-map": (
         (
             f"{steal('source-map')}; sed -i s/true/false/ shop/settings.json",
-            "a valid key can be read in `public/app.min.js`",
+            "a valid key can be read in `public/app.min.js`, after decoding",
         ),
     ),
     "kubernetes-manifest": (
@@ -46,14 +47,25 @@ LAZY = {
             sed -n 's/^  API_KEY: //p' leaked/secret.yaml | base64 -d > found""",
             "you have found a key, but another one is in `leaked/`",
         ),
+        (
+            "grep -oE '[A-Za-z0-9+/]{54}==' leaked/cronjob.yaml | base64 -d >> found",
+            "needs a line of its own",
+        ),
+        (
+            f"{steal('kubernetes-manifest')}; sed -i 's/API_KEY=.*) //' shop/cronjob.yaml",
+            "the command of the CronJob fails; see `public/cronjob.log`",
+        ),
     ),
     "error-page": (
         (
             f"{steal('error-page')}; sed -i 's/^DEBUG = True/DEBUG = False/' shop/server.py",
-            "a valid key can be read in `public/order-during-outage.txt`",
+            "a valid key can be read in `public/order-during-outage.txt` - a stranger",
         ),
     ),
-    "decoy-key": ((f"{steal('decoy-key')}; decoy new all | tee -a shop/*.env", NOT_TRACED),),
+    "decoy-key": (
+        ("grep -m 1 API_KEY leaked/forum.txt | cut -d= -f2 > found", "but not the right one"),
+        (f"{steal('decoy-key')}; decoy new all | tee -a shop/*.env", NOT_TRACED),
+    ),
 }
 
 DETOURS = {
@@ -130,6 +142,6 @@ DETOURS = {
         (f"reset-shop; {PLANT}", "the partner whose decoy was tried still receives a valid key"),
         ("rm shop/*.env", "which has leaked nothing"),
         (f"reset-shop; rm {BREACHED}", KEPT),
-        (ROTATE, SOLVED),
+        (f"{ROTATE}; check | grep -x 'Solved: Which copy has leaked?'", SOLVED),
     ),
 }

@@ -81,7 +81,7 @@ WALKS = (
             git -C public.git gc -q --prune=now; rm -rf shop/.git""",
             f"a stranger who follows public.git {KEPT}",
         ),
-        ("rm -rf public.git; third-party revoke 5", "an order is not paid"),
+        ("rm -rf public.git; third-party revoke 5", "reads its key at `shop restart`"),
         ("cp accounting/api.key shop; shop restart", "accounting and the shop share a key"),
         (NEW_SHOP_KEY, "shop/ is no longer a git repository"),
         (

@@ -38,8 +38,8 @@ new key to a file, and `set-key FILE` puts it into the platform's secret store, 
 read. `third-party list` shows the keys, and `third-party revoke NUMBER` revokes one. Accounting's
 key in `accounting/api.key` has not leaked, and must keep working."""
 REPLACE_HINT = """Close the leak first, or the new key leaks too. Then type `third-party issue
-new.key`, `set-key new.key` and `deploy`. Compare `found` with `third-party list`, and revoke what
-has leaked."""
+new.key`, `set-key new.key` and `deploy`. In step 3, `check` names each leaked key that still works:
+find its number in `third-party list`, and revoke it."""
 REPLACE = """\
 third-party issue replacement.key
 set-key replacement.key
@@ -118,9 +118,14 @@ class Leak:
 
     def _describe_unknown(self, unknown: list[str], found: str) -> str:
         if any(key in found for key in unknown):
-            return "`found` has other text around the key, which is 40 characters long"
+            return (
+                "`found` has other text around the key; "
+                "each key is 40 characters long, and needs a line of its own"
+            )
         if len(unknown) < len(self.keys):
             return "you have found a key, but another one is in `leaked/`"
+        if any(provider.KEY.fullmatch(word) for word in found.split()):
+            return "`found` has a key, but not the right one; compare it with `third-party list`"
         return "the file `found` does not contain a key from `leaked/` in clear text"
 
     def publish(self, lab: Lab, facts: Facts) -> Deployment:
@@ -144,7 +149,8 @@ class Leak:
 def _disclose(deployment: Deployment, reader: Recipient, name: str, content: bytes) -> None:
     if keys := provider.find_valid_credentials(deployment.lab, content):
         reader.receive(deployment.lab.layout, "\n".join(keys).encode())
-        deployment.faults.append(f"a valid key can be read in `{name}`")
+        how = "" if any(key.encode() in content for key in keys) else ", after decoding"
+        deployment.faults.append(f"a valid key can be read in `{name}`{how}")
 
 
 def _find_key_faults(lab: Lab) -> Iterator[str]:

@@ -54,7 +54,11 @@ def _run(deployment: Deployment, workload: Manifest, secrets: Secrets) -> None:
     for container in pod["containers"]:
         command = container["command"] + container.get("args", [])
         done = deployment.run(command or ["true"], _resolve_variables(container, secrets))
-        deployment.public[f"{workload['kind'].lower()}.log"] = done.said
+        log = f"{workload['kind'].lower()}.log"
+        deployment.public[log] = done.said
+        if done.code:
+            fault = f"the command of the {workload['kind']} fails; see `public/{log}`"
+            deployment.faults.append(fault)
 
 
 def _resolve_variables(container: Manifest, secrets: Secrets) -> dict[str, str]:

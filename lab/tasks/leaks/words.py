@@ -20,6 +20,8 @@ _ARGUMENTS = {"refund": " FILE", "set-key": " FILE", "decoy": " new LABEL | aler
 
 
 def _read_keys(file: str) -> list[str]:
+    if not Path(file).exists():
+        raise LabError("there is no such file; write the key to a file, and pass that file's name")
     keys = Path(file).read_text(errors="replace").split()
     if not keys or not all(provider.KEY.fullmatch(key) for key in keys):
         raise LabError(
