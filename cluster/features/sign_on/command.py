@@ -128,7 +128,7 @@ def add_commands(parser: Parser) -> None:
         help="the port of the redirect URI, if the provider requires a fixed one (default: any)",
     )
     connected.add_switch(
-        "--dry-run", help="test the settings and show who would lose access, but change nothing"
+        "--dry-run", help="test the settings and show whose access changes, but store nothing"
     )
     directory.add_directory_flags(connected)
     set_api_handler(connected, partial(_set, connected))

@@ -77,7 +77,7 @@ async def judge(reader: Reader, operator: OperatorRecord) -> Verdict:
     known = frozenset(filter(None, map(normalise_dn, operator.groups)))
     if account is None:
         if await reader.proves_person_gone(last_seen, known):
-            return Verdict(last_seen, why_ended="the entry is gone")
+            return Verdict(last_seen, why_ended="the entry is gone, or the settings exclude it")
         return Verdict(doubt=f"the reader sees nobody in {parent_of(last_seen)}")
     end = await reader.states.fetch_end(account.entry)
     if end.reason:

@@ -33,7 +33,7 @@ from strongroom.cluster.features.sign_on.ldap.check import list_signed_on
 from strongroom.cluster.features.sign_on.ldap.domains import fetch_by_login_name
 from strongroom.cluster.features.sign_on.ldap.groups import add_spellings, collect_spellings
 from strongroom.cluster.features.sign_on.ldap.names import normalise_dn
-from strongroom.cluster.features.sign_on.ldap.preview import preview_losses
+from strongroom.cluster.features.sign_on.ldap.preview import preview_changes
 from strongroom.cluster.features.sign_on.ldap.reader import Account, Reader, Servers
 from strongroom.cluster.features.sign_on.ldap.review import (
     ADD_FLAG,
@@ -107,11 +107,11 @@ class DirectorySignOn:
         servers, operators = Servers(directory, record.authorities), list_signed_on(view)
         async with _deadline():
             await verify_servers(record, directory, now_s)
-            losses, problems = await asyncio.gather(
-                preview_losses(servers, record, view, operators, now_s),
+            changes, problems = await asyncio.gather(
+                preview_changes(servers, record, view, operators, now_s),
                 review_settings(servers, record, view, operators, now_s),
             )
-        return await self._sign_on.store(context, record, losses + problems, dry_run=body.dry_run)
+        return await self._sign_on.store(context, record, changes + problems, dry_run=body.dry_run)
 
     async def review_group(self, principal: Principal, group: str) -> api.DirectoryGroup:
         """Return why a team's group would miss its members. Raises NotFound without a directory."""

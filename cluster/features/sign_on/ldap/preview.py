@@ -1,4 +1,4 @@
-"""Says who loses access with new settings, by the same rules as the periodic check."""
+"""Says who gains or loses access with new settings, by the same rules as the periodic check."""
 
 import asyncio
 from collections import defaultdict
@@ -26,14 +26,14 @@ _NEW_SUBJECT: Final = (
 )
 
 
-async def preview_losses(
+async def preview_changes(
     servers: Servers,
     sign_on: SignOnRecord,
     view: View,
     operators: Sequence[OperatorRecord],
     now_s: float,
 ) -> list[str]:
-    """Return a warning for each kind of loss, with the operators who have it."""
+    """Return a warning for each kind of change, with the operators who have it."""
     verdicts = {one.id: Verdict(doubt="the directory did not respond in time") for one in operators}
 
     async def judge_all(reader: Reader) -> None:
@@ -46,35 +46,37 @@ async def preview_losses(
     with suppress(TimeoutError, Unavailable):
         async with asyncio.timeout(PREVIEW_S):
             await servers.read(now_s, judge_all)
-    spellings, losers = collect_spellings(view), defaultdict[str, list[str]](list)
+    spellings, affected = collect_spellings(view), defaultdict[str, list[str]](list)
     for operator in operators:
         verdict = verdicts[operator.id]
         if operator.person and read_subject(servers.settings, operator.person.subject) is None:
-            losses = [_NEW_SUBJECT]
+            changes = [_NEW_SUBJECT]
         else:
             after = apply_verdict(sign_on, operator, verdict, spellings)
-            losses = _list_losses(view, sign_on, operator, after)
-            losses += [f"may lose access ({verdict.doubt})"] if verdict.doubt else []
-        for loss in losses:
-            losers[loss].append(operator.id)
+            changes = _list_changes(view, sign_on, operator, after)
+            changes += [f"may lose access ({verdict.doubt})"] if verdict.doubt else []
+        for change in changes:
+            affected[change].append(operator.id)
     return [
-        f"with these settings, operators {loss}: {join_first(sorted(names), _MAX_NAMED)}"
-        for loss, names in sorted(losers.items())
+        f"with these settings, operators {change}: {join_first(sorted(names), _MAX_NAMED)}"
+        for change, names in sorted(affected.items())
     ]
 
 
-def _list_losses(
+def _list_changes(
     view: View, sign_on: SignOnRecord, before: OperatorRecord, after: OperatorRecord
 ) -> list[str]:
     if after.claim and after.claim.why_ended:
         return [f"lose access ({after.claim.why_ended})"]
-    remaining = {team.record.id for team in teams_of(view, after)}
+    new_teams = {team.record.id for team in teams_of(view, after)}
     teams = [team.record.id for team in teams_of(view, before)]
     if after.role is OperatorRole.ADMIN:
         # Until the next check, the stored groups decide, and may even demote an admin.
         return [] if sign_on.admin_group in before.groups else ["are admins after the next check"]
-    losses = [f"leave team {team}" for team in teams if team not in remaining]
+    changes = [f"leave team {team}" for team in teams if team not in new_teams]
+    if before.role is not OperatorRole.ADMIN:
+        changes += [f"join team {team}" for team in new_teams if team not in teams]
     # `changes.list_warnings` names those who lose the role to another admin group.
     if before.role is OperatorRole.ADMIN and sign_on.admin_group in before.groups:
-        losses.append("lose the role admin")
-    return losses
+        changes.append("lose the role admin")
+    return changes

@@ -56,9 +56,11 @@ async def test_posix_people_and_groups_count_only_with_the_flag(scene):
 
     preview = await scene.connect(full_schema=True, admin_group=ops, dry_run=True)
     assert preview["warnings"][0].endswith("are admins after the next check: bob")
-    assert (await scene.connect(full_schema=True, required_groups=[ops]))["warnings"] == []
+    (warning,) = (await scene.connect(full_schema=True, required_groups=[ops]))["warnings"]
+    assert warning.endswith("join team ops: bob")
     pat = await scene.login("pat")
     assert (await scene.check(), scene.access(bob), scene.access(pat)) == ([], {"ops"}, {"ops"})
+    assert (await scene.connect(full_schema=True, required_groups=[ops]))["warnings"] == []
 
     assert "leave team ops: bob" in " ".join((await scene.connect())["warnings"])
     await scene.check()
@@ -171,6 +173,7 @@ async def test_those_who_are_shown_lose_access_but_not_in_a_dry_run(scene):
             required_groups=[staff], person_filter="(!(uid=d*))", dry_run=dry_run
         )
         assert [one.rpartition(": ")[2] for one in response["warnings"]] == ["carol", "dan"]
+        assert "the settings exclude it" in response["warnings"][1]
         await scene.check()
         assert [scene.access(login) for login in logins] == expected
 
