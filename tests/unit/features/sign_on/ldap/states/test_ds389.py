@@ -122,7 +122,6 @@ async def test_hidden_attributes_and_settings_are_named_and_end_nothing(scene, s
         assert outcome == USABLE._replace(doubt=doubt)
 
 
-@pytest.mark.extended
 async def test_an_account_ends_some_time_after_its_password(scene, server):
     dn = server.add_person("fred")
     login = await scene.login("fred")
