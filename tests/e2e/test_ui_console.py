@@ -112,7 +112,7 @@ def test_the_header_says_live_only_while_it_is(cluster: RunningCluster, tmp_path
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize(("width", "scheme"), [(390, "dark"), (1366, "light")])
+@pytest.mark.parametrize(("width", "scheme"), [(390, "dark"), (1024, "light"), (1366, "light")])
 def test_views_fit_the_screen_and_have_no_barrier(cluster, tmp_path, width, scheme) -> None:
     rollout = cluster.ok("GET", "/v1/rollouts")["rollouts"][0]["id"]
     details = {

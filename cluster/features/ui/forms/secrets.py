@@ -16,7 +16,7 @@ from strongroom.cluster.features.ui.forms.form import (
     require_offer,
 )
 from strongroom.cluster.features.ui.forms.offers import Offers
-from strongroom.cluster.protocol.api import rotations
+from strongroom.cluster.protocol.api import lost, rotations
 from strongroom.cluster.protocol.api import secrets as api
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
@@ -80,8 +80,7 @@ def _fetch_controlled(client: PageClient, offers: Offers, entries: Entries) -> a
     return secret
 
 
-def _secret_view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
-    secret = _fetch_controlled(client, offers, entries)
+def _describe(secret: api.Secret) -> dict[str, object]:
     generated = {"source": "generated", "kind": values.SCHEDULE}
     return {
         "secret": secret,
@@ -99,6 +98,15 @@ def _unchanged_secret(
     secret = submission.connection.send(api.inspect_secret(name))
     submission.require_unchanged(f"secret {name}", state_of(secret))
     return name
+
+
+def _rotate_view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
+    secret = _fetch_controlled(client, offers, entries)
+    listed = client.send_optional(lost.list_lost_versions()) if client.sees_all else None
+    has_lost_value = listed is not None and any(
+        one.get("secret_id") == secret["id"] and one.get("held") for one in listed["lost"]
+    )
+    return {**_describe(secret), "has_lost_value": has_lost_value}
 
 
 def _rotate_words(entries: Entries) -> list[str]:
@@ -141,20 +149,21 @@ def _rotate_to_generated(submission: Submission, name: str, overlap_s: float | N
 
 
 def _roll_back_view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
-    shown = _secret_view(client, offers, entries)
+    secret = _fetch_controlled(client, offers, entries)
     versions = client.send(api.list_versions(entries.text("secret")))["versions"]
     earlier = [
         one
         for one in reversed(versions)
         if one["value"] == "kept" and one["state"] in {"active", "retired"}
     ]
-    # Only a version without a known fault is selected in advance.
+    # Only an older version without a known fault is selected in advance.
     sound = (
         str(one["number"])
         for one in earlier
+        if one["number"] < _primary(secret)["number"]
         if not (one.get("taken_back") or one.get("exposed_at") or one.get("revocation") == "done")
     )
-    return {**shown, "earlier": earlier, "defaults": {"version": next(sound, "")}}
+    return {**_describe(secret), "earlier": earlier, "defaults": {"version": next(sound, "")}}
 
 
 def _roll_back_words(entries: Entries) -> list[str]:
@@ -208,7 +217,7 @@ def _remove(submission: Submission) -> Outcome:
 
 FORMS: Final = (
     Form("new-secret", "/secrets", _new_view, _new_words, _create),
-    Form("rotate", "/secrets", _secret_view, _rotate_words, _rotate),
+    Form("rotate", "/secrets", _rotate_view, _rotate_words, _rotate),
     Form("roll-back", "/secrets", _roll_back_view, _roll_back_words, _roll_back),
     Form("remove-secret", "/secrets", _remove_view, _remove_words, _remove),
 )

@@ -205,7 +205,7 @@ def test_removed_secret_shows_its_receipts(page: Browser, manager: Canned) -> No
 def test_node_shows_what_an_eviction_would_rotate(page: Browser, manager: Canned) -> None:
     text = page.get("/nodes/n1").text
     assert "rotate it by hand" in text
-    assert re.search(r"/secrets/key.*rotates at once<", text)
+    assert re.search(r"/secrets/key.*>v\d.*rotates at once<", text)
     assert [one.path for one in manager.asked] == ["/v1/nodes/n1/exposure", "/v1/nodes/n1"]
     assert "strongroom node evict NAME --rotate" in text
     assert page.get("/nodes/n1?secret=none").text.count('<th scope="row">') == 2

@@ -345,3 +345,32 @@ def test_without_edit_there_is_no_form(context: Context) -> None:
     assert plain.get("/edit/new-secret").status == 404
     assert plain.send("POST", "/edit/remove-secret").status == 404
     assert "/edit/" not in plain.get("/secrets/db").text
+
+
+@pytest.mark.parametrize(
+    ("secret_id", "held", "warns"),
+    [("s1", [{"node": "n1"}], True), ("s1", [], False), ("other", [{"node": "n1"}], False)],
+)
+def test_rotation_warns_of_a_value_that_only_nodes_have(page, manager, secret_id, held, warns):
+    manager.on("GET /v1/lost-versions", (200, {"lost": [{"secret_id": secret_id, "held": held}]}))
+    form = page.get("/edit/rotate?secret=db")
+    assert (form.status, "strongroom backup lost" in form.text) == (200, warns)
+
+
+def test_a_second_rollback_does_not_suggest_the_abandoned_version(page, manager) -> None:
+    assert "rollback db --to 1" in page.get("/edit/roll-back?secret=db").text
+    rolled_back = secret(2)
+    first, second = rolled_back["versions"]
+    first["state"], second["state"] = "primary", "retired"
+    for path in ("db", "db/versions"):
+        manager.on(f"GET /v1/secrets/{path}", (200, rolled_back))
+    text = page.get("/edit/roll-back?secret=db").text
+    assert "rollback db --to N" in text
+    assert "It is newer than the present version" in text
+
+
+def test_versions_in_an_eviction_do_not_look_like_a_count(page, manager) -> None:
+    eviction = [{"secret": "db", "versions": [3, 4], "rotates": False}]
+    node = {"id": "i1", "name": "n1", "receipts": [], "eviction": eviction, "held": 0}
+    manager.on("GET /v1/nodes/n1/exposure", (200, node))
+    assert ">v3, v4<" in page.get("/edit/evict?node=n1").text
