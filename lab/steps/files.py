@@ -48,8 +48,7 @@ def _show_mount(lab: Lab) -> None:
     if lab.capabilities.means is Means.KERNEL:
         # A service gets a read-only view; the agent's own one is somewhere else.
         wanted |= {"ro"}
-    missing = ", ".join(sorted(wanted - found)) or "none"
-    lab.narrator.observe("missing protective mount options", seen=missing, expected="none")
+    lab.narrator.observe("the files are protected: none can run as a program", seen=wanted <= found)
     if "noswap" in found:
         lab.narrator.observe("the kernel keeps the files out of swap", seen=True)
     else:
@@ -67,7 +66,7 @@ def _show_file(lab: Lab) -> None:
     words = lab.exec_words(RED, "stat", "-L", "-c", "%a %u %g", path)
     seen = lab.shell.run(*words).stdout.strip()
     lab.narrator.observe(
-        "the file's mode, owner and group", seen=seen, expected=f"440 {RED.uid} {RED.uid}"
+        "the file is read-only, and belongs to red alone", seen=seen == f"440 {RED.uid} {RED.uid}"
     )
     status = lab.shell.run(
         *lab.exec_words(RED, "grep", "-E", "^(Cap|NoNew|Uid)", "/proc/self/status")
@@ -77,7 +76,7 @@ def _show_file(lab: Lab) -> None:
     )
     capable = [line for line in status.stdout.splitlines() if line.startswith("Cap")]
     none_left = bool(capable) and all(int(line.split()[1], 16) == 0 for line in capable)
-    lab.narrator.observe("red runs without any capability", seen=none_left)
+    lab.narrator.observe("red has none of root's powers", seen=none_left)
 
 
 def _show_socket(lab: Lab) -> None:
