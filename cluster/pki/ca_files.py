@@ -81,9 +81,11 @@ def mark_trust_anchors(authorities: str) -> bytes:
     trusted. OpenSSL uses the first copy of a certificate, and other libraries skip the marked one.
     """
     context = tls_context(authorities)
-    described = dict(
-        zip(context.get_ca_certs(binary_form=True), context.get_ca_certs(), strict=True)
-    )
+    try:
+        descriptions = context.get_ca_certs()
+    except (ssl.SSLError, ValueError):  # a name that is not text; whole chains still work
+        return authorities.encode()
+    described = dict(zip(context.get_ca_certs(binary_form=True), descriptions, strict=True))
     subjects = [fields["subject"] for fields in described.values()]
     without_root = {der for der, fields in described.items() if fields["issuer"] not in subjects}
     marked = (

@@ -128,3 +128,9 @@ def test_the_system_is_trusted_only_without_a_file(site, monkeypatch):
 def test_a_useless_file_is_refused_with_the_cause(site, script, told):
     with pytest.raises(InvalidRequest, match=told):
         read_authorities(output_of(script, site), "file")
+
+
+def test_a_name_that_is_not_text_leaves_the_file_unmarked(site):
+    der = ssl.PEM_cert_to_DER_cert((site / "issuing.pem").read_text())
+    odd = ssl.DER_cert_to_PEM_cert(der.replace(b"\x0c\x07issuing", b"\x09\x07issuing")).encode()
+    assert mark_trust_anchors(read_authorities(odd, "the file")) == odd
