@@ -104,11 +104,13 @@ def test_restrictions_and_signatures_of_format_3_are_restored(
     told: Tellings, creator: Release, restorer: Release
 ) -> None:
     source, _ = told(creator, V3)  # a store of format 3
+    # Other tests have changed this cluster since its story's backup.
+    Shell(source.admin.home, creator).ok("backup", "create", "present.backup")
     with empty_cluster() as cluster:
         admin = Shell(cluster.base / "admin", restorer)
         manager = Site(cluster, admin, source.key_file).add_manager(restorer)
         printed = admin.ok(
-            "backup", "restore", str(source.admin.home / "format-3.backup"), "--engine", "sqlite",
+            "backup", "restore", str(source.admin.home / "present.backup"), "--engine", "sqlite",
             "--unlock-key-file", str(source.key_file), "--admin-socket", str(manager.admin_socket),
         )  # fmt: skip
         kinds = {right["kind"] for right in admin.json("backup", "rights", "ls")}
@@ -125,7 +127,9 @@ def test_restrictions_and_signatures_of_format_3_are_restored(
             assert before
             assert list(lost(before, now) if restorer is NEW else lost(now, before)) == []
             assert len(now) == len(before)
-        assert admin.json("secret", "inspect", "confined")["confined_to"] == ["node.name==n1"]
+        confinement = source.admin.json("secret", "inspect", "confined")["confined_to"]
+        assert "node.name==n1" in confinement
+        assert admin.json("secret", "inspect", "confined")["confined_to"] == confinement
         reserved = admin.json("node", "inspect", "reserved")["reserved_for"]
         assert reserved == ["team=blue", "team=green"]
 
