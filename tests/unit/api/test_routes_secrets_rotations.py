@@ -72,11 +72,11 @@ async def test_resend_learns_the_first_answer_and_makes_no_value(
 ) -> None:
     body = {"generator": "password", "length": LONG}
     headers = {"strongroom-request-id": lab.control.entropy.id()}
-    first, again = [
-        await lab.ask("POST", "/v1/secrets/db/generated", body, headers=headers) for _ in range(2)
-    ]
-    assert (first.status, first.body) == (again.status, again.body)
-    assert made == [LONG]
+    first = await lab.ask("POST", "/v1/secrets/db/generated", body, headers=headers)
+    assert set(made) == {LONG}  # a password that begins with `-` is drawn again
+    made.clear()
+    again = await lab.ask("POST", "/v1/secrets/db/generated", body, headers=headers)
+    assert (again.status, again.body, made) == (first.status, first.body, [])
 
 
 @pytest.mark.parametrize(
