@@ -16,6 +16,7 @@ NEVER_RERUN = ("tests/unit/", "tests/property/", "tests/fuzz/")
 """A failure here is a fault, however rare: a second run with other inputs would hide it."""
 
 SEED = int(os.environ.get("SEED") or random.SystemRandom().randrange(2**32))
+os.environ["SEED"] = str(SEED)  # or each worker of xdist would draw its own
 EXAMPLES = int(os.environ.get("EXAMPLES") or 40)
 """Random inputs of each property that does not say itself how many; `make property` has more."""
 COLLECT_AT = 20_000

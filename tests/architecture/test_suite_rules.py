@@ -97,6 +97,13 @@ def test_seed_replays_the_draws(
     assert first == again != other
 
 
+def test_workers_use_the_seed_that_is_printed(root: Path, tmp_path: Path) -> None:
+    (tmp_path / "test_seed.py").write_text("def test_it(seed):\n    print('used', seed)\n")
+    _, output = run(root, tmp_path, PYTEST_ADDOPTS="-n 1")
+    (printed,) = re.findall(r"^SEED=(\d+)", output, re.MULTILINE)
+    assert f"used {printed}\n" in output
+
+
 def test_failure_names_its_seed(in_ci: tuple[int, str]) -> None:
     assert "replay with SEED=7" in in_ci[1]
 

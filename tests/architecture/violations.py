@@ -176,5 +176,6 @@ SELF_CHECKS: Final = frozenset(
         "test_missing_file_and_missing_symbol_are_seen",
         "test_pytest_collects_every_test_function",
         "test_seed_replays_the_draws",
+        "test_workers_use_the_seed_that_is_printed",
     }
 )
