@@ -27,7 +27,8 @@ class Problem(NamedTuple):
     """What is wrong with a setting, with the next step."""
 
     message: str
-    matches_nobody: bool = False
+    locks_members_out: bool = False
+    """The group has members, and the settings read none of them."""
 
 
 _Question = Callable[[Reader], Awaitable[Problem | None]]
@@ -90,7 +91,7 @@ async def _ask(
 
 async def _review_group(group: str, reader: Reader) -> Problem | None:
     if why_missing := await explain_missing_group(reader, group):
-        return Problem(why_missing, matches_nobody=True)
+        return Problem(why_missing)
     sample = await fetch_sample(reader, group)
     matches_nobody = sample.is_complete and not await _has_member(reader, group, sample.people)
     if not reader.settings.full_schema:
@@ -98,13 +99,12 @@ async def _review_group(group: str, reader: Reader) -> Problem | None:
             is_seen = await reader.fetch_by_dn(person.dn) is not None
             counts = is_seen and group in await reader.fetch_groups(person)
             if not counts and group in await reader.full.fetch_groups(person):
-                return Problem(_advise_flag(group), matches_nobody)
+                return Problem(_advise_flag(group), locks_members_out=matches_nobody)
     if not matches_nobody:
         return None
     return Problem(
         f"the reader finds no person in the group {group} at {reader.url}; add a member, or check "
-        "--base, --group-base and the reader's rights",
-        matches_nobody=True,
+        "--base, --group-base and the reader's rights"
     )
 
 

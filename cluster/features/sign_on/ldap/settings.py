@@ -100,15 +100,15 @@ def _read_dn(text: str, flag: str) -> str:
 async def verify_servers(sign_on: SignOnRecord, directory: Directory, now_s: float) -> None:
     """Raise InvalidRequest unless every server has the groups, and people who may log in.
 
-    An empty group that locks nobody out gets only a warning: scripts may add its members later.
+    An empty group gets only a warning: scripts may add its members later.
     """
 
     async def verify_server(server: Servers) -> None:
         await server.read(now_s, partial(_verify_entries, sign_on))
         problems = await review_groups(server, sign_on.required_groups, now_s)
-        empty = [problem for problem in problems if problem.matches_nobody]
-        if empty and len(empty) == len(sign_on.required_groups):
-            raise InvalidRequest(empty[0].message)
+        unread = [problem for problem in problems if problem.locks_members_out]
+        if unread and len(unread) == len(sign_on.required_groups):
+            raise InvalidRequest(unread[0].message)
 
     each = [Servers(replace(directory, urls=(u,)), sign_on.authorities) for u in directory.urls]
     for outcome in await asyncio.gather(*map(verify_server, each), return_exceptions=True):

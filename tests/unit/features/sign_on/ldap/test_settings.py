@@ -110,24 +110,30 @@ async def test_hidden_member_uids_are_told_from_the_last_one_leaving(scene):
     assert scene.access(bob) == set()
 
 
-async def test_an_empty_group_that_locks_nobody_out_is_a_warning(scene):
+async def test_a_script_can_fill_a_group_after_it_is_set(scene):
     bob = scene.server.add_person("bob")
     staff, later = scene.server.add_group("staff", bob), scene.server.add_group("later")
-    for settings in ({"required_groups": [staff, later]}, {"admin_group": later}):
+    for settings in (
+        {"required_groups": [staff, later]},
+        {"admin_group": later},
+        {"required_groups": [later], "admin_group": later},
+    ):
         warnings = (await scene.connect(**settings))["warnings"]
         assert any("finds no person in the group cn=later" in one for one in warnings)
     scene.server.change(later, "add", "member", bob)
     assert scene.access(await scene.login("bob")) == {"admin"}
 
 
-async def test_a_group_without_a_person_is_refused_and_for_a_team_a_warning(scene):
+async def test_a_group_without_a_person_gets_a_warning(scene):
     server = scene.server
     bob = server.add_person("bob")
     empty = server.add_group("empty", f"uid=gone,{PEOPLE}")
     groups = (empty, server.add_group("outer", empty), add_posix_group(server, "old", "gone"), bob)
+    for group in groups:
+        preview = await scene.connect(full_schema=True, required_groups=[group], dry_run=True)
+        (warning,) = preview["warnings"]
+        assert f"finds no person in the group {group}" in warning
     for number, group in enumerate(groups):
-        with pytest.raises(InvalidRequest, match="finds no person in the group"):
-            await scene.connect(full_schema=True, required_groups=[group])
         await scene.add_team(f"t{number}", group)
     warnings = (await scene.connect())["warnings"]
     assert (len(warnings), await scene.check()) == (4, warnings)
@@ -153,8 +159,9 @@ async def test_a_group_whose_members_cannot_all_be_listed_is_accepted(scene, mon
     assert "--full-schema" in (await scene.check())[0]
     monkeypatch.setattr(connection, "RESPONSE_BYTES", 4000)
     await scene.connect(admin_group=large)
-    with pytest.raises(InvalidRequest, match="no person in the group cn=empty"):
-        await scene.connect(admin_group=large, required_groups=[server.add_group("empty")])
+    empty = server.add_group("empty")
+    preview = await scene.connect(admin_group=large, required_groups=[empty], dry_run=True)
+    assert "no person in the group cn=empty" in " ".join(preview["warnings"])
     server.restart(access="access to attrs=member by users search")
     await scene.connect(admin_group=large)
     assert scene.access(await scene.login("bob")) == {"admin"}
