@@ -113,6 +113,10 @@ DETOURS = {
         (f"rm shop/cronjob.yaml; {ROTATE}", "accepts no payment from the CronJob"),
         ("reset-shop; echo ' x: [' >> shop/cronjob.yaml", "cannot be applied"),
         (
+            "reset-shop; echo '          envFrom: []' >> shop/cronjob.yaml",
+            "`envFrom` of the CronJob is outside its container",
+        ),
+        (
             """reset-shop; sed -i 's/- API_KEY=.* python3/- python3/' shop/cronjob.yaml
             from='valueFrom: {secretKeyRef: {name: payments, key: API_KEY}}'
             echo "              env: [{name: API_KEY, $from}]" >> shop/cronjob.yaml

@@ -48,6 +48,7 @@ def _read_secret(manifest: Manifest) -> dict[str, str]:
 
 
 def _run(deployment: Deployment, workload: Manifest, secrets: Secrets) -> None:
+    _refuse_stray_variables(workload, workload["kind"])
     pod = workload["spec"].get("jobTemplate", workload)["spec"]["template"]["spec"]
     if "volumes" in pod:
         raise ValueError("the lab mounts no volumes; use `env` or `envFrom`")
@@ -59,6 +60,17 @@ def _run(deployment: Deployment, workload: Manifest, secrets: Secrets) -> None:
         if done.code:
             fault = f"the command of the {workload['kind']} fails; see `public/{log}`"
             deployment.faults.append(fault)
+
+
+def _refuse_stray_variables(fields: Manifest, kind: str) -> None:
+    """Raise ValueError if variables are set at a level above the containers."""
+    for name, value in fields.items():
+        if name in {"env", "envFrom"}:
+            raise ValueError(
+                f"`{name}` of the {kind} is outside its container; indent it like `command`"
+            )
+        if isinstance(value, dict) and name in {"spec", "jobTemplate", "template"}:
+            _refuse_stray_variables(value, kind)
 
 
 def _resolve_variables(container: Manifest, secrets: Secrets) -> dict[str, str]:
