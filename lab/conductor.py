@@ -154,6 +154,8 @@ def _tell(lab: Lab, scenario: Scenario, options: StoryOptions) -> None:
         except KeyboardInterrupt:  # the steps are over, so their result is the exit code
             return
     lab.narrator.summary(repeats_not_shown=not condensed)
+    if condensed:
+        lab.narrator.say("These counts include checks that are printed only if they fail.")
     predictions.show_score()
     if any(one.seen == NEEDS_THREE_MANAGERS for one in lab.narrator.observations):
         lab.narrator.say(f"To see what needs three managers, {lab.storage.why_sqlite}.")

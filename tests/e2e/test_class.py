@@ -154,7 +154,7 @@ def test_student_solves_a_task_on_its_page_and_the_trainer_follows(room: Room, t
             assert "third-party revoke 1" not in tab.evaluate("document.body.innerHTML")
 
             tab.open(re.findall(r"http://\S+/trainer/\w+", printed)[0])
-            wait_for_text(tab, "1 of 1 are stuck")
+            wait_for_text(tab, "Stuck: 1 of 1")
             assert "alice\tasks for help\tnever-revoked\t" in tab.evaluate(TEXT)
             assert "\t1\t1\tthe third party still accepts" in tab.evaluate(TEXT)
             press(tab, "Turn them on")
