@@ -63,6 +63,9 @@ nsenter --net=/run/netns/room ip link set eth0 up
 """
 JOIN = re.compile(r"(strongroom lab class join \S+ \S+) NAME")
 BUILD, SAVE, LOAD, START_BOARD, RUN_LESSON, COMPOSE_LESSON = commands_of("teach-a-class")
+COMPOSE_CLASS = COMPOSE_LESSON.replace("lesson", "class")
+UNPRIVILEGED = ("Uid:\t64020", "CapBnd:\t0000000000000000", "NoNewPrivs:\t1")
+"""Lines of a process's status."""
 
 
 def attempt(*words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
@@ -147,6 +150,8 @@ def open_terminal(place: Path, command: str) -> Iterator[Terminal]:
 
 def enter(terminal: Terminal, line: str, prompt: str) -> str:
     terminal.type(f"{line}\n")
+    # Docker sets the window's size after the start, and bash then prints its last prompt again.
+    terminal.read_until("\n", PROMPT_PATIENCE_S)
     return terminal.read_until(prompt, PROMPT_PATIENCE_S)
 
 
@@ -275,12 +280,7 @@ def without_terminal(command: str) -> list[str]:
     [
         (RUN_LESSON, "lab$ ", "kubernetes-manifest"),
         pytest.param(COMPOSE_LESSON, "lab$ ", "move-it", marks=pytest.mark.extended),
-        pytest.param(
-            COMPOSE_LESSON.replace("lesson", "class"),
-            "lab# ",
-            "git-history",
-            marks=pytest.mark.extended,
-        ),
+        (COMPOSE_CLASS, "lab# ", "git-history"),
     ],
     ids=["docker-run", "lesson", "class"],
 )
@@ -299,10 +299,20 @@ def test_lesson_has_no_root_and_no_capability(tmp_path: Path, start: str) -> Non
         student.read_until("lab$ ", PROMPT_PATIENCE_S)
         status = enter(student, "cat /proc/self/status", "lab$ ")
         (found,) = json.loads(run("docker", "inspect", *list_containers()))
-    for line in ("Uid:\t64020", "CapBnd:\t0000000000000000", "NoNewPrivs:\t1", "Seccomp:\t2"):
+    for line in (*UNPRIVILEGED, "Seccomp:\t2"):
         assert line in status
     assert "unconfined" not in str(found["HostConfig"]["SecurityOpt"])
     assert [mount["Type"] for mount in found["Mounts"]] == ["volume"]
+
+
+@pytest.mark.control("T-171", without="./docker-compose.yml")
+@pytest.mark.usefixtures("room")
+def test_lesson_without_its_options_can_gain_privileges() -> None:
+    read = ("cat", "/proc/self/status")
+    guarded = run(*without_terminal(COMPOSE_LESSON), *read)
+    assert [line in guarded for line in UNPRIVILEGED] == [True, True, True]
+    bare = run("docker", "run", "--rm", "strongroom-lesson", *read)
+    assert [line in bare for line in UNPRIVILEGED] == [True, False, False]
 
 
 @pytest.mark.extended
