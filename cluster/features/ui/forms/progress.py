@@ -8,6 +8,7 @@ from strongroom.cluster.client.rollout_report import (
     describe_reach,
     list_not_notified,
 )
+from strongroom.cluster.features.ui import lost_files
 from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.features.ui.forms.form import Outcome
 from strongroom.cluster.protocol.api import rotations
@@ -31,6 +32,10 @@ def progress_of(client: PageClient, outcome: Outcome) -> dict[str, object]:
     lines: list[Line] = []
     shown: dict[str, object] = {"lines": lines}
     rollout_id = outcome.rollout
+    if outcome.service:
+        shown["lost_on"] = lost_files.fetch_holders(client, service=outcome.service)
+    elif outcome.removed_from:
+        shown["lost_on"] = lost_files.fetch_holders(client, secret=outcome.secret)
     if outcome.eviction is not None:
         exposure = client.send(show_node_exposure(outcome.eviction["id"]))
         wipe = cautions.describe_wipe(exposure)

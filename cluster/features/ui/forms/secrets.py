@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import Final
 
 from strongroom.cluster.client import cautions
+from strongroom.cluster.features.ui import lost_files
 from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.features.ui.forms import values
 from strongroom.cluster.features.ui.forms.form import (
@@ -16,7 +17,7 @@ from strongroom.cluster.features.ui.forms.form import (
     require_offer,
 )
 from strongroom.cluster.features.ui.forms.offers import Offers
-from strongroom.cluster.protocol.api import lost, rotations
+from strongroom.cluster.protocol.api import exposure, rotations
 from strongroom.cluster.protocol.api import secrets as api
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
@@ -102,10 +103,7 @@ def _unchanged_secret(
 
 def _rotate_view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
     secret = _fetch_controlled(client, offers, entries)
-    listed = client.send_optional(lost.list_lost_versions()) if client.sees_all else None
-    has_lost_value = listed is not None and any(
-        one.get("secret_id") == secret["id"] and one.get("held") for one in listed["lost"]
-    )
+    has_lost_value = bool(lost_files.fetch_holders(client, secret=secret["id"]))
     return {**_describe(secret), "has_lost_value": has_lost_value}
 
 
@@ -193,7 +191,14 @@ def _removal_state(secret: api.Secret) -> str:
 
 def _remove_view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
     secret = _fetch_controlled(client, offers, entries)
-    return {"secret": secret, "primary": _primary(secret), "seen": _removal_state(secret)}
+    receipts = client.send(exposure.locate_secret(secret["name"]))["receipts"]
+    return {
+        "secret": secret,
+        "primary": _primary(secret),
+        "seen": _removal_state(secret),
+        "held_on": sorted({receipt["node"] for receipt in receipts if receipt["held"]}),
+        "lost_on": lost_files.fetch_holders(client, secret=secret["name"]),
+    }
 
 
 def _remove_words(entries: Entries) -> list[str]:
@@ -211,6 +216,7 @@ def _remove(submission: Submission) -> Outcome:
         f"Secret {name} removed",
         warnings=list(cautions.of_unrevoked(response)),
         notes=["all its versions are deleted from the store"],
+        secret=name,
         removed_from="secrets",
     )
 

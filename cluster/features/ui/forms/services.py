@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Final
 
 from strongroom.cluster.client.service_changes import references_of, update_request
+from strongroom.cluster.features.ui import lost_files
 from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.features.ui.forms.form import (
     Entries,
@@ -104,7 +105,8 @@ def _state(service: api.Service) -> str:
 def _service_view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
     service = client.send(api.inspect_service(check_service_name(entries.text("service"))))
     require_offer(offers.may("control", service["spec"]["labels"]))
-    return {"service": service, "seen": _state(service)}
+    lost_on = lost_files.fetch_holders(client, service=service["name"])
+    return {"service": service, "seen": _state(service), "lost_on": lost_on}
 
 
 def _fetch_service(submission: Submission) -> api.Service:
@@ -237,7 +239,7 @@ def _remove(submission: Submission) -> Outcome:
         "its nodes are told to delete its files; a node that is cut off does so when it reconnects",
         "its secrets stay in the store, and their pages show which nodes still have them",
     ]
-    return Outcome(f"Service {name} removed", notes=notes, removed_from="services")
+    return Outcome(f"Service {name} removed", service=name, notes=notes, removed_from="services")
 
 
 FORMS: Final = (

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from strongroom.cluster.features.ui import deliveries
+from strongroom.cluster.features.ui import deliveries, lost_files
 from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.features.ui.commands import Commands
 from strongroom.cluster.features.ui.listing import ROWS, Searchable, first_row
@@ -44,6 +44,8 @@ def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) ->
         "name": name,
         "exposure": exposure,
         "node": record,
+        "incomplete": exposure.get("incomplete"),
+        "lost_on": lost_files.fetch_holders(client, node=exposure["name"]),
         "rotated": visible,
         "live": len(live),
         "more_secrets": visible[-1].secret if visible and visible[-1] != live[-1] else None,

@@ -5,7 +5,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
 
-from strongroom.cluster.features.ui import deliveries
+from strongroom.cluster.features.ui import deliveries, lost_files
 from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.features.ui.commands import Commands
 from strongroom.cluster.features.ui.listing import Searchable, label_filters
@@ -71,6 +71,7 @@ def matrix(client: PageClient, _commands: Commands, query: Mapping[str, str]) ->
         "nodes_after": query.get("nodes_after", ""),
         "is_by_prefix": is_by_prefix,
         "nodes": nodes,
+        "lost_on": lost_files.fetch_holders(client),
         "all_nodes": found.get("nodes_found"),
         "more_nodes": found.get("nodes_next"),
         "secrets": [
@@ -130,6 +131,8 @@ def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) ->
         "backlog": client.send_optional(inspect_rotation(name)) if secret else None,
         "access": secret and client.send_optional(list_secret_access(name)),
         "receipts": deliveries.with_states(where["receipts"]),
+        "incomplete": where.get("incomplete"),
+        "lost_on": lost_files.fetch_holders(client, secret=secret["name"] if secret else name),
         "found": where.get("nodes_found"),
         "next": where.get("nodes_next"),
         "node_part": node_part,

@@ -138,9 +138,10 @@ def test_a_version_is_mounted_again_after_a_rollback() -> None:
 
 def test_matrix_shows_who_has_what_and_had(page: Browser, manager: Canned) -> None:
     seen = page.get("/deliveries?name=d&label=a=b&node=n&after=b&limit=9")
-    assert (
-        manager.only().path == "/v1/deliveries?contains=d&label=a%3Db&delivered=true&after=b&node=n"
-    )
+    assert [one.path for one in manager.asked] == [
+        "/v1/deliveries?contains=d&label=a%3Db&delivered=true&after=b&node=n",
+        "/v1/lost-versions",
+    ]
     assert re.search(r"v2 .*mounted", seen.text)
     assert re.search(r"v2 .*sent", seen.text)
     assert "2 of 14 nodes" in seen.text
@@ -163,7 +164,7 @@ def test_matrix_of_a_manager_without_search_says_so(page: Browser, manager: Cann
     manager.on("GET /v1/deliveries", (200, old))
     assert "only by the start of the name" not in page.get("/deliveries").text
     assert "only by the start of the name" in page.get("/deliveries?name=d").text
-    assert manager.asked[-1].path == "/v1/deliveries?prefix=d&delivered=true"
+    assert manager.asked[-2].path == "/v1/deliveries?prefix=d&delivered=true"
 
 
 def test_moments_are_in_the_form_of_the_managers() -> None:
@@ -206,7 +207,8 @@ def test_node_shows_what_an_eviction_would_rotate(page: Browser, manager: Canned
     text = page.get("/nodes/n1").text
     assert "rotate it by hand" in text
     assert re.search(r"/secrets/key.*>v\d.*rotates at once<", text)
-    assert [one.path for one in manager.asked] == ["/v1/nodes/n1/exposure", "/v1/nodes/n1"]
+    paths = [one.path for one in manager.asked]
+    assert paths == ["/v1/nodes/n1/exposure", "/v1/nodes/n1", "/v1/lost-versions"]
     assert "strongroom node evict NAME --rotate" in text
     assert page.get("/nodes/n1?secret=none").text.count('<th scope="row">') == 2
 

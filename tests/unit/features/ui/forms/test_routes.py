@@ -59,6 +59,7 @@ def objects(manager: Canned) -> None:
         "secrets": {"secrets": [], "next": None},
         "secrets/db": secret(2),
         "secrets/db/versions": secret(2),
+        "secrets/db/where": {"id": "s1", "receipts": []},
         "services": {"services": [], "next": None},
         "services/web": service(),
         "services/web/tasks": {"tasks": []},
@@ -355,6 +356,53 @@ def test_rotation_warns_of_a_value_that_only_nodes_have(page, manager, secret_id
     manager.on("GET /v1/lost-versions", (200, {"lost": [{"secret_id": secret_id, "held": held}]}))
     form = page.get("/edit/rotate?secret=db")
     assert (form.status, "strongroom backup lost" in form.text) == (200, warns)
+
+
+def report_lost_file(manager, name, service, node):
+    row = {"secret": name, "secret_id": "s1" if name == "db" else "s2"}
+    held = [{"node": node, "services": [service]}]
+    manager.on("GET /v1/lost-versions", (200, {"lost": [{**row, "held": held}]}))
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        "/edit/remove-secret?secret=db",
+        "/edit/remove-service?service=web",
+        "/edit/detach?service=web",
+        "/secrets/db",
+        "/nodes/n1",
+    ],
+)
+def test_files_that_a_restore_lost_are_named_where_they_matter(page, manager, path):
+    report_lost_file(manager, "other", "other", "n2")
+    assert "backup lost" not in page.get(path).text
+    report_lost_file(manager, "db", "web", "n1")
+    assert "store lacks are still on n1" in page.get(path).text
+
+
+@pytest.mark.parametrize(("kind", "name"), [("secret", "db"), ("service", "web")])
+def test_removal_says_that_lost_files_stay_until_they_are_discarded(page, manager, kind, name):
+    report_lost_file(manager, "db", "web", "n1")
+    form = f"remove-{kind}?{kind}={name}"
+    outcome = post(page, form, {**opened(page, form), "confirm": name}).headers["location"]
+    assert "store lacks are still on n1" in page.get(outcome).text
+    manager.on("GET /v1/lost-versions", (200, {"lost": []}))
+    assert "store lacks" not in page.get(outcome).text
+
+
+def test_removal_of_a_secret_names_the_nodes_that_still_have_it(page, manager):
+    receipts = [{"node": "away", "held": True}, {"node": "clean", "held": False}]
+    manager.on("GET /v1/secrets/db/where", (200, {"id": "s1", "receipts": receipts}))
+    preview = page.get("/edit/remove-secret?secret=db").text
+    assert ("/nodes/away" in preview, "/nodes/clean" in preview) == (True, False)
+
+
+@pytest.mark.parametrize("incomplete", [True, False])
+def test_secret_says_when_its_deliveries_may_be_incomplete(page, manager, incomplete):
+    where = {"id": "s1", "receipts": [], "incomplete": incomplete}
+    manager.on("GET /v1/secrets/db/where", (200, where))
+    assert ("may have lost records" in page.get("/secrets/db").text) is incomplete
 
 
 def test_a_second_rollback_does_not_suggest_the_abandoned_version(page, manager) -> None:
