@@ -21,6 +21,7 @@ from strongroom.cluster.store.view import View
 REVIEW_S: Final = 10.0
 MAX_WARNINGS: Final = 10
 ADD_FLAG: Final = "run `strongroom sign-on set` with --full-schema"
+_ONLY_POSIX: Final = "(&(objectClass=posixGroup)(!(objectClass=groupOfNames)))"
 
 
 class Problem(NamedTuple):
@@ -102,8 +103,11 @@ async def _review_group(group: str, reader: Reader) -> Problem | None:
                 return Problem(_advise_flag(group), locks_members_out=matches_nobody)
     if not matches_nobody:
         return None
+    advice = "add a member"
+    if not reader.settings.full_schema and await reader.sees(group, _ONLY_POSIX):
+        advice += f" and {ADD_FLAG}"
     return Problem(
-        f"the reader finds no person in the group {group} at {reader.url}; add a member, or check "
+        f"the reader finds no person in the group {group} at {reader.url}; {advice}, or check "
         "--base, --group-base and the reader's rights"
     )
 

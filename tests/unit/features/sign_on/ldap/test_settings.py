@@ -124,6 +124,16 @@ async def test_a_script_can_fill_a_group_after_it_is_set(scene):
     assert scene.access(await scene.login("bob")) == {"admin"}
 
 
+async def test_the_advice_on_an_empty_posix_group_works(scene):
+    scene.server.add_person("bob")
+    later = add_posix_group(scene.server, "later")
+    (warning,) = (await scene.connect(required_groups=[later]))["warnings"]
+    assert "add a member and run `strongroom sign-on set` with --full-schema" in warning
+    scene.server.change(later, "add", "memberUid", "bob")
+    await scene.connect(required_groups=[later], full_schema=True)
+    assert scene.access(await scene.login("bob")) == set()
+
+
 async def test_a_group_without_a_person_gets_a_warning(scene):
     server = scene.server
     bob = server.add_person("bob")
