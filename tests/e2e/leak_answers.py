@@ -117,6 +117,14 @@ DETOURS = {
             "`envFrom` of the CronJob is outside its container",
         ),
         (
+            "reset-shop; echo '              envFrom: [secretRef: ]' >> shop/cronjob.yaml",
+            "`$.containers[0].envFrom[0].secretRef`",
+        ),
+        (
+            "reset-shop; echo '            - envFrom: []' >> shop/cronjob.yaml",
+            "`$.containers[1]`",
+        ),
+        (
             """reset-shop; sed -i 's/- API_KEY=.* python3/- python3/' shop/cronjob.yaml
             from='valueFrom: {secretKeyRef: {name: payments, key: API_KEY}}'
             echo "              env: [{name: API_KEY, $from}]" >> shop/cronjob.yaml

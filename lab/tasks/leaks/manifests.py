@@ -1,14 +1,31 @@
 """A stand-in for Kubernetes: runs the command of each workload once, with its variables."""
 
 import base64
-from typing import Any
+from typing import Any, NotRequired, TypedDict
 
+import msgspec
 import yaml
 
 from strongroom.lab.tasks.leaks.deployment import Deployment
 
 Manifest = dict[str, Any]
 Secrets = dict[str, dict[str, str]]
+
+
+class _Source(TypedDict):
+    secretRef: Manifest
+
+
+class _Container(TypedDict):
+    command: list[str]
+    env: NotRequired[list[Manifest]]
+    envFrom: NotRequired[list[_Source]]
+
+
+class _Pod(TypedDict):
+    """The fields that learners edit; checked so that an error names its place."""
+
+    containers: list[_Container]
 
 
 def apply(deployment: Deployment, secrets: Secrets, kinds: tuple[str, ...]) -> None:
@@ -29,7 +46,9 @@ def apply(deployment: Deployment, secrets: Secrets, kinds: tuple[str, ...]) -> N
         deployment.faults.append(f"the manifests cannot be applied: {error} is missing")
     except (AttributeError, TypeError):
         deployment.faults.append("a field of a manifest has the wrong type; check the indentation")
-    except (ValueError, yaml.YAMLError) as error:
+    except yaml.YAMLError as error:
+        deployment.faults.append(f"the manifests cannot be applied; check the indentation: {error}")
+    except ValueError as error:
         deployment.faults.append(f"the manifests cannot be applied: {error}")
 
 
@@ -52,6 +71,10 @@ def _run(deployment: Deployment, workload: Manifest, secrets: Secrets) -> None:
     pod = workload["spec"].get("jobTemplate", workload)["spec"]["template"]["spec"]
     if "volumes" in pod:
         raise ValueError("the lab mounts no volumes; use `env` or `envFrom`")
+    try:
+        msgspec.convert(pod, _Pod)
+    except msgspec.ValidationError as error:
+        raise ValueError(f"check the {workload['kind']}'s indentation and `-`: {error}") from None
     for container in pod["containers"]:
         command = container["command"] + container.get("args", [])
         done = deployment.run(command or ["true"], _resolve_variables(container, secrets))

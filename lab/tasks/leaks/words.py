@@ -54,7 +54,7 @@ def _set_key(lab: Lab, file: str) -> None:
 
 def _deploy(lab: Lab, facts: Facts) -> None:
     deployment = import_module(facts["module"]).LEAK.publish(lab, facts)
-    print("Deployed.")
+    print("The deployment ran, with the problems below." if deployment.faults else "Deployed.")
     for name in deployment.public:
         print(f"Anybody can read public/{name}")
     for fault in deployment.faults:
