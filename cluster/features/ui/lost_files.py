@@ -1,4 +1,4 @@
-"""Finds the nodes that retain files which a restored store lacks. No receipt shows these files."""
+"""Finds the files that nodes retain after a restore, until an operator decides about them."""
 
 from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.protocol.api.lost import list_lost_versions
@@ -6,18 +6,17 @@ from strongroom.cluster.protocol.api.lost import list_lost_versions
 
 def fetch_holders(
     client: PageClient, *, secret: str = "", service: str = "", node: str = ""
-) -> list[str]:
-    """Return the names of the nodes whose lost files match; none if the role may not see them.
+) -> dict[str, set[str]]:
+    """Return the nodes with matching files, by secret; nothing if the role may not see them.
 
     `secret`: a name or an id.
     """
     listed = client.send_optional(list_lost_versions()) if client.sees_all else None
-    return sorted(
-        {
-            held["node"]
-            for row in (listed["lost"] if listed else [])
-            if secret in {"", row.get("secret"), row.get("secret_id")}
-            for held in row.get("held", [])
-            if node in {"", held["node"]} and service in {"", *held.get("services", [])}
-        }
-    )
+    holders: dict[str, set[str]] = {}
+    for row in listed["lost"] if listed else []:
+        if secret not in {"", row["secret"], row.get("secret_id")}:
+            continue
+        for held in row.get("held", []):
+            if node in {"", held["node"]} and service in {"", *held.get("services", [])}:
+                holders.setdefault(row["secret"], set()).add(held["node"])
+    return holders

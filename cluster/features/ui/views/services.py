@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Final
 
+from strongroom.cluster.features.ui import lost_files
 from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.features.ui.commands import Commands
 from strongroom.cluster.features.ui.listing import ROWS, Searchable, first_row
@@ -66,6 +67,7 @@ def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) ->
         "failing": sum(tone == "bad" for _, _, tone in tasks),
         "found": len(tasks),
         "first": first,
+        "lost_on": lost_files.fetch_holders(client, service=service["name"]),
         "waiting": listed.get("waiting") or "",
         "held": (listed.get("held") or [])[:ROWS],
         "ended": (listed.get("ended") or [])[:ENDED],

@@ -353,7 +353,8 @@ def test_without_edit_there_is_no_form(context: Context) -> None:
     [("s1", [{"node": "n1"}], True), ("s1", [], False), ("other", [{"node": "n1"}], False)],
 )
 def test_rotation_warns_of_a_value_that_only_nodes_have(page, manager, secret_id, held, warns):
-    manager.on("GET /v1/lost-versions", (200, {"lost": [{"secret_id": secret_id, "held": held}]}))
+    row = {"secret": "db", "secret_id": secret_id, "held": held}
+    manager.on("GET /v1/lost-versions", (200, {"lost": [row]}))
     form = page.get("/edit/rotate?secret=db")
     assert (form.status, "strongroom backup lost" in form.text) == (200, warns)
 
@@ -371,14 +372,17 @@ def report_lost_file(manager, name, service, node):
         "/edit/remove-service?service=web",
         "/edit/detach?service=web",
         "/secrets/db",
+        "/services/web",
         "/nodes/n1",
     ],
 )
 def test_files_that_a_restore_lost_are_named_where_they_matter(page, manager, path):
+    manager.on("GET /v1/services/web", (200, service() | {"tasks_desired": 2, "tasks_running": 2}))
     report_lost_file(manager, "other", "other", "n2")
-    assert "backup lost" not in page.get(path).text
+    unaffected = page.get(path)
+    assert (unaffected.status, "backup lost" in unaffected.text) == (200, False)
     report_lost_file(manager, "db", "web", "n1")
-    assert "store lacks are still on n1" in page.get(path).text
+    assert "db on n1" in page.get(path).text
 
 
 @pytest.mark.parametrize(("kind", "name"), [("secret", "db"), ("service", "web")])
@@ -386,9 +390,31 @@ def test_removal_says_that_lost_files_stay_until_they_are_discarded(page, manage
     report_lost_file(manager, "db", "web", "n1")
     form = f"remove-{kind}?{kind}={name}"
     outcome = post(page, form, {**opened(page, form), "confirm": name}).headers["location"]
-    assert "store lacks are still on n1" in page.get(outcome).text
+    assert "db on n1" in page.get(outcome).text
     manager.on("GET /v1/lost-versions", (200, {"lost": []}))
-    assert "store lacks" not in page.get(outcome).text
+    assert "db on n1" not in page.get(outcome).text
+
+
+def test_detaching_claims_no_removal_of_a_lost_file(page, manager):
+    rollout = {"id": "r1", "done": True, "reached": 1, "total": 1, "targets": []}
+    manager.on("GET /v1/rollouts/r1", (200, rollout))
+    form = "detach?service=web"
+    outcome = post(page, form, {**opened(page, form), "target": "pw"}).headers["location"]
+    assert "the file is removed from 1 of 1" in page.get(outcome).text
+    report_lost_file(manager, "db", "web", "n1")
+    assert "the new settings are on 1 of 1" in page.get(outcome).text
+    assert "The retained file stays" in page.get(FORMS + form).text
+
+
+def test_a_reported_file_has_no_times_and_no_removed_service(page, manager):
+    receipt = {"secret": "db", "secret_id": "s1", "version": 2, "node": "n1", "node_id": "i1"}
+    receipt |= {"service": "(reported after a restore)", "service_gone": True, "held": True}
+    receipt |= {"node_state": "ready", "since": AT, "acked_at": AT, "dropped_at": None}
+    manager.on("GET /v1/nodes/n1/exposure", (200, {"name": "n1", "receipts": [receipt]}))
+    (row,) = re.findall(
+        r"\(reported after a restore\)(.*?)</tr>", page.get("/nodes/n1").text, re.DOTALL
+    )
+    assert re.sub(r"<.*?>", "", row).strip() == "not known"
 
 
 def test_removal_of_a_secret_names_the_nodes_that_still_have_it(page, manager):
