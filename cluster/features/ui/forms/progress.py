@@ -50,8 +50,9 @@ def progress_of(client: PageClient, outcome: Outcome) -> dict[str, object]:
         rollout_id = own.get("rollout") if own else None
     if rollout_id is not None:
         rollout = client.send(inspect_rollout(rollout_id))
-        # A node confirms a change also while it retains a file.
-        reached = "the new settings are on" if shown.get("lost_on") else outcome.reached
+        # A node confirms a change also while it retains a file, which not every role can see.
+        may_retain = outcome.service and (shown["lost_on"] or not client.sees_all)
+        reached = "the new settings are on" if may_retain else outcome.reached
         lines.insert(0, describe_rollout(rollout, reached))
         if outcome.service and (waiting := client.send(list_tasks(outcome.service)).get("waiting")):
             lines.append(Line("warn", waiting))

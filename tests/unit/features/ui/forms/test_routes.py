@@ -395,7 +395,7 @@ def test_removal_says_that_lost_files_stay_until_they_are_discarded(page, manage
     assert "db on n1" not in page.get(outcome).text
 
 
-def test_detaching_claims_no_removal_of_a_lost_file(page, manager):
+def test_detaching_claims_no_removal_of_a_lost_file(page, manager, files, context):
     rollout = {"id": "r1", "done": True, "reached": 1, "total": 1, "targets": []}
     manager.on("GET /v1/rollouts/r1", (200, rollout))
     form = "detach?service=web"
@@ -404,6 +404,8 @@ def test_detaching_claims_no_removal_of_a_lost_file(page, manager):
     report_lost_file(manager, "db", "web", "n1")
     assert "the new settings are on 1 of 1" in page.get(outcome).text
     assert "The retained file stays" in page.get(FORMS + form).text
+    files.save(context._replace(role="member"))
+    assert "the new settings are on 1 of 1" in page.get(outcome).text
 
 
 def test_a_reported_file_has_no_times_and_no_removed_service(page, manager):
