@@ -6,11 +6,11 @@ therefore leads nowhere that they could not write themselves.
 
 import os
 import pwd
-from collections.abc import Iterator
-from contextlib import contextmanager
 from itertools import chain, count
 
 from strongroom.cluster.client import admin_socket
+from strongroom.cluster.client.caller import acting_as
+from strongroom.cluster.client.caller import find_caller as find_caller  # noqa: PLC0414
 from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
 from strongroom.cluster.client.enrolment import DEFAULT_NAME, context_of
 from strongroom.cluster.client.output import warn
@@ -18,38 +18,8 @@ from strongroom.cluster.features.setup.local_manager import FIRST_OPERATOR
 from strongroom.cluster.features.setup.record import Record
 from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
 from strongroom.cluster.protocol.api import admin
-from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.system import Entropy
-
-
-def find_caller() -> pwd.struct_passwd:
-    """Return the account that called sudo or doas; without them, root."""
-    name = os.environ.get("SUDO_USER") or os.environ.get("DOAS_USER") or "root"
-    try:
-        return pwd.getpwnam(name)
-    except KeyError:
-        raise Conflict(f"the calling user {name} has no account; unset SUDO_USER") from None
-
-
-@contextmanager
-def acting_as(user: pwd.struct_passwd) -> Iterator[None]:
-    """Access files with a user's rights only."""
-    groups, gid = os.getgroups(), os.getegid()
-    os.initgroups(user.pw_name, user.pw_gid)
-    os.setegid(user.pw_gid)
-    os.seteuid(user.pw_uid)
-    try:
-        yield
-    except OSError as error:
-        raise Conflict(
-            f"{user.pw_name} cannot write {error.filename} ({error.strerror}); correct that, then "
-            "run setup again"
-        ) from None
-    finally:
-        os.seteuid(0)
-        os.setegid(gid)
-        os.setgroups(groups)
 
 
 def save_context(user: pwd.struct_passwd, files: ContextFiles, context: Context) -> None:

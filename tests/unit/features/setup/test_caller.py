@@ -18,7 +18,7 @@ CONTEXT = Context("default", "admin", "admin", "example", (), "", (), 0, 0, Secr
 
 @pytest.mark.needs_root
 @pytest.mark.threat("T-190")
-@pytest.mark.control("T-190", without="cluster/features/setup/caller.py::acting_as")
+@pytest.mark.control("T-190", without="cluster/client/caller.py::acting_as")
 def test_a_link_in_the_home_directory_leads_to_none_of_roots_files(monkeypatch):
     user = pwd.getpwnam("nobody")
     with tempfile.TemporaryDirectory(prefix="sr-") as directory:

@@ -1,0 +1,58 @@
+"""Lets root access a user's files with that user's ids.
+
+A symbolic link in their home directory then leads nowhere that they could not write themselves,
+and new files belong to them.
+"""
+
+import os
+import pwd
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from strongroom.cluster.protocol.errors import Conflict
+
+_IDS_LOCK: Final = threading.RLock()
+"""All threads of a process share its ids."""
+
+
+def find_caller() -> pwd.struct_passwd:
+    """Return the account that called sudo or doas; without them, root."""
+    name = os.environ.get("SUDO_USER") or os.environ.get("DOAS_USER") or "root"
+    try:
+        return pwd.getpwnam(name)
+    except KeyError:
+        raise Conflict(f"the calling user {name} has no account; unset SUDO_USER") from None
+
+
+@contextmanager
+def acting_as(user: pwd.struct_passwd) -> Iterator[None]:
+    """Access files with a user's rights only. Raises Conflict if an access fails."""
+    try:
+        with using_ids_of(user):
+            yield
+    except OSError as error:
+        raise Conflict(
+            f"{user.pw_name} cannot write {error.filename} ({error.strerror}); correct that, then "
+            "run the command again"
+        ) from None
+
+
+@contextmanager
+def using_ids_of(user: pwd.struct_passwd | None) -> Iterator[None]:
+    """Take a user's effective ids and groups for the block; None keeps the present ones."""
+    with _IDS_LOCK:
+        if user is None or os.geteuid() != 0:
+            yield
+            return
+        groups, gid = os.getgroups(), os.getegid()
+        os.initgroups(user.pw_name, user.pw_gid)
+        os.setegid(user.pw_gid)
+        os.seteuid(user.pw_uid)
+        try:
+            yield
+        finally:
+            os.seteuid(0)
+            os.setegid(gid)
+            os.setgroups(groups)
