@@ -34,8 +34,7 @@ class NotifyRelay:
     """A socket for the program. Create it as root, with the private directory in place."""
 
     def __init__(self, launch: Launch, inherited: Mapping[str, str]) -> None:
-        address = inherited["NOTIFY_SOCKET"]
-        self._address = "\0" + address[1:] if address.startswith("@") else address
+        self._address = inherited["NOTIFY_SOCKET"]
         # After STOPPING=1 systemd would end the unit in the middle of a restart.
         self._withheld = {b"STOPPING=1"} if launch.is_restartable else set()
         self._note_ready = launch.note_ready
@@ -45,8 +44,7 @@ class NotifyRelay:
         os.chown(_SOCKET, launch.uid, launch.gid)
         self.variables = {"NOTIFY_SOCKET": str(_SOCKET)}
         """What the program needs in its environment."""
-        own_pid = str(os.getpid())
-        if "WATCHDOG_USEC" in inherited and inherited.get("WATCHDOG_PID", own_pid) == own_pid:
+        if _has_watchdog(inherited):
             self.variables["WATCHDOG_USEC"] = inherited["WATCHDOG_USEC"]
 
     def relay(self) -> None:
@@ -57,10 +55,23 @@ class NotifyRelay:
                 if lines := [line for line in select_lines(message) if line not in self._withheld]:
                     if b"READY=1" in lines:
                         self._note_ready()
-                    self._send(b"\n".join(lines))
+                    _send(self._address, b"\n".join(lines))
 
-    def _send(self, message: bytes) -> None:
-        with closing(_socket.socket(_socket.AF_UNIX, _socket.SOCK_DGRAM)) as systemd:
-            systemd.settimeout(_SEND_TIMEOUT_S)
-            systemd.connect(self._address)
-            systemd.send(message)
+
+def feed_watchdog(inherited: Mapping[str, str]) -> None:
+    """Feed the unit's watchdog, if it has one, in place of a program that cannot."""
+    if "NOTIFY_SOCKET" in inherited and _has_watchdog(inherited):
+        with suppress(OSError):
+            _send(inherited["NOTIFY_SOCKET"], b"WATCHDOG=1")
+
+
+def _has_watchdog(inherited: Mapping[str, str]) -> bool:
+    own_pid = str(os.getpid())
+    return "WATCHDOG_USEC" in inherited and inherited.get("WATCHDOG_PID", own_pid) == own_pid
+
+
+def _send(address: str, message: bytes) -> None:
+    with closing(_socket.socket(_socket.AF_UNIX, _socket.SOCK_DGRAM)) as systemd:
+        systemd.settimeout(_SEND_TIMEOUT_S)
+        systemd.connect("\0" + address[1:] if address.startswith("@") else address)
+        systemd.send(message)

@@ -2,9 +2,10 @@
 
 import os
 import signal
+import socket
 import subprocess
 import threading
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -139,3 +140,46 @@ def test_restart_gets_a_later_services_files_without_the_check(tmp_path, monkeyp
     assert run_while_replaced(tmp_path / "a") == (REPLACED, [b"one"])
     monkeypatch.setattr(f"{restart.__name__}._ChangeWatch._is_mounted", lambda _: True)
     assert run_while_replaced(tmp_path / "b") == (0, [b"one", b"of another service"])
+
+
+def test_watchdog_is_fed_only_from_the_stop_until_the_next_program_is_ready(tmp_path, monkeypatch):
+    fed = {}
+
+    def note(phase):
+        fed[phase] = False
+        with suppress(BlockingIOError):
+            while systemd.recv(64, socket.MSG_DONTWAIT) == b"WATCHDOG=1":
+                fed[phase] = True
+
+    def look(launch, phase, pid=None):
+        for _ in range(6):
+            launch.watches[0].look(pid)
+        note(phase)
+
+    def first(launch):
+        look(launch, "running")
+        publish(tmp_path, b"two")
+        with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as program:
+            look(launch, "stopping", program.pid)
+        return 143
+
+    def third(launch):
+        note("failed")
+        look(launch, "starting")
+        launch.note_ready()
+        look(launch, "ready")
+        return 0
+
+    def run(launch):
+        return next(runs)(launch)
+
+    runs = iter((first, lambda _: 3, third))
+    publish(tmp_path, b"one")
+    monkeypatch.setattr(restart, "RETRY_S", 0.2)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind("")
+        monkeypatch.setenv("NOTIFY_SOCKET", f"@{systemd.getsockname()[1:].decode()}")
+        monkeypatch.setenv("WATCHDOG_USEC", "8000000")
+        launch = Launch(tmp_path, tmp_path, 1, 1, ("program",))
+        restart.run_restarting(launch, run, None, is_unisolated=True)
+    assert [phase for phase in fed if fed[phase]] == ["stopping", "failed", "starting"]
