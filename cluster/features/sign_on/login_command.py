@@ -27,6 +27,7 @@ from strongroom.cluster.protocol.errors import (
     NotFound,
     PermissionDenied,
 )
+from strongroom.cluster.protocol.fallback_addresses import list_loopback_addresses
 from strongroom.cluster.protocol.ids import check_name
 
 _GROUPS_SHOWN: Final = 20
@@ -76,7 +77,9 @@ def login(
         )
     again = dict.fromkeys((*place.managers, *reply["join_addresses"]))
     place = place._replace(managers=tuple(again))
-    return keep(files, wanted, reply, key_pem, place.root_digest, place)
+    return keep(
+        files, wanted, reply, key_pem, place.root_digest, place, reached=cluster.addresses[0]
+    )
 
 
 def _given_place(addresses: Sequence[LoginAddress]) -> SignOnPlace:
@@ -116,8 +119,9 @@ def _context(files: ContextFiles, place: SignOnPlace, name: str | None) -> tuple
 
 
 def _proven(place: SignOnPlace) -> ProvenCluster:
+    addresses = dict.fromkeys((*place.managers, *list_loopback_addresses(place.managers)))
     try:
-        return ProvenCluster.prove(place.managers, place.root_digest)
+        return ProvenCluster.prove(tuple(addresses), place.root_digest)
     except PermissionDenied:
         raise PermissionDenied(
             f"{place.managers[0]} does not belong to the cluster that the address names; {_ASK}"

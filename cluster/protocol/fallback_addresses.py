@@ -1,0 +1,52 @@
+"""Where a manager may be when the address that it advertises does not work.
+
+These addresses are guesses, and give no trust: whoever connects checks the manager's certificate as
+at any other address.
+"""
+
+import os
+from collections.abc import Sequence
+from typing import Final
+
+from strongroom.cluster.protocol.addresses import API_PORT, JOIN_PORT, Address
+from strongroom.cluster.protocol.dev_paths import get_default_path
+
+MANAGER_PATHS: Final = ("/etc/strongroom/manager.toml", "/var/lib/strongroom")
+"""A manager's settings and its default data directory. Every user can see that they exist."""
+MOVED_MAJORITY_ADVICE: Final = (
+    "if several managers have new addresses, run `sudo strongroom setup --advertise NEW --manager "
+    "OTHER1 --manager OTHER2` on each (docs/how-to/managers.md#most-managers-have-new-addresses)"
+)
+
+
+def has_local_manager() -> bool:
+    """Return whether a manager is installed on this machine."""
+    return any(os.access(get_default_path(path), os.F_OK) for path in MANAGER_PATHS)
+
+
+def list_loopback_addresses(advertised: Sequence[str]) -> tuple[str, ...]:
+    """Return loopback with each advertised port; nothing on a machine without a manager."""
+    if not has_local_manager():
+        return ()
+    found = []
+    for address in advertised:
+        port = address.rpartition(":")[2]
+        found.append(f"[::1]:{port}" if address.startswith("[") else f"127.0.0.1:{port}")
+    return tuple(dict.fromkeys(found))
+
+
+def guess_api_address(reached: str, managers: Sequence[str], join_addresses: Sequence[str]) -> str:
+    """Return the API address of the manager whose join listener responded at `reached`.
+
+    `managers` and `join_addresses` are what the managers advertise, in the same order.
+    """
+    known = dict(zip(join_addresses, managers, strict=False))
+    if reached in known:
+        return known[reached]
+    host, port = Address.parse(reached, JOIN_PORT)
+    api_ports = {
+        Address.parse(join, JOIN_PORT).port: Address.parse(api, API_PORT).port
+        for join, api in known.items()
+    }
+    # An unknown port: the API's is probably next to it, as the default ports are.
+    return str(Address(host, api_ports.get(port, port + API_PORT - JOIN_PORT) or API_PORT))
