@@ -1,3 +1,34 @@
 """One name for both programs: `cluster` is the manager and its command line, `agent` a node."""
 
+import os
+import sys
+
 __version__ = "0.4.0"
+
+
+def _leave_no_bytecode() -> None:
+    """Write no bytecode, and delete what root has written for the modules that came before.
+
+    uv installs none, and its user could not upgrade an installation with root's files in it.
+    """
+    from contextlib import suppress
+    from pathlib import Path
+
+    sys.dont_write_bytecode = True
+    for module in list(sys.modules.values()):
+        if cached := getattr(getattr(module, "__spec__", None), "cached", None):
+            file = Path(cached)
+            with suppress(OSError):  # none was written, or the directory has other files
+                if file.lstat().st_uid == 0 and file.parent.parent.stat().st_uid != 0:
+                    file.unlink()
+                    file.parent.rmdir()
+
+
+# Under sudo, from a user's own environment. A checkout and the zipapp lie outside the prefix.
+if (
+    sys.platform == "linux"
+    and os.geteuid() == 0
+    and __file__.startswith(sys.prefix)
+    and os.stat(sys.prefix).st_uid != 0  # noqa: PTH116  # pathlib would slow every command
+):
+    _leave_no_bytecode()
