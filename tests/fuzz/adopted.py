@@ -6,12 +6,12 @@ from strongroom.cluster.features.adopt.editing import edit_compose_file, edit_va
 from strongroom.cluster.features.adopt.guard import add_guards
 from strongroom.cluster.features.adopt.moves import Adoption, Insert, Move, Variable
 from strongroom.cluster.features.adopt.override import parse_override, render_override
-from strongroom.cluster.features.adopt.patterns import Needle, find_embedded
 from strongroom.cluster.features.adopt.project import (
     parse_configuration,
     referenced_names,
     walk_texts,
 )
+from strongroom.cluster.features.imports.patterns import Needle, find_embedded
 from tests.fuzz.target import CANARY, Target
 
 _MOVE: Final = Move(

@@ -10,13 +10,6 @@ from urllib.parse import quote, unquote
 
 from strongroom.cluster.client.credentials import VALUE_LIMIT
 from strongroom.cluster.features.adopt.moves import WORD_FIELDS, Corrections, Insert, Text
-from strongroom.cluster.features.adopt.patterns import (
-    Embedded,
-    Needle,
-    find_embedded,
-    is_credential_name,
-    is_credential_value,
-)
 from strongroom.cluster.features.adopt.project import (
     Project,
     Tree,
@@ -29,6 +22,13 @@ from strongroom.cluster.features.adopt.project import (
     walk_texts,
     without_guards,
     words_of,
+)
+from strongroom.cluster.features.imports.patterns import (
+    Embedded,
+    Needle,
+    find_embedded,
+    is_credential_name,
+    is_credential_value,
 )
 from strongroom.cluster.protocol.errors import InvalidRequest
 

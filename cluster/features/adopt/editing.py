@@ -13,9 +13,9 @@ from typing import Final
 import yaml
 
 from strongroom.cluster.features.adopt.moves import WORD_FIELDS, Move
-from strongroom.cluster.features.adopt.patterns import PLACEHOLDER, Needle, is_credential_name
 from strongroom.cluster.features.adopt.yaml_text import refusing_bad_yaml
 from strongroom.cluster.features.imports.dotenv import read_assignments
+from strongroom.cluster.features.imports.patterns import PLACEHOLDER, Needle, is_credential_name
 
 Edit = tuple[int, int, str]
 """Start, end and new text."""

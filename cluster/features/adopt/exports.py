@@ -7,8 +7,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from strongroom.cluster.features.adopt.moves import Move, Text, Variable, extract, inserts_of
-from strongroom.cluster.features.adopt.patterns import find_embedded
 from strongroom.cluster.features.adopt.project import Tree, environment_of, words_of
+from strongroom.cluster.features.imports.patterns import find_embedded
 
 _LITERAL: Final = r"""((?:'[^']*'|"[^"$`\\]*"|[\w@%+=:,./?-])*)"""
 

@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 
 from strongroom.cluster.features.adopt.credentials import Findings, Resolved, read_compose_secret
 from strongroom.cluster.features.adopt.moves import WORD_FIELDS, Move, Text, extract, inserts_of
-from strongroom.cluster.features.adopt.patterns import PLACEHOLDER
 from strongroom.cluster.features.adopt.project import environment_of, mapping, words_of
+from strongroom.cluster.features.imports.patterns import PLACEHOLDER
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 

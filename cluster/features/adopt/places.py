@@ -10,7 +10,6 @@ from strongroom.cluster.features.adopt.credentials import Resolved
 from strongroom.cluster.features.adopt.engine import container_name, list_containers
 from strongroom.cluster.features.adopt.images import find_copy
 from strongroom.cluster.features.adopt.originals import Original
-from strongroom.cluster.features.adopt.patterns import Needle, is_credential_name
 from strongroom.cluster.features.adopt.project import (
     Project,
     Tree,
@@ -19,6 +18,7 @@ from strongroom.cluster.features.adopt.project import (
     services_of,
     walk_texts,
 )
+from strongroom.cluster.features.imports.patterns import Needle, is_credential_name
 
 _FILE_LIMIT: Final = 1024 * 1024
 _FILES_LIMIT: Final = 20_000

@@ -33,7 +33,6 @@ from strongroom.cluster.features.adopt.moves import (
 )
 from strongroom.cluster.features.adopt.naming import name_secrets, object_name
 from strongroom.cluster.features.adopt.override import overridden_environment, overridden_words
-from strongroom.cluster.features.adopt.patterns import PLACEHOLDER
 from strongroom.cluster.features.adopt.project import (
     Tree,
     environment_of,
@@ -45,6 +44,7 @@ from strongroom.cluster.features.adopt.project import (
     words_of,
 )
 from strongroom.cluster.features.adopt.scripts import list_script_warnings, protect_scripts
+from strongroom.cluster.features.imports.patterns import PLACEHOLDER
 from strongroom.cluster.protocol.errors import InvalidName, InvalidRequest
 from strongroom.cluster.protocol.ids import check_target
 

@@ -22,7 +22,6 @@ from strongroom.cluster.features.adopt.moves import (
 )
 from strongroom.cluster.features.adopt.originals import find_removed
 from strongroom.cluster.features.adopt.override import overridden_environment, patch_override
-from strongroom.cluster.features.adopt.patterns import PLACEHOLDER
 from strongroom.cluster.features.adopt.planning import wrap_variables
 from strongroom.cluster.features.adopt.project import (
     Project,
@@ -32,6 +31,7 @@ from strongroom.cluster.features.adopt.project import (
     services_of,
     words_of,
 )
+from strongroom.cluster.features.imports.patterns import PLACEHOLDER
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 

@@ -4,7 +4,6 @@ from collections.abc import Iterator
 
 from strongroom.cluster.features.adopt.credentials import Resolved, selects
 from strongroom.cluster.features.adopt.moves import WORD_FIELDS, Move
-from strongroom.cluster.features.adopt.patterns import PLACEHOLDER, looks_secret
 from strongroom.cluster.features.adopt.places import variable_files
 from strongroom.cluster.features.adopt.planning import Left, Plan
 from strongroom.cluster.features.adopt.project import (
@@ -17,6 +16,7 @@ from strongroom.cluster.features.adopt.project import (
     words_of,
 )
 from strongroom.cluster.features.imports.dotenv import read_assignments
+from strongroom.cluster.features.imports.patterns import PLACEHOLDER, looks_secret
 
 
 def find_suspects(project: Project, resolved: Resolved, plan: Plan) -> Iterator[Left]:

@@ -3,7 +3,7 @@
 import pytest
 
 from strongroom.cluster.features.adopt.images import find_convention, repository_of
-from strongroom.cluster.features.adopt.patterns import (
+from strongroom.cluster.features.imports.patterns import (
     Needle,
     find_embedded,
     is_credential_name,
