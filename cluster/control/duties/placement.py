@@ -28,6 +28,7 @@ from strongroom.cluster.control.duties.sweep import (
 )
 from strongroom.cluster.control.policy import Action, Resource
 from strongroom.cluster.control.requests import REQUEST_TTL
+from strongroom.cluster.control.rules.admission import with_current_outage
 from strongroom.cluster.control.rules.damage import (
     check_sessions_possible,
 )
@@ -36,7 +37,7 @@ from strongroom.cluster.control.rules.restored import is_awaited
 from strongroom.cluster.control.rules.rollouts import LiveRecords
 from strongroom.cluster.control.rules.task_history import Ending, history_steps
 from strongroom.cluster.protocol.errors import AlreadyExists, StaleVersion, Unavailable
-from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord, Outage
+from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord
 from strongroom.cluster.store.records.kinds import Kind  # noqa: TC001  # loaded in any case
 from strongroom.cluster.store.records.members import NodeState, NodeStatusRecord
 from strongroom.cluster.store.records.services import TaskRecord
@@ -59,8 +60,6 @@ PAUSE_PER_ROUND: Final = 4.0
 most a fifth of a manager's time."""
 BACK_OFF_S: Final = 0.2
 HEARTBEAT_PERIOD: Final = timedelta(minutes=5)
-MIN_OUTAGE: Final = timedelta(minutes=15)
-"""A gap in the heartbeat that counts as an outage: nodes could not renew certificates."""
 OUTAGES_KEPT: Final = 32
 SWEEP_PERIOD: Final = timedelta(seconds=30)
 TASKS_PER_WRITE: Final = 30
@@ -266,11 +265,8 @@ def _rest_s(computing_s: float) -> float:
 
 
 def _alive(stored: Stored[ClusterRecord], now_s: float) -> ClusterRecord:
-    before = stored.record
-    outages = before.outages
-    if before.alive_at and now_s - before.alive_at >= MIN_OUTAGE.total_seconds():
-        outages = (*outages, Outage(before.alive_at, now_s))[-OUTAGES_KEPT:]
-    return msgspec.structs.replace(before, alive_at=now_s, outages=outages)
+    outages = with_current_outage(stored.record, now_s).outages[-OUTAGES_KEPT:]
+    return msgspec.structs.replace(stored.record, alive_at=now_s, outages=outages)
 
 
 def _as_down(status: NodeStatusRecord, now_s: float) -> NodeStatusRecord:

@@ -6,7 +6,7 @@ Afterwards that certificate is the only one that is accepted.
 
 from collections.abc import Collection
 from datetime import UTC, datetime, timedelta
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -14,6 +14,9 @@ from strongroom.cluster.pki.renewal import may_return
 from strongroom.cluster.protocol.errors import SessionExpired
 from strongroom.cluster.store.records.cluster import ClusterRecord, Outage
 from strongroom.cluster.store.records.members import NodeRecord
+
+MIN_OUTAGE: Final = timedelta(minutes=15)
+"""A gap in the heartbeat that counts as an outage: nodes could not renew certificates."""
 
 
 class NodeCertificate(NamedTuple):
@@ -57,9 +60,8 @@ def trust_advice(name: str) -> str:
 
 
 def with_current_outage(cluster: ClusterRecord, now_s: float) -> ClusterRecord:
-    """Return the cluster with the time since its last heartbeat as an outage, as the duties record
-    it soon after a restore."""
-    if not cluster.alive_at:
+    """Return the cluster with the time since its last heartbeat as an outage, if it is one."""
+    if not cluster.alive_at or now_s - cluster.alive_at < MIN_OUTAGE.total_seconds():
         return cluster
     outages = (*cluster.outages, Outage(cluster.alive_at, now_s))
     return msgspec.structs.replace(cluster, outages=outages)
@@ -67,9 +69,10 @@ def with_current_outage(cluster: ClusterRecord, now_s: float) -> ClusterRecord:
 
 def is_within_grace(cluster: ClusterRecord, not_after_s: float, now: datetime) -> bool:
     """Return whether a node's certificate is valid, or expired so recently that it may return."""
+    # After a restore or a correction of the clock, only the next heartbeat records the outage.
     outages = [
         (datetime.fromtimestamp(one.started_at, UTC), datetime.fromtimestamp(one.ended_at, UTC))
-        for one in cluster.outages
+        for one in with_current_outage(cluster, now.timestamp()).outages
     ]
     expired_at = datetime.fromtimestamp(not_after_s, UTC)
     return may_return(expired_at, outages, now, timedelta(seconds=cluster.return_grace_s))

@@ -287,17 +287,20 @@ async def test_expired_node_comes_back_within_its_grace(lab: ControlLab) -> None
 
 
 @pytest.mark.threat("T-28")
-async def test_grace_ends_unless_an_outage_explains_it(lab: ControlLab) -> None:
+@pytest.mark.parametrize("is_recorded", [False, True])
+async def test_grace_ends_unless_an_outage_explains_it(lab: ControlLab, is_recorded: bool) -> None:
+    """An outage is not recorded yet if the manager's clock is corrected after its start."""
     away = _Away(lab)
     await away.join()
-    duty = lab.duty()
-    await lab.settle(duty)
+    await lab.settle(lab.duty())
     lab.clock.advance(timedelta(days=21))
+    if is_recorded:
+        await lab.settle(lab.duty())
+    await away.come_back()
+    await lab.settle(lab.duty())
+    lab.clock.advance(timedelta(days=8))  # the certificate expired before this second outage
     with pytest.raises(PermissionDenied):
         await away.come_back()
-    # The cluster was off for as long: the next holder of the duty records it.
-    await lab.settle(lab.duty())
-    await away.come_back()
 
 
 @pytest.mark.threat("T-28")
