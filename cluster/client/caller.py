@@ -8,7 +8,8 @@ import os
 import pwd
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import Final
 
 from strongroom.cluster.protocol.errors import Conflict
@@ -24,6 +25,23 @@ def find_caller() -> pwd.struct_passwd:
         return pwd.getpwnam(name)
     except KeyError:
         raise Conflict(f"the calling user {name} has no account; unset SUDO_USER") from None
+
+
+def find_home_owner(directory: Path) -> pwd.struct_passwd | None:
+    """Return the user whose ids root must take to write in a directory: it is in their home.
+
+    None also for a directory there that is root's own, unless a symbolic link leads to it.
+    """
+    if os.getuid() != 0:
+        return None
+    existing = [path for path in (directory, *directory.parents) if os.path.lexists(path)]
+    for depth, path in enumerate(existing):
+        with suppress(KeyError, OSError):
+            user = pwd.getpwuid(path.stat().st_uid)
+            if user.pw_uid != 0 and path.samefile(user.pw_dir):
+                has_link = any(inner.is_symlink() for inner in existing[:depth])
+                return user if has_link or existing[0].stat().st_uid != 0 else None
+    return None
 
 
 @contextmanager

@@ -74,6 +74,14 @@ class TrustBundle(msgspec.Struct, frozen=True, kw_only=True):
         for der in (*self.control, *self.workload):
             _check_signed(_load(der), root)
 
+    def has_signed(self, authority: bytes) -> bool:
+        """Return whether the root signed an authority (DER), which may be replaced or expired."""
+        try:
+            _check_signed(_load(authority), _load(self.roots[0]))
+        except PermissionDenied:
+            return False
+        return True
+
     def trust_domain(self, root_digest: str) -> str:
         """Return the trust domain, which is the organisation in the root with this digest.
 

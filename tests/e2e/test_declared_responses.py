@@ -137,6 +137,7 @@ def change_members_and_keys(cluster: RunningCluster) -> None:
     cluster.ok("DELETE", f"/v1/tokens/{cluster.ok('POST', '/v1/tokens', {'role': 'worker'})['id']}")
     leaver = enrol_operator(cluster, "leaver", "admin")
     cluster.call("POST", "/v1/tokens", {"role": "worker"}, credential=leaver)
+    cluster.ok("POST", "/v1/operators/leaver/token")
     cluster.ok("DELETE", "/v1/operators/leaver")
     cluster.ok("GET", "/v1/leftovers")
     cluster.ok("POST", "/v1/leftovers/accept", {"operator": "leaver"})

@@ -22,6 +22,7 @@ from strongroom.cluster.store.records.cluster import (
 )
 from strongroom.cluster.store.records.members import (
     DepartureRecord,
+    JoinTokenRecord,
     OperatorRecord,
     OperatorRole,
     TokenRole,
@@ -136,6 +137,17 @@ def find_unknown_origins(view: View, removed: OperatorRecord) -> list[str]:
     )
 
 
+def is_retained_token(view: View, token: JoinTokenRecord) -> bool:
+    """Return whether a used token stays, because it shows who enrolled an operator again."""
+    return not token.uses_left and _enrols_again(view, token)
+
+
+def _enrols_again(view: View, token: JoinTokenRecord) -> bool:
+    # An operator's first token is created together with their record.
+    stored = view.operators.get_intact(token.name) if token.role is TokenRole.OPERATOR else None
+    return stored is not None and stored.record.created_at != token.created_at
+
+
 def _arrange(view: View, found: dict[str, Leftover]) -> list[Leftover]:
     """Return the leftovers so that their commands work one after the other."""
     names = [entry.name for entry in _get_unlock_keys(view)]
@@ -209,6 +221,7 @@ def _find_creator(view: View, operator: OperatorRecord) -> str:
             token.created_by
             for token in (stored.record for stored in view.join_tokens.intact())
             if token.role is TokenRole.OPERATOR and token.name == operator.id
+            if not _enrols_again(view, token)
         ),
         "",
     )
@@ -227,6 +240,11 @@ def _list_people(view: View, creators: Mapping[str, str]) -> Iterator[_Made]:
             f"operator {operator.id} ({operator.role.value}), {how}",
             *(("operator", "rm", operator.id) if operator.removed_at is None else ()),
         )
+    for token in (stored.record for stored in view.join_tokens.intact()):
+        if _enrols_again(view, token):
+            made_id, what = f"operator/{token.name}", f"operator {token.name}, enrolled again by"
+            command = ("operator", "rm", token.name)
+            yield _created(made_id, token.created_by, token.created_at, what, *command)
     signed_at = defaultdict[str, list[float]](list)
     for stored in view.image_signatures.intact():
         if stored.record.counts:

@@ -76,7 +76,7 @@ def login(
             f"of your groups at the provider ({groups}), to a team"
         )
     again = dict.fromkeys((*place.managers, *reply["join_addresses"]))
-    place = place._replace(managers=tuple(again))
+    place = place._replace(managers=tuple(again), user=user or "")
     return keep(
         files, wanted, reply, key_pem, place.root_digest, place, reached=cluster.addresses[0]
     )

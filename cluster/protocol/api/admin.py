@@ -39,10 +39,12 @@ class UnlockRequest(Body):
 
 
 class RenewRequest(Body):
-    """The operator whose certificate local root renews."""
+    """The operator whose certificate local root renews. With `authority`, one that their context
+    trusts, the manager of another cluster refuses."""
 
     name: str
     csr: bytes
+    authority: bytes = b""
 
 
 class RestoreRequest(Body):

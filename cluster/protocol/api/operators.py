@@ -63,6 +63,11 @@ def add_operator(*, body: OperatorDraft) -> NewOperator:
     """Add an operator; the response has their one-time enrolment token."""
 
 
+@operation("POST", "/v1/operators/{name}/token", status=201)
+def add_operator_again(name: str) -> NewOperator:
+    """Revoke an operator's certificates; the response has a new one-time enrolment token."""
+
+
 @operation("GET", "/v1/operators")
 def list_operators() -> OperatorList:
     """List operators."""

@@ -209,10 +209,10 @@ def test_a_foreign_cluster_gets_no_value(
 def test_an_expired_certificate_says_the_way_back(
     run: Run, files: ContextFiles, authority: ClusterAuthority, manager: Canned
 ) -> None:
-    files.save(context_for(authority, (manager.endpoint,), ends_in_s=-1))
+    files.save(context_for(authority, (manager.endpoint,), ends_in_s=-1)._replace(role="member"))
     done = run("secret", "ls")
     assert (done.code, manager.asked) == (3, [])
-    assert "`strongroom operator renew alice`" in done.err
+    assert "`strongroom operator enrol --again --context " in done.err
 
 
 def test_a_due_certificate_is_renewed_on_use(

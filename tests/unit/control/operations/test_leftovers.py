@@ -8,6 +8,8 @@ import pytest
 from strongroom.cluster.control.operations import operators
 from strongroom.cluster.control.operations.leftovers import Leftovers
 from strongroom.cluster.control.policy import Role
+from strongroom.cluster.pki.csr import make_csr, new_key
+from strongroom.cluster.protocol.api.enrolment import EnrolRequest
 from strongroom.cluster.protocol.api.operators import OperatorDraft
 from strongroom.cluster.protocol.api.rights import LeftoverChoice
 from strongroom.cluster.protocol.api.tokens import TokenDraft
@@ -46,6 +48,25 @@ async def test_a_second_identity_does_not_outlive_the_listed_commands(lab, monke
     assert not await identity_outlives("bob")
     monkeypatch.setattr(operators, "find_leftovers", lambda *_: [])
     assert await identity_outlives("eve")
+
+
+@pytest.mark.threat("T-137")
+async def test_an_operator_is_a_leftover_of_every_admin_who_enrolled_them_again(lab):
+    await add_admin(lab, "carol")
+    bob, dave = await add_admin(lab, "bob"), await add_admin(lab, "dave")
+    for admin in (bob, bob, dave):
+        token = (await lab.operators.add_again(lab.context(admin), "carol")).body["token"]
+        await lab.operators.enrol("127.0.0.1", EnrolRequest(token=token, csr=make_csr(new_key())))
+    lab.clock.advance(timedelta(days=30))
+    await lab.settle(lab.duty())
+    retained = [stored.record.id for stored in lab.view.join_tokens.values()]
+    assert len(retained) == 2
+    with pytest.raises(NotFound):
+        await lab.tokens.remove(lab.context(bob), retained[0])
+    await lab.operators.remove(lab.context(), "bob")
+    assert listed(lab) == {"operator/carol": ["operator", "rm", "carol"]}
+    await lab.operators.remove(lab.context(), "carol")
+    assert listed(lab) == {}
 
 
 async def test_a_successor_is_told_to_accept_themselves(lab):

@@ -8,8 +8,10 @@ from typing import Any
 import msgspec
 import pytest
 
+from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.operations import operators
 from strongroom.cluster.control.policy import Principal, Role
+from strongroom.cluster.control.requests import RequestContext
 from strongroom.cluster.features.sign_on import admission
 from strongroom.cluster.features.sign_on import id_token as id_token_module
 from strongroom.cluster.features.sign_on.admission import MACHINES, MOST_TAKEN
@@ -161,6 +163,7 @@ async def test_who_left_the_provider_has_no_access_after_hours(
     for renewal in (
         cases.operators.renew(principal, SigningRequest(csr=csr)),
         cases.operators.renew_as_root("bob-example.org", csr),
+        cases.operators.add_again(RequestContext(LOCAL_ROOT, "a" * 26, ""), "bob-example.org"),
     ):
         with pytest.raises(PermissionDenied, match="operator login"):
             await renewal

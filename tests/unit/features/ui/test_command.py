@@ -43,9 +43,9 @@ def test_advice_for_a_port_in_use_fits_where_the_port_came_from(
 def test_without_usable_credentials_there_is_no_page(
     run: Run, files: ContextFiles, context: Context
 ) -> None:
-    files.save(context._replace(not_after=1.0))
+    files.save(context._replace(not_after=1.0, role="auditor"))
     done = run("ui")
     assert (done.code, done.out) == (3, "")
-    assert "strongroom operator renew alice" in done.err
+    assert "strongroom operator enrol --again" in done.err
     files.remove(context.name)
     assert "there is no context yet" in run("ui").err

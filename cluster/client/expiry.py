@@ -1,0 +1,60 @@
+"""Chooses the command that gives an operator a new certificate after theirs has expired."""
+
+import os
+import pwd
+import shlex
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from strongroom.cluster.client.context_files import Context, ContextFiles
+from strongroom.cluster.protocol.fallback_addresses import has_local_manager
+
+_WRAPPED_CONTEXT: Final = "STRONGROOM_WRAPPED_CONTEXT"
+"""Set by the small cluster's wrapper, which opens the admin socket for this context's user."""
+
+
+def describe_expiry(context: Context, files: ContextFiles) -> str:
+    """Return the message for an expired context. Only the user's own command is in backticks."""
+    if context.sign_on is not None:
+        user = ("--user", context.sign_on.user) if context.sign_on.user else ()
+        login = shlex.join(("strongroom", "operator", "login", "--context", context.name, *user))
+        return f"the sign-on of operator {context.operator} has ended; run `{login}`"
+    expired = f"the certificate of operator {context.operator} has expired"
+    renew = f"operator renew {context.operator} --context {context.name}"
+    if os.environ.get(_WRAPPED_CONTEXT) == context.name:
+        return f"{expired}; run `strongroom {renew}`"
+    if context.role != "admin" or not has_local_manager():
+        return f"{expired}; {advise_new_token(context)}"
+    if os.getuid() != 0:
+        return (
+            f"{expired}; run `{_format_sudo(files)} {renew} --for-caller` (without sudo, see "
+            "docs/how-to/nodes.md#expired-certificates)"
+        )
+    program = _format_sudo(files) if "SUDO_USER" in os.environ else shlex.quote(_find_program())
+    return f"{expired}; run `{program} {renew}`"
+
+
+def advise_new_token(context: Context) -> str:
+    """Return the next step for an operator who is not root on one of the context's managers."""
+    return (
+        f"run `strongroom operator enrol --again --context {context.name}` and enter a new token; "
+        f'an admin creates it with "strongroom operator add {context.operator} --again", as does '
+        "root on a manager with --admin-socket"
+    )
+
+
+def _format_sudo(files: ContextFiles) -> str:
+    """Return how to run this program with sudo, which resets PATH, HOME and XDG_CONFIG_HOME."""
+    config_home = files.directory.parents[1]
+    variables = ["env", f"XDG_CONFIG_HOME={config_home}"]
+    with suppress(KeyError):
+        if config_home == Path(pwd.getpwuid(os.getuid()).pw_dir, ".config"):
+            variables = []
+    return shlex.join(("sudo", *variables, _find_program()))
+
+
+def _find_program() -> str:
+    called = Path(sys.argv[0]).absolute()
+    return str(called if called.name == "strongroom" else Path(sys.prefix, "bin/strongroom"))
