@@ -81,12 +81,18 @@ def routes(
     return router
 
 
-def authority_routes(edge: Edge, authorities: Authorities, trust: NodeTrust) -> Router:
-    """Return the routes for the certificate authorities, and for trusting a node again."""
+def authority_routes(edge: Edge, authorities: Authorities) -> Router:
+    """Return the routes for the certificate authorities."""
     router = Router(edge)
     router.read(authority_api.list_authorities)(authorities.list)
     router.read(authority_api.list_anchors)(authorities.anchors)
     router.write(authority_api.rotate_authority)(authorities.rotate)
+    return router
+
+
+def trust_routes(edge: Edge, trust: NodeTrust) -> Router:
+    """Return the route for trusting a node again."""
+    router = Router(edge)
     router.write(token_api.create_trust_token)(trust.create_token)
     return router
 

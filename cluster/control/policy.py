@@ -202,7 +202,7 @@ class Action(StrEnum):
     NODE_REMOVE = "node.remove", ADMIN, ROOT
     NODE_ADMIT = "node.admit", ADMIN, ROOT
     """To admit a node of the backup after a restore."""
-    NODE_TRUST = "node.trust", ADMIN
+    NODE_TRUST = "node.trust", ADMIN, ROOT
     """To create a trust token, whose holder can become the node."""
     NODE_REKEY = "node.rekey", ANONYMOUS
     """To spend a trust token."""

@@ -30,7 +30,7 @@ class ReturnRequest(Body):
 
 
 class TrustRequest(Body):
-    """A node's request for a certificate for a new key."""
+    """A node's request for a certificate for a new key. `node_id` may be the node's name."""
 
     token: str
     csr: bytes

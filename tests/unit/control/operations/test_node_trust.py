@@ -64,7 +64,7 @@ async def test_token_works_once_and_the_old_certificate_no_longer(lab: ControlLa
 @pytest.mark.threat("T-131")
 async def test_only_an_admin_creates_one_and_only_for_a_short_time(lab: ControlLab) -> None:
     await lab.join("n1")
-    for principal in (DEPLOYER, AUDITOR, LOCAL_ROOT):
+    for principal in (DEPLOYER, AUDITOR):
         with pytest.raises(PermissionDenied):
             await trust_of(lab).create_token(
                 lab.context(principal), "n1", TrustTokenDraft(ttl_s=60.0)
@@ -72,6 +72,19 @@ async def test_only_an_admin_creates_one_and_only_for_a_short_time(lab: ControlL
     for ttl_s in (0.0, 86_401.0, 1e300):
         with pytest.raises(InvalidRequest, match="24 hours"):
             await trust_of(lab).create_token(lab.context(), "n1", TrustTokenDraft(ttl_s=ttl_s))
+
+
+@pytest.mark.threat("T-131")
+async def test_root_lets_a_new_machine_replace_only_the_node_that_it_names(lab) -> None:
+    node_id, _ = await lab.join("n1"), await lab.join("n2")
+    (old,), draft = serials_of(lab, node_id), TrustTokenDraft(ttl_s=60.0)
+    created = await trust_of(lab).create_token(lab.context(LOCAL_ROOT), "n1", draft)
+    token = JoinToken.parse(created.body["token"])
+    with pytest.raises(PermissionDenied, match="for node n1"):
+        await spend(lab, token, "n2")
+    assert (await spend(lab, token, "n1"))["node_id"] == node_id
+    with pytest.raises(Unauthenticated):
+        lab.principal(Kind.NODE, node_id, old)
 
 
 @pytest.mark.threat("T-131")
