@@ -11,8 +11,8 @@ def _leave_no_bytecode() -> None:
 
     uv installs none, and its user could not upgrade an installation with root's files in it.
     """
-    from contextlib import suppress
-    from pathlib import Path
+    from contextlib import suppress  # noqa: PLC0415  # other starts do without these
+    from pathlib import Path  # noqa: PLC0415
 
     sys.dont_write_bytecode = True
     for module in list(sys.modules.values()):

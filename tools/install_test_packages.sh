@@ -22,6 +22,8 @@ command -v swtpm >/dev/null || missing+=(swtpm libtss2-esys-3.0.2-0 libtss2-rc0 
 command -v systemd-creds >/dev/null || missing+=(systemd)
 command -v systemd-nspawn >/dev/null || missing+=(systemd-container)
 command -v sudo >/dev/null || missing+=(sudo)
+[[ -x /usr/sbin/needrestart ]] || missing+=(needrestart)
+/usr/bin/python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv)
 [[ -d /usr/lib/postgresql ]] || missing+=(postgresql)
 command -v gunicorn >/dev/null || missing+=(gunicorn)
 [[ -x /usr/sbin/nginx ]] || { missing+=(nginx); services+=(nginx); }
@@ -44,7 +46,7 @@ if [[ $(id -u) != 0 ]]; then
     echo "run: sudo apt-get install -y ${missing[*]}" >&2
     exit 1
 fi
-export DEBIAN_FRONTEND=noninteractive
+export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
 if [[ ! -e /usr/sbin/policy-rc.d ]]; then
     trap 'rm /usr/sbin/policy-rc.d' EXIT
     printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d

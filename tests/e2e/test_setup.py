@@ -174,7 +174,7 @@ def test_a_later_run_upgrades_and_changes_who_unlocks(machine):
     machine.ok(SETUP)
     assert machine.ok(processes) == before
     assert "another engine" in refusal(machine, f"{SETUP} --engine etcd --dry-run")
-    assert "changes no setting" in refusal(machine, f"{SETUP} --name other")
+    assert "renames no manager" in refusal(machine, f"{SETUP} --name other")
 
     # The credential may be the last copy of the key.
     assert "--unlock-key-file" in refusal(machine, f"{SETUP} --unlock person")
@@ -228,6 +228,97 @@ def test_systemd_still_unlocks_after_a_new_key_and_after_a_restore(machine):
     machine.ok("strongroom secret rotate db-password", b"restored")
     machine.reboot()
     wait_for_file(machine, b"restored")
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    "flags",
+    [
+        "--recovery-key-file recovery.key",
+        "--unlock-key-file unlock.key --new-authorities --engine etcd",
+    ],
+)
+def test_a_new_machine_gets_the_lost_nodes_secrets_only_after_a_decision(venv, flags):
+    with booted_machines(venv, new="10.0.0.9", m1="10.0.0.1") as (new, m1):
+        m1.ok(f"{SETUP} --unlock person --unlock-key-file unlock.key")
+        deliver(m1)
+        m1.ok("strongroom node update m1 --label-add rack=7")
+        m1.ok("strongroom backup key create --output recovery.key && strongroom backup create all")
+        m1.ok("strongroom key unlock add late --output late.key")
+        for file in ("all", "recovery.key", "unlock.key", "late.key"):
+            new.ok(f"umask 077; cat > {file}", m1.run(f"sudo cat {file}").stdout)
+        m1.power_off()
+        new.install_etcd()
+
+        before, setup = list_files(new), f"{SETUP} --unlock systemd --restore"
+        restore = f"{setup} all {flags} --new-unlock-key-file new.key"
+        for command, reason in {
+            f"{setup} all": "name the backup's key",
+            f"{setup} all --unlock-key-file late.key": "key",
+            f"{setup} late.key --unlock-key-file unlock.key": "not a backup",
+            f"{setup} missing --unlock-key-file unlock.key": "missing",
+            restore.replace("new.key", "late.key"): "new file with --new-unlock-key-file",
+            f"{SETUP} --replace-node m1": "--restore",
+        }.items():
+            assert reason in refusal(new, command)
+        assert list_files(new) == before
+
+        kill_at(new, restore, "run the manager")
+        assert "has begun to restore" in refusal(new, SETUP)
+        kill_at(new, restore, "give the unlock key")
+        (replace,) = re.findall("sudo .* --replace-node .*", new.ok(restore))
+        assert "already has a cluster" in refusal(new, restore)
+        assert replace in new.ok(SETUP)
+        assert "there is no node" in refusal(new, f"{replace}x")
+        assert new.run(f"sudo test -e {FILE}").returncode == 1
+        new.ok(f"{replace} && {replace} && sudo rm *.key")
+        assert "rack=7" in new.ok("strongroom node ls")
+        new.reboot()
+        wait_for_file(new)
+
+
+@pytest.mark.extended
+def test_a_library_update_restarts_only_a_manager_that_unlocks_itself(machine):
+    shutil.copytree("/etc/needrestart", machine.disk / "etc/needrestart")
+    machine.ok("sudo mkdir /usr/local/lib && echo /usr/local/lib | sudo tee /etc/ld.so.conf")
+    update = "sudo install /usr/lib/*/libssl.so.3 /usr/local/lib && sudo ldconfig -X"
+    machine.ok(update)
+    process = "systemctl show -P MainPID strongroom-manager"
+    for way in ("person", "systemd"):
+        machine.ok(f"{SETUP} --unlock {way}")
+        before = machine.ok(process)
+        assert "strongroom-manager" in machine.ok(f"{update} && sudo needrestart -lr a 2>&1")
+        assert (machine.ok(process) == before) == (way == "person")
+        wait_until(lambda: machine.run("strongroom secret ls").returncode == 0, "it is unlocked")
+
+
+@pytest.mark.extended
+def test_advice_works_where_sudo_lacks_the_launchers_and_after_a_move(venv):
+    with booted_machines(venv, other="10.0.0.2", m1="10.0.0.1") as (_, m1):
+        m1.ok("sudo sed -i s,/usr/local/bin:,, /etc/sudoers")
+        (unlock,) = re.findall("`(sudo .* unlock)`", m1.ok(f"{SETUP} --unlock person"))
+        deliver(m1)
+        m1.lease("10.0.0.5")
+        m1.reboot()
+        m1.ok(f"sudo cat /root/unlock.key | {unlock}")
+        wait_for_file(m1)
+        settings = "/etc/strongroom/manager.toml"
+        m1.ok(f"sudo chgrp strongroom {settings} && sudo chmod 640 {settings}")
+        show = f"sudo cat {settings} && stat -c '%G %a' {settings}"
+        before = m1.ok(show)
+        assert "not this machine's address" in refusal(m1, f"{SETUP} --advertise 10.0.0.2")
+        (repair,) = re.findall("`(sudo .* --advertise .*)`", m1.ok(SETUP))
+        m1.ok(repair)
+        assert m1.ok(show) == before.replace("10.0.0.1", "10.0.0.5")
+        wait_until(lambda: "10.0.0.5" in m1.ok("strongroom manager ls"), "it is announced")
+
+
+def test_root_leaves_nothing_in_a_users_installation_without_bytecode(machine):
+    """As uv installs it: Python loads one of its modules before any of ours."""
+    machine.ok("find strongroom -name __pycache__ -prune -exec rm -r {} +")
+    machine.ok(f"cd {PACKAGE}/.. && touch _virtualenv.py && echo import _virtualenv > first.pth")
+    machine.ok(f"{SETUP} --dry-run && sudo ~/strongroom/bin/strongroom-agent --help")
+    assert machine.ok("find ~ ! -user ada") == ""
 
 
 @pytest.mark.extended

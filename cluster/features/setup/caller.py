@@ -10,7 +10,6 @@ from itertools import chain, count
 
 from strongroom.cluster.client import admin_socket
 from strongroom.cluster.client.caller import acting_as
-from strongroom.cluster.client.caller import find_caller as find_caller  # noqa: PLC0414
 from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
 from strongroom.cluster.client.enrolment import DEFAULT_NAME, context_of
 from strongroom.cluster.client.output import warn

@@ -27,6 +27,16 @@ _MARKER: Final = "copied-by-setup"
 _PYTHON: Final = f"python{sys.version_info.major}.{sys.version_info.minor}"
 _PACKAGES: Final = Path("lib", _PYTHON, "site-packages")
 _PACKAGING: Final = Path("share/strongroom/packaging")
+CHECKING_LAUNCHER: Final = f"""\
+#!/bin/bash -p
+# A shell script, so that it can explain a missing Python. With -p, bash runs none of your files.
+if ! test -x {PREFIX}/bin/python; then
+    echo "strongroom: error: the Python of {PREFIX} was removed; install Strongroom again:" \\
+        "{PREFIX}/share/doc/strongroom/docs/how-to/upgrade.md#after-a-new-python" >&2
+    exit 127
+fi
+exec {PREFIX}/bin/python -I {PREFIX}/bin/strongroom "$@"
+""".encode()
 
 
 class Installation:
@@ -68,7 +78,7 @@ class Installation:
             raise Conflict(
                 f"{PREFIX} has the newer release {installed}; run `sudo strongroom setup`"
             )
-        return not all(
+        return not (PREFIX / "bin/python").exists() or not all(
             (PREFIX / target).exists() and filecmp.cmp(source, PREFIX / target)
             for target, source in self._files.items()
             if target.suffix != ".pyc"

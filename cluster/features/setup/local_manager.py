@@ -12,9 +12,11 @@ from strongroom.cluster.client import admin_socket
 from strongroom.cluster.client.checkouts import warn_if_in_checkout
 from strongroom.cluster.client.credentials import credential_text, pinned_root, read_unlock_key
 from strongroom.cluster.client.output import warn
-from strongroom.cluster.features.setup import machine, units
-from strongroom.cluster.features.setup.choices import SETTINGS, Choices
+from strongroom.cluster.features.setup import machine, settings_file, units
+from strongroom.cluster.features.setup.choices import Choices
 from strongroom.cluster.features.setup.record import SETTINGS_DIRECTORY, Record, write_public_file
+from strongroom.cluster.features.setup.restore import Restore
+from strongroom.cluster.features.setup.settings_file import SETTINGS
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.pki.trust_bundle import ProvenCluster
 from strongroom.cluster.protocol.admin import State
@@ -26,8 +28,8 @@ from strongroom.cluster.protocol.errors import (
     Locked,
     PermissionDenied,
 )
+from strongroom.cluster.protocol.fallback_addresses import list_loopback_addresses
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.protocol.written_files import read_settings_file
 
 FIRST_OPERATOR: Final = "admin"
 ACCOUNT_FILE: Final = Path("/etc/sysusers.d/strongroom.conf")
@@ -39,12 +41,22 @@ LoadCredentialEncrypted=unlock-key:{CREDENTIAL}
 LoadCredential=unlock-key.cred:{CREDENTIAL}
 """.encode()
 UNLOCK_FILES: Final = {units.UNLOCK_DROP_IN: _UNLOCK_SETTINGS}
+NEEDRESTART_FILE: Final = Path("/etc/needrestart/conf.d/strongroom-setup.conf")
+_NO_AUTOMATIC_RESTART: Final = rb"""# Written by `strongroom setup`: a restart locks this manager.
+$nrconf{override_rc}{qr(^strongroom-manager\.service$)} = 0;
+"""
 _BY_SYSTEMD: Final = frozenset({"tpm", "host-key", "credential"})
 
 
 def fetch_status(choices: Choices) -> admin.LocalStatus:
     """Return the state of this machine's manager."""
     return admin_socket.send(str(choices.settings.admin_socket), admin.read_local_status())
+
+
+def list_own_addresses(choices: Choices) -> list[str]:
+    """Return where this machine finds its own manager's join listener, also after a move."""
+    advertised = [choices.settings.join_address]
+    return [*advertised, *list_loopback_addresses(advertised)]
 
 
 class LocalManager:
@@ -73,8 +85,8 @@ class LocalManager:
             machine.require_only_root_writes(etcd)
         for setting, address in listeners.items():
             machine.require_free(address, setting, SETTINGS)
-        if "advertise" in choices.missing_settings and "join_listen" in listeners:
-            machine.require_reachable(settings.advertise, settings.join_listen)
+        if "advertise" in choices.new_settings:
+            self._check_new_address(is_port_free="join_listen" in listeners)
         if choices.unlock == "systemd" and not machine.find_program("systemd-creds"):
             raise Conflict("--unlock systemd needs systemd 250 or later; use --unlock person")
         if CREDENTIAL.exists() and not settings.seal_file.exists():
@@ -82,17 +94,27 @@ class LocalManager:
         if self._is_up():
             self._require_chosen_engine()
 
+    def _check_new_address(self, *, is_port_free: bool) -> None:
+        settings = self._choices.settings
+        if is_port_free:
+            machine.require_reachable(settings.advertise, settings.join_listen)
+        elif not machine.is_own_host(settings.advertise):
+            raise Conflict(
+                f"{settings.advertise} is not this machine's address; correct --advertise, or "
+                f"behind NAT, set it in {SETTINGS} and restart the manager"
+            )
+
     def check_new_key_file(self) -> None:
         """Raise Conflict unless a new key can be saved, or an interrupted run has saved it."""
         file, record = self._choices.unlock_key_file, self._record
-        is_ours = record.unfinished == "create" and record.unlock_key_file == str(file)
+        is_ours = record.unfinished == self._choices.goal and record.unlock_key_file == str(file)
+        flag = "--new-unlock-key-file" if self._choices.restore else "--unlock-key-file"
         if os.path.lexists(file) and not (is_ours and file.lstat().st_uid == 0):
             raise Conflict(
-                f"{file} exists and may be another cluster's key; name a new file with "
-                "--unlock-key-file"
+                f"{file} exists and may be another cluster's key; name a new file with {flag}"
             )
         if not (file.parent.is_dir() and os.access(file.parent, os.W_OK)):
-            raise Conflict(f"{file.parent} is no writable directory; correct --unlock-key-file")
+            raise Conflict(f"{file.parent} is no writable directory; correct {flag}")
 
     def require_key(self) -> None:
         """Get the unlock key before a change that needs it; an unlocked manager checks it."""
@@ -112,10 +134,16 @@ class LocalManager:
         return status["state"] == State.SERVING and self._is_credential_outdated()
 
     def write_settings(self) -> None:
-        """Add the required settings to manager.toml."""
-        added = (f'{key} = "{value}"\n' for key, value in self._choices.missing_settings.items())
-        written = read_settings_file(SETTINGS) if SETTINGS.exists() else ""
-        write_public_file(SETTINGS, "".join((*added, written)).encode())
+        """Write the new settings to manager.toml."""
+        units.require_restart(self._record, units.MANAGER)
+        settings_file.write(self._choices.new_settings)
+
+    def configure_needrestart(self) -> None:
+        """Exempt a manager that needs a person from the restarts that follow library updates."""
+        if fetch_status(self._choices)["unlocks_by_itself"]:
+            NEEDRESTART_FILE.unlink(missing_ok=True)
+        else:  # also without needrestart, which an upgrade of the distribution may bring
+            write_public_file(NEEDRESTART_FILE, _NO_AUTOMATIC_RESTART)
 
     def start(self) -> None:
         """Start the unit, under its own account."""
@@ -145,6 +173,11 @@ class LocalManager:
         except AlreadyExists:
             if self._fetch_state() == State.EMPTY:  # otherwise by the request of a killed run
                 raise
+        self.wait_until_serving()
+
+    def restore_cluster(self, restore: Restore) -> None:
+        """Restore the backup, with the unlock key as it is read from its file."""
+        restore.run(self._socket, self._choices.engine, FIRST_OPERATOR, self._key_text())
         self.wait_until_serving()
 
     def join_cluster(self, join_token: SecretBytes) -> None:
@@ -185,7 +218,7 @@ class LocalManager:
     def require_cluster_of(self, join_token: SecretBytes) -> None:
         """Raise Conflict if the token is from another cluster than the manager's."""
         try:
-            ProvenCluster.prove([self._choices.settings.join_address], pinned_root(join_token))
+            ProvenCluster.prove(list_own_addresses(self._choices), pinned_root(join_token))
         except PermissionDenied:
             raise Conflict(
                 "this machine is a manager of another cluster; to delete that one, see "
@@ -283,6 +316,8 @@ class LocalManager:
 
     def _explain_state(self) -> str:
         status = fetch_status(self._choices)
+        if "peers" in self._choices.new_settings:
+            return "the manager has no majority; go on with the next manager, and check --manager"
         return (
             f"the manager does not serve: {status['step'] or status['reason']}; unlock any other "
             f"managers, and see `sudo journalctl -u {units.MANAGER}`"

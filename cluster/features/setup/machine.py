@@ -11,14 +11,14 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 from strongroom.cluster.client.output import warn
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.dev_paths import get_dev_directory
-from strongroom.cluster.protocol.errors import Conflict, PermissionDenied, Unavailable
+from strongroom.cluster.protocol.errors import ClusterError, Conflict, PermissionDenied, Unavailable
 from strongroom.cluster.system import Clock
 
 _WAIT_S: Final = 90.0
@@ -65,6 +65,29 @@ def only_one_setup() -> Iterator[None]:
         os.close(lock)
 
 
+def sudo_finds_commands() -> bool:
+    """Return whether the launchers are on sudo's PATH, which setup has. On RHEL they are not."""
+    return "/usr/local/bin" in os.get_exec_path()
+
+
+def with_full_paths(advice: str) -> str:
+    """Return the advice with commands that this machine's sudo finds."""
+    if sudo_finds_commands():
+        return advice
+    return advice.replace("sudo strongroom", "sudo /usr/local/bin/strongroom")
+
+
+@contextmanager
+def full_paths_in_errors() -> Iterator[None]:
+    """Apply `with_full_paths` to the error that leaves the block."""
+    try:
+        yield
+    except ClusterError as error:
+        error.args = (with_full_paths(error.message),)
+        error.__notes__ = [with_full_paths(note) for note in getattr(error, "__notes__", ())]
+        raise
+
+
 def find_program(name: str) -> Path | None:
     """Return the program that a unit would find under this name."""
     found = shutil.which(name, path=_PATH)
@@ -99,7 +122,7 @@ def wait_until(is_done: Callable[[], bool], explain: Callable[[], str]) -> None:
         if waited_s > _WAIT_S:
             raise Unavailable(f"{explain()}; then run setup again")
         if waited_s > _SILENT_S and not has_explained:
-            warn(f"still waiting, because {explain()}")
+            warn(with_full_paths(f"still waiting, because {explain()}"))
             has_explained = True
         time.sleep(_POLL_S)
 
@@ -155,6 +178,17 @@ def require_reachable(host: str, listener: Address) -> None:
                 f"{host} does not lead to {listener} on this machine; give this machine's address "
                 "with --advertise"
             ) from None
+
+
+def is_own_host(host: str) -> bool:
+    """Return whether a host is an address of this machine, or resolves to one."""
+    try:
+        for *_kind, address in socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM):
+            with suppress(OSError), _listen(Address(str(address[0]), 0)):
+                return True
+    except (OSError, UnicodeError):
+        pass
+    return False
 
 
 def _listen(address: Address) -> socket.socket:

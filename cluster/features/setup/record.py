@@ -4,6 +4,7 @@ An obligation is saved before the change that causes it, so a killed run loses n
 in the file.
 """
 
+import os
 from pathlib import Path
 from typing import Final, Literal
 
@@ -15,8 +16,8 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 SETTINGS_DIRECTORY: Final = Path("/etc/strongroom")
 _FILE: Final = SETTINGS_DIRECTORY / "setup.json"
 
-Goal = Literal["", "create", "worker", "manager"]
-"""To create a cluster, or to join one in this role; empty if the machine already belongs to one."""
+Goal = Literal["", "create", "restore", "worker", "manager"]
+"""To create or restore a cluster, or to join one in this role; empty if the machine has one."""
 
 
 class Record(msgspec.Struct):
@@ -49,11 +50,12 @@ class Record(msgspec.Struct):
         write_public_file(_FILE, msgspec.json.encode(self, order="deterministic"))
 
 
-def write_public_file(path: Path, content: bytes, mode: int = 0o644) -> None:
-    """Write a file that everybody may read; it appears with its content and mode at once."""
+def write_public_file(path: Path, content: bytes, mode: int = 0o644, gid: int = -1) -> None:
+    """Write a file, by default for everybody to read; content and mode appear at once."""
     path.parent.mkdir(parents=True, exist_ok=True)
     staged = path.with_name(f".{path.name}.new")
     durable.replace(staged, content)
+    os.chown(staged, -1, gid)
     staged.chmod(mode)
     staged.replace(path)
     durable.flush_directory(path.parent)

@@ -26,6 +26,14 @@ FILES: Final = {
     DOCKER_DROP_IN: AGENT,
     UNLOCK_DROP_IN: MANAGER,
 }
+_RELEASED: Final = frozenset({
+    # SHA-256 of files that releases have shipped, and that people installed by hand.
+    "799ba4791429ce110af881f23845f9b61e4a9fe68b915067c6a826bb8448ec29",  # manager, 0.1.0
+    "b4c92b82f6bb719ca6c7a34a461b2b1330229f088f0be2b6785ab5e69e21de35",  # manager, to 0.4.0
+    "7ab19b11641911d3bc0739dd8eb81d0fd08a3b6415cfd39c686c1427be366d52",  # agent, 0.1.0
+    "f39666d5d7acb704824bfbad541f15fd9104cd12140d184362d375f165d7106d",  # socket, to 0.3.0
+    "49109cb588071bc538c7308068b08dbe74926c8cb3863b32dbf5511c18ad1978",  # bin/strongroom
+})  # fmt: skip
 
 
 def read_property(unit: str, name: str) -> str:
@@ -45,14 +53,12 @@ def require_restart(record: Record, *units: str) -> None:
 
 
 def find_outdated(files: Mapping[Path, bytes], record: Record) -> dict[Path, bytes]:
-    """Return the files that are missing or from another release; warn of edited ones."""
+    """Return the files that are missing or from another release, but no edited ones."""
     outdated = {}
     for path, content in files.items():
         if durable.read(path) == content:
             record.digests.add(hashlib.sha256(content).hexdigest())  # perhaps installed by hand
-        elif _is_edited(path, record):
-            warn(f"{path} differs from this release's, and stays as it is")
-        else:
+        elif not is_edited(path, record):
             outdated[path] = content
     return outdated
 
@@ -87,16 +93,17 @@ def remove_file(path: Path, record: Record) -> None:
     """Remove a drop-in file, or stop a unit and remove its file."""
     if path.name == FILES[path]:
         machine.run("systemctl", "disable", "--now", path.name)
-    if _is_edited(path, record):
+    if is_edited(path, record):
         path.rename(_aside(path))
         warn(f"{path} was edited; it is saved as {_aside(path).name}, which setup uses again")
     else:
         path.unlink(missing_ok=True)
 
 
-def _is_edited(path: Path, record: Record) -> bool:
-    content = durable.read(path)
-    return content is not None and hashlib.sha256(content).hexdigest() not in record.digests
+def is_edited(path: Path, record: Record) -> bool:
+    """Return whether a file exists, with a content that neither setup nor a release gave it."""
+    content, known = durable.read(path), record.digests | _RELEASED
+    return content is not None and hashlib.sha256(content).hexdigest() not in known
 
 
 def _aside(path: Path) -> Path:

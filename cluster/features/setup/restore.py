@@ -1,0 +1,59 @@
+"""`setup --restore`: the backup and its key, which are checked before the machine is changed."""
+
+from argparse import Namespace
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Self
+
+from strongroom.cluster.backup.keys import RecoveryKey, UnlockKey
+from strongroom.cluster.backup.reading import OpenBackup
+from strongroom.cluster.cli.backup_sending import send_backup
+from strongroom.cluster.client import admin_socket
+from strongroom.cluster.client.credentials import credential_text, read_credential
+from strongroom.cluster.client.output import clear_progress, show_progress
+from strongroom.cluster.pki.csr import make_csr, new_key
+from strongroom.cluster.protocol.api import admin
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
+
+@dataclass(frozen=True, slots=True)
+class Restore:
+    """A backup that its key opens."""
+
+    files: list[Path]
+    opening_key: SecretBytes
+    is_recovery_key: bool
+    new_authorities: bool
+
+    @classmethod
+    def load(cls, args: Namespace) -> Self:
+        """Return what the flags name. Raises ClusterError unless the key opens the files."""
+        is_recovery_key = args.recovery_key_file is not None
+        what = "recovery key" if is_recovery_key else "unlock key"
+        text = read_credential(str(args.recovery_key_file or args.unlock_key_file), what)
+        key = RecoveryKey.parse(text) if is_recovery_key else UnlockKey.parse(text)
+        OpenBackup.open(args.restore[0], key, *args.restore[1:]).check()
+        return cls(args.restore, text, is_recovery_key, args.new_authorities)
+
+    @property
+    def needs_new_key(self) -> bool:
+        """Whether the restored cluster gets a new unlock key."""
+        return self.is_recovery_key or self.new_authorities
+
+    def run(self, socket_path: str, engine: str, operator: str, unlock_key: str) -> None:
+        """Restore into the empty manager, which `unlock_key` unlocks from then on."""
+        old_key = credential_text(self.opening_key, "key") if self.needs_new_key else ""
+        body = admin.RestoreRequest(
+            unlock_key=unlock_key,
+            engine=engine,
+            operator=operator,
+            csr=make_csr(new_key()),  # unused: the context gets its own, in a repeatable step
+            recovery_key=old_key if self.is_recovery_key else "",
+            old_unlock_key="" if self.is_recovery_key else old_key,
+            new_authorities=self.new_authorities,
+        )
+        send_backup(socket_path, self.files, engine)
+        for line in admin_socket.lines(socket_path, admin.restore_backup(body=body)):
+            if "reply" not in line:
+                show_progress(line.get("step", ""))
+        clear_progress()

@@ -1,0 +1,45 @@
+"""Setup names the lines to change in a user's own units, until they are changed."""
+
+import re
+
+from strongroom.cluster.features.setup.unit_advice import list_advice
+from strongroom.cluster.features.setup.units import MANAGER
+from tests.e2e.how_to_pages import PAGES, ROOT
+from tests.support.pages import section
+
+SHIPPED = (ROOT / "packaging/systemd" / MANAGER).read_text()
+
+
+def write_drop_in(directory, line):
+    (directory / f"{MANAGER}.d").mkdir(exist_ok=True)
+    (directory / f"{MANAGER}.d/override.conf").write_text(f"[Service]\n{line}\n")
+
+
+def test_an_edited_unit_is_told_what_it_lacks(tmp_path):
+    line, edited = "RuntimeDirectoryPreserve=yes", {tmp_path / MANAGER: SHIPPED.encode()}
+    (tmp_path / MANAGER).write_text(SHIPPED.replace(line, f"Nice = 3\n#{line}") + line)
+    differs, lacks, consequence = list_advice(edited, tmp_path)
+    assert lacks == f"  under [Service], it lacks: {line}"
+    assert "lose their socket" in consequence
+    write_drop_in(tmp_path, line)
+    assert list(list_advice(edited, tmp_path)) == [differs]
+
+
+def test_a_directory_that_may_be_absent_is_made_optional(tmp_path):
+    write_drop_in(tmp_path, 'ReadWritePaths=/mnt/backups -/srv "/mnt/a b"')
+    (advice,) = list_advice({}, tmp_path)
+    line = re.search("write (.*), then", advice)[1]
+    assert line == 'ReadWritePaths=-/mnt/backups -/srv "-/mnt/a b"'
+    write_drop_in(tmp_path, line)
+    assert not list(list_advice({}, tmp_path))
+
+
+def test_only_a_programs_unit_that_would_give_up_is_named(tmp_path):
+    unit = re.search(r"```ini\n(.*?)```", section(PAGES, "install#a-services-unit"), re.DOTALL)[1]
+    released = re.sub("RestartSec=.*", "", unit)
+    (tmp_path / "manual.service").write_text(unit)
+    (tmp_path / "released.service").write_text(released)
+    (tmp_path / "other.service").write_text(released.replace("strongroom-agent exec", "other"))
+    (tmp_path / "gone.service").symlink_to("nowhere")
+    (advice,) = list_advice({}, tmp_path)
+    assert advice.startswith(f"{tmp_path}/released.service gives up")
