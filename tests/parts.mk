@@ -57,7 +57,14 @@ part-newest-python: ## In a minimal root with Python 3.14: the lab, the chain, t
 	@SUITE=forky tools/keep_ownership.sh tools/test_fresh.sh \
 		"make lab && make test ARGS='$(ON_NEWEST_PYTHON)' && tools/test_install.sh"
 
+part-installed: ## The README's installation under the units: etcd, a hook and a restart
+	@$(MAKE) test-slow ARGS="-m 'not extended' tests/year"
+
 # These do not run in .ci/run.
+
+part-year: ## One installation through the events of a year (EVENTS="idle_days a_new_address" for some)
+	@tools/keep_ownership.sh tools/setup_conda.sh other-python python=3.12
+	@PYTEST_ADDOPTS="--reruns 0 -s" $(MAKE) test-slow ARGS="-m extended tests/year"
 
 part-extended: ## Long variants of the slow tests, every scenario's page and every task
 	@$(MAKE) test-slow ARGS="$(PARALLEL_SLOW) -m 'extended and not new_etcd' tests/e2e tests/faults"

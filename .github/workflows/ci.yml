@@ -41,6 +41,8 @@ jobs:
           - simulate
           - package
           - newest-python
+          - installed
+          - year
           - extended
           - extended-containers
           - extended-release

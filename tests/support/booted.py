@@ -1,8 +1,8 @@
 """Machines that boot: systemd is process 1 of a container, and an ordinary user has sudo.
 
 A machine has this machine's /usr, read-only, and a disk of its own for everything else. Its network
-is that of a `Site`, which reaches nothing outside. The user has the wheel in `~/strongroom`, as
-after the README's installation. Needs root, systemd-nspawn and sudo.
+is that of a `Site`, which reaches nothing outside. Given a venv, the user has it in `~/strongroom`,
+as after the README's installation. Needs root, systemd-nspawn and sudo.
 """
 
 import contextlib
@@ -19,6 +19,7 @@ from typing import Final
 import pytest
 
 from tests.support.etcd_cluster import need_etcd
+from tests.support.faketime import need_faketime
 from tests.support.machines import RUN_TIMEOUT_S, Machine, Site
 from tests.support.processes import children_of
 from tests.support.running import wait_until
@@ -44,29 +45,67 @@ for tree in /sys/fs/cgroup /sys/fs/cgroup/systemd /sys/fs/cgroup/unified; do
     fi
 done
 exec setpriv --pdeathsig TERM systemd-nspawn --quiet --register=no --keep-unit --console=passive \
-    --link-journal=no --resolv-conf=off --timezone=off --capability=CAP_IPC_LOCK --bind-ro=/usr \
+    --link-journal=no --resolv-conf=off --timezone=off --capability=CAP_IPC_LOCK \
     "$@" --boot systemd.unit=multi-user.target systemd.mask=console-getty.service \
     systemd.show_status=no
 """
+_WITH_CALENDAR: Final = """
+import os, select, sys, time
+if os.environ.pop("LD_PRELOAD", None):
+    time.sleep = lambda seconds: select.select([], [], [], seconds) and None
+elif any(word.endswith(("bin/strongroom", "bin/strongroom-agent")) for word in sys.orig_argv):
+    os.execve(sys.executable, sys.orig_argv, os.environ | dict(
+        LD_PRELOAD="/usr/local/faketime.so", FAKETIME_TIMESTAMP_FILE="/etc/calendar",
+        FAKETIME_CACHE_DURATION="1", FAKETIME_DONT_FAKE_MONOTONIC="1", FAKETIME_DISABLE_SHM="1",
+        FAKETIME_FORCE_MONOTONIC_FIX="0", NO_FAKE_STAT="1",
+    ))
+"""
+"""Debian's Python runs this at its start, whatever the environment, so the units and sudo stay as
+they are. libfaketime fails Python's own `sleep`."""
 
 
 class BootedMachine:
     """One machine; `disk` is its root directory, as the tests see it."""
 
-    def __init__(self, network: Machine, venv: Path) -> None:
+    def __init__(self, network: Machine, venv: Path | None = None) -> None:
         self.name = network.name
         self.disk = network.home / network.name
         self._network = network
         self._group = f"strongroom-{network.home.name}-{network.name}"
         self._container: subprocess.Popen[bytes] | None = None
         self._init = 0
+        self.home = self.disk / HOME.lstrip("/")
+        self.usr_changes = self.disk / "usr-changes"
+        """If it exists, it lies over /usr from the next boot on."""
         self._write_system()
-        self._install_for_user(venv)
+        self._create_home(venv)
+
+    @property
+    def address(self) -> str:
+        return self._network.address
+
+    def lease(self, address: str) -> None:
+        """Replace the address by one with a lifetime, as a DHCP client does."""
+        lifetime = "valid_lft 86400 preferred_lft 86400"
+        self._network.ok(f"ip address flush eth0; ip address add {address}/24 dev eth0 {lifetime}")
+        self._network.address = address
+
+    def set_calendar(self, days: int) -> None:
+        """Give Strongroom's programs the real date plus `days`. Call it first before they start."""
+        (self.disk / "etc/calendar.new").write_text(f"{days:+}d\n")
+        (self.disk / "etc/calendar.new").replace(self.disk / "etc/calendar")
+        settings = self.disk / "etc" / Path("/usr/bin/python3").resolve().name
+        if not settings.exists():
+            shutil.copy(need_faketime(), self.disk / "local/faketime.so")
+            settings.mkdir()
+            (settings / "sitecustomize.py").write_text(_WITH_CALENDAR)
 
     def boot(self) -> None:
         """Start systemd, and wait until it has started the enabled units."""
         words = ["nsenter", f"--target={self._network.holder.pid}", "--net", "--mount"]
         words += ["sh", "-c", _BOOT, self._group, f"--directory={self.disk}"]
+        changed = f"--overlay-ro=/usr:{self.usr_changes}:/usr"
+        words += [changed if self.usr_changes.exists() else "--bind-ro=/usr"]
         words += [f"--bind={self.disk}/local:/usr/local"]
         if sys.base_prefix != "/usr":
             words += [f"--bind-ro={sys.base_prefix}"]
@@ -135,24 +174,32 @@ class BootedMachine:
         for name, text in (_FILES | own).items():
             (self.disk / "etc" / name).write_text(f"{text.strip()}\n")
 
-    def _install_for_user(self, venv: Path) -> None:
-        home = self.disk / HOME.lstrip("/")
+    def _create_home(self, venv: Path | None) -> None:
+        home = self.home
         home.mkdir(mode=0o700, parents=True)
-        subprocess.run(["cp", "-a", venv, home / "strongroom"], check=True)
+        if venv is not None:
+            subprocess.run(["cp", "-a", venv, home / "strongroom"], check=True)
         for script in home.glob("strongroom/bin/strongroom*"):
             script.write_text(script.read_text().replace(str(venv), f"{HOME}/strongroom"))
         subprocess.run(["chown", "-hR", f"{UID}:{UID}", home], check=True)
 
 
 @contextlib.contextmanager
-def booted_machines(venv: Path, **addresses: str) -> Iterator[list[BootedMachine]]:
-    """Boot a machine for each name; `venv` is one of `install_wheel`."""
+def bootable_site() -> Iterator[Site]:
+    """Give an empty site for machines that boot, or skip the test."""
     if not (shutil.which("systemd-nspawn") and shutil.which("sudo")):
         pytest.skip("no systemd-nspawn or no sudo; run tools/install_test_packages.sh")
     with contextlib.ExitStack() as stack:
         stack.callback(os.umask, os.umask(0o022))
         site = Site(Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="sr-"))))
         stack.callback(site.close)
+        yield site
+
+
+@contextlib.contextmanager
+def booted_machines(venv: Path, **addresses: str) -> Iterator[list[BootedMachine]]:
+    """Boot a machine for each name; `venv` is one of `install_wheel`."""
+    with bootable_site() as site, contextlib.ExitStack() as stack:
         machines = [BootedMachine(site.add(*entry), venv) for entry in addresses.items()]
         for machine in machines:
             stack.callback(machine.power_off)

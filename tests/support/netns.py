@@ -61,16 +61,24 @@ def enter_own_network() -> None:
 @contextmanager
 def own_loopback() -> Iterator[None]:
     """Give this thread, and the processes that it starts, a network that has only loopback."""
-    before = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
-    try:
+    with network_of("thread-self"):
         _unshare()
+        _run(["ip", "link", "set", "lo", "up"])
+        yield
+
+
+@contextmanager
+def network_of(pid: int | str) -> Iterator[None]:
+    """Move this thread, and the processes that it starts, into a process's network, and back."""
+    with (
+        Path("/proc/thread-self/ns/net").open("rb") as before,
+        Path(f"/proc/{pid}/ns/net").open("rb") as network,
+    ):
+        assert _libc.setns(network.fileno(), CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
         try:
-            _run(["ip", "link", "set", "lo", "up"])
             yield
         finally:
-            assert _libc.setns(before, CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
-    finally:
-        os.close(before)
+            assert _libc.setns(before.fileno(), CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
 
 
 @dataclass(slots=True)
