@@ -2,6 +2,7 @@
 
 import base64
 import json
+import re
 
 import pytest
 
@@ -45,6 +46,7 @@ def test_a_failed_creation_can_be_completed_and_then_rotates_a_redis_password(us
         assert "there is no hook 'party'" in errors
         assert "user web is disabled" in errors
         assert "secret db stays" in errors
+        assert "deleting the only copy of the password that hook party set for db" in errors
         assert redis_admits(server, "web", (user.home / "new").read_text())
         assert not redis_admits(server, "web", (user.home / "old").read_text())
 
@@ -54,8 +56,17 @@ def test_an_ordinary_account_uses_a_program_in_its_own_directory(user):
     hook.parent.mkdir(mode=0o700)
     hook.write_text(f"#!/bin/sh\ncat >{user.home}/last-call\n")
     hook.chmod(0o700)
-    code, errors = run_dev(user, CREATE + DELIVER, ORDINARY, ("--hook-directory", "hooks"))
+    others = """
+        echo known | strongroom secret create known
+        strongroom secret update known --generate password --hook party
+        strongroom secret create plain --generate password
+        strongroom secret rotate plain --generate password
+        strongroom secret create fresh --generate password --hook party
+    """
+    flags = ("--hook-directory", "hooks")
+    code, errors = run_dev(user, others + CREATE + DELIVER, ORDINARY, flags)
     assert code == 0, errors
+    assert re.findall(r"deleting the only copy .* for (\w+);", errors) == ["db", "fresh"]
     call = (user.home / "last-call").read_bytes()
     assert json.loads(call)["action"] == "retire"
     assert base64.b64encode((user.home / "old").read_bytes()) in call

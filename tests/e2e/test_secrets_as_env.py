@@ -1,5 +1,7 @@
 """From a `.env` file to a program's variables, in each mode of `strongroom dev`."""
 
+import os
+
 import pytest
 
 from tests.support.dev import NO_NAMESPACES, ORDINARY, STRONGROOM, new_user
@@ -30,12 +32,14 @@ def test_program_gets_what_was_just_imported_and_ends_with_its_files(tmp_path, r
     """`cat` ends only when the shell's child has ended too."""
     script = """
 import A=first
-run printenv A
+run printenv A HOME
+run --env HOME=/ printenv HOME
 import A=second b=new
 { run -- sh -c 'echo $A $b; sleep 600; echo late' || echo $?; } |
     { head -n 1; strongroom service rm shop >&2; cat; }
 """
-    assert words_of(tmp_path, rights, script) == ["first", "second", "new", "75"]
+    home = str(tmp_path) if rights or os.geteuid() else "/"
+    assert words_of(tmp_path, rights, script) == ["first", home, "/", "second", "new", "75"]
 
 
 @pytest.mark.extended

@@ -23,6 +23,7 @@ from strongroom.cluster.client.output import ExitCode, complain, warn
 from strongroom.cluster.features.dev import kernel
 from strongroom.cluster.features.dev.cluster import DevCluster, DevSettings
 from strongroom.cluster.features.dev.directory import create_directory, remove_directory
+from strongroom.cluster.features.dev.hook_passwords import warn_of_hook_passwords
 from strongroom.cluster.features.dev.processes import STOP_TIMEOUT_S, end_descendants, prepare_child
 from strongroom.cluster.features.dev.shell import build_environment, link_programs, prepare_shell
 from strongroom.cluster.protocol import job_control
@@ -98,6 +99,7 @@ def _run_supervisor(
             _start_interruptibly(cluster, watched)
             announce(cluster)
             code = _run_command(parent, cluster, command, watched, stops)
+            warn_of_hook_passwords(cluster.directory)
     except _Stopped as stopped:
         code = _SIGNALLED + stopped.number
     except Exception as error:  # noqa: BLE001  # the top level of this process

@@ -1,0 +1,42 @@
+"""Names the passwords that outlive a dev cluster: those that a hook set at a server."""
+
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from strongroom.cluster.client.connection import Connection
+from strongroom.cluster.client.context_files import ContextFiles, Settings
+from strongroom.cluster.client.output import warn
+from strongroom.cluster.protocol import dev_paths
+from strongroom.cluster.protocol.api.secrets import Secret, list_secrets
+from strongroom.cluster.protocol.errors import ClusterError
+from strongroom.cluster.system import Clock, Entropy
+
+_TIMEOUT_S: Final = 3.0
+
+
+def warn_of_hook_passwords(directory: Path) -> None:
+    """Warn of each such password. A dead manager or a closed terminal must not stop the cleanup."""
+    with suppress(ClusterError, OSError):
+        files = ContextFiles(Settings(directory / dev_paths.CONTEXTS, None))
+        connection = Connection(files, files.load(dev_paths.CONTEXT), Clock(), Entropy())
+        listed = connection.send_to(connection.endpoints, list_secrets(), timeout_s=_TIMEOUT_S)
+        for secret in listed["secrets"]:
+            if hook := _find_setting_hook(secret):
+                warn(
+                    f"deleting the only copy of the password that hook {hook} set for "
+                    f"{secret['name']}; if you keep that server, set a new password there as its "
+                    "administrator"
+                )
+
+
+def _find_setting_hook(secret: Secret) -> str:
+    """Return the hook that set the primary version, or ""."""
+    rotation = secret["rotation"]
+    if rotation is None:
+        return ""
+    primary = next(version for version in secret["versions"] if version["state"] == "primary")
+    # If the last rotation failed, an earlier one may have succeeded.
+    is_earlier = primary["number"] == rotation.get("previous") and primary["number"] > 1
+    is_generated = primary["number"] == rotation.get("version") or is_earlier
+    return rotation.get("hook", "") if is_generated and not primary.get("imported") else ""
