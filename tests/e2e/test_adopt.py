@@ -9,6 +9,7 @@ import pytest
 
 from strongroom.cluster.cli.main import main
 from strongroom.cluster.features.adopt import command, project, storing
+from strongroom.cluster.features.adopt.engine import Image
 from tests.support.command_line import admin_shell
 from tests.support.config_readers import path_with_compose
 from tests.support.running import running_cluster
@@ -234,3 +235,42 @@ def test_the_script_follows_a_url_that_is_changed_in_both_files(admin, agent, ru
     admin.ok("service", "update", "site-feeds", "--health-none", "--detach")
     assert run(*apply)[0] == 0
     assert b"@db/third" in agent.read("site-feeds", "with-secrets")
+
+
+@pytest.mark.parametrize("state", ["new", "adopted", "edited"])
+def test_wrappers_get_a_new_volume_that_restarts_them(run, tmp_path, monkeypatch, state):
+    monkeypatch.setattr(command, "inspect_image", lambda _: Image(("app",), (), (), has_shell=True))
+    shop = write_project(tmp_path / f"restart-{state}")
+    override = shop / "compose.override.yaml"
+
+    def add_wrapper(name):
+        with (shop / "compose.yaml").open("a") as file:
+            file.write(f"  {name}: {{image: app, environment: {{TOKEN: c4n4ry-{name}}}}}\n")
+
+    def apply(*flags):
+        code, said = run("compose", "adopt", shop, "--apply", "--json", *flags)
+        assert code == 0, said
+        return json.loads(said)
+
+    def find_restarting():
+        config = subprocess.check_output(["docker-compose", "config", "--format=json"], cwd=shop)
+        resolved = json.loads(config)
+        mounted = (service["volumes"][0]["source"] for service in resolved["services"].values())
+        options = {name: resolved["volumes"][name]["driver_opts"] for name in mounted}
+        return {name for name in options if options[name].get("on-change-restart") == "true"}
+
+    add_wrapper("web")
+    if state != "new":
+        apply()
+        assert find_restarting() == set()
+    if state == "edited":
+        override.write_text(override.read_text().replace('"web":\n', '"web":\n    hostname: my\n'))
+    assert "--engine-socket" in " ".join(apply("--restart-on-change")["notes"])
+    assert find_restarting() == {"web-strongroom-restart"}
+    assert apply("--restart-on-change")["result"] == apply()["result"] == "unchanged"
+    if state == "edited":
+        assert "hostname: my" in override.read_text()
+    else:
+        add_wrapper("job")
+        apply()
+        assert find_restarting() == {"web-strongroom-restart", "job-strongroom-restart"}

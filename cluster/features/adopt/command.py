@@ -56,6 +56,11 @@ from strongroom.cluster.features.adopt.report import (
     list_rows,
     print_report,
 )
+from strongroom.cluster.features.adopt.restarts import (
+    list_restart_notes,
+    patch_restarts,
+    with_restarts,
+)
 from strongroom.cluster.features.adopt.rotation import Rotation, list_rotations
 from strongroom.cluster.features.adopt.storing import (
     Objects,
@@ -88,6 +93,10 @@ def _check_flags(args: Namespace) -> None:
         raise InvalidRequest("--backup, its key and --application-works go with --remove-originals")
     if args.remove_originals and (args.include or args.exclude or args.secret_name or args.prefix):
         raise InvalidRequest("corrections go with the plan and --apply; leave them out here")
+    if args.remove_originals and args.restart_on_change:
+        raise InvalidRequest(
+            "--restart-on-change goes with the plan and --apply; leave it out here"
+        )
     for _, name in args.secret_name:
         check_name(name)
 
@@ -109,15 +118,19 @@ class _Run:
         self._renewal = renewal = plan_renewal(
             project, resolved, self._repair.adoption, self._repair.override, inspect_image
         )
+        restarting = self._add_restarts(renewal.adoption)
+        renewal.override = patch_restarts(renewal.override, renewal.adoption, restarting)
         merges, notes = find_merges(self._before.moves, corrections.names, dict(args.secret_name))
         self._notes = [*renewal.notes, *notes]
-        self._updated = merge_secrets(renewal.adoption, merges)
+        self._updated = merge_secrets(restarting, merges)
         """What earlier runs moved, after the repair, the renewal and the merges."""
         self._has_updates = bool(self._repair.findings) or self._updated != self._before
         corrected = replace(self._updated, corrections=corrections)
         self._plan = make_plan(resolved, corrected, inspect_image)
         if self._has_updates and self._is_edited:
             self._plan = self._plan_without_new()  # their refusal must not hold up the updates
+        self._plan.adoption = self._add_restarts(self._plan.adoption)
+        self._notes += list_restart_notes(self._before, self._plan.adoption)
         self._plan.merges = merges
         self._plan.repaired = self._repair.wrapped
         self._originals = {
@@ -205,6 +218,11 @@ class _Run:
         """Say which credentials to change, in a run that prints no notes."""
         for finding in self._repair.findings:
             warn(finding)
+
+    def _add_restarts(self, adoption: Adoption) -> Adoption:
+        if not adoption.moves or not (adoption.restarts or self._args.restart_on_change):
+            return adoption
+        return with_restarts(adoption, mapping(self._resolved.configuration, "volumes"))
 
     def _note_additions(self, objects: Objects | None) -> bool:
         """Note what the objects of earlier runs lack; return whether there is anything."""

@@ -56,6 +56,11 @@ def add_adopt(verbs: Verbs) -> None:
         help="check the containers and the backup, then remove the moved values from the "
         "project's files",
     )
+    verb.add_switch(
+        "--restart-on-change",
+        help="restart each container that has a wrapper when its secrets change; also for an "
+        "adopted project; the agent needs --engine-socket",
+    )
     _add_corrections(verb)
     _add_evidence(verb)
     add_labels(verb, help_text="set a label on the new secrets, configs and services")

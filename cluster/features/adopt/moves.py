@@ -13,6 +13,7 @@ SHELL_FILE: Final = "strongroom.sh"
 """The file in the volume that gives a shell the values."""
 EXEC_FILE: Final = "with-secrets"
 """The script in the volume that runs any command with the moved variables."""
+RESTART_OPTION: Final = "on-change-restart"
 WORD_FIELDS: Final = ("entrypoint", "command", "healthcheck")
 
 
@@ -86,11 +87,13 @@ class Move(Struct, frozen=True, omit_defaults=True):
     """Those of `WORD_FIELDS` that a repair copied from the user's edits of the override."""
     scripts_read_values: bool = False
     """Whether a script of `sh -c` has variables; release 0.3.0 pasted the values into it."""
+    restarts: bool = False
+    """Whether its volume has `RESTART_OPTION`."""
 
     @property
     def volume(self) -> str:
         """The volume's name in the compose file."""
-        return f"{self.service}-strongroom"
+        return f"{self.service}-strongroom{'-restart' if self.restarts else ''}"
 
     def words(self, field: str) -> tuple[Text, ...]:
         """Return the words of one of `WORD_FIELDS` that the override replaces."""
@@ -190,6 +193,8 @@ class Adoption(Struct, frozen=True, omit_defaults=True):
     """The value of the label on this project's secrets, configs and services."""
     corrections: Corrections = Corrections()
     moves: tuple[Move, ...] = ()
+    restarts: bool = False
+    """Whether a run had `--restart-on-change`."""
 
 
 def inserts_of(text: Text) -> Iterator[Insert]:

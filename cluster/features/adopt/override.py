@@ -7,7 +7,14 @@ from typing import Final
 import msgspec
 import yaml
 
-from strongroom.cluster.features.adopt.moves import Adoption, Move, Text, Variable, inserts_of
+from strongroom.cluster.features.adopt.moves import (
+    RESTART_OPTION,
+    Adoption,
+    Move,
+    Text,
+    Variable,
+    inserts_of,
+)
 from strongroom.cluster.features.adopt.scripts import SHELL, started_words
 from strongroom.cluster.features.adopt.yaml_text import (
     entries_of,
@@ -32,6 +39,8 @@ def render_override(adoption: Adoption) -> str:
     lines.append("volumes:")
     for move in adoption.moves:
         options = {"service": move.name, **move.volume_options}
+        if move.restarts:
+            options[RESTART_OPTION] = "true"
         lines += [f"  {_yaml(move.volume)}:", "    driver: strongroom"]
         lines.append(f"    driver_opts: {_yaml(options)}")
     lines += ["", "# The next line tells later runs what was moved.", _record_line(adoption)]

@@ -1,0 +1,68 @@
+"""`--restart-on-change`: a wrapper reads its values once, so its volume restarts the container.
+
+Docker never changes the options of an existing volume. The volume therefore gets a new name, and
+the next `up` creates it. Pure.
+"""
+
+import re
+from collections.abc import Container, Iterator
+
+import yaml
+from msgspec.structs import replace
+
+from strongroom.cluster.features.adopt.moves import RESTART_OPTION, Adoption, Move
+from strongroom.cluster.features.adopt.override import render_override, set_record
+from strongroom.cluster.features.adopt.yaml_text import entries_of, refusing_bad_yaml, set_entry
+from strongroom.cluster.protocol.errors import InvalidRequest
+
+
+def with_restarts(adoption: Adoption, own_volumes: Container[str]) -> Adoption:
+    """Return the adoption in which all wrappers restart, also later ones. Raises InvalidRequest."""
+    moves = tuple(replace(move, restarts=move.entrypoint is not None) for move in adoption.moves)
+    for move in moves:
+        if move not in adoption.moves and move.volume in own_volumes:
+            raise InvalidRequest(f"the project has a volume {move.volume} already; rename it")
+    return replace(adoption, moves=moves, restarts=True)
+
+
+def patch_restarts(text: str, before: Adoption, after: Adoption) -> str:
+    """Return the override with the new volumes; the user's edits stay. Raises InvalidRequest."""
+    if before == after:
+        return text
+    if text == render_override(before):
+        return render_override(after)
+    with refusing_bad_yaml():
+        for old, new in zip(before.moves, after.moves, strict=True):
+            if old != new:
+                text = _patch_volume(text, old, new)
+    return set_record(text, after)
+
+
+def _patch_volume(text: str, old: Move, new: Move) -> str:
+    volumes = entries_of(entries_of(yaml.compose(text, yaml.SafeLoader)).get("volumes"))
+    volume = entries_of(volumes.get(old.volume))
+    options = volume.get("driver_opts")
+    if "name" in volume or not isinstance(options, yaml.MappingNode):
+        raise InvalidRequest(
+            f"volume {old.volume} cannot be replaced; in the override, define it with "
+            "`driver_opts` and without `name`"
+        )
+    text = set_entry(text, options, RESTART_OPTION, '"true"')
+    return re.sub(rf"(?<![\w./-]){re.escape(old.volume)}(?![\w.-])", new.volume, text)
+
+
+def list_restart_notes(before: Adoption, after: Adoption) -> Iterator[str]:
+    """Yield what the user must know about the wrappers that begin to restart."""
+    earlier = {move.service: move for move in before.moves}
+    for move in after.moves:
+        old = earlier.get(move.service)
+        if move.restarts and not (old and old.restarts):
+            yield (
+                f"{move.service}: its volume restarts it after a rotation; it starts only if the "
+                "agent runs with --engine-socket, as that of the small cluster does"
+            )
+            if old is not None:
+                yield (
+                    f"{move.service}: its volume gets a new name; after `up`, remove the old one "
+                    f"with `docker volume rm -f {before.project}_{old.volume}`"
+                )
