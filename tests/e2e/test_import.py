@@ -46,7 +46,8 @@ def imported(shell, content, *flags):
     """Return how often each result was reported, and how often each route was asked."""
     done = shell.run("secret", "import", "-", "--verbose", "--format=json", *flags, stdin=content)
     assert done.code == 0, done
-    routes = Counter(line.split()[2].rstrip(":") for line in done.stderr.splitlines())
+    requests = (line for line in done.stderr.splitlines() if "by other means" not in line)
+    routes = Counter(line.split()[2].rstrip(":") for line in requests)
     return Counter(one["result"] for one in json.loads(done.stdout)), routes
 
 
@@ -199,7 +200,7 @@ def test_rerun_adds_what_is_new_and_leaves_the_rest(cluster, admin):
 def test_rerun_adds_what_is_new_beside_a_value_that_differs(cluster, admin):
     assert run_import(admin, "wiki", "A=1\n").code == 0
     done = run_import(admin, "wiki", "A=2\nB=1\n")
-    assert (done.code, "--rotate gives it this value" in done.stderr) == (0, True)
+    assert (done.code, "import - A --service=wiki --rotate`" in done.stderr) == (0, True)
     assert files_of(cluster, "wiki") == {"A": "wiki-a", "B": "wiki-b"}
     assert len(cluster.ok("GET", "/v1/secrets/wiki-a")["versions"]) == 1
 
@@ -236,7 +237,7 @@ def taken(admin, red):
 @pytest.mark.parametrize(
     ("service", "content", "flags", "message"),
     [
-        ("other", "API_KEY=2\nB=1\n", ("--prefix=blog-",), "--rotate gives it this value"),
+        ("other", "API_KEY=2\nB=1\n", ("--prefix=blog-",), "blog-api-key exists already"),
         ("blog-api", "KEY=2\n", ("--rotate",), "exists already, for service blog"),
         ("blog", "API_KEY=2\n", ("--prefix=x-",), "gets this file from blog-api-key"),
         ("blog", "B.=2\n", (), "no file can have its name"),

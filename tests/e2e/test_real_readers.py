@@ -3,9 +3,11 @@
 import random
 import tempfile
 from collections.abc import Iterator
+from io import StringIO
 from pathlib import Path
 
 import pytest
+from dotenv import dotenv_values
 
 from strongroom.cluster.features.imports.dotenv import read_dotenv
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -69,3 +71,30 @@ def test_import_reads_each_accepted_line_as_compose_does(seed, directory) -> Non
     text = start + "".join(lines)
     imported = {entry.key: entry.value.reveal().decode() for entry in read_dotenv(text)}
     assert imported == read_by_compose(text.encode(), directory)
+
+
+def test_import_warns_of_each_value_that_python_dotenv_reads_differently(seed) -> None:
+    draw = random.Random(seed)
+    pieces = [
+        *"$\\\\'\" #{}`nrtx0ä",
+        "$$",
+        "$A",
+        "${A}",
+        "${A:-d}",
+        "${EMPTY:-d}",
+        "${A+o}",
+        "${B}",
+    ]
+    agreed = 0
+    for _ in range(3000):
+        quote = draw.choice(["", '"', "'"])
+        value = "".join(draw.choices(pieces, k=draw.randint(1, 4)))
+        text = f"A=a\nEMPTY=\nB=b$$\nV={quote}{value}{quote}\n"
+        try:
+            (entry,) = read_dotenv(text, ["V"])
+        except InvalidRequest:
+            continue
+        if not entry.ambiguity:
+            assert dotenv_values(stream=StringIO(text))["V"] == entry.value.reveal().decode(), text
+            agreed += 1
+    assert agreed > 500

@@ -37,12 +37,21 @@ def add_verbs(verbs: Verbs) -> None:
         help="only show what would be imported; does not check your permissions, or names that "
         "other teams use",
     )
-    imported.add_switch("--rotate", help="rotate existing secrets to the values in the file")
+    imported.add_switch(
+        "--rotate",
+        help="rotate existing secrets to the values in the file, also those that were rotated "
+        "since the last import; name the KEYs that you changed",
+    )
     imported.add_argument(
         "--service",
         metavar="NAME",
         help="also create or extend this service, with each file named as its variable, and wait "
         "for its nodes; see `strongroom-agent exec --secrets-as-env`",
+    )
+    imported.add_switch(
+        "--templates",
+        help="with --service: store an entry that uses another, such as URL=...${PASSWORD}..., as "
+        "a template that follows the other's rotations; also converts an earlier import",
     )
     imported.add_argument(
         "--prefix",

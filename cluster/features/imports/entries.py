@@ -15,6 +15,14 @@ STORE_WHOLE_FILE: Final = "store the file as one value with `strongroom secret c
 _JSON_SPACE: Final = re.compile(r"[ \t\r\n]*")
 
 
+class Expansion(NamedTuple):
+    """The bytes of a value that a variable of its file stands for."""
+
+    key: str
+    start: int
+    end: int
+
+
 class Entry(NamedTuple):
     """A value with its name in the file, and where it is: "line 3"."""
 
@@ -28,7 +36,11 @@ class Entry(NamedTuple):
     confined_to: tuple[str, ...] = ()
     """The constraints of a secret from `backup export`."""
     field: str = ""
-    """Of a Kubernetes Secret: the key without the Secret's name."""
+    """Its file, if not `key`: a Kubernetes key without the Secret's name, or a template's part."""
+    expansions: tuple[Expansion, ...] = ()
+    """From left to right; each is followed by those inside it."""
+    ambiguity: str = ""
+    """What in the value other common readers of the format take for something else."""
 
     @property
     def target(self) -> str:

@@ -23,7 +23,13 @@ class Stored:
     def __init__(self, manager: Canned, **secrets: str) -> None:
         self._manager = manager
         self.ids = {name.replace("_", "-"): [one] for name, one in secrets.items()}
-        self.own = [{"state": "primary", "created_by": f"spiffe://{TRUST_DOMAIN}/operator/alice"}]
+        self.own = [
+            {
+                "number": 1,
+                "state": "primary",
+                "created_by": f"spiffe://{TRUST_DOMAIN}/operator/alice",
+            }
+        ]
         self.hooks: dict[str, str] = {}
         manager.on("GET /v1/secrets", lambda _: (200, {"secrets": self._listed()}))
         manager.on("POST /v1/secrets", self._create)
@@ -110,7 +116,8 @@ def test_existing_secrets_are_replaced_only_on_request(
     stored = Stored(manager, db_password="a" * 26)
     done = run("secret", "import", "-", stdin=ENV)
     assert done.code == 1
-    assert "line 1: db-password exists already; --rotate gives it this value" in done.err
+    assert "line 1: db-password exists already" in done.err
+    assert "`strongroom secret import - DB_PASSWORD API_KEY --rotate`" in done.err
     assert "nothing was imported" in done.err
     assert stored.writes() == []
     done = run("secret", "import", "-", "--rotate", "--format", "json", stdin=ENV)

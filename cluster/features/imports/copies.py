@@ -1,0 +1,74 @@
+"""Finds entries that contain another entry's secret, and so would miss its rotations. Pure."""
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import Final
+
+from strongroom.cluster.features.imports.entries import Entry
+from strongroom.cluster.features.imports.patterns import Needle, find_embedded, looks_secret
+from strongroom.cluster.features.imports.templates import is_part_of
+
+_SEARCHED_BYTES: Final = 2048
+"""Of each value. Every pair of entries is compared, and URLs are shorter."""
+_SHORTEST: Final = 4
+_UNIQUE_LENGTH: Final = 12
+"""A shorter password may also be a user or a host, so only its context makes it a copy."""
+
+
+def find_copies(entries: Sequence[Entry], attached: Collection[str]) -> Iterator[tuple[Entry, str]]:
+    """Yield each entry that contains another's secret, with the other's key.
+
+    `attached`: keys that the service has from earlier imports.
+    """
+    texts = {
+        entry.key: _read_start(entry) for entry in entries if not is_part_of(entry.key, entry.field)
+    }
+    needles = {
+        key: Needle(text, is_word=len(text) < _UNIQUE_LENGTH)
+        for key, text in texts.items()
+        if _SHORTEST <= len(text) < _SEARCHED_BYTES // 2 and looks_secret(key, text)
+    }
+    # Of equal values, the first is the original.
+    originals = {
+        spelling: key
+        for key, needle in reversed(needles.items())
+        for spelling in needle.spellings()
+    }
+    for entry in entries:
+        text = _read_start(entry)
+        keys = [key for key in _find_expanded(entry, text) if key in texts or key in attached]
+        keys += [
+            key
+            for spelling, key in originals.items()
+            if spelling in text and key != entry.key and needles[key].is_in(text, entry.key)
+        ]
+        yield from ((entry, key) for key in dict.fromkeys(keys))
+
+
+def _read_start(entry: Entry) -> str:
+    return entry.value.reveal()[:_SEARCHED_BYTES].decode(errors="surrogateescape")
+
+
+def _find_expanded(entry: Entry, text: str) -> Iterator[str]:
+    """Yield the variables in an entry that look secret, or stand in the place of a password."""
+    if not entry.expansions:
+        return
+    passwords = {text[found.start : found.end] for found in find_embedded(text)}
+    value = entry.value.reveal()
+    for key, start, end in entry.expansions:
+        inserted = value[start : min(end, start + _SEARCHED_BYTES)].decode(errors="replace")
+        if inserted in passwords or looks_secret(key, inserted):
+            yield key
+
+
+def describe_copy(entry: Entry, key: str, *, has_service: bool) -> str:
+    """Return the warning about a copy, with its repair."""
+    repair = "import with --templates" + ("" if has_service else " and --service NAME")
+    if all(expansion.key != key for expansion in entry.expansions):
+        repair = (
+            f"in a .env file, write ${{{key}}} in its place and {repair}, or see "
+            "docs/how-to/secrets.md#a-secret-inside-a-config-file"
+        )
+    return (
+        f"{entry.where}: {entry.key} contains a copy of {key}, which keeps the old value after a "
+        f"rotation; {repair}"
+    )
