@@ -19,7 +19,8 @@ from dataclasses import replace
 from typing import Final
 
 from strongroom.agent.identity import AgentIdentity, DataDirectory, check_leaf
-from strongroom.agent.joining import read_reply
+from strongroom.agent.joining import load_join_addresses, read_reply
+from strongroom.agent.manager_addresses import ReachedAddresses
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.pki.trust_bundle import ProvenCluster
 from strongroom.cluster.protocol.api import enrolment as api
@@ -51,7 +52,8 @@ class TrustHandover:
         old = self._data.fetch_identity()
         self._data.prepare()
         self._next.prepare()
-        cluster = ProvenCluster.prove(addresses or old.join_addresses, token.root_digest)
+        addresses = addresses or load_join_addresses(old, self._data)
+        cluster = ProvenCluster.prove(addresses, token.root_digest)
         if cluster.trust_domain != old.id.trust_domain:
             raise PermissionDenied(
                 f"the token is of {cluster.trust_domain}, but this node belongs to "
@@ -59,6 +61,7 @@ class TrustHandover:
             )
         with self._next.locked("another `strongroom-agent trust` is running; wait for it"):
             identity, incarnation = self._fetch_certificate(cluster, token, old)
+            ReachedAddresses(self._data).save_joined(cluster.addresses[0], identity)
             self._next.save_highest(RevisionPair(*incarnation, 0))
             self._next.save_identity(identity)
             self._next.settle_request()

@@ -211,7 +211,10 @@ async def test_nodes_are_counted_and_their_faults_reported(founded: Founded) -> 
     assert shown["nodes"] == {"unknown": 1, "ready": 2, "down": 1}
     found = await findings(founded)
     assert [why for why, level in found.items() if level == "unhealthy"] == [
-        "nodes down: 1 (down); see `strongroom node ls`"
+        (
+            "nodes down: 1 (down); see `strongroom node ls`; if the managers have new addresses, "
+            "run `sudo strongroom setup --manager HOST` on the node"
+        )
     ]
     assert await unhealthy(founded, RED) == ["nodes down: 1; an admin sees which"]
     assert len([why for why in found if "weakly protected" in why]) == 1
