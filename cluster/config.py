@@ -57,6 +57,9 @@ class Config:
     health checks. It needs no client certificate."""
     peer_listen: Address = _PEER
     """The listen address for etcd's traffic between managers."""
+    peers: tuple[str, ...] = ()
+    """After most managers have moved: the new hosts of the others, separated by commas, with a port
+    where it differs from that of `peer_listen`. Needed for one start only."""
     metrics_listen: Address | None = None
     """A loopback address for /metrics, /healthz and /readyz, which every local user can read, also
     while the manager is locked. Without it, metrics are served on 7443 only."""
@@ -227,6 +230,19 @@ def _host(text: str) -> str:
         return text
 
 
+def _peers(text: str) -> tuple[str, ...]:
+    """Return the addresses in a list; each may lack its port."""
+    peers = tuple(peer.strip() for peer in text.split(","))
+    try:
+        for peer in peers:
+            _host(Address.parse(peer, _PEER.port).host)
+    except InvalidRequest:
+        raise InvalidRequest(
+            "peers takes the hosts of the other managers, such as 10.1.0.2,10.1.0.3"
+        ) from None
+    return peers
+
+
 def _hook_timeout(text: str) -> float:
     """Return seconds; a plain number counts seconds."""
     found_s = _named("hook_timeout_s", duration_s, text)
@@ -297,6 +313,7 @@ def _command(key: str, text: str) -> tuple[str, ...]:
 _READERS: Final[Mapping[str, Callable[[str], object]]] = {
     "name": check_name,
     "advertise": _host,
+    "peers": _peers,
     "metrics_listen": _loopback,
     "allow_untested_etcd": _minor_version,
     "unlock_command": partial(_command, "unlock_command"),

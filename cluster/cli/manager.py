@@ -92,6 +92,7 @@ _SETTINGS = (
         "HOST:PORT",
         "address for etcd traffic between managers (default: 0.0.0.0:7445)",
     ),
+    ("peers", "HOST,HOST", "after most managers have moved: the new hosts of the others"),
     ("metrics-listen", "HOST:PORT", "loopback address for metrics and health (default: none)"),
     ("etcd", "PATH", "the etcd program (default: the one on PATH)"),
     ("allow-untested-etcd", "VERSION", "allow this untested minor version of etcd, such as 3.7"),

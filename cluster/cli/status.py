@@ -10,6 +10,7 @@ from strongroom.cluster.client.output import ExitCode, cell, print_json, print_t
 from strongroom.cluster.client.summaries import list_api_addresses
 from strongroom.cluster.protocol.api import status as api
 from strongroom.cluster.protocol.api.managers import Unlocking
+from strongroom.cluster.protocol.fallback_addresses import MOVED_MAJORITY_ADVICE
 
 if TYPE_CHECKING:
     from strongroom.cluster.protocol.api.admin import LocalStatus
@@ -74,6 +75,8 @@ def _print_local(status: "LocalStatus") -> None:
         say(f"no key yet   {cell(status['not_unlocked_because'])}")
     if state == "locked":
         say("run `strongroom unlock` on this machine")
+    elif state == "starting":
+        say(f"if it waits for a quorum, unlock the other managers; {MOVED_MAJORITY_ADVICE}")
     elif state == "empty":
         say("run `strongroom init` to create a cluster, or `strongroom join` to add it to one")
     if (cluster := status.get("cluster")) is not None:

@@ -33,7 +33,7 @@ from strongroom.cluster.pki.audit_statement import AuditStatement, sign
 from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
 from strongroom.cluster.pki.renewal import renew_at
 from strongroom.cluster.pki.tls import LiveContext, client_context, key_id_of, server_context
-from strongroom.cluster.protocol.errors import ClusterError, Unavailable
+from strongroom.cluster.protocol.errors import ClusterError, Conflict, Unavailable
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_2
@@ -200,12 +200,30 @@ class ManagerCertificate:
             return
         try:
             if self.membership is not None:
-                await self.membership.move(stored.record.peer_address, now.peer)
+                await self._move_member(self.membership, stored.record.peer_address)
             await self._renew(now)
         except ClusterError as error:
             log.warning("manager.address_not_recorded", address=now.api, reason=error.message)
             raise
         log.info("manager.moved", before=stored.record.api_address, address=now.api)
+
+    async def _move_member(self, membership: EngineMembership, recorded: str) -> None:
+        """Give this manager's member its configured address. Raises Conflict while it is taken."""
+        config = self.config
+        # By name: after an interrupted move, another member may have the recorded address.
+        named = [member for member in await membership.members() if member.name == config.name]
+        old = named[0].peer_address if len(named) == 1 else recorded
+        try:
+            await membership.move(old, config.peer_address)
+        except Conflict:
+            # Managers that have exchanged addresses would wait for each other. etcd compares
+            # addresses as text, so a port with a leading zero frees the old one, and connects.
+            host, _, port = config.peer_address.rpartition(":")
+            interim = f"{host}:{port.zfill(5)}"
+            if config.peers and old != interim:
+                await membership.move(old, interim)
+            self.wake()  # `run` tries again after `RETRY_S`
+            raise
 
     async def _follow_unlocking(self) -> None:
         """Record what gives this manager its unlock key, if that changed. Raises ClusterError."""

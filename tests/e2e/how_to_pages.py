@@ -23,6 +23,7 @@ MACHINE_ONLY: Final = {
 """Commands that set up the machine itself, and what does the same where it may be changed."""
 ELSEWHERE: Final = {
     ("managers#the-majority-is-lost-for-good", "strongroom"): "tests/e2e/test_lost_quorum.py",
+    ("managers#most-managers-have-new-addresses", ""): "tests/year/test_year.py",
     ("audit", "strongroom audit archives"): "tests/simulation/test_audit_trim.py",
     ("audit", "strongroom audit export old.jsonl"): "tests/simulation/test_audit_trim.py",
     (

@@ -25,7 +25,7 @@ from strongroom.agent.session.lease import LeaseFile
 from strongroom.cluster.api.bodies import decode_body, validated_type
 from strongroom.cluster.api.openapi import declared_operations
 from strongroom.cluster.control.rules import versions
-from strongroom.cluster.engine.etcd_membership import voters_in
+from strongroom.cluster.engine.etcd_membership import parse_view
 from strongroom.cluster.features.audit_reports import routes as routes_audit
 from strongroom.cluster.manager import migration
 from strongroom.cluster.pki import audit_statement
@@ -230,7 +230,7 @@ TARGETS: Final = (
     Target("lapsed", on_file(_lapsed), (_LAPSED,)),
     Target("tombstone", text(migration.parse_tombstone), (_TOMBSTONE,)),
     Target(
-        "engine-members", voters_in, (_MEMBERS,), declared=(ValueError,), words=_JSON_WORDS,
+        "engine-members", parse_view, (_MEMBERS,), declared=(ValueError,), words=_JSON_WORDS,
     ),
     Target("svid", _svid, (_MOUNT,)),
     Target("signed-checkpoint", _signed_checkpoint, (_SIGNED,), words=_JSON_WORDS),
