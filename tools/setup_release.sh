@@ -45,3 +45,4 @@ install_release() { # its directory
 set_up_release 0.1.0 74c705ccfadee8ec5819b80f80721353dd7b91f4
 set_up_release 0.2.0 402e434e6913b7629c9a0a38a86eda8ebb064ba9
 set_up_release 0.3.0 6e31c195407fea5c03df11b3284a41810cbf8b58
+set_up_release 0.4.0 e9b62155406fae67644c14be587c95f7d95350cc
