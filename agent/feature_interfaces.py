@@ -71,9 +71,9 @@ class VolumeDriver:
         """Return the held containers, unless that was reported over a link already."""
         return None
 
-    def find_unsignalled(self) -> set[str]:
-        """Return the ids of the services with a container that is owed its volume's signal."""
-        return set()
+    def find_notices(self) -> dict[str, set[str]]:
+        """Return why containers do not use their present files yet, by service id."""
+        return {}
 
     def find_containers(self, _is_wanted: Callable[[str], bool], /) -> Iterable[tuple[str, str]]:
         """Return service name and id of the running containers with volumes of wanted services."""

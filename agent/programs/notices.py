@@ -18,9 +18,9 @@ from strongroom.agent.programs.starts import Start, load_stamps, load_starts
 from strongroom.agent.session.assignments import describe_versions, version_key
 from strongroom.cluster.protocol.notices import (
     OLD_ENVIRONMENT,
+    RESTART_ADVICE,
     RESTART_FAILED,
     RESTARTING,
-    SIGNAL_WAITS,
     UNDER_WAY,
     UNPROVEN,
     failure_in,
@@ -40,11 +40,11 @@ class Notices:
         run_dir: Path,
         table: MountTable,
         on_change: OnChange,
-        find_unsignalled: Callable[[], set[str]],
+        find_of_containers: Callable[[], dict[str, set[str]]],
     ) -> None:
-        """`find_unsignalled`: returns the services whose containers are owed a signal, by id."""
-        self._find_unsignalled = find_unsignalled
-        self._unsignalled: set[str] = set()
+        """`find_of_containers`: returns the notices about containers, by service id."""
+        self._find_of_containers = find_of_containers
+        self._of_containers: dict[str, set[str]] = {}
         self._run_dir = run_dir
         self._table = table
         self._on_change = on_change
@@ -57,11 +57,12 @@ class Notices:
     @property
     def restarting(self) -> set[str]:
         """The ids of the services with a program that is being restarted."""
-        return {i for i, notice in self._of_starts.items() if RESTARTING in parts_of(notice)}
+        known = {*self._of_starts, *self._of_containers}
+        return {i for i in known if RESTARTING in parts_of(self._get_notice(i))}
 
     def look(self) -> None:
         """Compare the files that programs started with to the present ones."""
-        self._unsignalled = self._find_unsignalled()
+        self._of_containers = self._find_of_containers()
         starts: dict[str, list[Start]] = {}
         for start in load_starts(self._run_dir):
             starts.setdefault(start.service_id, []).append(start)
@@ -102,7 +103,8 @@ class Notices:
         `failures_only`: for a manager that would show any notice as a failure.
         """
         news = []
-        for service_id in sorted({*self._reported, *self._of_starts, *self._on_change.owed}):
+        known = {*self._reported, *self._of_starts, *self._of_containers, *self._on_change.owed}
+        for service_id in sorted(known):
             service = self._table.get_mounted(service_id)
             if service is None:
                 self._reported.pop(service_id, None)
@@ -120,9 +122,9 @@ class Notices:
         return tuple(news)
 
     def _get_notice(self, service_id: str) -> str:
-        of_containers = SIGNAL_WAITS if service_id in self._unsignalled else ""
-        owed = self._on_change.get_notice(service_id) or of_containers
-        return join_notices(self._of_starts.get(service_id, ""), owed)
+        of_starts = self._of_starts.get(service_id, "")
+        of_containers = sorted(self._of_containers.get(service_id, set()) - {*parts_of(of_starts)})
+        return join_notices(of_starts, *of_containers, self._on_change.get_notice(service_id))
 
 
 def _describe_restarts(starts: list[Start], stamps: Mapping[str, str]) -> str:
@@ -141,7 +143,7 @@ def _describe_environments(
     stale = [start.program for start in fixed if _has_old_value(start, stamps, versions)]
     if not stale:
         return ""
-    return f"{OLD_ENVIRONMENT} {', '.join(stale)}; restart it, or use `exec --restart-on-change`"
+    return join_notices(f"{OLD_ENVIRONMENT} {', '.join(stale)}", RESTART_ADVICE)
 
 
 def _has_old_value(start: Start, stamps: Mapping[str, str], versions: Mapping[str, str]) -> bool:

@@ -36,6 +36,7 @@ from strongroom.cluster.client.output import (
 )
 from strongroom.cluster.client.rollout_report import (
     HIDDEN_SERVICE,
+    describe_failed_program,
     describe_left_behind,
     describe_no_tasks,
     describe_reach,
@@ -297,7 +298,10 @@ class _Watch:
             poll_s = DRAWN_POLL_S if self._draws else POLL_S
             if self._service and not self._has_explained:
                 poll_s = min(poll_s, EARLY_POLL_S)
-            progress = self._poll(progress, min(max(left_s, 0.0), poll_s)) or progress
+            latest = self._poll(progress, min(max(left_s, 0.0), poll_s))
+            if latest is not None and latest.get("taking_up") and self._ends_itself:
+                began_s = clock.monotonic_s()  # the managers limit this wait
+            progress = latest or progress
             if progress is not None:
                 self._print_tasks(progress)
                 if progress.get("done") is True:
@@ -398,6 +402,8 @@ def _stopped(
         return _report(args, change, progress, f"{what} is rolled back; {reason}")
     if args.format == "json":
         print_json({**change.output, "progress": progress})
+    if failure := describe_failed_program(progress):
+        return complain(f"{what} is delivered, but failed: {failure}", ExitCode.STOPPED)
     back = f", or roll it back with `strongroom rollout rollback {rollout}`"
     is_back_safe = progress.get("can_go_back") and not progress.get("before_exposed")
     match progress.get("state"):

@@ -25,6 +25,7 @@ from strongroom.cluster.client.output import (
     warn,
 )
 from strongroom.cluster.client.rollout_report import (
+    describe_failed_program,
     describe_no_tasks,
     describe_reach,
     list_missing,
@@ -136,23 +137,43 @@ def _wait(
     clock = connection.clock
     end_s = clock.monotonic_s() + args.timeout
     requested = started.get("requested_operation") or ""
+    may_extend = not (args.timeout_given or started.get("urgent"))
     progress: api.RotationStatus | None = None
     while True:
         wait_s = min(max(end_s - clock.monotonic_s(), 0.0), POLL_S)
         try:
             request = api.inspect_rotation(args.name, wait=round(wait_s, 3), operation=requested)
             progress = connection.send(request, timeout_s=wait_s + POLL_MARGIN_S)
-        except Unavailable:
-            pass
-        else:
             if is_over(progress, started):
                 return progress
+            if may_extend and _is_waiting_for_tasks(connection, started, progress):
+                end_s = clock.monotonic_s() + args.timeout
+        except Unavailable:
+            pass
         if clock.monotonic_s() >= end_s:
             return progress
         own = own_rotation(progress, started)
         step, error = (QUEUED, "") if own is None else (own.get("step"), own.get("error", ""))
         show_progress(f"{args.name}: {step} {error}")
         time.sleep(PAUSE_S)
+
+
+def _is_waiting_for_tasks(
+    connection: Connection, started: api.RotationStarted, progress: api.RotationStatus
+) -> bool:
+    """Return whether the open rotation waits for programs or groups, which the managers limit."""
+    own = rotation = own_rotation(progress, started)
+    if own is None and started.get("step") != "retire":
+        rotation = connection.send(api.inspect_rotation(started["name"])).get("rotation")
+    if rotation is None or rotation.get("step") != "confirm":
+        return False
+    if (rollout := _fetch_rollout(connection, rotation)) is None:
+        return False
+    if rollout.get("policy") is None:
+        return bool(rollout.get("taking_up"))
+    # Without a hook, `_follow_rollout` goes on to wait for the groups.
+    is_staged = own is not None and bool(own.get("hook")) and rollout.get("state") == "running"
+    return is_staged and any(one["state"] in {"pending", "released"} for one in rollout["targets"])
 
 
 def _revocation_fields(progress: api.RotationStatus | None) -> api.RotationBacklog:
@@ -228,6 +249,8 @@ def _report(
 
         warn_of_old_values(args, connection, rollout)
     if rotation.get("settled") is not True:
+        if rollout is not None and describe_failed_program(rollout):
+            return _report_missing(rotation, rollout)
         why = f"; last error: {error}" if error else ""
         if rotation.get("step") == "confirm" and (missing := _describe_missing(rotation, rollout)):
             why += f"; {missing}"
@@ -266,6 +289,9 @@ def _fetch_rollout(connection: Connection, rotation: api.Rotation) -> RolloutPro
 def _report_missing(rotation: api.Rotation, rollout: RolloutProgress) -> ExitCode:
     """Name the tasks that lack the version of a settled rotation, and return the exit code."""
     see = f"see `strongroom rollout inspect {rotation.get('rollout')}`"
+    if failure := describe_failed_program(rollout):
+        why = f"version {rotation.get('version')} is delivered, but failed"
+        return complain(f"{why}: {failure}", ExitCode.STOPPED)
     if rollout.get("state") == "failed":
         why = f"the rollout of version {rotation.get('version')} ended as failed"
         return complain(f"{why}: {rollout.get('reason')}; {see}", ExitCode.STOPPED)
@@ -287,7 +313,7 @@ def _describe_missing(rotation: api.Rotation, rollout: RolloutProgress | None) -
 def _describe_delivery(connection: Connection, name: str, rollout: RolloutProgress | None) -> str:
     if not _is_used(connection, name):
         return "stored; no service uses it yet"
-    if rollout is None or rollout.get("state") == "failed":
+    if rollout is None or rollout.get("state") in {"failed", "paused"}:
         return "primary"
     if not rollout.get("total"):
         return describe_no_tasks(rollout)

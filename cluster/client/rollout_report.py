@@ -38,7 +38,20 @@ def list_missing(progress: RolloutProgress) -> list[str]:
             node = f"{target.get('node')} (service {target.get('service') or HIDDEN_SERVICE})"
             error = target.get("error")
             named[node] = f"{node}: {error}" if error else node
-    return _shortened(list(named.values()))
+    missing = _shortened(list(named.values()))
+    if count := progress.get("taking_up"):
+        missing.append(f"{count} of them only until a restart or notification has succeeded")
+    return missing
+
+
+def describe_failed_program(progress: RolloutProgress) -> str:
+    """Return why a rotation without a policy is paused, and the way back; "" for other rollouts."""
+    if progress.get("state") != "paused" or progress.get("policy"):
+        return ""
+    way_back = "rotate to a value that works"
+    if version := progress.get("rollback_version"):
+        way_back = f"go back with `strongroom secret rollback {progress['name']} --to {version}`"
+    return f"{progress['reason']}; fix the program, or {way_back}"
 
 
 def describe_left_behind(progress: RolloutProgress) -> str:

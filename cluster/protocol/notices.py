@@ -15,6 +15,10 @@ UNPROVEN: Final = "the restarted program has run only for a short time"
 """Only for rollouts: the program has the present files, but may still fail with them."""
 OLD_ENVIRONMENT: Final = "the old value is still in the environment of"
 """The names of the programs follow."""
+RESTART_ADVICE: Final = "restart it, or use `exec --restart-on-change`"
+"""The part after `OLD_ENVIRONMENT`."""
+NOT_RESTARTED: Final = "a container was not restarted"
+"""The report on its volume says why."""
 
 UNDER_WAY: Final = frozenset({COMMAND_RUNS, SIGNAL_WAITS, RESTARTING})
 _SEPARATOR: Final = "; "
@@ -38,6 +42,16 @@ def outstanding_in(notice: str) -> str:
 def failure_in(notice: str) -> str:
     """Return the parts of a notice that report a failure."""
     return join_notices(*(part for part in parts_of(notice) if part not in {*UNDER_WAY, UNPROVEN}))
+
+
+def owes_notification(notice: str) -> bool:
+    """Return whether a signal, a command or a request to restart a container has yet to succeed."""
+    return not all(
+        part in {RESTARTING, RESTART_FAILED, UNPROVEN}
+        or part.startswith(OLD_ENVIRONMENT)
+        or RESTART_ADVICE.startswith(part)  # managers cut a long notice
+        for part in parts_of(notice)
+    )
 
 
 def start_failure_in(notice: str) -> str:

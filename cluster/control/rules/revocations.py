@@ -29,6 +29,7 @@ from strongroom.cluster.control.rules.rotation import (
     pinned_against_revocation,
     rotations_of,
     waits_for_first_task,
+    waits_for_program,
     with_new_version,
 )
 from strongroom.cluster.control.rules.versions import find_version, in_overlap, with_version
@@ -61,6 +62,8 @@ class RevocationState(StrEnum):
     PINNED = "pinned"
     WAITING = "waiting"
     """For a rotation or rollout that is under way."""
+    NEEDS_PROGRAM = "needs_program"
+    """A restarted program fails with the primary version, so the operator may want to go back."""
     NEEDS_ROTATION = "needs_rotation"
     """The hook has confirmed no successor, so services might have nothing that works afterwards."""
     NEEDS_HOOK = "needs_hook"
@@ -90,11 +93,13 @@ def revocation_state(
         return _state_without_successor(secret, owed, running)
     if version is not None and in_overlap(version, now_s):
         return RevocationState.OVERLAP
-    if owed.is_rollback and version is not None and is_rolling_out(view, secret_id):
-        return RevocationState.WAITING
-    if running is not None and (
+    if not owed.is_rollback and waits_for_program(view, secret, owed.version):
+        return RevocationState.NEEDS_PROGRAM
+    is_in_use = owed.is_rollback and version is not None and is_rolling_out(view, secret_id)
+    waits_for_rotation = running is not None and (
         waits_for_first_task(view, secret, running) if is_own else _is_changing_credential(running)
-    ):
+    )
+    if is_in_use or waits_for_rotation:
         return RevocationState.WAITING
     return RevocationState.FAILING if owed.error else RevocationState.DUE
 

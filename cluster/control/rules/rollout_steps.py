@@ -10,6 +10,9 @@ A group is released only when all tasks released before are complete: first the 
 many at once as the policy allows. A rollout without a policy releases all tasks at its start. The
 record holds all state, so any manager can take the next step.
 
+A routine rotation waits until each task has taken up the version (`uptake`). Without a policy, it
+is paused for as long as a restarted program fails.
+
 Followers (`ownership`) are released last and together. Only their files are judged, and their
 failure stops nothing.
 
@@ -24,6 +27,7 @@ from typing import Final
 
 import msgspec
 
+from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.ownership import describe_overruling, is_exposed
 from strongroom.cluster.control.rules.retention import retire_unneeded, value_removals
 from strongroom.cluster.control.rules.revocations import with_primary_replaced
@@ -35,6 +39,13 @@ from strongroom.cluster.control.rules.rollouts import (
 )
 from strongroom.cluster.control.rules.service_ids import restored_spec
 from strongroom.cluster.control.rules.service_spec import check_usable
+from strongroom.cluster.control.rules.uptake import (
+    Uptake,
+    has_failed_program,
+    is_routine,
+    is_taking_up,
+    uptake_of,
+)
 from strongroom.cluster.control.rules.versions import made_primary, rollback_target
 from strongroom.cluster.protocol.errors import Conflict, InvariantViolation, VersionNotFound
 from strongroom.cluster.protocol.ids import SecretId, ServiceId, TaskId, VersionNumber
@@ -77,6 +88,8 @@ NOTHING_BEFORE: Final = "there is nothing before this change to go back to"
 """The error if a rollout has no previous version or spec."""
 LONGEST_PROOF_S: Final = 30.0
 """How long a task is watched if its restarted program stays unproven, as a suspended one does."""
+PATIENCE_CHECK_S: Final = 1.0
+"""Without a policy each service has its own patience, whose end is checked at this interval."""
 
 
 def with_current_state(
@@ -94,7 +107,10 @@ def with_current_state(
         ready = target.node_id in facts.ready
         return _moved(target, TargetState.PENDING if ready else TargetState.UNREACHABLE, now_s)
     if rollout.policy is None:
-        return _files_judged(rollout, target, task, facts, now_s)
+        judged = _files_judged(rollout, target, task, facts, now_s)
+        if judged.state is not TargetState.DONE or target.service_id in followers:
+            return judged
+        return _programs_judged(rollout, target, task, facts, now_s)
     if target.service_id in followers:
         return _followed(rollout, target, task, facts, now_s)
     return _proven(rollout, target, task, facts, now_s)
@@ -154,6 +170,35 @@ def _files_judged(
     return _moved(target, TargetState.RELEASED, now_s)
 
 
+def _programs_judged(
+    rollout: RolloutRecord, target: RolloutTarget, task: TaskRecord, facts: Facts, now_s: float
+) -> RolloutTarget:
+    """Return a target of a rollout without a policy, whose files are in place."""
+    uptake = _routine_uptake(rollout, facts.status[task.id], facts)
+    if uptake is Uptake.COMPLETE or (spec := facts.spec_of(task)) is None:
+        return _moved(target, TargetState.DONE, now_s)
+    since = now_s if target.healthy_since is None else target.healthy_since
+    is_late = now_s - since >= spec.update.patience_s
+    if target.state is TargetState.DONE:
+        # A node that is down keeps the rollout open, also during the restarts of later changes.
+        is_own_restart = target.healthy_since is not None and not is_late
+        if not (is_own_restart and uptake is Uptake.FAILED):
+            return target
+    target = msgspec.structs.replace(target, healthy_since=since)
+    is_trying_again = has_failed_program(target) and uptake is not Uptake.NOTIFYING
+    if uptake is Uptake.FAILED or is_trying_again:
+        return _moved(target, TargetState.FAILED, now_s, RESTART_FAILED)
+    return _moved(target, TargetState.DONE if is_late else TargetState.RELEASED, now_s)
+
+
+def _routine_uptake(rollout: RolloutRecord, status: TaskStatusRecord, facts: Facts) -> Uptake:
+    """Return how far a task is with a routine rotation; for any other change, `COMPLETE`."""
+    secret = facts.secret.get(rollout.secret_id or "") if status.on_change_error else None
+    if not isinstance(secret, SecretRecord) or not is_routine(secret, rollout.started_at):
+        return Uptake.COMPLETE
+    return uptake_of(status.on_change_error, has_hook=bool(hook_of(secret)))
+
+
 def _followed(
     rollout: RolloutRecord, target: RolloutTarget, task: TaskRecord, facts: Facts, now_s: float
 ) -> RolloutTarget:
@@ -183,6 +228,8 @@ def _proven(
     since = target.healthy_since if target.healthy_since is not None else now_s
     watched = msgspec.structs.replace(target, healthy_since=since)
     over = now_s - since >= max(_policy(rollout).monitor_s, _proof_s(task, status, facts))
+    if not late and _routine_uptake(rollout, status, facts) is Uptake.NOTIFYING:
+        over = False
     return _moved(watched, TargetState.DONE if over else TargetState.RELEASED, now_s)
 
 
@@ -214,18 +261,19 @@ def _is_late(rollout: RolloutRecord, target: RolloutTarget, facts: Facts, now_s:
 
 def _policy(rollout: RolloutRecord) -> UpdatePolicy:
     if rollout.policy is None:
-        raise InvariantViolation("a rollout without a policy is judged by its files alone")
+        raise InvariantViolation("a rollout without a policy has no steps to time")
     return rollout.policy
 
 
 def _health(task: TaskRecord, status: TaskStatusRecord, facts: Facts) -> bool | None:
     """Return the result of the service's health check; without a check, True.
 
-    A program that `exec` restarts must run again first, also without a check.
+    A program that is restarted must run again first, also without a check.
     """
-    if RESTARTING in parts_of(status.on_change_error):
+    uptake = uptake_of(status.on_change_error)
+    if uptake is Uptake.RESTARTING:
         return None
-    if RESTART_FAILED in parts_of(status.on_change_error):
+    if uptake is Uptake.FAILED:
         return False
     spec = facts.spec_of(task)
     return True if spec is None or spec.health is None else status.healthy
@@ -333,6 +381,8 @@ def step(rollout: RolloutRecord, facts: Facts, now_s: float) -> RolloutRecord:
     )
     rollout = msgspec.structs.replace(rollout, targets=targets)
     own = [target for target in targets if target.service_id not in followers]
+    if rollout.policy is None:
+        rollout = _paused_while_programs_fail(rollout, facts)
     if rollout.policy is None or rollout.state is RolloutState.PAUSED:
         return _finished_if_complete(rollout, facts, followers, now_s)
     failed = [target for target in own if target.state is TargetState.FAILED]
@@ -378,8 +428,10 @@ def newest_s(rollout: RolloutRecord) -> float | None:
 def due_s(rollout: RolloutRecord, now_s: float) -> float | None:
     """Return when the rollout changes next even if nothing is reported, as unix seconds."""
     policy = rollout.policy
-    if rollout.finished_at is not None or policy is None:
+    if rollout.finished_at is not None:
         return None
+    if policy is None:
+        return now_s + PATIENCE_CHECK_S if any(map(is_taking_up, rollout.targets)) else None
     moments = [] if rollout.rested_since is None else [rollout.rested_since + policy.delay_s]
     for target in rollout.targets:
         if target.state is not TargetState.RELEASED:
@@ -472,6 +524,15 @@ def _why_stopped(rollout: RolloutRecord, failed: list[RolloutTarget], facts: Fac
     if facts.ownership.foreign(secret, services) != services:
         return reason
     return f"{reason}; {describe_overruling(secret.name)}"
+
+
+def _paused_while_programs_fail(rollout: RolloutRecord, facts: Facts) -> RolloutRecord:
+    failed = [target for target in rollout.targets if has_failed_program(target)]
+    state = RolloutState.PAUSED if failed else RolloutState.RUNNING
+    if state is rollout.state:
+        return rollout
+    reason = _why_stopped(rollout, failed, facts) if failed else ""
+    return msgspec.structs.replace(rollout, state=state, reason=reason)
 
 
 def _stopped(

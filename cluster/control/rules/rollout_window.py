@@ -16,6 +16,7 @@ import msgspec
 
 from strongroom.cluster.control.rules.rollout_steps import due_s, newest_s, step
 from strongroom.cluster.control.rules.rollouts import Facts
+from strongroom.cluster.control.rules.uptake import is_taking_up
 from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutState, TargetState
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.services import task_id
@@ -157,6 +158,9 @@ class RolloutWindow:
         if policy is not None:  # their time may be over
             for is_follower in (False, True):
                 chosen.update(self._find(TargetState.RELEASED, is_follower))
+        elif self.due_s is not None:
+            released = self._find(TargetState.RELEASED, False)
+            chosen.update(at for at in released if is_taking_up(self._rollout.targets[at]))
         judged = frozenset(chosen)
         canaries = 0 if policy is None or self._rollout.canary_passed else policy.canary
         for state, is_follower in _CODES:

@@ -23,7 +23,8 @@ from strongroom.cluster.control.rules.restored import is_awaited, is_inherited
 from strongroom.cluster.control.rules.revocations import with_primary_replaced
 from strongroom.cluster.control.rules.rotation import affected_tasks
 from strongroom.cluster.control.rules.service_spec import checked_update
-from strongroom.cluster.control.rules.versions import follows_primary, passed_over
+from strongroom.cluster.control.rules.uptake import find_paused_by_program
+from strongroom.cluster.control.rules.versions import find_version, follows_primary, passed_over
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import RolloutId, SecretId, ServiceId, VersionNumber
 from strongroom.cluster.store.indexes import RolloutHolds, is_holding
@@ -374,6 +375,9 @@ def rotation_rollout(
     if owner_decides(after, good):
         followers = Ownership(view).foreign(after, (task.service_id for task, _ in tasks))
     policy = policy_for((spec for task, spec in tasks if task.service_id not in followers), change)
+    if policy is None and not change.at_once:
+        failed = find_paused_by_program(view, secret_id)
+        good = (failed.before_version if failed is not None else None) or good
     now_s = after.updated_at
     targets = [
         _target(
@@ -398,6 +402,15 @@ def rotation_rollout(
         before_version=VersionNumber(good) if good != version else None,
         canary_passed=policy is None or policy.canary == 0,
     )
+
+
+def find_rollback_version(view: View, rollout: RolloutRecord) -> VersionNumber | None:
+    """Return the version before a rotation if programs can safely return to it, else None."""
+    secret = view.secrets.get(rollout.secret_id or "")
+    before = find_version(secret.record, rollout.before_version or 0) if secret else None
+    if before is None or before.destroyed or before.revoked or before.exposed_at is not None:
+        return None
+    return before.number
 
 
 def update_rollout(

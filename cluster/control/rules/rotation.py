@@ -28,12 +28,14 @@ from strongroom.cluster.control.rules.ownership import (
     is_exposed,
 )
 from strongroom.cluster.control.rules.restored import explain_rotation_wait, is_awaited
+from strongroom.cluster.control.rules.uptake import find_paused_by_program, has_failed_program
 from strongroom.cluster.control.rules.versions import (
     find_version,
     follows_primary,
     in_overlap,
     pinned_by,
     pinned_versions,
+    previous_primary,
 )
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -179,7 +181,7 @@ class Facts:
     moving: bool
     """Whether a rollout of the secret has yet to reach a node that is up."""
     reached: bool
-    """Whether every node that is up has the new version in place."""
+    """Whether every node that is up has taken up the new version, or failed with it (`uptake`)."""
     pinned: Collection[int]
     """Versions that may not be revoked, because specs pin them."""
     stores_revocations: bool = True
@@ -190,6 +192,10 @@ class Facts:
     """Whether a service of another team made its rollout fail."""
     waits_for_first_task: bool = False
     """Whether its revocation would lock out every task; see `waits_for_first_task`."""
+    has_failed_program: bool = False
+    """Whether its rollout last saw a restarted program fail, and has no policy that decides."""
+    waits_for_program: bool = False
+    """Whether the previous version is the way back from that; see `waits_for_program`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -391,9 +397,13 @@ def _confirm(rotation: RotationRecord, secret: SecretRecord, facts: Facts, now_s
 
 def _retire(rotation: RotationRecord, secret: SecretRecord, facts: Facts, now_s: float) -> Move:
     if secret.primary.number == rotation.previous:
+        if facts.has_failed_program and not rotation.attempts:
+            return _roll_back(rotation, _REPLACED)
         # The third party may already refuse the old credential: an operator must check.
         why = "the secret was rolled back after the hook confirmed the new credential"
         return WriteState(_failed(rotation, f"{why}; check which of the two it accepts", now_s))
+    if facts.waits_for_program:
+        return Wait("a restarted program fails with the new version")
     previous = find_version(secret, rotation.previous)
     if previous is None or previous.state is VersionState.RETIRED:
         return _call(rotation, HookAction.RETIRE, now_s)
@@ -490,6 +500,11 @@ def facts_for(view: View, rotation: RotationRecord) -> Facts:
         waits_for_first_task=not moving
         and stored is not None
         and waits_for_first_task(view, stored.record, rotation),
+        has_failed_program=rollout is not None
+        and rollout.policy is None
+        and any(map(has_failed_program, rollout.targets)),
+        waits_for_program=stored is not None
+        and waits_for_program(view, stored.record, rotation.previous),
     )
 
 
@@ -532,6 +547,23 @@ def waits_for_first_task(view: View, secret: SecretRecord, rotation: RotationRec
         if target.state is TargetState.FAILED and _is_up(view, target)
     }
     return any((task.service_id, task.node_id) not in failed for task in tasks)
+
+
+def waits_for_program(view: View, secret: SecretRecord, number: int) -> bool:
+    """Return whether a version stays valid because a restarted program fails with the primary.
+
+    Once the rotation has ended, only the version that it replaced does, so a program that never
+    runs cannot keep credentials valid without limit. Before format 3 nothing waits: the next
+    rotation could not take over the revocation.
+    """
+    rollout = find_paused_by_program(view, secret.id)
+    if rollout is None or rollout.policy is not None:
+        return False
+    if view.format < FORMAT_3 or is_exposed(secret, number):
+        return False
+    running, left = open_rotation(view, SecretId(secret.id)), previous_primary(secret)
+    is_open = running is not None and running.record.rollout == rollout.id
+    return is_open or (left is not None and left.number == number)
 
 
 def _has_version(view: View, task: TaskRecord, secret: SecretRecord, number: int) -> bool:
@@ -579,7 +611,11 @@ def is_rolling_out(view: View, secret_id: SecretId) -> bool:
 
 
 def _has_reached(view: View, rollout: RolloutRecord) -> bool:
-    """Return whether every node that is up or awaited has the change; others get it later."""
+    """Return whether every node that is up or awaited has the change; others get it later.
+
+    Without a policy, a failed program does not delay `confirm`: if the third party refuses the new
+    credential, that step brings the old one back.
+    """
     if rollout.finished_at is not None:
         return True
     failed = (one.service_id for one in rollout.targets if one.state is TargetState.FAILED)
@@ -588,6 +624,7 @@ def _has_reached(view: View, rollout: RolloutRecord) -> bool:
         _is_waited_for(view, target)
         for target in reversed(rollout.targets)  # the last ones wait longest
         if target.state is not TargetState.FAILED or target.service_id not in followers
+        if rollout.policy is not None or not has_failed_program(target)
     )
 
 

@@ -5,6 +5,7 @@
     in `confirm`               is queued     ends it              waits
     waiting for its overlap    is queued     ends the overlap     ends it; the overlap goes on
     failing to retire          ends it       ends it              ends it
+    held by a failed program   ends it       ends it              ends it, unless a policy paused it
 
 A rotation is urgent if it gives no overlap. One that is ended leaves its revocation owed
 (`revocations`). Stores of a format before 3 can record neither this nor a queued request: there a
@@ -18,9 +19,11 @@ import msgspec
 
 from strongroom.cluster.control.rules.restored import is_inherited
 from strongroom.cluster.control.rules.rotation import GIVEN_UP, SUPERSEDED, WriteState, after_abort
+from strongroom.cluster.control.rules.uptake import find_paused_by_program
 from strongroom.cluster.control.rules.versions import with_overlaps_ended
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.ids import SecretId
+from strongroom.cluster.protocol.notices import RESTART_FAILED
 from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records.secrets import (
     QueuedRotation,
@@ -76,7 +79,7 @@ def admit_request(
         [Replace(stored, msgspec.structs.replace(secret, queued=queued))],
         queued.operation,
         QUEUED,
-        None if queued.overlap_s == 0 else ahead,
+        None if queued.overlap_s == 0 or (ahead and _is_held_by_program(view, ahead)) else ahead,
     )
 
 
@@ -112,14 +115,16 @@ def end_for_next(
     if running.step is RotationStep.RETIRE and running.error:
         return after_abort(running, running.error, now_s)
     is_urgent = secret.queued is not None and secret.queued.overlap_s == 0
-    if view.format < FORMAT_3 or not (is_urgent or is_scheduled):
+    gives_way = secret.queued is not None and _is_held_by_program(view, running)
+    if view.format < FORMAT_3 or not (is_urgent or is_scheduled or gives_way):
         return None
     if running.step is RotationStep.RETIRE:
         return _ended(running, RotationStep.DONE, "", now_s)
     if running.step is RotationStep.ROLLBACK and running.hook:
         return _ended(running, RotationStep.FAILED, running.error, now_s)
-    if running.step is RotationStep.CONFIRM and is_urgent:
-        return _ended(running, RotationStep.FAILED, SUPERSEDED, now_s)
+    if running.step is RotationStep.CONFIRM and (is_urgent or gives_way):
+        why = SUPERSEDED if is_urgent else RESTART_FAILED
+        return _ended(running, RotationStep.FAILED, why, now_s)
     return None
 
 
@@ -129,6 +134,14 @@ def end_on_request(view: View, running: RotationRecord, now_s: float) -> WriteSt
         # Its revocation is reported by itself, and only until it is done.
         return _ended(running, RotationStep.FAILED, GIVEN_UP, now_s)
     return after_abort(running, GIVEN_UP, now_s)
+
+
+def _is_held_by_program(view: View, running: RotationRecord) -> bool:
+    """Return whether a rotation cannot go on while a restarted program fails."""
+    rollout = find_paused_by_program(view, running.secret_id)
+    if rollout is None:
+        return False
+    return running.step is (RotationStep.RETIRE if rollout.policy is None else RotationStep.CONFIRM)
 
 
 def _ended(rotation: RotationRecord, step: RotationStep, error: str, now_s: float) -> WriteState:

@@ -97,6 +97,11 @@ def describe_revocation(secret: SecretRecord, owed: OwedRevocation, state: Revoc
             )
         case RevocationState.WAITING:
             reason = "it waits for the rotation or rollout that is under way"
+        case RevocationState.NEEDS_PROGRAM:
+            reason = (
+                f"a restarted program fails with version {secret.primary.number}; hook {owed.hook} "
+                "is called once the program runs, or the next rotation has ended"
+            )
         case RevocationState.NEEDS_ROTATION:
             reason = (
                 f"hook {owed.hook} has not confirmed the version that replaced it; `strongroom "

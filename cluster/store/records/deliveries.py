@@ -257,7 +257,8 @@ class RolloutTarget(msgspec.Struct, frozen=True, array_like=True, omit_defaults=
     before: int | None = None
     """The version or spec number that it keeps until it is released; None: as in the rollout."""
     healthy_since: float | None = None
-    """Since when it has the change and is healthy."""
+    """Since when it has the change and is healthy; without a policy, since when it has the files,
+    if its programs had yet to take them up."""
 
 
 class HeldSpec(msgspec.Struct, frozen=True):
@@ -290,7 +291,7 @@ class RolloutRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     reason: str = ""
     """Why it is paused, was rolled back, or is incomplete."""
     policy: UpdatePolicy | None = None
-    """None: all tasks get the change at once, and only the delivery of files is checked."""
+    """None: all tasks get the change at once, and no health check counts."""
     before_version: VersionNumber | None = None
     """For a new secret version: the last good version before it."""
     before_spec_number: int | None = None

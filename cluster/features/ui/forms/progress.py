@@ -4,6 +4,7 @@ from typing import Final, NamedTuple
 
 from strongroom.cluster.client import cautions, rotation_report
 from strongroom.cluster.client.rollout_report import (
+    describe_failed_program,
     describe_no_tasks,
     describe_reach,
     list_not_notified,
@@ -74,7 +75,8 @@ def describe_rollout(rollout: RolloutProgress, reached: str = "arrived on") -> L
         resume = f"continue it with `strongroom rollout resume {rollout['id']}`"
         back = f", or roll it back with `strongroom rollout rollback {rollout['id']}`"
         back = back if rollout.get("can_go_back") else ""
-        return Line("bad", f"the rollout is paused on {nodes}: {reason}; {resume}{back}")
+        why = describe_failed_program(rollout) or f"{reason}; {resume}{back}"
+        return Line("bad", f"the rollout is paused on {nodes}: {why}")
     if state != "finished":
         ended = "was rolled back" if state == "rolled_back" else f"ended as {state} on {nodes}"
         return Line("bad", f"the rollout {ended}: {reason}")
