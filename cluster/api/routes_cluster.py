@@ -75,6 +75,7 @@ def routes(
     router.read(token_api.list_tokens)(tokens.list)
     router.write(token_api.remove_token)(tokens.remove)
     router.write(operator_api.add_operator)(operators.add)
+    router.write(operator_api.add_operator_again)(operators.add_again)
     router.read(operator_api.list_operators)(operators.list)
     router.write(operator_api.remove_operator)(operators.remove)
     router.read(operator_api.renew_own_certificate)(operators.renew)
