@@ -1,5 +1,6 @@
 """The suite's own rules hold: skips fail in CI, few tests run twice, and a seed replays a run."""
 
+import contextlib
 import os
 import re
 import subprocess
@@ -9,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import ports
 from tests.support.preloaded import MODULES
 
 SKIPS = {
@@ -111,7 +113,8 @@ def test_failure_names_its_seed(in_ci: tuple[int, str]) -> None:
 def test_ci_reruns_only_tests_of_real_processes(root: Path, tmp_path: Path) -> None:
     """With the options of `.ci/run`, on tests that fail only the first time."""
     (options,) = re.findall(r'reruns="(.*)"', (root / ".ci/steps.sh").read_text())
-    expected = {"unit": "FAILED", "property": "FAILED", "fuzz": "FAILED", "e2e": "PASSED"}
+    repeatable = ("unit", "property", "fuzz", "simulation", "architecture", "vectors")
+    expected = dict.fromkeys(repeatable, "FAILED") | {"e2e": "PASSED"}
     for suite in expected:
         (tmp_path / "tests" / suite).mkdir(parents=True)
         (tmp_path / "tests" / suite / f"test_{suite}.py").write_text(
@@ -132,3 +135,19 @@ def test_ci_reruns_only_tests_of_real_processes(root: Path, tmp_path: Path) -> N
 def test_modules_of_preloaded_programs_are_there() -> None:
     """What cannot be imported is left out without a word, and each start of a program pays."""
     assert [name for name in MODULES if find_spec(name) is None] == []
+
+
+def test_concurrent_runs_get_different_ports() -> None:
+    """By chance alone, three runs would share dozens of these ports."""
+    program = (
+        "import runpy, sys; ports = runpy.run_path(sys.argv[1]); "
+        "labs = [ports['lab_ports']() for _ in range(10)]; "
+        "print(*ports['free_ports'](450), *labs, flush=True); sys.stdin.read()"
+    )
+    argv = [sys.executable, "-I", "-c", program, ports.__file__]
+    given = []
+    with contextlib.ExitStack() as runs:
+        for _ in range(3):
+            process = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+            given += runs.enter_context(process).stdout.readline().split()
+    assert len(set(given)) == len(given) == 3 * 460

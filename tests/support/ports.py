@@ -1,40 +1,78 @@
 """Ports of 127.0.0.1 for servers that a test starts a moment later.
 
-They lie below those that the kernel gives to connections, and are drawn: neither a client nor
-another run of the tests beside this one is likely to take one meanwhile. The workers of one run
-have ports of their own, and none is given out again before all others were.
+They lie below those that the kernel gives to connections. A process reserves them in blocks, so
+workers, lanes and other runs of the tests on this machine get different ones. A reservation is an
+abstract unix socket: like a port it belongs to the network namespace, and it ends with its process.
 """
 
+import errno
 import os
 import random
 import socket
-from itertools import cycle, islice
+import threading
+from collections import deque
 
 WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-_OWN = slice(WORKER, None, int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")))
-_OF_SERVERS = range(10_000, 19_000)[_OWN]
-_OF_LABS = range(19_000, 30_000, 50)[_OWN]
-_drawn = random.SystemRandom()
-_in_turn = cycle(_drawn.sample(_OF_SERVERS, len(_OF_SERVERS)))
+BLOCK = 50
+HELD_BLOCKS = 10
+"""A process releases older blocks: their servers have ended, or hold their ports themselves."""
+
+
+class _Blocks:
+    """The blocks of a range of ports that this process has reserved."""
+
+    def __init__(self, first: int, end: int) -> None:
+        self._starts = range(first, end, BLOCK)
+        self._held: deque[int] = deque()
+
+    def reserve(self) -> range:
+        """Return a block that no other process has reserved, and in which no port is in use."""
+        for start in random.SystemRandom().sample(self._starts, len(self._starts)):
+            block = range(start, start + BLOCK)
+            with socket.socket(socket.AF_UNIX) as reservation:
+                if _bind(reservation, f"\0strongroom-tests-{start}") and all(map(_is_free, block)):
+                    self._held.append(reservation.detach())
+                    if len(self._held) > HELD_BLOCKS:
+                        os.close(self._held.popleft())
+                    return block
+        raise OSError("no free ports")
+
+
+_of_servers = _Blocks(10_000, 19_000)
+_of_labs = _Blocks(19_000, 30_000)
+_unused: deque[int] = deque()
+_lock = threading.Lock()
 
 
 def free_ports(count: int) -> list[int]:
     """Return ports that were free a moment ago."""
-    return list(islice(filter(_is_free, _in_turn), count))
+    ports: list[int] = []
+    with _lock:
+        while len(ports) < count:
+            if not _unused:
+                # Shuffled, so that no test comes to rely on neighbouring ports.
+                _unused.extend(random.SystemRandom().sample(_of_servers.reserve(), BLOCK))
+            if _is_free(port := _unused.popleft()):
+                ports.append(port)
+    return ports
 
 
 def lab_ports() -> int:
     """Return the first of 40 free ports in a row, as a lab takes them."""
-    for port in _drawn.sample(_OF_LABS, len(_OF_LABS)):
-        if all(map(_is_free, range(port, port + 40))):
-            return port
-    raise OSError("no free ports")
+    with _lock:
+        return _of_labs.reserve().start
 
 
 def _is_free(port: int) -> bool:
     with socket.socket() as probe:
-        try:
-            probe.bind(("127.0.0.1", port))
-        except OSError:
-            return False
-        return True
+        return _bind(probe, ("127.0.0.1", port))
+
+
+def _bind(unbound: socket.socket, address: str | tuple[str, int]) -> bool:
+    try:
+        unbound.bind(address)
+    except OSError as error:
+        if error.errno != errno.EADDRINUSE:
+            raise
+        return False
+    return True
