@@ -167,3 +167,19 @@ def test_managers_exchange_their_addresses_and_then_one_moves(site):
     wait_until_recorded(managers)
     kill_manager(first)
     assert_rotation_arrives(third, [first], b"without the first")
+
+
+@pytest.mark.extended
+def test_a_node_that_awaits_admission_finds_the_restored_manager(site):
+    first, node = site.add("m1", "10.0.0.1"), site.add("n1", "10.0.0.11")
+    create_cluster(first, first.address, "sqlite", [node])
+    first.ok("strongroom backup create backup && strongroom context rm default")
+    kill_manager(first)
+    new = site.add("m2", "10.0.0.2")
+    start_manager(new, new.address, "")
+    new.ok("strongroom backup restore backup --engine sqlite --unlock-key-file unlock.key")
+    repoint = f"strongroom-agent join --update-address --manager {new.address}"
+    assert b"join address" in node.run(f"{repoint}:7443").stderr
+    node.ok(f"{repoint} && {repoint}")
+    new.ok("strongroom node admit n1")
+    assert_rotation_arrives(new, [node], b"restored")

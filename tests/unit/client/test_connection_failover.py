@@ -7,7 +7,7 @@ import pytest
 
 from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.pki.tls import server_context
-from strongroom.cluster.protocol import https_client
+from strongroom.cluster.protocol import fallback_addresses, https_client
 from strongroom.cluster.protocol.api.secrets import list_secrets
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.system import Clock, Entropy
@@ -152,3 +152,19 @@ def test_an_operation_that_an_older_manager_lacks_names_the_upgrade(run, context
     manager.on("POST /v1/secrets/db/confinement/preview", lacking)
     done = run("secret", "update", "db", "--confine", "node.name==n1")
     assert (done.code, "`strongroom upgrade finish`" in done.err) == (1, True)
+
+
+def test_a_managers_machine_tries_loopback_and_then_first(
+    run, files, authority, manager, tmp_path, monkeypatch
+):
+    settings = tmp_path / "manager.toml"
+    monkeypatch.setattr(fallback_addresses, "MANAGER_PATHS", (str(settings),))
+    manager.managers = outdated = manager.endpoint.replace("127.0.0.1", "127.0.0.9")
+    files.save(context_for(authority, (outdated,)))
+    manager.on(LIST, EMPTY)
+    assert "`strongroom context use lab --manager HOST`" in run("secret", "ls").err
+    settings.touch()
+    assert run("secret", "ls").code == 0
+    connection = Connection(files, files.load("lab"), Clock(), Entropy())
+    assert connection.endpoints == (manager.endpoint, outdated)
+    assert connection.named_endpoint == outdated
