@@ -54,12 +54,13 @@ def test_increments_of_format_2_open() -> None:
     assert verification.links == 17
 
 
-def test_backups_of_a_store_of_format_3_open() -> None:
-    known = json.loads((HERE / "backup_v0_3_0.json").read_text())
+@pytest.mark.parametrize(("name", "store_format"), [("backup_v0_3_0", 3), ("backup_v0_4_0", 4)])
+def test_backups_of_later_store_formats_open(name: str, store_format: int) -> None:
+    known = json.loads((HERE / f"{name}.json").read_text())
     key = RecoveryKey.parse(SecretBytes(known["recovery_key"].encode()))
-    backup = OpenBackup.open(HERE / "backup_v0_3_0_whole.bin", key, HERE / "backup_v0_3_0.bin")
+    backup = OpenBackup.open(HERE / f"{name}_whole.bin", key, HERE / f"{name}.bin")
     list(Verification(backup).run())
-    assert backup.keyring.format == 3
+    assert backup.keyring.format == store_format
     values = {
         decode(Kind.SECRET_VALUE, backup.open_entry(sealed).plaintext).value
         for sealed in backup.entries()

@@ -1,8 +1,7 @@
 """Every field of every record belongs to a format of the store.
 
 `tests/vectors/record_fields.json` lists the fields that the released formats introduced: format 1
-with 0.1.0, format 2 with 0.2.0, format 3 with 0.3.0. It changes only when a further format is
-released.
+with 0.1.0, format 2 with 0.2.0, and so on. It changes only when a further format is released.
 """
 
 import json
