@@ -86,8 +86,8 @@ async def test_a_member_is_not_mistaken_for_the_one_whose_address_it_took(start)
     assert await fetch_names(moved, new) == [], "only recorded addresses are relayed"
 
 
-@pytest.mark.threat("T-198")
-@pytest.mark.control("T-198", without="cluster/pki/tls.py::server_context")
+@pytest.mark.threat("T-199")
+@pytest.mark.control("T-199", without="cluster/pki/tls.py::server_context")
 async def test_a_local_user_does_not_reach_etcd_through_the_relay(start, monkeypatch):
     old, new = free_address(), free_address()
     await start("m1", old)
