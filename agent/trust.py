@@ -15,7 +15,6 @@ Blocking. Source: docs/how-to/nodes.md#return-a-node.
 """
 
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Final
 
 from strongroom.agent.identity import AgentIdentity, DataDirectory, check_leaf
@@ -24,7 +23,12 @@ from strongroom.agent.manager_addresses import ReachedAddresses
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.pki.trust_bundle import ProvenCluster
 from strongroom.cluster.protocol.api import enrolment as api
-from strongroom.cluster.protocol.errors import AlreadyExists, MalformedMessage, PermissionDenied
+from strongroom.cluster.protocol.errors import (
+    AlreadyExists,
+    MalformedMessage,
+    NotFound,
+    PermissionDenied,
+)
 from strongroom.cluster.protocol.ids import Incarnation
 from strongroom.cluster.protocol.wire import RevisionPair
 
@@ -43,24 +47,35 @@ class TrustHandover:
         """Whether a new identity is not installed yet."""
         return self._next.has_identity
 
-    def request(self, token: JoinToken, addresses: Sequence[str] = ()) -> AgentIdentity:
+    def request(
+        self, token: JoinToken, addresses: Sequence[str] = (), name: str = ""
+    ) -> AgentIdentity:
         """Spend the token at one of `addresses` (host:port), by default the stored ones.
 
+        `name`: the node that a machine without an identity replaces.
         Safe to repeat after a lost response. Raises NotFound before a join, PermissionDenied if the
         cluster is not the token's or the token is not this node's, and Unavailable.
         """
-        old = self._data.fetch_identity()
+        old = self._data.load_identity()
+        if old is None and not (name and addresses):
+            raise NotFound(
+                "this node has not joined; run `strongroom-agent join`, or to take the place of a "
+                "node whose machine is lost, add --name NAME and --manager HOST"
+            )
+        if old is not None and name not in {"", old.name}:
+            raise AlreadyExists(f"this machine is already node {old.name}; leave out --name")
         self._data.prepare()
         self._next.prepare()
-        addresses = addresses or load_join_addresses(old, self._data)
+        if old is not None and not addresses:
+            addresses = load_join_addresses(old, self._data)
         cluster = ProvenCluster.prove(addresses, token.root_digest)
-        if cluster.trust_domain != old.id.trust_domain:
+        if old is not None and cluster.trust_domain != old.id.trust_domain:
             raise PermissionDenied(
                 f"the token is of {cluster.trust_domain}, but this node belongs to "
                 f"{old.id.trust_domain}; use `strongroom-agent join` with another data directory"
             )
         with self._next.locked("another `strongroom-agent trust` is running; wait for it"):
-            identity, incarnation = self._fetch_certificate(cluster, token, old)
+            identity, incarnation = self._fetch_certificate(cluster, token, old, name)
             ReachedAddresses(self._data).save_joined(cluster.addresses[0], identity)
             self._next.save_highest(RevisionPair(*incarnation, 0))
             self._next.save_identity(identity)
@@ -68,10 +83,11 @@ class TrustHandover:
         return identity
 
     def _fetch_certificate(
-        self, cluster: ProvenCluster, token: JoinToken, old: AgentIdentity
+        self, cluster: ProvenCluster, token: JoinToken, old: AgentIdentity | None, name: str
     ) -> tuple[AgentIdentity, tuple[int, str]]:
         pending = self._next.pending_request()
-        body = api.TrustRequest(token=token.format(), csr=pending.csr, node_id=old.id.subject)
+        claimed = name if old is None else old.id.subject
+        body = api.TrustRequest(token=token.format(), csr=pending.csr, node_id=claimed)
         try:
             response = cluster.send(api.spend_trust_token(body=body))
         except PermissionDenied as error:
@@ -87,10 +103,12 @@ class TrustHandover:
                 raise MalformedMessage(
                     "the response is not one to a trust token; check the address"
                 )
-        if check_leaf(reply.certificate_chain, pending.key, bundle) != old.id:
+        certified = check_leaf(reply.certificate_chain, pending.key, bundle)
+        if old is not None and certified != old.id:
             raise PermissionDenied("the new certificate names another node; check the token")
-        identity = replace(
-            old,
+        identity = AgentIdentity(
+            name=name if old is None else old.name,
+            id=certified,
             key=pending.key,
             chain=reply.certificate_chain,
             bundle=bundle,

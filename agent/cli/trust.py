@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from strongroom.agent.cli.join import DEFAULT_DATA_DIRECTORY, read_token
 from strongroom.agent.output import NOT_FOUND_OR_NOT_PERMITTED, fail, note, print_result
 from strongroom.cluster.protocol.addresses import join_address
+from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.parsing import flag, path_flag
 
 if TYPE_CHECKING:
@@ -39,6 +40,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="a manager's join address; repeatable (default: the addresses that the node knows)",
     )
     parser.add_argument(
+        "--name",
+        type=flag(check_name),
+        default="",
+        help="on a new machine, with --manager: take the place of this node, whose machine is lost",
+    )
+    parser.add_argument(
         "--data-dir",
         type=path_flag,
         default=DEFAULT_DATA_DIRECTORY,
@@ -59,7 +66,7 @@ def run(arguments: argparse.Namespace) -> int:
         token = read_token(arguments.token_file, "trust token")
         _act_as_owner(data.path)
         harden_process()  # not before: memory that root has locked cannot grow as another user
-        identity = TrustHandover(data).request(token, arguments.manager)
+        identity = TrustHandover(data).request(token, arguments.manager, arguments.name)
         outcome = _install(data)
     except PermissionDenied as error:
         return fail(error.message, NOT_FOUND_OR_NOT_PERMITTED)
