@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from strongroom.cluster.control.rules.rollout_steps import begin_rollback, due_s, released, step
 from strongroom.cluster.control.rules.rollout_window import Changed, RolloutWindow
 from strongroom.cluster.control.rules.rollouts import facts_of, rotation_rollout, update_rollout
+from strongroom.cluster.protocol.notices import COMMAND_RUNS, RESTART_FAILED, RESTARTING
 from strongroom.cluster.store.records.deliveries import RolloutState, TargetState
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import Level, NodeState, NodeStatusRecord, TeamRecord
@@ -29,6 +30,7 @@ from tests.support.stores import cluster_record, node, secret, view_of
 
 NODES = [f"n{number:02}" for number in range(14)]
 SERVICES = ["a-own", "b-foreign", "c-own"]
+NOTICES = [""] * 4 + [RESTARTING, COMMAND_RUNS]
 RUNS, ROUNDS = 60, 40
 
 
@@ -46,7 +48,7 @@ class World:
         )  # fmt: skip
         self.spec = ServiceSpec(
             references=(SecretReference("db", "db", "db"),),
-            update=draw.choice([policy] * 5 + [UpdatePolicy()]),
+            update=draw.choice([policy] * 5 + [UpdatePolicy(patience_s=2)] * 2),
             health=draw.choice([None, None, Health(process=True)]),
         )
         self.put(TeamRecord(
@@ -61,6 +63,7 @@ class World:
                 if draw.random() < 0.8:
                     self.place(service, name)
         db = replace(secret("db", 1, 2), labels={"shared": "yes"}, updated_at=self.now_s)
+        db = replace(db, versions=(replace(db.versions[0], left_turn=1), db.primary))
         self.put(replace(db, owner_decides=draw.random() < 0.5))
         if draw.random() < 0.7:
             self.put(rotation_rollout(self.view, secret("db", 1), self.secret, "r", "test"))
@@ -107,7 +110,7 @@ class World:
         self.now_s += draw.choice([0, 0.5, 1])
         for target in rollout.targets:
             if target.state is TargetState.RELEASED and draw.random() < 0.7:
-                self.report(target)
+                self.report(target, on_change_error=draw.choice(NOTICES))
         service, name = draw.choice(SERVICES), draw.choice(NODES)
         target = draw.choice(rollout.targets)
         failed = TargetState.FAILED
@@ -117,6 +120,7 @@ class World:
             lambda: self.place(service, name),
             lambda: self.view.publish(1, self.view.drop(Kind.TASK, task_id(service, name))),
             lambda: self.report(target, **draw.choice([{"healthy": False}, {"error": "full"}, {}])),
+            lambda: self.report(target, on_change_error=draw.choice([RESTART_FAILED, "", ""])),
         ]
         rare = [
             lambda: self.put(replace(self.secret, owner_decides=not self.secret.owner_decides)),
