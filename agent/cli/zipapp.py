@@ -70,6 +70,7 @@ MODULES = (
     "cluster/protocol/service_ids.py",
     "cluster/protocol/system_calls.py",
     "cluster/protocol/parsing.py",
+    "cluster/protocol/tracebacks.py",
     "cluster/system.py",
     *ZIPAPP_MODULES,
 )

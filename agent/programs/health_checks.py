@@ -23,6 +23,7 @@ from strongroom.agent.programs.service_command import ServiceCommands
 from strongroom.agent.programs.service_ids import WITHHELD
 from strongroom.cluster.protocol.addresses import LoopbackUrl, parse_loopback_url
 from strongroom.cluster.protocol.errors import InvalidRequest, TooManyRequests
+from strongroom.cluster.protocol.tracebacks import describe_failure
 from strongroom.cluster.protocol.wire import NOT_ASKED, HealthReport, ServiceAssignment
 from strongroom.cluster.system import Clock
 
@@ -134,6 +135,8 @@ class HealthChecks:
     def _ended(self, basis: Basis, task: asyncio.Task[Finding | None]) -> None:
         """Record the result of a check, also if it was cancelled before it started."""
         del self._tasks[basis.service_id]
+        if not task.cancelled() and (error := task.exception()):
+            log.error("health.check_crashed", service=basis.name, trace=describe_failure(error))
         finding = None if task.cancelled() or task.exception() else task.result()
         if finding is not None and not finding.healthy:
             log.info("health.failed", service=basis.name, detail=finding.detail)

@@ -28,6 +28,7 @@ from strongroom.agent.workload.call import MAX_LINE_BYTES, PROTOCOL_VERSION, sho
 from strongroom.cluster.protocol import job_control, memory
 from strongroom.cluster.protocol.postgresql_login import split_login
 from strongroom.cluster.protocol.system_calls import open_pidfd
+from strongroom.cluster.protocol.tracebacks import report_uncaught
 from strongroom.cluster.system import Clock
 
 RING_BYTES: Final = 524_288
@@ -244,6 +245,8 @@ def _guarded(run: Callable[[], None]) -> NoReturn:
         with suppress(OSError):
             memory.lock_memory()
         run()
+    except Exception as error:  # noqa: BLE001  # the top level of this process
+        report_uncaught(error)
     finally:
         os._exit(0)
 

@@ -53,6 +53,7 @@ from strongroom.agent.programs.supervision import (
     supervise_as_init,
 )
 from strongroom.cluster.protocol.job_control import StopReports
+from strongroom.cluster.protocol.tracebacks import report_uncaught
 
 if TYPE_CHECKING:
     from strongroom.agent.programs.log_keeper import Captured
@@ -162,6 +163,8 @@ def _guarded(body: Callable[[], int]) -> NoReturn:
         code = body()
     except OSError as error:
         complain(str(error))
+    except Exception as error:  # noqa: BLE001  # the top level of this process
+        report_uncaught(error)
     finally:
         os._exit(code)
 

@@ -23,6 +23,7 @@ from strongroom.cluster.protocol.errors import (
     MethodNotAllowed,
     NotFound,
 )
+from strongroom.cluster.protocol.tracebacks import describe_failure
 
 log = structlog.get_logger(__name__)
 
@@ -123,6 +124,7 @@ async def _unexpected(request: Request, error: Exception) -> Response:
         error=type(error).__name__,
         file=place.tb_frame.f_code.co_filename.rpartition("/")[2] if place else "",
         line=place.tb_lineno if place else 0,
+        trace=describe_failure(error),
         path=getattr(request.scope.get("route"), "path", ""),
     )
     return error_response(InternalFailure())

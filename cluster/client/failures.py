@@ -4,6 +4,7 @@ Exit codes depend on the classes of `cluster.protocol.errors`. Of an unexpected 
 type and the place are shown, because its text may quote input.
 """
 
+import errno
 from typing import Final
 
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
@@ -16,6 +17,7 @@ from strongroom.cluster.protocol.errors import (
     Unavailable,
 )
 from strongroom.cluster.protocol.platform import explain_missing_module
+from strongroom.cluster.protocol.tracebacks import describe_failure, request_report
 
 _EXIT_CODES: Final[tuple[tuple[type[ClusterError], ExitCode], ...]] = (
     (Unauthenticated, ExitCode.NOT_PERMITTED),
@@ -23,6 +25,8 @@ _EXIT_CODES: Final[tuple[tuple[type[ClusterError], ExitCode], ...]] = (
     (Unavailable, ExitCode.UNAVAILABLE),
     (TooManyRequests, ExitCode.UNAVAILABLE),
 )
+_OF_STREAMS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF})
+"""Ordinary failures of input and output. Any other error without a file's name needs its place."""
 _LOCAL_TIMEOUT_S: Final = 2.0
 _NOT_TRUSTED: Final = (
     "check the address and the clocks; if the cluster was restored from a backup, ask an admin for "
@@ -63,15 +67,13 @@ def explanation(error: Exception, admin_socket: str = DEFAULT_ADMIN_SOCKET) -> t
             )
             message = f"no manager answered in time; {advice}"
             return _with_notes(error, message), ExitCode.UNAVAILABLE
+        case OSError(filename=None, errno=int(number)) if number not in _OF_STREAMS:
+            return f"{error.strerror} ({describe_failure(error)})", ExitCode.FAILED
         case OSError():
             where = f"{error.filename}: " if isinstance(error.filename, str) else ""
             return f"{where}{error.strerror or type(error).__name__}", ExitCode.FAILED
         case _:
-            message = (
-                f"this command failed unexpectedly ({type(error).__name__} at {_place(error)}); "
-                "please report this line with the output of `strongroom --version`"
-            )
-            return message, ExitCode.FAILED
+            return request_report(error), ExitCode.FAILED
 
 
 def _local_advice(admin_socket: str) -> str:
@@ -113,12 +115,3 @@ def exit_code(error: ClusterError) -> ExitCode:
         if isinstance(error, kind):
             return code
     return ExitCode.FAILED
-
-
-def _place(error: Exception) -> str:
-    place = error.__traceback__
-    while place is not None and place.tb_next is not None:
-        place = place.tb_next
-    if place is None:
-        return "an unknown place"
-    return f"{place.tb_frame.f_code.co_filename.rpartition('/')[2]}:{place.tb_lineno}"

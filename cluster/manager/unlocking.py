@@ -31,6 +31,7 @@ from strongroom.cluster.hook.program import check_directory, check_owned, read_o
 from strongroom.cluster.protocol.api.managers import Unlocking
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.ids import ManagerId
+from strongroom.cluster.protocol.tracebacks import describe_failure
 from strongroom.cluster.protocol.written_files import (
     CREDENTIAL_LIMIT,
     credential,
@@ -131,7 +132,11 @@ class UnlockKeyFollower:
                 try:
                     await self.look()
                 except (ClusterError, OSError) as error:
-                    log.warning("unlock_keys.postponed", error=type(error).__name__)
+                    log.warning(
+                        "unlock_keys.postponed",
+                        error=type(error).__name__,
+                        trace=describe_failure(error),
+                    )
                     await asyncio.sleep(RETRY_S)
                 else:
                     await self._wait(changed)

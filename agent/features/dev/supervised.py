@@ -15,6 +15,7 @@ from typing import Final
 from strongroom.agent import linux
 from strongroom.agent.programs.launch import FAILED_BEFORE_EXEC, Watch, complain
 from strongroom.agent.programs.supervision import GRACE_S, WAITED, reap, supervise
+from strongroom.cluster.protocol.tracebacks import report_uncaught
 
 _POLL_S: Final = 0.05
 
@@ -31,6 +32,8 @@ def run_supervised(become_program: Callable[[], int], watches: Sequence[Watch]) 
             os._exit(become_program())
         except OSError as error:
             complain(str(error))
+        except Exception as error:  # noqa: BLE001  # the top level of this process
+            report_uncaught(error)
         finally:
             os._exit(FAILED_BEFORE_EXEC)
     try:

@@ -27,6 +27,7 @@ from strongroom.agent.features.spiffe import spiffe_workload_pb2 as pb
 from strongroom.cluster.pki.csr import UNREADABLE
 from strongroom.cluster.protocol.errors import AlreadyExists, InvalidRequest, Unavailable
 from strongroom.cluster.protocol.identity import SpiffeId
+from strongroom.cluster.protocol.tracebacks import describe_failure
 from strongroom.cluster.protocol.wire import CERTIFICATE_TARGETS
 
 log = structlog.get_logger(__name__)
@@ -129,7 +130,9 @@ class SvidFeed:
         try:
             return load_svid(self._mount)
         except (OSError, InvalidRequest) as error:
-            self._log.warning("svid.not_read", reason=type(error).__name__)
+            self._log.warning(
+                "svid.not_read", reason=type(error).__name__, trace=describe_failure(error)
+            )
             return None
 
 

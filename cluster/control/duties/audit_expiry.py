@@ -13,6 +13,7 @@ from strongroom.cluster.protocol.errors import (
     ClusterError,
     IntegrityError,
 )
+from strongroom.cluster.protocol.tracebacks import describe_failure
 from strongroom.cluster.store.audit_export import (
     archive_paths,
 )
@@ -43,7 +44,9 @@ class AuditExpiry:
             except IntegrityError:
                 raise
             except (ClusterError, OSError) as error:
-                log.warning("audit.not_expired", error=type(error).__name__)
+                log.warning(
+                    "audit.not_expired", error=type(error).__name__, trace=describe_failure(error)
+                )
 
     async def expire(self) -> list[str]:
         """Delete the files that are too old and return their names.

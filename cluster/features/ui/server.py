@@ -11,6 +11,7 @@ another port of `localhost` never receives this run's cookie.
 
 import errno
 import socket
+import sys
 from argparse import Namespace
 from collections.abc import Callable
 from contextlib import suppress
@@ -24,6 +25,7 @@ from strongroom.cluster.features.ui.forms.routes import Forms
 from strongroom.cluster.features.ui.guard import FORMS, Guard
 from strongroom.cluster.features.ui.pages import Pages, application
 from strongroom.cluster.protocol.errors import Conflict
+from strongroom.cluster.protocol.library_logs import configure_library_logs
 from strongroom.cluster.system import Clock, Entropy
 
 _FAMILIES: Final = ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1"))
@@ -152,6 +154,7 @@ class Server:
 
     def run(self) -> None:
         """Serve until SIGINT."""
+        configure_library_logs(sys.stderr, "text")
         config = uvicorn.Config(
             self._guard,
             lifespan="off",

@@ -1,0 +1,75 @@
+"""Describes an unexpected exception by its type, errno, files and lines.
+
+Its text, its notes and the variables of its frames may quote a secret, so they are never read.
+"""
+
+import errno
+import sys
+from typing import Final
+
+MAX_FRAMES: Final = 8
+MAX_ERRORS: Final = 4
+
+
+def describe_failure(error: BaseException) -> str:
+    """Return one line on an error, its causes and the members of its group, innermost call first.
+
+    For example: `OSError (ENOSPC) at cluster/durable.py:31 < seal/unlock.py:210`.
+    """
+    described: list[str] = []
+    seen: set[int] = set()
+    waiting = [("", error)]
+    while waiting and len(described) < MAX_ERRORS:
+        relation, current = waiting.pop()
+        if id(current) in seen:
+            continue
+        seen.add(id(current))
+        if isinstance(current, BaseExceptionGroup):
+            waiting += [(relation, member) for member in reversed(current.exceptions)]
+            continue
+        described.append(f"{relation}{_name(current)} at {_locate(current)}")
+        if (cause := current.__cause__ or current.__context__) is not None:
+            waiting.append(("after ", cause))
+    return "; ".join(described)
+
+
+def request_report(error: BaseException) -> str:
+    """Return the error line of a command that failed unexpectedly."""
+    return (
+        f"this command failed unexpectedly ({describe_failure(error)}); "
+        "please report this line with the output of `strongroom --version`"
+    )
+
+
+def report_uncaught(error: BaseException | None) -> None:
+    """Print the line on an error that ends a forked child."""
+    if isinstance(error, Exception) and sys.stderr is not None:
+        sys.stderr.write(f"strongroom: unexpected {describe_failure(error)}\n")
+        sys.stderr.flush()
+
+
+def _name(error: BaseException) -> str:
+    name = type(error).__name__
+    # Any object can be passed as errno.
+    if not isinstance(error, OSError) or not isinstance(error.errno, int):
+        return name
+    # TLS and the resolver have numbers of their own.
+    is_of_system = type(error).__module__ == "builtins" and error.errno in errno.errorcode
+    return f"{name} ({errno.errorcode[error.errno] if is_of_system else error.errno})"
+
+
+def _locate(error: BaseException) -> str:
+    """Return the place that raised the error, and its nearest callers; ours before a library's."""
+    frames: list[tuple[str, bool]] = []
+    entry = error.__traceback__
+    while entry is not None:
+        file = "/".join(entry.tb_frame.f_code.co_filename.split("/")[-2:])
+        is_ours = entry.tb_frame.f_globals.get("__name__", "").startswith("strongroom.")
+        frames.append((f"{file}:{entry.tb_lineno}", is_ours))
+        entry = entry.tb_next
+    places = [
+        place
+        for depth, (place, is_ours) in enumerate(reversed(frames))
+        if is_ours or depth < MAX_FRAMES // 2
+    ]
+    return " < ".join(places[:MAX_FRAMES]) or "an unknown place"
