@@ -22,7 +22,15 @@ from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.protocol import https_client, wire
-from strongroom.cluster.protocol.api import agents, restrictions, secrets, services, signing, teams
+from strongroom.cluster.protocol.api import (
+    agents,
+    configs,
+    restrictions,
+    secrets,
+    services,
+    signing,
+    teams,
+)
 from strongroom.cluster.protocol.api.nodes import remove_node
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
 from strongroom.cluster.protocol.errors import ClusterError
@@ -77,6 +85,18 @@ TABLE = {
 }  # fmt: skip
 """By the methods of `Conditions` that are applied."""
 
+FORMS = {
+    "plain": [ReferenceDraft(source="db")],
+    "pinned": [ReferenceDraft(source="db", version=1)],
+    "previous": [ReferenceDraft(source="db", previous=True)],
+    "template": [
+        ReferenceDraft(source="url", config=True),
+        ReferenceDraft(source="db", target="pw"),
+    ],
+}
+"""How the services refer to `db`. With `pinned` and `previous`, version 1 is no longer primary. A
+template can insert only a secret that its service has as a file too."""
+
 CELLS_OF_RULES = {
     "_Evicted": ("evicted", {"new_task"}),
     "_Reserved": ("reserved", set(Row._fields)),
@@ -109,7 +129,8 @@ class ScriptedNode:
         """Return what the session delivers, and the result of a request for a certificate."""
         hello = wire.Hello((wire.FORMAT,), "1.0", "boot", "given", "secure", (), None, self.keys)
         with contextlib.suppress(ConnectionClosed):  # the refusal is still to be read
-            await socket.send(wire.encode(replace(hello, capabilities=self.capabilities)))
+            hello = replace(hello, capabilities=self.capabilities, renders=True)
+            await socket.send(wire.encode(hello))
         delivered = "nothing"
         while True:
             match wire.decode_from_manager(await socket.recv()):
@@ -187,7 +208,9 @@ class Conditions:
         await self._rewrite(self.store.view.node_statuses[self.node.id], state=NodeState.UNKNOWN)
 
     async def damaged(self):
-        self._damage(Kind.SECRET_VALUE, value_id(self.store.view.secret_by_name("db").record.id, 1))
+        secret = self.store.view.secret_by_name("db").record
+        for version in secret.versions:
+            self._damage(Kind.SECRET_VALUE, value_id(secret.id, version.number))
 
     async def damaged_policy(self):
         self._damage(Kind.SIGNING_POLICY, name_id(Kind.SECRET, "db"))
@@ -210,10 +233,9 @@ def placement_stalled(store):
     store.commit()
 
 
-async def create_service(cluster, name, *constraints):
-    references = [ReferenceDraft(source="db")]
+async def create_service(cluster, name, form, *constraints):
     draft = ServiceDraft(
-        name=name, references=references, certificate=True, constraints=constraints
+        name=name, references=FORMS[form], certificate=True, constraints=constraints
     )
     return (await cluster.send(services.create_service(body=draft)))["id"]
 
@@ -226,17 +248,26 @@ async def list_on_node(cluster, service):
     ]
 
 
-def observe(case, seed):
+async def create_sources(cluster, form):
+    await cluster.send(secrets.create_secret(name="db", body=SecretBytes(b"one")))
+    if form in {"pinned", "previous"}:
+        await cluster.send(secrets.rotate_secret("db", body=SecretBytes(b"two"), overlap_s=3600))
+    if form == "template":
+        text = SecretBytes(b'redis://:{{ secret "pw" }}@db')
+        await cluster.send(configs.create_config(name="url", body=text, template_driver="golang"))
+
+
+def observe(case, seed, form="plain"):
     async def story(cluster):
-        await cluster.send(secrets.create_secret(name="db", body=SecretBytes(b"one")))
-        service_id = await create_service(cluster, "web")
+        await create_sources(cluster, form)
+        service_id = await create_service(cluster, "web", form)
         await asyncio.sleep(2)
         await cluster.add_node("n2")  # the task could move there
         await cluster.stop_agent("n1")
         node = ScriptedNode(cluster)
         async with contextlib.AsyncExitStack() as stack:
             with placement_stalled(cluster.store):
-                await create_service(cluster, "new", "node.name==n1")
+                await create_service(cluster, "new", form, "node.name==n1")
                 for condition in case.split():
                     await getattr(Conditions(cluster, node), condition)()
                 await asyncio.sleep(1)
@@ -260,8 +291,9 @@ def observe(case, seed):
 
 
 @pytest.mark.parametrize("case", TABLE)
-def test_each_path_follows_the_table(case, seed):
-    assert observe(case, seed) == TABLE[case]
+@pytest.mark.parametrize("form", FORMS)
+def test_each_path_follows_the_table(case, form, seed):
+    assert observe(case, seed, form) == TABLE[case]
 
 
 @pytest.mark.parametrize("rule", delivery.RULES, ids=lambda rule: type(rule).__name__)
