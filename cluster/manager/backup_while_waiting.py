@@ -116,8 +116,8 @@ class BackupWhileWaiting:
                 failure = Unavailable(f"the data cannot be copied in {life.config.engine_dir}")
             started = await start_engine(life.config, "etcd", contents, life.clock, life.entropy)
             await life.resume(contents, seal_key, started, wait=False)
-        except BaseException:
-            life.give_up()
+        except BaseException as fatal:
+            life.give_up(fatal)
             raise
         if failure is not None:
             await asyncio.to_thread(place.require_space, "the backup", 1)

@@ -53,12 +53,13 @@ class Background:
         task = self._task = asyncio.create_task(run_locked(), name="engine-change")
         while not (task.done() and steps.empty()):
             next_step = asyncio.create_task(steps.get())
-            await asyncio.wait({task, next_step}, return_when=asyncio.FIRST_COMPLETED)
+            try:
+                await asyncio.wait({task, next_step}, return_when=asyncio.FIRST_COMPLETED)
+            finally:
+                next_step.cancel()  # also if the client disconnects
             if next_step.done():
                 step = next_step.result()
                 yield Step(step=step) if isinstance(step, str) else step
-            else:
-                next_step.cancel()
         task.result()
         yield Step(done=True)
 
@@ -158,8 +159,8 @@ class EngineChanges:
             # After a failed recovery there is still no quorum, so this must not wait for one.
             wait = failure is None or state is State.MIGRATING
             await self.life.resume(contents, seal_key, following, wait=wait)
-        except BaseException:
-            self.life.give_up()
+        except BaseException as error:
+            self.life.give_up(error)
             raise
         if failure is not None:
             # Each engine fails in its own way if something else has filled the disk meanwhile.

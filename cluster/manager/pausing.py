@@ -38,6 +38,6 @@ class PausableManager(Protocol):
         """Serve from an engine. `wait`: return only once the manager serves."""
         ...
 
-    def give_up(self) -> None:
+    def give_up(self, failure: BaseException) -> None:
         """End the process, because there is no engine to serve from."""
         ...

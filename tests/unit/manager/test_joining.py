@@ -1,5 +1,6 @@
 """Joining a cluster: valid and malformed answers, wrong managers, repeated attempts."""
 
+import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -146,7 +147,7 @@ async def test_join_ends_soon_if_etcd_ends_at_every_start(
     started = await start_engine(config, "etcd", contents, clock, entropy)
     try:
         with pytest.raises(Unavailable, match=r"ends at every start; .*/m1\.log"):
-            await promoted(Behind(config, entropy, ETCD), admitted, started)
+            await promoted(Behind(config, entropy, ETCD), admitted, started, asyncio.Event())
         with pytest.raises(Unavailable, match=r"ends at every start; .*/m1\.log"):
             await engine_answers(started)
     finally:

@@ -37,6 +37,7 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.system import Clock, Entropy
+from tests.support.etcd_cluster import need_etcd
 from tests.support.ports import free_ports
 
 PATIENCE_S = 60.0
@@ -309,6 +310,40 @@ async def test_port_in_use_is_reported_before_a_secret_is_requested(config: Conf
         pytest.raises(Unavailable, match=str(config.api_listen.port)),
     ):
         Lifecycle(config, Clock(), Entropy())
+
+
+def require_held(*addresses: Address) -> None:
+    for address in addresses:
+        with pytest.raises(OSError, match="in use"):
+            socket.create_server(tuple(address)).close()
+        with pytest.raises(ConnectionRefusedError):  # so clients try the next manager at once
+            socket.create_connection(tuple(address)).close()
+
+
+async def test_ports_are_held_while_the_manager_is_empty_paused_or_locked(config: Config) -> None:
+    config = replace(config, etcd=need_etcd())
+    async with lifecycle(config) as life:
+        require_held(config.api_listen, config.join_listen)
+        with pytest.raises(Unavailable, match=f"{config.api_listen} cannot be used"):
+            Lifecycle(config, Clock(), Entropy())
+        key = life.new_unlock_key()
+        await life.init(founding(key, engine="etcd"))
+        # A connection that the manager closes first lingers on its port.
+        reader, writer = await asyncio.open_connection(*config.api_listen)
+        writer.write(b"not TLS")
+        await reader.read()
+        writer.close()
+        started = life.engine()
+        held = await life.pause(State.MIGRATING)
+        try:
+            require_held(config.api_listen, config.join_listen)
+        finally:
+            await life.resume(*held, started)
+    async with lifecycle(config) as life:
+        require_held(config.api_listen, config.join_listen, config.peer_listen)
+        async for _ in life.unlock(UnlockRequest(unlock_key=key)):
+            pass
+        assert stands(life, State.SERVING)
 
 
 async def test_peer_port_in_use_is_reported_before_anything_is_founded(config: Config) -> None:
