@@ -76,7 +76,7 @@ class StartRecord:
         except OSError as error:
             complain(
                 f"rotations cannot tell which values this program has ({error.strerror}); let "
-                "`exec` write to the agent's run directory"
+                "`exec` write to the agent's run directory, with ReadWritePaths= in a unit"
             )
 
     def close(self) -> None:

@@ -20,6 +20,7 @@ from pathlib import Path
 import structlog
 
 from strongroom.agent.config import AgentConfig, MountKind
+from strongroom.agent.programs.launch import MOUNT_POINTS
 from strongroom.agent.workload.local_api import AnswerHttp, LocalApi, ServiceDescription
 from strongroom.agent.workload.server import Access, LocalServer
 from strongroom.cluster.protocol.errors import (
@@ -175,8 +176,15 @@ class ControlServer:
                 return _as_json(asdict(description))
             case {"op": "status"}:
                 return _as_json(dict(self._status()))
+            case {"op": "mount-points"}:
+                for directory in MOUNT_POINTS:
+                    with suppress(OSError):  # `exec` reports the one that it needs
+                        Path(directory).mkdir(mode=0o755)
+                return _as_json({})
             case _:
-                raise MalformedMessage("operations are status, and service with a name")
+                raise MalformedMessage(
+                    "operations are status, mount-points, and service with a name"
+                )
 
     def _explain_missing(self, name: str) -> str:
         if self._is_in_session():
