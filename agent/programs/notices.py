@@ -16,6 +16,7 @@ from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.programs.on_change import OnChange
 from strongroom.agent.programs.starts import Start, load_stamps, load_starts
 from strongroom.agent.session.assignments import describe_versions, version_key
+from strongroom.cluster.protocol.lockouts import limit_programs
 from strongroom.cluster.protocol.notices import (
     OLD_ENVIRONMENT,
     RESTART_ADVICE,
@@ -30,6 +31,8 @@ from strongroom.cluster.protocol.notices import (
 from strongroom.cluster.protocol.wire import OnChangeResult, ServiceResult
 
 _PERIOD_S: Final = 0.25
+_REPEAT_S: Final = 30.0
+"""Managers drop `fixed_programs` until their upgrade is finished, so that report is repeated."""
 
 
 class Notices:
@@ -49,7 +52,9 @@ class Notices:
         self._table = table
         self._on_change = on_change
         self._of_starts: dict[str, str] = {}
-        self._look_at_s = 0.0
+        self._fixed: dict[str, dict[str, tuple[str, ...]]] = {}
+        """By service id: `ServiceResult.fixed_programs`. They are no notice, and delay nothing."""
+        self._look_at_s = self._repeat_at_s = 0.0
         self._reported: dict[str, tuple[int, int, OnChangeResult] | None] = {}
         """For each service that has had a notice: the last result, with its link and the spec's
         number, because a manager forgets it when one of them changes."""
@@ -66,12 +71,13 @@ class Notices:
         starts: dict[str, list[Start]] = {}
         for start in load_starts(self._run_dir):
             starts.setdefault(start.service_id, []).append(start)
-        self._of_starts = {}
+        self._of_starts, self._fixed = {}, {}
         for service_id, found in starts.items():
             service = self._table.get_mounted(service_id)
             if service is not None and (mount := self._table.mount_of(service_id)).is_complete:
                 with suppress(OSError):
                     stamps = load_stamps(mount.files / "..data")
+                    self._fixed[service_id] = _list_fixed(found, stamps)
                     versions = describe_versions(service)
                     self._of_starts[service_id] = join_notices(
                         _describe_restarts(found, stamps),
@@ -84,6 +90,11 @@ class Notices:
         if now_s >= self._look_at_s:
             self._look_at_s = now_s + _PERIOD_S
             self.look()
+        if now_s >= self._repeat_at_s:
+            self._repeat_at_s = now_s + _REPEAT_S
+            for service_id, fixed in self._fixed.items():
+                if fixed and not self._get_notice(service_id):
+                    self._reported[service_id] = None
         return self.restarting != before
 
     def add_to(self, results: Iterable[ServiceResult]) -> tuple[ServiceResult, ...]:
@@ -92,9 +103,11 @@ class Notices:
         for result in results:
             notice = self._get_notice(result.service_id)
             reported = self._reported.get(result.service_id)
-            if notice != (reported[2].error if reported else ""):
+            fixed = self._fixed.get(result.service_id, {})
+            before = (reported[2].error, reported[2].fixed_programs) if reported else ("", {})
+            if (notice, fixed) != before:
                 self._reported[result.service_id] = None
-            completed.append(msgspec.structs.replace(result, notice=notice))
+            completed.append(msgspec.structs.replace(result, notice=notice, fixed_programs=fixed))
         return tuple(completed)
 
     def results(self, link: int, *, failures_only: bool) -> tuple[OnChangeResult, ...]:
@@ -113,7 +126,7 @@ class Notices:
             notice = self._get_notice(service_id)
             if failures_only and notice not in UNDER_WAY:  # which is no success either
                 notice = failure_in(notice)
-            result = OnChangeResult(service_id, mounted, notice)
+            result = OnChangeResult(service_id, mounted, notice, self._fixed.get(service_id, {}))
             report = (link, service.spec_number, result)
             # What is only under way has come with the ack.
             if self._reported.get(service_id) != report and result.error not in UNDER_WAY:
@@ -125,6 +138,13 @@ class Notices:
         of_starts = self._of_starts.get(service_id, "")
         of_containers = sorted(self._of_containers.get(service_id, set()) - {*parts_of(of_starts)})
         return join_notices(of_starts, *of_containers, self._on_change.get_notice(service_id))
+
+
+def _list_fixed(starts: list[Start], stamps: Mapping[str, str]) -> dict[str, tuple[str, ...]]:
+    fixed = (start for start in starts if start.state == "fixed")
+    return limit_programs(
+        {start.program: tuple(sorted(stamps.keys() - start.stamps.keys())) for start in fixed}
+    )
 
 
 def _describe_restarts(starts: list[Start], stamps: Mapping[str, str]) -> str:

@@ -61,7 +61,7 @@ def start(
     `created`: the response to the creation by the same command, for its JSON output.
     """
     started = connection.send(api.start_rotation(args.name, body=body))
-    for caution in cautions.of_read_once(started):
+    for caution in (*cautions.of_read_once(started), *cautions.of_lockouts(started)):
         warn(caution)
     output = {**(created or {}), **started}
     is_queued = started.get("queued") is True

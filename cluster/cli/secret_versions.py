@@ -197,6 +197,8 @@ def schedule_new(args: Namespace, connection: Connection, created: api.SecretCre
             f"set one with {advice}"
         )
     if args.hook is None or args.file is not None:
+        for caution in cautions.of_lockouts(scheduled):
+            warn(caution)
         print_result(args, {**created, **scheduled}, line, name=created.get("name"))
         return ExitCode.DONE
     if args.format == "table" and not args.quiet:
@@ -228,7 +230,12 @@ def update_schedule(args: Namespace, connection: Connection) -> rotations.Schedu
     """Change the schedule from the flags of `secret update`; return None if none concerns it."""
     if args.no_rotate_every:
         return connection.send(rotations.unschedule_secret(args.name, hook=args.no_hook))
-    return set_schedule(args, connection) if _schedule_of(args).to_json() else None
+    if not _schedule_of(args).to_json():
+        return None
+    scheduled = set_schedule(args, connection)
+    for line in cautions.of_lockouts(scheduled):
+        warn(line)
+    return scheduled
 
 
 def _describe_remaining_hook(args: Namespace, scheduled: rotations.ScheduleChanged | None) -> str:

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from strongroom.cluster.client.output import cell
 from strongroom.cluster.protocol import read_once
 from strongroom.cluster.protocol.api.exposure import EvictionReport, NodeExposure, Receipt
+from strongroom.cluster.protocol.api.lockouts import LockoutWarnings
 from strongroom.cluster.protocol.api.rotations import RotationStarted
 from strongroom.cluster.protocol.api.secrets import (
     PrimarySet,
@@ -16,6 +17,7 @@ from strongroom.cluster.protocol.api.secrets import (
     SecretRotated,
 )
 from strongroom.cluster.protocol.ids import FORMER_MANAGER
+from strongroom.cluster.protocol.lockouts import describe_lockout
 
 
 def of_exposed_value(response: PrimarySet) -> Iterator[str]:
@@ -61,6 +63,19 @@ def of_read_once(response: SecretRotated | RotationStarted) -> Iterator[str]:
         yield (
             f"stored data may depend on the old value of {name}, and be unreadable after the next "
             f"restart: unless you are following the application's own procedure, {undo}"
+        )
+
+
+def of_lockouts(response: LockoutWarnings) -> Iterator[str]:
+    """Warn of the logins that a rotation by a hook will cost."""
+    yield from map(describe_lockout, response.get("lockouts") or ())
+    if more := response.get("more_lockouts"):
+        yield f"other services that a rotation may lock out: {more}; an admin sees which"
+    if response.get("login_gap"):
+        yield (
+            "this hook replaces the role's only password, so in each rotation a client's logins "
+            "fail until it has the new one; a hook of type postgresql avoids that, see "
+            "docs/how-to/rotate.md#postgresql"
         )
 
 

@@ -291,6 +291,9 @@ class ServiceResult(msgspec.Struct, frozen=True, array_like=True):
     """Why the next change will fail, although the files are in place now. 0.1.0 ignores it."""
     notice: str | None = None
     """Why its programs do not use these files yet. Agents up to 0.3.0 send none."""
+    fixed_programs: dict[str, tuple[str, ...]] = {}
+    """The programs that have the files as variables, and that nothing restarts; each with the
+    targets that it lacks. Agents up to 0.4.0 send none."""
 
 
 class Ack(msgspec.Struct, frozen=True, tag="ack"):
@@ -336,6 +339,8 @@ class OnChangeResult(msgspec.Struct, frozen=True, tag="on-change"):
     """The mounted versions at the time."""
     error: str = ""
     """Why they were not notified; never output of the command."""
+    fixed_programs: dict[str, tuple[str, ...]] = {}
+    """As in `ServiceResult`."""
 
 
 class ContainerImage(msgspec.Struct, frozen=True, array_like=True):
@@ -357,6 +362,8 @@ class VolumeUse(msgspec.Struct, frozen=True, array_like=True):
     """Why it lacks files, or why a container was not notified."""
     images: tuple[ContainerImage, ...] = ()
     """For previews of a withdrawal or a new signing policy; no decision depends on them."""
+    is_fixed: bool | None = None
+    """Whether a wrapper reads it only at its start, and nothing restarts it; None: not known."""
 
 
 class VolumeReport(msgspec.Struct, frozen=True, tag="volumes"):

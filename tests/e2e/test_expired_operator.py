@@ -1,6 +1,5 @@
 """An operator whose certificate has expired types what the message says."""
 
-import json
 import os
 import pwd
 import re
@@ -58,7 +57,7 @@ def test_a_colleague_returns_to_their_team_and_the_old_certificate_ends(cluster,
         bob.ok(*own.split(), stdin=token.encode())
         bob.ok("secret", "create", name, "--generate", "--label", "team=web")
         copy.refused(3, "secret", "ls")
-    assert "certificates revoked" in json.dumps(admin.json("audit", "ls"))
+    assert "certificates revoked" in admin.ok("audit", "query", "--format", "json")
     assert "ask another admin" in admin.run("operator", "add", "admin", "--again").stderr
     admin.ok("operator", "rm", "bob")
     assert "there is no operator" in admin.run(*of_admin.split()).stderr

@@ -22,7 +22,6 @@ from strongroom.cluster.features.adopt.merging import (
     require_same_values,
 )
 from strongroom.cluster.features.adopt.moves import (
-    EXEC_FILE,
     WORD_FIELDS,
     Adoption,
     Corrections,
@@ -71,6 +70,7 @@ from strongroom.cluster.features.adopt.storing import (
 from strongroom.cluster.features.adopt.suspects import find_suspects
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, NotFound
 from strongroom.cluster.protocol.ids import check_name
+from strongroom.cluster.protocol.lockouts import EXEC_FILE
 
 
 def run(args: Namespace) -> int:

@@ -9,10 +9,8 @@ from urllib.parse import quote, unquote
 
 from msgspec import Struct
 
-SHELL_FILE: Final = "strongroom.sh"
-"""The file in the volume that gives a shell the values."""
-EXEC_FILE: Final = "with-secrets"
-"""The script in the volume that runs any command with the moved variables."""
+from strongroom.cluster.protocol.lockouts import EXEC_FILE, SHELL_FILE
+
 RESTART_OPTION: Final = "on-change-restart"
 WORD_FIELDS: Final = ("entrypoint", "command", "healthcheck")
 

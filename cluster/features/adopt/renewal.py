@@ -15,7 +15,6 @@ from strongroom.cluster.features.adopt.credentials import Resolved
 from strongroom.cluster.features.adopt.engine import Image
 from strongroom.cluster.features.adopt.exports import follow_edits, read_export
 from strongroom.cluster.features.adopt.moves import (
-    EXEC_FILE,
     WORD_FIELDS,
     Adoption,
     Move,
@@ -31,6 +30,7 @@ from strongroom.cluster.features.adopt.override import (
 from strongroom.cluster.features.adopt.project import Project, Tree, mapping, services_of, words_of
 from strongroom.cluster.features.adopt.scripts import protect_scripts
 from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.lockouts import EXEC_FILE
 
 
 @dataclass(slots=True, repr=False)

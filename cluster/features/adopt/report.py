@@ -7,7 +7,6 @@ from typing import NamedTuple
 from strongroom.cluster.client.output import print_json, print_table, say
 from strongroom.cluster.features.adopt.credentials import Resolved
 from strongroom.cluster.features.adopt.moves import (
-    EXEC_FILE,
     WORD_FIELDS,
     Move,
     secrets_of,
@@ -16,6 +15,7 @@ from strongroom.cluster.features.adopt.originals import Original
 from strongroom.cluster.features.adopt.places import Place
 from strongroom.cluster.features.adopt.planning import Left
 from strongroom.cluster.features.adopt.rotation import Rotation
+from strongroom.cluster.protocol.lockouts import EXEC_FILE
 
 
 class Row(NamedTuple):

@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 from strongroom.cluster.cli.secret_versions import warn_if_exposed
 from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.client.service_changes import update_request
-from strongroom.cluster.features.adopt.moves import EXEC_FILE, Adoption, Move
+from strongroom.cluster.features.adopt.moves import Adoption, Move
 from strongroom.cluster.features.adopt.planning import Plan
 from strongroom.cluster.features.adopt.rotation import Rotation
 from strongroom.cluster.features.imports.marked_values import MarkedValues, Value
@@ -36,6 +36,7 @@ from strongroom.cluster.protocol.errors import (
     NotFound,
     PermissionDenied,
 )
+from strongroom.cluster.protocol.lockouts import EXEC_FILE
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 LABEL: Final = "adopted"

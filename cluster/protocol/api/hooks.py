@@ -3,6 +3,7 @@
 from typing import NotRequired, TypedDict
 
 from strongroom.cluster.protocol.api.declaration import Written, operation
+from strongroom.cluster.protocol.api.lockouts import LockoutWarnings
 
 
 class Hook(TypedDict):
@@ -26,7 +27,7 @@ class HookTarget(Written):
     secret: str
 
 
-class HookTested(HookTarget):
+class HookTested(HookTarget, LockoutWarnings):
     """The result of a hook's test."""
 
     problem: str

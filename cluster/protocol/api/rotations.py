@@ -4,6 +4,7 @@ from typing import Annotated, NotRequired, TypedDict
 
 from strongroom.cluster.protocol.api.declaration import Body, Bounds, Written, operation
 from strongroom.cluster.protocol.api.labels import ReadOnceWarning
+from strongroom.cluster.protocol.api.lockouts import LockoutWarnings
 from strongroom.cluster.protocol.api.rollouts import WAIT_LIMIT_S, FailureActionName
 
 
@@ -38,7 +39,7 @@ class Schedule(TypedDict):
     next_at: str | None
 
 
-class ScheduleChanged(Written):
+class ScheduleChanged(Written, LockoutWarnings):
     """A secret's schedule after a change, and what is owed to a hook that it lost."""
 
     name: str
@@ -76,7 +77,7 @@ class Rotation(TypedDict):
     finished_at: NotRequired[str | None]
 
 
-class RotationStarted(Written, ReadOnceWarning):
+class RotationStarted(Written, ReadOnceWarning, LockoutWarnings):
     """A rotation that was requested."""
 
     name: str

@@ -203,6 +203,8 @@ class TaskVolume(msgspec.Struct, frozen=True, omit_defaults=True):
     """Why it lacks files, or why a container was not notified of them."""
     images: dict[str, tuple[str, ...]] = {}
     """The digests of each container's image, as far as the node reported them. Format 3."""
+    is_fixed: bool | None = None
+    """As in `wire.VolumeUse`. Format 5."""
 
 
 class TaskStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
@@ -226,6 +228,8 @@ class TaskStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     volumes: tuple[TaskVolume, ...] = ()
     warning: str = ""
     """Why the next versions will fail, although the mounted ones are in place."""
+    fixed_programs: dict[str, tuple[str, ...]] = msgspec.field(default_factory=dict)
+    """As in `wire.ServiceResult`. Format 5."""
 
 
 class EndedState(StrEnum):
