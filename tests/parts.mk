@@ -29,13 +29,13 @@ part-alone: ## Tests that need the machine for themselves
 part-containers: ## The lab, a user's compose file, the small cluster and `compose adopt`, in Docker 20.10
 	@$(MAKE) test-containers ARGS="-m 'not (extended or new_docker)'"
 
-# These files share ten clusters, which use the processor until pytest ends. So the others are a part of their own.
+# These files share nine clusters, which use the processor until pytest ends. So the others are a part of their own.
 SHARING := $(patsubst %,tests/release/test_%.py,agents backups commands data_directories)
 
-part-release: ## The commands, agents, stores and backups of every earlier release
+part-release: ## Stores and backups of every release; commands and agents of the oldest and the newest
 	@$(MAKE) test-release ARGS="-m 'not extended'" RELEASE_TESTS="$(SHARING)"
 
-part-upgrade: ## Rolling upgrades from every earlier release, its API, and programs that were written for it
+part-upgrade: ## The API of every release; rolling upgrades, units and programs of the oldest or the newest
 	@$(MAKE) test-release ARGS="-m 'not extended' $(addprefix --ignore ,$(SHARING))"
 
 part-stories: ## Four stories with a fixed seed
@@ -72,7 +72,7 @@ part-extended: ## Long variants of the slow tests, every scenario's page and eve
 part-extended-containers: ## Long variants in containers, with upgrades from the older releases
 	@$(MAKE) test-containers ARGS="-m 'extended and not new_docker'"
 
-part-extended-release: ## Long variants with the older releases
+part-extended-release: ## Commands, agents and rolling upgrades of the releases between
 	@$(MAKE) test-release ARGS="-m 'extended and not new_etcd'"
 
 part-new-docker: ## What needs Docker 26 or later
