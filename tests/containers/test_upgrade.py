@@ -17,6 +17,7 @@ from tests.support.running import wait_until
 
 MANAGERS = ("m1", "m2", "m3")
 *OLDER, NEWEST = RELEASES
+WITH_EARLIER_VOLUMES = ("0.1.0", "0.2.0", "0.3.0")
 
 
 def compose(*words: str, release: str = "", stdin: str = "", check: bool = True) -> str:
@@ -112,17 +113,21 @@ def test_managers_are_upgraded_in_turn_and_lose_nothing(release: str) -> None:
     old_etcd = "3.4." if release in WITH_ETCD_3_4 else "3.5."
     assert wait_until_ready("m1")["engine"]["version"].startswith(old_etcd)
     key = compose("exec", "-T", "m1", "cat", "/run/unlock/key")
-    # This lab has a volume strongroom_m1-data, and still is not taken for a small cluster.
+    # An earlier lab has a volume strongroom_m1-data, and still is not taken for a small cluster.
     containers = "./small-cluster compose ps --quiet"
     assert ok(containers, as_root=True).strip() == ""
-    assert "is the lab" in enter(f"STRONGROOM_PROJECT=strongroom {containers}", as_root=True).stderr
+    if release in WITH_EARLIER_VOLUMES:
+        named = enter(f"STRONGROOM_PROJECT=strongroom {containers}", as_root=True)
+        assert "is the lab" in named.stderr
     strongroom("secret", "create", "waiting", stdin="stored by the release")
     strongroom("secret", "create", "rotating", stdin="first")
     on_node1 = ("--constraint", "node.name==node1")
     strongroom("service", "create", "red", "--secret", "rotating", *on_node1)
     audit = strongroom("audit", "query", "--action", "secret.create", "--format", "json")
 
-    ok("\n".join(commands_of("upgrade#upgrade-the-lab-in-containers")), as_root=True, directory=LAB)
+    if release in WITH_EARLIER_VOLUMES:
+        commands = commands_of("upgrade#upgrade-the-lab-in-containers")
+        ok("\n".join(commands), as_root=True, directory=LAB)
     for manager in MANAGERS:
         assert replace_manager(manager, key).startswith("3.5.")
         strongroom("secret", "rotate", "rotating", stdin=f"after {manager}")
@@ -136,8 +141,8 @@ def test_managers_are_upgraded_in_turn_and_lose_nothing(release: str) -> None:
     start_lab()
     wait_until(lambda: read_delivered("red", "rotating") == "after m3", "red has its file", 180)
     strongroom("upgrade", "finish")
-    # From the release's volumes alone, which the lab's clean-up leaves.
-    compose("down", "--volumes")
+    # From the release's volumes alone. The lab's clean-up leaves those with the earlier names.
+    compose("down", *(["--volumes"] if release in WITH_EARLIER_VOLUMES else []))
     start_lab()
     for manager in MANAGERS:
         unlock_if_locked(manager, key)

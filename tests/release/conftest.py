@@ -7,7 +7,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 
-from tests.release.releases import NEW, V1, V2, V3, Release, Site
+from tests.release.releases import BETWEEN, NEW, V1, V2, V3, V4, Release, Site
 from tests.release.story import Told, tell
 from tests.release.third_party import CredentialServer
 from tests.support.running import RunningCluster, empty_cluster
@@ -23,14 +23,39 @@ _STORIES = {
     (V2, NEW, "sqlite"): (V1, V2),
     (NEW, V3, "sqlite"): (V1, V2, V3),
     (V3, NEW, "sqlite"): (V1, V2, V3),
+    (NEW, V4, "sqlite"): (V1, V2, V3, V4),
+    (V4, NEW, "sqlite"): (V1, V2, V3, V4),
     (V2, V2, "sqlite"): (V1, V2),
     (V3, V3, "sqlite"): (V1, V2, V3),
-    (NEW, NEW, "sqlite"): (V1, V2, V3),
+    (V4, V4, "sqlite"): (V1, V2, V3, V4),
+    (NEW, NEW, "sqlite"): (V1, V2, V3, V4),
     (V1, V1, "sqlite"): (V1,),
     (V1, V1, "etcd"): (V1,),
     (V2, V2, "etcd"): (V2,),
     (V3, V3, "etcd"): (V2, V3),
+    (V4, V4, "etcd"): (V2, V3, V4),
 }
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Mark the variants of `mixed_releases` tests that `.ci/run` leaves out."""
+    if item.get_closest_marker("mixed_releases") and _releases_of(item) & BETWEEN:
+        item.add_marker(pytest.mark.extended)
+
+
+def _releases_of(item: pytest.Item) -> set[Release]:
+    values = item.callspec.params.values() if hasattr(item, "callspec") else ()
+    return {value for value in values if isinstance(value, Release)}
+
+
+def _is_needed(manager: Release, commands: Release, items: list[pytest.Item]) -> bool:
+    """Return whether one of the selected tests is likely to ask for this combination."""
+    return any(
+        {manager, commands} <= _releases_of(item) | {NEW}
+        and (manager is commands or item.get_closest_marker("mixed_releases"))
+        for item in items
+        if "told" in item.fixturenames
+    )
 
 
 @pytest.fixture(scope="session")
@@ -38,8 +63,8 @@ def told(request: pytest.FixtureRequest) -> Iterator[Tellings]:
     """Give what a manager of one release told the commands of another, and the cluster, which has
     an agent of the commands' release.
 
-    The first test that asks has all on its engine made, three at a time: a command mostly waits.
-    With `-k`, only those that tests ask for are made.
+    The first test that asks has all that the run needs on its engine made, three at a time: a
+    command mostly waits. With `-k`, only those that tests ask for are made.
     """
     with contextlib.ExitStack() as stack, ThreadPoolExecutor(3) as pool:
 
@@ -51,7 +76,7 @@ def told(request: pytest.FixtureRequest) -> Iterator[Tellings]:
         def get(manager: Release, commands: Release, engine: str = "sqlite") -> Telling:
             wanted = start(manager, commands, engine)
             for one in () if request.config.option.keyword else _STORIES:
-                if one[2] == engine:
+                if one[2] == engine and _is_needed(*one[:2], request.session.items):
                     start(*one)
             return wanted.result()
 
@@ -63,8 +88,8 @@ def _fill(cluster: RunningCluster, manager: Release, commands: Release) -> Telli
     stories = _STORIES[manager, commands, cluster.engine]
     if V2 in stories:
         cluster.manager_flags = CredentialServer(cluster.base).install()
-    # The commands of 0.2.0 and 0.3.0 meet today's manager during an upgrade, on their own format.
-    founder = commands if commands in {V2, V3} else manager
+    # The commands of 0.2.0 and later meet today's manager during an upgrade, on their own format.
+    founder = manager if commands in {V1, NEW} else commands
     site = Site.found(cluster, founder, commands)
     site.add_agent(commands)
     if founder is not manager:

@@ -4,7 +4,7 @@ import json
 from typing import Final
 
 from strongroom.cluster.control.rules.rollouts import KEPT_ROLLOUTS
-from tests.release.releases import V1, V2, V3, Release, Site
+from tests.release.releases import V1, V2, V3, V4, Release, Site
 from tests.support.running import wait_until
 
 _QUESTIONS_1: Final = (
@@ -26,7 +26,11 @@ _QUESTIONS_3: Final = (
     "image ls", "image policies", "operator signing-key ls", "operator leftovers", "token ls",
     "audit query",
 )  # fmt: skip
-_QUESTIONS: Final = {V1: _QUESTIONS_1, V2: _QUESTIONS_2, V3: _QUESTIONS_3}
+_QUESTIONS_4: Final = (
+    "secret ls", "secret inspect store-db-password", "config inspect account.conf",
+    "service inspect store", "service inspect detaching", "service ps account", "audit query",
+)  # fmt: skip
+_QUESTIONS: Final = {V1: _QUESTIONS_1, V2: _QUESTIONS_2, V3: _QUESTIONS_3, V4: _QUESTIONS_4}
 """By the release whose story created the objects."""
 
 OF_THE_MOMENT: Final = frozenset(

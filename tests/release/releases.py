@@ -2,13 +2,14 @@
 
 import base64
 import json
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 import pytest
 
+from strongroom.cluster.seal.keyring import NEWEST_FORMAT
 from tests.support.command_line import CommandLine, Done
 from tests.support.etcd_cluster import need_etcd
 from tests.support.lab_place import REPOSITORY
@@ -52,8 +53,16 @@ class Release:
 V1: Final = Release("0.1.0", REPOSITORY / "build" / "release-0.1.0", 1)
 V2: Final = Release("0.2.0", REPOSITORY / "build" / "release-0.2.0", 2)
 V3: Final = Release("0.3.0", REPOSITORY / "build" / "release-0.3.0", 3)
-NEW: Final = Release("today", REPOSITORY, 4)
-RELEASED: Final = (V1, V2, V3)
+V4: Final = Release("0.4.0", REPOSITORY / "build" / "release-0.4.0", 4)
+NEW: Final = Release("today", REPOSITORY, NEWEST_FORMAT)
+RELEASED: Final = (V1, V2, V3, V4)
+BETWEEN: Final = frozenset(RELEASED[1:-1])
+"""`.ci/run` opens their stored data; only `make test-all` combines their programs with today's."""
+
+
+def with_today(releases: Iterable[Release]) -> list[tuple[Release, Release]]:
+    """Return each release paired with today's, in both orders."""
+    return [pair for release in releases for pair in ((NEW, release), (release, NEW))]
 
 
 def up_to(release: Release) -> tuple[Release, ...]:

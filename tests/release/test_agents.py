@@ -8,17 +8,15 @@ from pathlib import Path
 import pytest
 
 from tests.release.conftest import Tellings
-from tests.release.releases import NEW, RELEASED, V1, V2, V3, Release, Site
+from tests.release.releases import NEW, RELEASED, V1, Release, Site, with_today
 from tests.support.running import AgentProcess, Credential, empty_cluster, wait_until
 
-pytestmark = [pytest.mark.release, pytest.mark.needs_root]
+pytestmark = [pytest.mark.release, pytest.mark.needs_root, pytest.mark.mixed_releases]
 
 UID = 23_201
 
 
-@pytest.mark.parametrize(
-    ("manager", "agent"), [pair for one in RELEASED for pair in ((NEW, one), (one, NEW))], ids=str
-)
+@pytest.mark.parametrize(("manager", "agent"), with_today(RELEASED), ids=str)
 def test_a_service_gets_its_files_and_their_changes(
     told: Tellings, manager: Release, agent: Release
 ) -> None:
@@ -85,9 +83,7 @@ def _inside(node: AgentProcess, *words: str) -> bytes:
     return done.stdout
 
 
-@pytest.mark.parametrize(
-    ("manager", "agent"), [(NEW, V2), (V2, NEW), (NEW, V3), (V3, NEW)], ids=str
-)
+@pytest.mark.parametrize(("manager", "agent"), with_today(RELEASED[1:]), ids=str)
 def test_a_template_is_rendered_again_at_a_rotation(
     told: Tellings, manager: Release, agent: Release
 ) -> None:
@@ -98,7 +94,7 @@ def test_a_template_is_rendered_again_at_a_rotation(
     assert node.read("blue-web", "blue-conf") == b'password = "a\\\\b"\n'
 
 
-@pytest.mark.parametrize(("manager", "agent"), [(NEW, V3), (V3, NEW)], ids=str)
+@pytest.mark.parametrize(("manager", "agent"), with_today(RELEASED[2:]), ids=str)
 def test_restrictions_of_format_3_decide_what_a_node_has(
     told: Tellings, manager: Release, agent: Release
 ) -> None:
@@ -111,6 +107,32 @@ def test_restrictions_of_format_3_decide_what_a_node_has(
     wait_until(lambda: node.read("confined", "confined.toml") is None, "the file is removed")
     site.admin.ok("node", "update", "n1", "--label-add", "env=prod")
     wait_until(lambda: node.read("confined", "confined.toml") == rendered, "the file is back")
+
+
+@pytest.mark.parametrize(("manager", "agent"), with_today(RELEASED[3:]), ids=str)
+def test_a_rotation_restarts_a_program_with_its_new_environment(
+    told: Tellings, manager: Release, agent: Release
+) -> None:
+    """The agent reports the restart in notices, which the manager and the command interpret."""
+    site, _ = told(manager, agent)
+    (node,) = site.cluster.agents
+    assert node.read("account", "account.conf") == b"YWRh"
+    note = _open_directory(site.cluster.base / "restarted") / "note"
+    argv = [
+        node.argv[0], "exec", "--service", "store", "--run-dir", str(node.run_dir),
+        "--secrets-as-env", "--restart-on-change",
+        "--", "/bin/sh", "-c", f"echo $DB_PASSWORD >> {note}; exec /bin/sleep 600",
+    ]  # fmt: skip
+    with subprocess.Popen(argv, env=node.env) as program:
+        try:
+            wait_until(lambda: note.exists() and note.read_text() == "first\n", "it has started")
+            site.admin.ok("secret", "rotate", "store-db-password", "-", stdin=b"second")
+            wait_until(lambda: note.read_text() == "first\nsecond\n", "it has restarted")
+            wait_until(
+                lambda: not site.admin.json("service", "ps", "store")[0]["error"], "nothing is owed"
+            )
+        finally:
+            program.terminate()
 
 
 def test_an_agent_of_0_1_0_never_writes_the_text_of_a_template() -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from tests.release.comparison import lost
 from tests.release.conftest import Tellings
-from tests.release.releases import NEW, V2, V3, Release, Shell, Site
+from tests.release.releases import NEW, RELEASED, Release, Shell, Site
 from tests.support.printed_commands import run_commands
 from tests.support.running import empty_cluster
 
@@ -24,7 +24,7 @@ CASES = {
 }  # fmt: skip
 
 
-@pytest.mark.parametrize("earlier", [V2, V3], ids=str)
+@pytest.mark.parametrize("earlier", RELEASED[1:], ids=str)
 @pytest.mark.parametrize(("files", "key", "value"), CASES.values(), ids=CASES)
 def test_a_backup_is_restored_with_the_same_bytes(
     told: Tellings, earlier: Release, files: list[str], key: str, value: bytes
@@ -77,7 +77,7 @@ def test_a_backup_is_restored_with_the_same_bytes(
         assert agent.read("restored", "backed-up") == b"and on"
 
 
-@pytest.mark.parametrize("earlier", [V2, V3], ids=str)
+@pytest.mark.parametrize("earlier", RELEASED[1:], ids=str)
 def test_a_backup_is_exported_and_gets_new_authorities(told: Tellings, earlier: Release) -> None:
     source, _ = told(earlier, earlier)
     files, key, value = CASES["incremental, by the recovery key"]
@@ -99,11 +99,18 @@ def test_a_backup_is_exported_and_gets_new_authorities(told: Tellings, earlier: 
         assert admin.json("upgrade", "finish") == {"format": NEW.store_format, "changed": False}
 
 
-@pytest.mark.parametrize(("creator", "restorer"), [(V3, NEW), (NEW, V3)], ids=str)
+@pytest.mark.parametrize(
+    ("creator", "restorer"),
+    [
+        *((earlier, NEW) for earlier in RELEASED[2:]),
+        *(pytest.param(NEW, one, marks=pytest.mark.mixed_releases) for one in RELEASED[2:]),
+    ],
+    ids=str,
+)
 def test_restrictions_and_signatures_of_format_3_are_restored(
     told: Tellings, creator: Release, restorer: Release
 ) -> None:
-    source, _ = told(creator, V3)  # a store of format 3
+    source, _ = told(creator, restorer if creator is NEW else creator)  # the release's format
     # Other tests have changed this cluster since its story's backup.
     Shell(source.admin.home, creator).ok("backup", "create", "present.backup")
     with empty_cluster() as cluster:

@@ -12,12 +12,13 @@ import pytest
 
 from tests.release.comparison import COUNTS, WORDS, lost, without_own
 from tests.release.conftest import Tellings
-from tests.release.releases import NEW, RELEASED, V1, V2, V3, Release
+from tests.release.releases import NEW, RELEASED, V1, V2, V3, V4, Release
 from tests.release.story import Told, lines
 
 pytestmark = pytest.mark.release
 
 
+@pytest.mark.mixed_releases
 @pytest.mark.parametrize(
     ("earlier", "manager", "commands"),
     [(one, *pair) for one in RELEASED for pair in ((NEW, one), (one, NEW), (NEW, NEW))],
@@ -58,6 +59,12 @@ def test_the_story_of_0_3_0_is_refused_only_where_it_means_to_be(told: Tellings)
         ("image check $DIGEST --service signed", 1),
         ("backup rights admit team/blue", 1),
     ], refused
+
+
+def test_the_story_of_0_4_0_is_refused_only_where_it_means_to_be(told: Tellings) -> None:
+    _, promised = told(V4, V4)
+    refused = [one for one in promised[-len(lines(V4)) :] if one.code]
+    assert [(one.line, one.code) for one in refused] == [("strongroom secret rm detached", 1)]
 
 
 def _broken(promised: Told, given: Told) -> list[str]:

@@ -9,7 +9,7 @@ from strongroom.cluster.manager.engine_start import SQLITE_FILE
 from tests.release.comparison import lost
 from tests.release.conftest import Tellings
 from tests.release.everything import OF_THE_MOMENT, everything
-from tests.release.releases import NEW, RELEASED, V1, V2, V3, Release, Site, of_release, up_to
+from tests.release.releases import NEW, RELEASED, V1, Release, Site, of_release, up_to
 from tests.release.third_party import CredentialServer
 from tests.support.running import ManagerProcess, wait_until
 
@@ -76,7 +76,8 @@ def _finish_and_shut_out(site: Site, earlier: Release) -> None:
     site.start(manager, NEW)
 
 
-@pytest.mark.parametrize("earlier", [V2, V3], ids=str)
+@pytest.mark.mixed_releases
+@pytest.mark.parametrize("earlier", RELEASED[1:], ids=str)
 def test_a_release_reads_what_today_wrote_in_its_format(told: Tellings, earlier: Release) -> None:
     """Today's manager has served the stories on such a store. Then each release retires a
     credential whose overlap the other one began, and leaves the longer overlap alone."""

@@ -15,7 +15,7 @@ from tests.support.lab_place import REPOSITORY
 from tests.support.node import PYTHON
 from tests.support.running import empty_cluster, wait_until
 
-pytestmark = [pytest.mark.release, pytest.mark.needs_root]
+pytestmark = [pytest.mark.release, pytest.mark.needs_root, pytest.mark.mixed_releases]
 
 SOCKET = "/run/strongroom/workload.sock"
 VALUES = {"db": "value-of-db", "api": "value-of-api"}

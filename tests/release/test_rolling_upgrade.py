@@ -49,6 +49,7 @@ def test_a_store_on_etcd_is_taken_over_and_given_back(site: Site, earlier: Relea
     assert site.admin.json("audit", "verify")["whole"]
 
 
+@pytest.mark.mixed_releases
 def test_managers_of_both_releases_serve_one_cluster(site: Site, earlier: Release) -> None:
     """A manager of each joins the earlier one; then that one is upgraded. What one writes, the
     others answer, and the agent gets it from whomever it asks."""
@@ -63,6 +64,7 @@ def test_managers_of_both_releases_serve_one_cluster(site: Site, earlier: Releas
         _use_format_2(site, earlier, "mixed")
 
 
+@pytest.mark.mixed_releases
 def test_the_upgrade_is_finished_once_every_manager_is_new(site: Site, earlier: Release) -> None:
     """Until then a new format is refused with the name of the one that is not."""
     first, second, last = site.cluster.managers
@@ -87,6 +89,7 @@ def test_the_upgrade_is_finished_once_every_manager_is_new(site: Site, earlier: 
         _use_format_2(site, earlier, "finished")
 
 
+@pytest.mark.mixed_releases
 def test_a_manager_that_returns_as_the_earlier_release_serves_only_its_format(
     site: Site, earlier: Release
 ) -> None:

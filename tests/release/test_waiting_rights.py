@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from tests.release.releases import NEW, V2, V3, Release, Shell, Site, of_release
+from tests.release.releases import NEW, V2, V3, V4, Release, Shell, Site, of_release
 from tests.support.printed_commands import run_commands
 from tests.support.running import RunningCluster, empty_cluster
 
@@ -71,7 +71,7 @@ def test_rights_of_a_backup_wait_through_all_that_any_release_does() -> None:
         waiting = admin.json("backup", "rights", "ls")
         assert [right["kind"] for right in waiting] == KINDS
 
-        for release in (V2, V3, NEW):
+        for release in (V2, V3, V4, NEW):
             manager.stop()
             stored = (path for path in (manager.base / "data").rglob("*") if path.is_file())
             assert not any(b"alice" in path.read_bytes() for path in stored)
