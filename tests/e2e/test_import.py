@@ -261,3 +261,10 @@ def test_deployer_stores_nothing_for_a_service_of_others(cluster, red):
     before = contents_of(cluster)
     assert run_import(red, "blog", "B=1\n", "--label=team=red").code != 0
     assert contents_of(cluster) == before
+
+
+def test_deployer_imports_a_template_twice(cluster, red):
+    for _ in range(2):
+        done = run_import(red, "linked", "PW=1\nURL=x${PW}\n", "--label=team=red", "--templates")
+        assert (done.code, done.stderr) == (0, "")
+    assert set(files_of(cluster, "linked")) == {"PW", "URL", "URL.part1"}

@@ -115,6 +115,9 @@ def test_repair_leaves_a_value_that_was_set_by_hand_or_pinned(app):
     said = app.load(ENV, "--templates", "--rotate")
     assert app.read("URL") == url("c4n4ry")
     app.follow(said, "undo")
+    said = app.load(ENV, "--templates", "--rotate")  # now the config and its parts exist
+    assert app.read("URL") == url("c4n4ry")
+    app.follow(said, "undo")
     pinned = f"source={app.name}-url,target=URL,version=2"
     app.run("service", "update", app.name, "--secret-add", pinned)
     assert "a pinned version" in app.load(ENV, "--templates", "--rotate")
