@@ -139,7 +139,7 @@ def test_child_of_a_wrapper_is_restarted_in_order_and_only_for_a_change(create):
     app.restart_agent()
     app.shell.ok("service", "update", "wrapped", "--label-add", "a=b")
     for value in ("one", "two", "three"):
-        assert app.rotate(value).code == 0
+        assert app.rotate(value, "--overlap", "0s").code == 0
         wait_until(lambda value=value: app.log()[-1] == value, "it has the value")
     assert app.log() == ["one", "stopped", "two", "stopped", "three"]
     assert app.agent.read("wrapped", "tls.crt") == certificate
@@ -159,28 +159,27 @@ def test_value_that_ends_the_new_program_is_rolled_back_and_the_program_returns(
     assert "rolled back" in done.stderr
     assert "the program failed after its restart" in done.stderr
     wait_until(lambda: app.log() == ["one", "stopped", "one"], "it runs again")
-    app.cluster.rotate("fragile", b"bad")
-    wait_until(app.error, "it has failed again")
+    done = app.rotate("bad")
+    assert (done.code, "`strongroom secret rollback fragile --to 1`" in done.stderr) == (6, True)
+    assert app.error()
     os.kill(program.pid, signal.SIGHUP)
     app.cluster.rotate("fragile", b"good")
     wait_until(lambda: app.log()[-1] == "good", "a reload did not end the wait")
     assert program.stop() == 0
 
 
-def test_good_restart_is_awaited_only_by_a_policy_and_is_no_failure(create):
+def test_good_restart_is_awaited_with_and_without_a_policy_and_is_no_failure(create):
     app = create("sound")
     app.start(SERVER, *RESTART)
-    # Under load, the restart itself can outlast the command's wait.
-    warnings = app.rotate("two").stderr.splitlines()
-    assert [line for line in warnings if not line.endswith("not finished its restart")] == []
-    assert app.error() == ""
+    done = app.rotate("two")
+    assert (done.code, done.stderr, app.log()[-1], app.error()) == (0, "", "two", "")
     done = app.rotate("three", "--canary", "1", "--format", "json")
     assert (done.code, done.stderr, app.log()[-1]) == (0, "", "three")
     assert json.loads(done.stdout)["progress"]["elapsed_s"] >= 10
 
 
 def test_restart_does_not_hide_a_program_with_the_old_value(create):
-    app = create("mixed")
+    app = create("mixed", "--update-patience", "1s")
     stale = app.start(SERVER, "--secrets-as-env")
     app.start(f"trap '' TERM; echo $TOKEN; {IDLE}", *RESTART)
     warning = app.rotate("two").stderr
@@ -217,7 +216,7 @@ def test_health_check_judges_the_new_program_and_not_the_one_that_is_stopping(cr
 
 
 def test_changes_during_a_stop_are_one_restart_and_the_callers_stop_is_final(create):
-    app = create("busy")
+    app = create("busy", "--update-patience", "1s")
     stop = "trap : TERM; echo stopping; until rm go; do sleep 0.1; done; exit 9"
     program = app.start(f"trap '{stop}' TERM; echo $TOKEN; {IDLE}", *RESTART)
     app.cluster.rotate("busy", b"two")

@@ -1,4 +1,4 @@
-"""Bugs in delivery rules, rights and presence, which `make simulate-planted` must find."""
+"""Bugs in delivery rules, rotations, rights and presence, for `make simulate-planted` to find."""
 
 import sys
 from typing import Final
@@ -35,6 +35,17 @@ BUGS: Final = {
         "agent/session/lease.py",
         "self._granted.lease_s if held.lease_s is None else held.lease_s",
         "self._granted.lease_s",
+    ),
+    # Rotations.
+    "restart-not-awaited": Bug(
+        "login-failed",
+        (
+            (
+                "cluster/control/rules/uptake.py",
+                "return Uptake.RESTARTING",
+                "return Uptake.COMPLETE",
+            ),
+        ),
     ),
     # Rights.
     "last-member-stays": _bug(

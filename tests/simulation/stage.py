@@ -9,6 +9,7 @@ import shutil
 import time
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 from unittest import mock
@@ -21,6 +22,7 @@ from strongroom.cluster.protocol import dev_paths, wire
 from tests.simulation.blocking import SimulatedWaits
 from tests.simulation.cluster import Cluster
 from tests.simulation.processes import InProcessCommandLine, blocking_cluster
+from tests.simulation.programs import RestartedProgram
 from tests.simulation.skipping_loop import SkippingLoop
 from tests.stories.model import HOUR, Model, Observation
 from tests.stories.recovery import Place
@@ -34,6 +36,7 @@ BEHIND_S: Final = 16 * HOUR
 _LAGS_S: Final = {"lagging": 2.0, "far-behind": 20.0}
 _LATE_WRITES_S: Final = (10.001, 0.0, 12.0)
 """Just after the timeout; at once, but without a response; and after the manager has asked."""
+_PROGRAMS: Final = (("n1", "web", "db"), ("n2", "shop", "cache"), ("n3", "shop", "cache"))
 
 
 class _Redis(RedisServer):
@@ -66,6 +69,8 @@ class SimulatedStage(Stage):
 
     def __init__(self, root: Path, cluster: Cluster, redis: _Redis) -> None:
         super().__init__(root, InProcessCommandLine(root / "home"), redis)
+        self.programs: dict[Place, RestartedProgram] = {}
+        self._running: list[asyncio.Task[None]] = []
         self._cluster = cluster
         self._complete = cluster.loop.run_until_complete
         self._faults: dict[str, tuple[str, contextlib.ExitStack]] = {}
@@ -83,6 +88,24 @@ class SimulatedStage(Stage):
         for name, life in self._cluster.managers.items():
             self.addresses[name] = life.config.api_address, life.config.join_address
         self.set_up()
+        for place in _PROGRAMS:
+            self._start_program(*place)
+
+    def _start_program(self, node: str, service: str, account: str) -> None:
+        service_id = self.call("GET", f"/v1/services/{service}")["id"]
+        file = self._cluster.path(node, service, account)
+        log_in = partial(self._log_in, account)
+        program = RestartedProgram(self.base / node / "run", service_id, file, log_in)
+        self.programs[node, service, account] = program
+        self._running.append(self._cluster.loop.create_task(program.run()))
+
+    def _log_in(self, account: str, password: str) -> bool:
+        return not self.redis.running or self.redis.logs_in(account, password)
+
+    def close(self) -> None:
+        for task in self._running:
+            task.cancel()
+        super().close()
 
     # Faults.
 
@@ -161,12 +184,23 @@ class SimulatedStage(Stage):
         seen = super().observe(model)
         cut = [name for name, (how, _) in self._faults.items() if how == "cut"]
         listing = frozenset(filter(self._lists_secrets, cut))
-        return replace(seen, interrupted=frozenset(self._interrupted), listing_managers=listing)
+        programs = self.programs.items()
+        return replace(
+            seen,
+            interrupted=frozenset(self._interrupted),
+            listing_managers=listing,
+            programs={place: program.password for place, program in programs},
+            failed_logins=frozenset(
+                (place, password) for place, program in programs for password in program.refused
+            ),
+        )
 
     def note_rest(self, seen: Observation) -> None:
         super().note_rest(seen)
         self._watched = {place: str(self._cluster.path(*place)) for place in seen.files}
         self._interrupted.clear()
+        for program in self.programs.values():
+            program.refused.clear()
 
     def _look_for_interruptions(self) -> None:
         self._interrupted.update(

@@ -229,6 +229,10 @@ class Observation:
     """The files that were missing at any moment since the cluster was last at rest."""
     listing_managers: frozenset[str] = frozenset()
     """The managers without a majority that list secrets."""
+    programs: Mapping[Place, str | None] = field(default_factory=dict)
+    """The password with which each restarted program runs."""
+    failed_logins: frozenset[tuple[Place, str]] = frozenset()
+    """Of these programs since the cluster was last at rest, each with its password."""
 
 
 @dataclass(frozen=True)

@@ -24,6 +24,7 @@ def find_violations(model: Model, seen: Observation) -> list[Violation]:
     """Return every difference between a model that has followed `seen`, and `seen`."""
     found = [*team_promises.check_foreign_files(model, seen)]
     found += [*_check_access(model, seen), *_check_services(model, seen)]
+    found += _check_programs(model, seen)
     for secret in model.secrets.values():
         found += _check_rotation(model, secret, seen)
         found += _check_exposure(model, secret, seen)
@@ -107,6 +108,20 @@ def _check_needed_passwords(model: Model, secret: Secret, seen: Observation) -> 
                 yield Violation("revoked-early", f"{what} during its overlap")
         elif number in pins:
             yield from _check_revoked_pin(model, secret, number, seen)
+
+
+def _check_programs(model: Model, seen: Observation) -> Iterator[Violation]:
+    """A routine rotation costs no login on a node that is up."""
+    for (node, service, name), password in sorted(seen.failed_logins):
+        secret = model.secrets[name]
+        versions = [one for one in secret.versions.values() if one.value == password]
+        is_routine = versions and all(one.owed and one.awaits_task for one in versions)
+        if is_routine and node not in model.outages.disturbed:
+            detail = f"Redis refused {service} on {node} before its restart with the new {name}"
+            yield Violation("login-failed", detail, is_final=True)
+    for place, password in seen.programs.items():
+        if password != seen.files.get(place):
+            yield Violation("program-outdated", f"no program runs with {'/'.join(place)}")
 
 
 def _check_revoked_pin(

@@ -39,6 +39,9 @@ class RedisServer(Process):
         if responses[:2] != ["+OK", "+OK"]:
             raise subprocess.SubprocessError(f"Redis refused a change: {responses}")
 
+    def logs_in(self, account: str, password: str) -> bool:
+        return self._send(f"AUTH {account} {password}")[0] == "+OK"
+
     def accepted_passwords(self, account: str, known: Iterable[str]) -> frozenset[str]:
         """Return those of `known` that log in, and a placeholder for each other one that would.
 

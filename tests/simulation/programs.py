@@ -1,0 +1,85 @@
+"""A stand-in for a program under `exec --restart-on-change`, which logs in with its secret.
+
+It writes the supervisor's record, from which the real agent derives its notices. A record is named
+after its process, so a node can have one such program.
+"""
+
+import asyncio
+import contextlib
+import math
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from strongroom.agent.programs.restart import PROBATION_S, PROOF_S, RETRY_S, STARTING_S
+from strongroom.agent.programs.starts import StartRecord, State, load_stamps
+
+PERIOD_S: Final = 0.5
+CRASH_AFTER_S: Final = 4.0
+
+
+class RestartedProgram:
+    """Reads its file at each start, and works on for `drain_s` after a change."""
+
+    def __init__(
+        self, run_dir: Path, service_id: str, file: Path, log_in: Callable[[str], bool]
+    ) -> None:
+        self.drain_s = 8.0
+        self.crashes_with: Callable[[str], bool] = lambda _password: False
+        self.password: str | None = None
+        """None while it does not run."""
+        self.refused: set[str] = set()
+        """The passwords with which a login has failed."""
+        self._run_dir, self._service_id, self._file = run_dir, service_id, file
+        self._log_in = log_in
+
+    async def run(self) -> None:
+        state: State = "running"
+        while True:
+            try:
+                state = await self._run_once(state)
+            except FileNotFoundError:  # it starts anew when its node has the service again
+                self.password, state = None, "running"
+                for record in self._run_dir.glob("programs/*"):
+                    record.unlink()
+                await asyncio.sleep(PERIOD_S)
+
+    async def _run_once(self, state: State) -> State:
+        """Return the state of the next start."""
+        stamps, password = self._load_stamps(), self._file.read_text()
+        self.password = password
+        age_s, stops_at_s, saved = 0.0, math.inf, None
+        while age_s < stops_at_s:
+            if saved != state:
+                self._save(saved := state, stamps)
+            # Stories try the password in the file at each observation anyway.
+            if (age_s == 0 or stops_at_s < math.inf) and not self._log_in(password):
+                self.refused.add(password)
+            await asyncio.sleep(PERIOD_S)
+            age_s += PERIOD_S
+            if self._load_stamps() != stamps:
+                stops_at_s = min(stops_at_s, age_s + self.drain_s)
+            elif age_s == CRASH_AFTER_S and self.crashes_with(password):
+                return await self._fail(stamps)
+            elif age_s >= (PROBATION_S if state == "failed" else PROOF_S):
+                state = "running"
+            elif state == "starting" and age_s >= STARTING_S:
+                state = "unproven"
+        return "starting"
+
+    async def _fail(self, stamps: dict[str, str]) -> State:
+        self.password = None
+        self._save("failed", stamps)
+        for _ in range(round(RETRY_S / PERIOD_S)):
+            await asyncio.sleep(PERIOD_S)
+            if self._load_stamps() != stamps:
+                return "starting"
+        return "failed"
+
+    def _load_stamps(self) -> dict[str, str]:
+        return load_stamps(self._file.with_name("..data"))
+
+    def _save(self, state: State, stamps: dict[str, str]) -> None:
+        service = {"service_id": self._service_id}
+        with contextlib.closing(StartRecord(self._run_dir, service, "stand-in")) as record:
+            record.save(state, stamps)
