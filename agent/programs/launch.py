@@ -6,11 +6,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
-SECRETS_DIRECTORY = "/run/secrets"
-RUNTIME_DIRECTORY = "/run/strongroom"
-PRIVATE_DIRECTORY = "/run/strongroom-exec"
-"""A tmpfs for one run of one program."""
-MOUNT_POINTS = (SECRETS_DIRECTORY, RUNTIME_DIRECTORY, PRIVATE_DIRECTORY)
+from strongroom.agent.workload.call import MOUNT_POINTS
+
+SECRETS_DIRECTORY, RUNTIME_DIRECTORY, PRIVATE_DIRECTORY = MOUNT_POINTS
 FAILED_BEFORE_EXEC = 125
 CANNOT_EXECUTE = 126
 PROGRAM_NOT_FOUND = 127

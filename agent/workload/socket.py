@@ -20,7 +20,7 @@ from pathlib import Path
 import structlog
 
 from strongroom.agent.config import AgentConfig, MountKind
-from strongroom.agent.programs.launch import MOUNT_POINTS
+from strongroom.agent.workload.call import MOUNT_POINTS
 from strongroom.agent.workload.local_api import AnswerHttp, LocalApi, ServiceDescription
 from strongroom.agent.workload.server import Access, LocalServer
 from strongroom.cluster.protocol.errors import (
