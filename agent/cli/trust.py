@@ -42,7 +42,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--name",
         type=flag(check_name),
-        default="",
         help="on a new machine, with --manager: take the place of this node, whose machine is lost",
     )
     parser.add_argument(
@@ -66,7 +65,7 @@ def run(arguments: argparse.Namespace) -> int:
         token = read_token(arguments.token_file, "trust token")
         _act_as_owner(data.path)
         harden_process()  # not before: memory that root has locked cannot grow as another user
-        identity = TrustHandover(data).request(token, arguments.manager, arguments.name)
+        identity = TrustHandover(data).request(token, arguments.manager, arguments.name or "")
         outcome = _install(data)
     except PermissionDenied as error:
         return fail(error.message, NOT_FOUND_OR_NOT_PERMITTED)
