@@ -51,4 +51,5 @@ def test_a_filter_that_0_4_0_stored_still_decides_who_logs_in(tmp_path):
             "--unlock-key-file", str(site.key_file),
             "--admin-socket", str(site.add_manager(NEW).admin_socket),
         )  # fmt: skip
+        restorer.ok("backup", "rights", "admit", "sign-on")
         assert list(lost(before["directory"], restorer.json("sign-on", "show")["directory"])) == []
