@@ -81,6 +81,7 @@ def test_secret_is_delivered_and_its_program_signalled(tmp_path, kind):
         finally:
             service.stop()
         assert "Traceback" not in service.text() + agent.text() + manager.text()
+        assert "Error at " not in service.text() + agent.text()
 
 
 def run_without_memfd(*argv, stdin=""):

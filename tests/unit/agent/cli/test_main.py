@@ -144,7 +144,7 @@ async def test_what_prints_without_an_output_is_one_line_and_a_code(
     for words in PRINTS:
         done = await in_shell(node, archive, f"{words} {redirected}")
         assert (done.code, done.stdout, done.stderr.endswith(told)) == (1, "", True), words
-        assert "Traceback" not in done.stderr
+        assert ".py" not in done.stderr, "an unexpected error names source files"
         # Where there is no output, the help itself is on standard error.
         assert done.stderr == told or words == "--help", words
 

@@ -70,7 +70,7 @@ async def test_kernel_without_mount_setattr_is_refused_with_a_remedy(
     assert done.returncode == 1
     assert "kernel mounts need Linux 5.12" in done.stderr
     assert "--mounts given" in done.stderr
-    assert "Traceback" not in done.stderr
+    assert ".py" not in done.stderr, "an unexpected error names source files"
 
 
 def test_kernel_without_swap_and_core_dumps_has_none(tmp_path: Path) -> None:
