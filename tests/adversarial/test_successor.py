@@ -54,7 +54,7 @@ def test_command_of_a_removed_service_never_runs_as_the_next_of_its_name(
     cluster.create_secret("red-own", OWN)
     cluster.create_secret("blue-own", OTHER)
     cluster.create_service(
-        "web", RED_UID, "red-own",
+        "web", RED_UID, "red-own", update={"patience_s": 1.0},
         on_change={"command": ["/bin/sh", "-c", script], "timeout_s": 300.0},
     )  # fmt: skip
     for number in range(4):

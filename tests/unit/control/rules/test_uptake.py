@@ -168,6 +168,8 @@ async def test_notice_does_not_delay_what_must_be_revoked(rotating, notice, reas
 
 @pytest.mark.control("T-198", without="cluster/control/rules/uptake.py::is_routine")
 async def test_without_the_exception_a_notice_holds_an_urgent_rotation(rotating, monkeypatch):
+    await rotate(rotating, RESTART_FAILED, overlap_s=0.0)
+    assert is_revoked(rotating)
     monkeypatch.setattr(rollout_steps, "is_routine", lambda *_: True)
     await rotate(rotating, RESTART_FAILED, overlap_s=0.0)
-    assert b"first" in rotating.party.accepted
+    assert rotating.value(2) in rotating.party.accepted
