@@ -101,6 +101,8 @@ def test_no_volume_of_a_release_has_other_options_today(version: str) -> None:
     """Compose would refuse the existing volume, or keep its old options."""
     git = ["git", "-C", REPOSITORY]
     files = ["docker-compose.yml", f"{EXAMPLE}/strongroom.yml"]
+    if version not in WITH_EARLIER_VOLUMES:  # the example's file has become a link to this one
+        files[1] = "packaging/small-cluster/strongroom.yml"
     listing = [*git, "ls-tree", "--name-only", RELEASES[version], *files]
     for file in subprocess.check_output(listing, text=True).split():
         released = subprocess.check_output([*git, "show", f"{RELEASES[version]}:{file}"])

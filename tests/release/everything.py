@@ -1,7 +1,7 @@
 """All that a cluster shows of what it keeps, for a comparison field by field."""
 
 import json
-from typing import Final
+from typing import Any, Final
 
 from strongroom.cluster.control.rules.rollouts import KEPT_ROLLOUTS
 from tests.release.releases import V1, V2, V3, V4, Release, Site
@@ -74,8 +74,16 @@ def _parse(question: str, text: str) -> object:
     if question.startswith("audit"):
         return [json.loads(line) for line in text.splitlines()]
     if question == "rollout ls":
-        # The next sweep removes older finished ones, and the time of an open one keeps running.
-        rollouts = json.loads(text)
-        finished = [one for one in rollouts if one["done"]][:KEPT_ROLLOUTS]
-        return [*finished, *(one | {"elapsed_s": 0} for one in rollouts if not one["done"])]
+        return _lasting_rollouts(json.loads(text))
     return json.loads(text)
+
+
+def _lasting_rollouts(rollouts: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Leave out what the next sweep may remove, and the running time of open rollouts.
+
+    A sweep keeps those that ended last. Times are rounded, so the last place may be tied.
+    """
+    ends = sorted(one["finished_at"] for one in rollouts if one["finished_at"])
+    last_place = ends[-KEPT_ROLLOUTS] if len(ends) >= KEPT_ROLLOUTS else ""
+    finished = [one for one in rollouts if (one["finished_at"] or "") > last_place]
+    return [*finished, *(one | {"elapsed_s": 0} for one in rollouts if not one["finished_at"])]
