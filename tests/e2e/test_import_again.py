@@ -134,22 +134,23 @@ def test_template_gets_other_variables_only_on_request(app):
     assert app.read("URL") == app.read("ALIAS") == url("second").replace("äpp", "new")
 
 
-def import_beside_a_planted_config(app, code):
+def import_beside_a_planted_config(app):
     (name,) = re.findall(r"(\S+) template", app.load(ENV, "--templates", "--dry-run"))
     planted = app.write("planted", 'redis://{{ secret "DB_PASSWORD" }}@thief')
     app.run("config", "create", name, planted, "--template")
-    return app.load(ENV, "--templates", code=code)
+    return app.load(ENV, "--templates", code=1)
 
 
 @pytest.mark.threat("T-145")
 def test_config_that_took_the_name_of_a_template_is_refused(app):
-    assert "with other content" in import_beside_a_planted_config(app, code=1)
+    assert "with other content" in import_beside_a_planted_config(app)
 
 
 @pytest.mark.control("T-145", without="cluster/features/imports/service_files.py::is_same_config")
 def test_without_the_comparison_a_planted_config_redirects_the_password(app, monkeypatch):
+    assert "with other content" in import_beside_a_planted_config(app)
     monkeypatch.setattr(service_files, "is_same_config", lambda *_: True)
-    import_beside_a_planted_config(app, code=0)
+    app.load(ENV, "--templates")
     assert app.read("URL") == "redis://c4n4ry@thief"
 
 

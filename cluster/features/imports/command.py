@@ -46,7 +46,7 @@ def add_verbs(verbs: Verbs) -> None:
         "--service",
         metavar="NAME",
         help="also create or extend this service, with each file named as its variable, and wait "
-        "for its nodes; see `strongroom-agent exec --secrets-as-env`",
+        "for its nodes; see `strongroom-agent exec --secrets-as-env --restart-on-change`",
     )
     imported.add_switch(
         "--templates",
