@@ -12,7 +12,7 @@ from tests.support.running import wait_until
 
 class Attempt(NamedTuple):
     kind: str
-    pid: int
+    run: str
     start_s: float
     end_s: float
     has_failed: bool
@@ -38,15 +38,18 @@ class Application:
         machine.ok("sudo install -m 666 /dev/null /var/log/application")
         machine.ok("sudo systemctl enable --now web")
 
-    def wait_for(self, role=""):
-        """Wait until a new attempt of each kind has succeeded, with this role if one is given."""
+    def wait_for(self, old_roles=()):
+        """Wait until a new attempt of each kind has succeeded, with none of these roles."""
         now_s = time.time()
 
         def has_succeeded():
-            good = (one for one in self._read(now_s) if not one.has_failed and role in one.result)
-            return {attempt.kind for attempt in good} == set(self._kinds)
+            good = (attempt for attempt in self._read(now_s) if not attempt.has_failed)
+            kinds = {attempt.kind for attempt in good if attempt.result not in old_roles}
+            return kinds == set(self._kinds)
 
-        wait_until(has_succeeded, f"the application on {self.machine.name} works {role}")
+        wait_until(
+            has_succeeded, f"the application on {self.machine.name} has a password that works"
+        )
 
     def judge_from_recovery(self):
         self.wait_for()
@@ -63,7 +66,7 @@ class Application:
             and not (attempt.kind == "get" and attempt.end_s > down_s and attempt.start_s < up_s)
         ]
         assert not failures, (self.machine.name, len(failures), failures[:3], down_s, up_s)
-        assert self._restarted or len({attempt.pid for attempt in attempts}) == 1, "it restarted"
+        assert self._restarted or len({attempt.run for attempt in attempts}) == 1, "it restarted"
         # The last attempts are judged again, so none that is under way is missed.
         self._since_s = min({attempt.kind: attempt.start_s for attempt in attempts}.values())
         return len(attempts)
@@ -71,8 +74,8 @@ class Application:
     def _read(self, since_s):
         lines = (self.machine.disk / "var/log/application").read_text().split("\n")[:-1]
         return [
-            Attempt(kind, int(pid), float(start), float(end), status != "0", result)
-            for kind, pid, start, end, status, result in (line.split(" ", 5) for line in lines)
+            Attempt(kind, run, float(start), float(end), status != "0", result)
+            for kind, run, start, end, status, result in (line.split(" ", 5) for line in lines)
             if float(start) >= since_s
         ]
 

@@ -1,6 +1,7 @@
 #!/bin/bash
-# The application of the year. For each attempt it logs: kind, pid, start, end, exit status, result.
+# The application of the year. For each attempt it logs: kind, run, start, end, exit status, result.
 # With DATABASE_URL it only logs in, and must be restarted to see a new password.
+run=$EPOCHREALTIME # every run has the same pid, in a namespace of its own
 psql=$(ls /usr/lib/postgresql/*/bin/psql | tail -n 1)
 
 login() { "$psql" -XqAtw -c 'SELECT session_user' "${DATABASE_URL:-$(</run/secrets/DATABASE_URL)}"; }
@@ -11,7 +12,7 @@ repeat() { # five times a second
     while [[ -z $stop_at ]] || ((SECONDS < stop_at)); do
         sleep 0.2 &
         start=$EPOCHREALTIME result=$("$1" 2>&1) status=$?
-        echo "$1 $$ $start $EPOCHREALTIME $status ${result//$'\n'/ }" >>/var/log/application
+        echo "$1 $run $start $EPOCHREALTIME $status ${result//$'\n'/ }" >>/var/log/application
         wait $!
     done
 }

@@ -140,10 +140,9 @@ class Owner:
         wait_until(self._is_settled, "every node is ready")
         before = self._list_roles()
         print(self.desk.ok("strongroom secret rotate db-password --generate 2>&1"))
-        (role,) = self._list_roles() - before
         assert before - self._list_roles(), "the old password is revoked"
         for application in self.applications:
-            application.wait_for(role)
+            application.wait_for(old_roles=before)
         attempts = sum(application.judge() for application in self.applications)
         seconds = time.monotonic() - start_s
         print(

@@ -19,10 +19,13 @@ def git(*words):
     return subprocess.run(["git", *words], cwd=ROOT, capture_output=True, check=True).stdout
 
 
-def download_newest(directory, python="/usr/bin/python3"):
+def download_newest(directory, python=None):
+    """Download for the system's Python, or for another one that has its own pip."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     wanted = [*project["project"]["dependencies"], *project["build-system"]["requires"]]
-    pip = [sys.executable, "-m", "pip", "--python", python, "-qq"]
+    pip = [python or sys.executable, "-m", "pip", "-qq"]
+    if python is None:
+        pip += ["--python", "/usr/bin/python3"]
     subprocess.run([*pip, "download", "--dest", directory, *wanted], check=True)
 
 

@@ -109,10 +109,11 @@ def a_new_python(owner):
     packages.offer_packages(m1, owner.packages)
     shutil.copytree(python, m1.disk / "local/python", symlinks=True)
     m1.ok("sudo chmod -R go-w /usr/local/python")
-    programs = m1.usr_changes / "bin"
-    programs.mkdir(parents=True)
-    (programs / "python3").symlink_to("/usr/local/python/bin/python3")
-    os.mknod(programs / Path("/usr/bin/python3").resolve().name, stat.S_IFCHR)  # which deletes it
+    old, new = ((prefix / "bin/python3").resolve().name for prefix in (Path("/usr"), python))
+    for name in ("bin/python3", f"lib/{new}"):
+        (m1.usr_changes / name).parent.mkdir(parents=True)
+        (m1.usr_changes / name).symlink_to(f"/usr/local/python/{name}")
+    os.mknod(m1.usr_changes / "bin" / old, stat.S_IFCHR)  # in an overlay, this deletes it
     m1.reboot()
     for command in commands_of(owner.find_advice(m1, "strongroom status", PAGE)):
         owner.type(m1, f"cd clone && {command}")
