@@ -145,7 +145,7 @@ def three_new_addresses(owner):
     managers = [owner.machines[f"m{number}"] for number in (1, 2, 3)]
     for number, machine in enumerate(managers, 1):
         machine.lease(f"10.0.0.2{number}")
-    page = owner.find_advice(owner.desk, "strongroom status", PAGE)
+    page = owner.find_advice(owner.desk, "strongroom status", f"have new addresses.*{PAGE}")
     for machine, command in zip(managers, commands_of(page), strict=True):
         owner.type(machine, command)
     follow_the_manager(owner)
