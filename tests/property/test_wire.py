@@ -20,14 +20,16 @@ st.register_type_strategy(bytes, st.binary(max_size=20))
 CANARY = b"canary-88d1"
 
 
+def with_every_field(kind):
+    """Draw every field: Hypothesis cannot use the factory of a default."""
+    return st.builds(kind, **{name: st.from_type(of) for name, of in get_type_hints(kind).items()})
+
+
+st.register_type_strategy(wire.ServiceResult, with_every_field)
+
+
 def messages(union: object) -> st.SearchStrategy[msgspec.Struct]:
-    """Return messages with every field drawn: Hypothesis cannot use the factory of a default."""
-    return st.one_of(
-        [
-            st.builds(kind, **{name: st.from_type(of) for name, of in get_type_hints(kind).items()})
-            for kind in get_args(union)
-        ]
-    )
+    return st.one_of([with_every_field(kind) for kind in get_args(union)])
 
 
 @given(message=messages(FromAgent))

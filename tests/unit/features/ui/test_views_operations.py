@@ -78,7 +78,7 @@ def test_rollout_has_the_commands_of_its_state(
     page: Browser, manager: Canned, state: str, verbs: set[str]
 ) -> None:
     late = {**TARGET, "node": "n2", "error": "disk full"}
-    shown = {**ROLLOUT, "state": state, "targets": [TARGET, late]}
+    shown = {**ROLLOUT, "state": state, "policy": {"canary": 1}, "targets": [TARGET, late]}
     manager.on(f"GET /v1/rollouts/{ROLLOUT['id']}", (200, shown))
     text = page.get(f"/rollouts/{ROLLOUT['id']}").text
     assert set(re.findall(r"strongroom rollout (\w+)", text)) == {*verbs, "inspect"}
