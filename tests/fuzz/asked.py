@@ -171,7 +171,10 @@ _TOMBSTONE: Final = msgspec.json.encode(
     migration.Tombstone("17", f"1.{CANARY.decode()}", 3, "ab" * 32, 1.5)
 )
 _KEPT: Final = b'[{"at_s":1.5,"time_s":2.5,"stream":"out","text":"c4n4ry77"}]'
-_MEMBERS: Final = b'[{"peerURLs":["https://c4n4ry77:1"],"isLearner":false}, {"isLearner":true}]'
+_MEMBERS: Final = (
+    b'[{"name":"m1","peerURLs":["https://c4n4ry77:1"],"isLearner":false}, '
+    b'{"peerURLs":["https://m2:1"],"isLearner":true}]'
+)
 _OK: Final = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nx: c4n4ry77\r\n\r\n"
 _GET: Final = b"GET /metrics HTTP/1.1\r\nhost: c4n4ry77\r\n\r\n"
 _STATED: Final = AuditStatement(
