@@ -405,6 +405,8 @@ def test_three_managers_and_two_nodes_come_up_as_the_page_says(venv, engine):
         for joined in (m2, n1):
             assert "create" not in joined.ok(SETUP)
         assert names(m1, "node") == ["m1", "n1", "n2"]
+        assert "runs on another machine" in refusal(m2, f"{SETUP} --replace-node n1")
+        assert m2.run("sudo test -e /var/lib/strongroom-agent/identity.json").returncode == 1
 
         m3.ok("sudo systemctl stop strongroom-manager && sudo rm -r /var/lib/strongroom")
         assert "join it again" in refusal(m3, SETUP)
