@@ -22,7 +22,8 @@ _POLICY: Final = {
     "patience": (
         duration,
         "TIME",
-        "timeout: a task that takes longer than this to apply the change has failed",
+        "timeout: a task that takes longer than this to apply the change has failed; without a "
+        "policy, a rotation only stops waiting for its restart or notification",
     ),
 }
 

@@ -178,7 +178,7 @@ def _programs_judged(
     if uptake is Uptake.COMPLETE or (spec := facts.spec_of(task)) is None:
         return _moved(target, TargetState.DONE, now_s)
     since = now_s if target.healthy_since is None else target.healthy_since
-    is_late = now_s - since >= spec.update.patience_s
+    is_late = now_s - since >= (rollout.patience_s or spec.update.patience_s)
     if target.state is TargetState.DONE:
         # A node that is down keeps the rollout open, also during the restarts of later changes.
         is_own_restart = target.healthy_since is not None and not is_late

@@ -27,6 +27,7 @@ from strongroom.cluster.control.rules.uptake import find_paused_by_program
 from strongroom.cluster.control.rules.versions import find_version, follows_primary, passed_over
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import RolloutId, SecretId, ServiceId, VersionNumber
+from strongroom.cluster.seal.keyring import FORMAT_5
 from strongroom.cluster.store.indexes import RolloutHolds, is_holding
 from strongroom.cluster.store.records.deliveries import (
     HeldSpec,
@@ -401,6 +402,7 @@ def rotation_rollout(
         policy=policy,
         before_version=VersionNumber(good) if good != version else None,
         canary_passed=policy is None or policy.canary == 0,
+        patience_s=change.patience_s if policy is None and view.format >= FORMAT_5 else None,
     )
 
 

@@ -304,6 +304,8 @@ class RolloutRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """The new number of the previous spec after a rollback."""
     steps: int = 0
     """The number of the last `RolloutStepRecord` that it includes."""
+    patience_s: float | None = None
+    """Without a policy: replaces the patience of each service. Format 5."""
 
 
 class RolloutStepRecord(Record, frozen=True, kw_only=True):

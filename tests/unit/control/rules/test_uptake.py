@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from strongroom.cluster.control.operations.secrets import SecretVersions
 from strongroom.cluster.control.rules import rollout_steps, rotation
+from strongroom.cluster.control.rules.rollouts import PolicyChange
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.protocol.api.rotations import ScheduleDraft
 from strongroom.cluster.protocol.api.secrets import Rollback
@@ -19,6 +20,7 @@ from strongroom.cluster.protocol.notices import (
     SIGNAL_WAITS,
     UNPROVEN,
 )
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.members import NodeState
 from tests.unit.control.lab import drafted
 from tests.unit.control.rules.test_ownership import RED, add_teams, expose, let_owner_decide
@@ -76,6 +78,16 @@ async def test_wait_ends_with_the_patience_of_the_service(rotating, notice, cana
     assert not is_revoked(rotating)
     await report(rotating, notice, after_s=2)
     assert is_revoked(rotating)
+
+
+@pytest.mark.parametrize("patience_s", [5, 300])
+async def test_patience_of_one_rotation_overrides_that_of_the_service(rotating, patience_s):
+    lab, change = rotating.control, PolicyChange(patience_s=patience_s)
+    started = await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"next"), policy=change)
+    await report(rotating, RESTARTING)
+    for after_s, state in ((patience_s - 1, "running"), (2, "finished")):
+        await report(rotating, RESTARTING, after_s)
+        assert lab.view.rollouts[started.body["rollout"]].record.state == state
 
 
 @pytest.mark.parametrize("notice", [IN_ENVIRONMENT, IN_ENVIRONMENT[:-9]])
