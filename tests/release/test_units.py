@@ -2,9 +2,11 @@
 
 import pytest
 
+from strongroom.cluster.features.setup import units
+from strongroom.cluster.features.setup.record import Record
 from tests.e2e import test_systemd as under_systemd
 from tests.e2e.test_systemd import base, systemd  # noqa: F401  # fixtures
-from tests.release.releases import V4
+from tests.release.releases import RELEASED, V4
 
 pytestmark = [pytest.mark.release, pytest.mark.needs_root]
 
@@ -15,3 +17,12 @@ def test_a_cluster_lives_within_the_units_of_a_release(systemd, release, monkeyp
     monkeypatch.setattr(under_systemd, "UNITS", release.source / "packaging" / "systemd")
     monkeypatch.setattr(under_systemd, "UID", 23_401)  # the original may run at the same time
     under_systemd.test_a_cluster_lives_within_its_units(systemd)
+
+
+@pytest.mark.parametrize("release", RELEASED, ids=str)
+def test_setup_renews_every_unit_that_a_release_has_shipped(release):
+    """People installed them by hand, so setup's own record does not know them."""
+    shipped = {path.name: path for path in (release.source / "packaging/systemd").iterdir()}
+    for name in shipped.keys() & {units.MANAGER, units.AGENT, units.DOCKER_SOCKET}:
+        is_current = shipped[name].read_bytes() == (under_systemd.UNITS / name).read_bytes()
+        assert is_current or not units.is_edited(shipped[name], Record()), name
