@@ -8,11 +8,12 @@ that no manager sees new files without it. Source: docs/design/internals.md#noti
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
 from strongroom.agent.mounts.table import MountTable
+from strongroom.agent.programs.failed_restarts import FailedRestarts
 from strongroom.agent.programs.on_change import OnChange
 from strongroom.agent.programs.starts import Start, load_stamps, load_starts
 from strongroom.agent.session.assignments import describe_versions, version_key
@@ -28,11 +29,18 @@ from strongroom.cluster.protocol.notices import (
     join_notices,
     parts_of,
 )
-from strongroom.cluster.protocol.wire import OnChangeResult, ServiceResult
+from strongroom.cluster.protocol.wire import OnChangeResult, ServiceAssignment, ServiceResult
 
 _PERIOD_S: Final = 0.25
 _REPEAT_S: Final = 30.0
 """Managers drop `fixed_programs` until their upgrade is finished, so that report is repeated."""
+
+
+class ContainerNotices(NamedTuple):
+    """What the volume driver knows; see `VolumeDriver`."""
+
+    find_notices: Callable[[], dict[str, set[str]]]
+    find_containers: Callable[[Callable[[str], bool]], Iterable[tuple[str, str]]]
 
 
 class Notices:
@@ -43,10 +51,11 @@ class Notices:
         run_dir: Path,
         table: MountTable,
         on_change: OnChange,
-        find_of_containers: Callable[[], dict[str, set[str]]],
+        failed: FailedRestarts,
+        containers: ContainerNotices,
     ) -> None:
-        """`find_of_containers`: returns the notices about containers, by service id."""
-        self._find_of_containers = find_of_containers
+        self._failed = failed
+        self._containers = containers
         self._of_containers: dict[str, set[str]] = {}
         self._run_dir = run_dir
         self._table = table
@@ -67,7 +76,7 @@ class Notices:
 
     def look(self) -> None:
         """Compare the files that programs started with to the present ones."""
-        self._of_containers = self._find_of_containers()
+        self._of_containers = self._containers.find_notices()
         starts: dict[str, list[Start]] = {}
         for start in load_starts(self._run_dir):
             starts.setdefault(start.service_id, []).append(start)
@@ -83,6 +92,27 @@ class Notices:
                         _describe_restarts(found, stamps),
                         _describe_environments(found, stamps, versions),
                     )
+        for service_id in {*self._of_starts, *self._of_containers, *self._failed.service_ids}:
+            if (service := self._table.get_mounted(service_id)) is not None:
+                self._follow_failure(service, starts.get(service_id, []))
+
+    def _follow_failure(self, service: ServiceAssignment, starts: list[Start]) -> None:
+        """Leave a service unproven after a failed program has ended, until another one runs."""
+        service_id = service.service_id
+        parts = parts_of(self._get_notice(service_id))
+        if RESTART_FAILED in parts:
+            self._failed.add(service, self._table.mounted)
+        if service_id not in self._failed.service_ids:
+            return
+        containers = self._containers.find_containers(lambda name: name == service.name)
+        programs = frozenset((*(start.program for start in starts), *(i for _, i in containers)))
+        is_owed = not self._table.mount_of(service_id).is_complete or self._failed.follow(
+            service, programs, fails=RESTART_FAILED in parts
+        )
+        if is_owed and not {RESTARTING, RESTART_FAILED, UNPROVEN}.intersection(parts):
+            self._of_starts[service_id] = join_notices(
+                self._of_starts.get(service_id, ""), UNPROVEN
+            )
 
     def look_if_due(self, now_s: float) -> bool:
         """Look at a bounded rate; return whether `restarting` has changed."""

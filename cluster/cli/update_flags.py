@@ -22,8 +22,7 @@ _POLICY: Final = {
     "patience": (
         duration,
         "TIME",
-        "timeout: a task that takes longer than this to apply the change has failed; without a "
-        "policy, a rotation only stops waiting for its restart or notification",
+        "timeout for a task to apply the change; with an update policy, it has failed then",
     ),
 }
 

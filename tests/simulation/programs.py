@@ -16,6 +16,7 @@ from strongroom.agent.programs.starts import StartRecord, State, load_stamps
 
 PERIOD_S: Final = 0.5
 CRASH_AFTER_S: Final = 4.0
+UNIT_RESTART_S: Final = 3.0
 
 
 class RestartedProgram:
@@ -39,10 +40,7 @@ class RestartedProgram:
             try:
                 state = await self._run_once(state)
             except FileNotFoundError:  # it starts anew when its node has the service again
-                self.password, state = None, "running"
-                for record in self._run_dir.glob("programs/*"):
-                    record.unlink()
-                await asyncio.sleep(PERIOD_S)
+                state = await self._end(PERIOD_S)
 
     async def _run_once(self, state: State) -> State:
         """Return the state of the next start."""
@@ -55,26 +53,40 @@ class RestartedProgram:
             # Stories try the password in the file at each observation anyway.
             if (age_s == 0 or stops_at_s < math.inf) and not self._log_in(password):
                 self.refused.add(password)
-            await asyncio.sleep(PERIOD_S)
+            await self._pause()
             age_s += PERIOD_S
             if self._load_stamps() != stamps:
                 stops_at_s = min(stops_at_s, age_s + self.drain_s)
             elif age_s == CRASH_AFTER_S and self.crashes_with(password):
-                return await self._fail(stamps)
+                is_first_start = state == "running"
+                return await (self._end(UNIT_RESTART_S) if is_first_start else self._fail(stamps))
             elif age_s >= (PROBATION_S if state == "failed" else PROOF_S):
                 state = "running"
             elif state == "starting" and age_s >= STARTING_S:
                 state = "unproven"
         return "starting"
 
+    async def _end(self, pause_s: float) -> State:
+        """`exec` ends, and its unit starts it again."""
+        self.password = None
+        for record in self._run_dir.glob("programs/*"):
+            record.unlink()
+        await asyncio.sleep(pause_s)
+        return "running"
+
     async def _fail(self, stamps: dict[str, str]) -> State:
         self.password = None
         self._save("failed", stamps)
         for _ in range(round(RETRY_S / PERIOD_S)):
-            await asyncio.sleep(PERIOD_S)
+            await self._pause()
             if self._load_stamps() != stamps:
                 return "starting"
         return "failed"
+
+    async def _pause(self) -> None:
+        await asyncio.sleep(PERIOD_S)
+        if not (self._run_dir / "programs").exists():
+            raise FileNotFoundError  # the node has lost power
 
     def _load_stamps(self) -> dict[str, str]:
         return load_stamps(self._file.with_name("..data"))

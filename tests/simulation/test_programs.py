@@ -93,6 +93,24 @@ def test_failed_program_exits_with_6_and_the_printed_way_back_works(stage, repli
     assert_in_order(stage, replicas)
 
 
+def test_reboots_revoke_nothing_until_the_failed_programs_run(stage, replicas):
+    for program in replicas:
+        program.crashes_with = lambda password: password != FIRST
+    assert stage.run(ROTATE).code == 6
+    time.sleep(20)
+    for _ in range(2):
+        for node in ("n2", "n3"):
+            stage.restart_agent(node, "lose_power")
+        time.sleep(70)
+        assert stage.redis.logs_in("cache", FIRST)
+        assert "must still be revoked" in str(stage.call("GET", "/v1/status")["findings"])
+    for program in replicas:
+        program.crashes_with = lambda _password: False
+    time.sleep(30)
+    assert not stage.redis.logs_in("cache", FIRST)
+    assert_in_order(stage, replicas)
+
+
 def test_restart_that_never_ends_only_warns_after_the_patience(stage, replicas):
     replicas[0].drain_s = math.inf
     done = stage.run(ROTATE)

@@ -108,8 +108,10 @@ def with_current_state(
         return _moved(target, TargetState.PENDING if ready else TargetState.UNREACHABLE, now_s)
     if rollout.policy is None:
         judged = _files_judged(rollout, target, task, facts, now_s)
-        if judged.state is not TargetState.DONE or target.service_id in followers:
+        if target.service_id in followers:
             return judged
+        if judged.state is not TargetState.DONE:
+            return target if has_failed_program(target) else judged  # as after a reboot
         return _programs_judged(rollout, target, task, facts, now_s)
     if target.service_id in followers:
         return _followed(rollout, target, task, facts, now_s)

@@ -566,6 +566,14 @@ def waits_for_program(view: View, secret: SecretRecord, number: int) -> bool:
     return is_open or (left is not None and left.number == number)
 
 
+def undoes_held_rotation(view: View, secret: SecretRecord, number: int) -> bool:
+    """Return whether a rollback to a version makes the hook undo the rotation that a failed program
+    holds: it then checks that version, and revokes the new one."""
+    running = open_rotation(view, SecretId(secret.id))
+    is_way_back = running is not None and running.record.previous == number
+    return is_way_back and waits_for_program(view, secret, number)
+
+
 def _has_version(view: View, task: TaskRecord, secret: SecretRecord, number: int) -> bool:
     status = view.task_statuses.get(task.id)
     mounted = status.record.mounted if status is not None else ()

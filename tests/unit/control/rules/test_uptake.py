@@ -127,9 +127,19 @@ async def test_next_rotation_takes_over_from_a_failed_program(rotating, canary):
 async def test_rollback_after_a_failed_program_revokes_the_new_password(rotating):
     lab = rotating.control
     await rotate(rotating, RESTART_FAILED)
-    await SecretVersions(lab.requests, lab.entropy).rollback(lab.context(), "db", Rollback())
+    back = await SecretVersions(lab.requests, lab.entropy).rollback(lab.context(), "db", Rollback())
     await report(rotating, "")
-    assert rotating.party.accepted == {b"first"}
+    assert (rotating.party.accepted, back.body["hook_not_called"]) == ({b"first"}, "")
+
+
+async def test_failed_program_is_remembered_while_its_node_lacks_the_files(rotating):
+    lab = rotating.control
+    await rotate(rotating, RESTART_FAILED)
+    (status,) = lab.view.task_statuses.values()
+    await lab.write(replace(status.record, mounted=(), on_change_error=""))
+    await lab.settle(lab.duty(), rounds=1)
+    await report(rotating, UNPROVEN, after_s=600)
+    assert b"first" in rotating.party.accepted
 
 
 async def test_refused_password_is_taken_back_although_the_program_failed(rotating):
