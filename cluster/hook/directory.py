@@ -171,7 +171,8 @@ class HookDirectory:
     def _find(self, name: str) -> FoundHook:
         if self.path is None:
             raise HookFailed(
-                "this manager has no hook directory; set hook_directory in its configuration"
+                "this manager has no hook directory; set hook_directory in its configuration "
+                "(`strongroom hook test` names each such manager)"
             )
         _check_hook_name(name)
         program, description = self.path / name, self.path / f"{name}{DESCRIPTION}"

@@ -163,6 +163,8 @@ def a_restore_onto_a_new_machine(owner):
     assert new.run("sudo ls /run/strongroom-agent/secrets/web").returncode, "before a decision"
     compare, replace, admit = re.findall(r"^  ((?:sudo )?strongroom .*)", printed, re.MULTILINE)
     lost = owner.type(new, compare)
+    if "n1" in owner.machines:
+        owner.find_advice(new, f"{replace.replace('NAME', 'n1')} --dry-run", "(n1 has called)")
     owner.type(new, replace.replace("NAME", "m1"))
     if "n1" in owner.machines:
         owner.type(new, admit.replace("NAME", "n1"))
@@ -231,3 +233,5 @@ def test_etcd_a_hook_and_a_restart_work_as_installed():
         owner.deploy()
         owner.live_through(a_renewed_unit)
         owner.live_through(a_restart_of_the_manager)
+        # It exits with 6 unless the agent's unit lets a command run beside the program.
+        owner.desk.ok("strongroom service update web --health-cmd /bin/true")
