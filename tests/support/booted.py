@@ -12,6 +12,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -77,6 +78,8 @@ class BootedMachine:
         self.home = self.disk / HOME.lstrip("/")
         self.usr_changes = self.disk / "usr-changes"
         """If it exists, it lies over /usr from the next boot on."""
+        self.moved_s = 0.0, 0.0
+        """When `lease` last began and ended. It breaks the connections of that moment."""
         self._write_system()
         self._create_home(venv)
 
@@ -87,7 +90,9 @@ class BootedMachine:
     def lease(self, address: str) -> None:
         """Replace the address by one with a lifetime, as a DHCP client does."""
         lifetime = "valid_lft 86400 preferred_lft 86400"
+        start_s = time.time()
         self._network.ok(f"ip address flush eth0; ip address add {address}/24 dev eth0 {lifetime}")
+        self.moved_s = start_s, time.time()
         self._network.address = address
 
     def set_calendar(self, days: int) -> None:

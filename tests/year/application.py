@@ -19,6 +19,11 @@ class Attempt(NamedTuple):
     result: str
     """The role that the password belongs to, or the error."""
 
+    def is_excused_by(self, down_s, up_s):
+        """Return whether it met an outage of its agent or its network. A refusal always counts."""
+        is_cut_off = re.search("timeout expired|Network is unreachable", self.result)
+        return self.end_s > down_s and self.start_s < up_s and (self.kind == "get" or is_cut_off)
+
 
 class Application:
     """application.sh on one machine; with `restarted`, it has the password in its environment."""
@@ -58,14 +63,13 @@ class Application:
     def judge(self):
         """Check the attempts since the last call, and return their number."""
         attempts = self._read(self._since_s)
-        down_s, up_s = self._read_agent_outage()
+        outages = {"get": self._read_agent_outage(), "login": self.machine.moved_s}
         failures = [
             attempt
             for attempt in attempts
-            if attempt.has_failed
-            and not (attempt.kind == "get" and attempt.end_s > down_s and attempt.start_s < up_s)
+            if attempt.has_failed and not attempt.is_excused_by(*outages[attempt.kind])
         ]
-        assert not failures, (self.machine.name, len(failures), failures[:3], down_s, up_s)
+        assert not failures, (self.machine.name, len(failures), failures[:3], outages)
         assert self._restarted or len({attempt.run for attempt in attempts}) == 1, "it restarted"
         # The last attempts are judged again, so none that is under way is missed.
         self._since_s = min({attempt.kind: attempt.start_s for attempt in attempts}.values())
