@@ -14,7 +14,8 @@ from typing import Final
 _FIRST_PASSED: Final = 3
 """The first descriptor of a socket that the supervisor passes on."""
 POLL_S: Final = 1.0
-STATUS_SIZE: Final = 200
+STATUS_SIZE: Final = 600
+"""Room for an address, a reason and the commands to type."""
 
 
 class Supervisor:

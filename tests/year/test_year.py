@@ -179,7 +179,7 @@ def a_restore_onto_a_new_machine(owner):
 def follow_the_manager(owner):
     """Tell the second node, which has no DNS to ask, where a manager is now."""
     if n1 := owner.machines.get("n1"):
-        advice = owner.find_advice(n1, AGENT_STATUS, "`(sudo .*?)`")
+        advice = owner.find_advice(n1, AGENT_STATUS, r"`(sudo .*?)`.*--update-address`\)")
         owner.type(n1, advice.replace("HOST", owner.desk.address))
 
 
