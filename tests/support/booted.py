@@ -47,9 +47,11 @@ for tree in /sys/fs/cgroup /sys/fs/cgroup/systemd /sys/fs/cgroup/unified; do
 done
 exec setpriv --pdeathsig TERM systemd-nspawn --quiet --register=no --keep-unit --console=passive \
     --link-journal=no --resolv-conf=off --timezone=off --capability=CAP_IPC_LOCK \
+    --system-call-filter='landlock_create_ruleset landlock_add_rule landlock_restrict_self' \
     "$@" --boot systemd.unit=multi-user.target systemd.mask=console-getty.service \
     systemd.show_status=no
 """
+"""A real machine denies neither locked memory nor Landlock, as systemd-nspawn 252 would."""
 _WITH_CALENDAR: Final = """
 import os, select, sys, time
 if os.environ.pop("LD_PRELOAD", None):
