@@ -168,6 +168,20 @@ def test_value_that_ends_the_new_program_is_rolled_back_and_the_program_returns(
     assert program.stop() == 0
 
 
+def test_rotation_stays_paused_after_the_failed_program_was_stopped_until_one_runs(create):
+    app = create("stopped")
+    failing = app.start(f'[ "$TOKEN" = one ] || exit 3; {SERVER}', *RESTART)
+    done = app.rotate("bad", "--format", "json")
+    assert done.code == 6
+    rollout = f"/v1/rollouts/{json.loads(done.stdout)['progress']['id']}"
+    failing.kill()
+    app.restart_agent()
+    wait_until(lambda: not app.error(), "the failure has ended with its `exec`")
+    app.start(SERVER, *RESTART)
+    assert app.cluster.ok("GET", rollout)["state"] == "paused"
+    wait_until(lambda: app.cluster.ok("GET", rollout)["state"] == "finished", "it has run")
+
+
 def test_good_restart_is_awaited_with_and_without_a_policy_and_is_no_failure(create):
     app = create("sound")
     app.start(SERVER, *RESTART)
