@@ -63,7 +63,7 @@ step() { # limit in seconds, command: run it alone, and show its output as it co
 wait_for_steps() { # until at most this many are running
     local pid
     while ((${#command_of[@]} > $1)); do
-        sleep 0.2
+        sleep 0.5
         for pid in "${!command_of[@]}"; do
             ! kill -0 "$pid" 2>/dev/null || continue
             printf '\n== output of %s\n' "${command_of[$pid]}"

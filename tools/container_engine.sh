@@ -22,7 +22,7 @@ set -euo pipefail
 
 suite=${SUITE:-bookworm}
 engine_suite=${ENGINE_SUITE:-$suite}
-cache=build/cache
+cache=${STRONGROOM_TEST_CACHE:-build/cache}
 max_age_days=7
 lab=/srv/strongroom # as a clone is named: compose takes the project's name from it
 # What a container may lock into memory. An engine without CAP_SYS_RESOURCE cannot raise its own limit.

@@ -13,7 +13,7 @@ set -euo pipefail
 "$(dirname "$0")/require_linux.sh"
 
 suite=${SUITE:-bookworm}
-cache=build/cache/debian-$suite.tar
+cache=${STRONGROOM_TEST_CACHE:-build/cache}/debian-$suite.tar
 max_age_days=7
 
 say() { printf '%s\n' "$*" >&2; }
