@@ -162,6 +162,7 @@ cat seen
 """
     done = run_script(user, script, account)
     assert (done.returncode, done.stdout) == (0, b"first\nsecond\nthird\n"), done.stderr
+    assert "outstanding" not in done.stderr, "a rotation has waited for the whole patience"
 
 
 @pytest.mark.needs_root

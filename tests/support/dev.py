@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from strongroom.cluster.features.dev.directory import unmount_below
-from tests.support.running import wait_until
+from tests.support.running import PATIENCE_S, wait_until
 
 STRONGROOM = str(Path(sys.executable).parent / "strongroom")
 ORDINARY = ("unshare", "--user", "--map-user=1000", "--map-group=1000") if os.geteuid() == 0 else ()
@@ -27,7 +27,8 @@ NO_NAMESPACES = (
     "sh",
 )
 """Runs a command as root of a container: without capabilities and without user namespaces."""
-TIMEOUT_S = 30
+TIMEOUT_S = PATIENCE_S
+"""Only ends a test that hangs. One wait may span a whole script, with its cluster and restarts."""
 _CONTROL = re.compile(r"\x1b(\[[0-9;?>=]*[A-Za-z]|\][^\x07\x1b]*(\x07|\x1b\\)|[(=>]B?)|\r")
 
 
