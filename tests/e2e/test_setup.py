@@ -278,6 +278,40 @@ def test_a_new_machine_gets_the_lost_nodes_secrets_only_after_a_decision(venv, f
 
 
 @pytest.mark.extended
+def test_the_way_back_from_replacing_the_wrong_node_deletes_its_files(venv):
+    with booted_machines(venv, new="10.0.0.9", m1="10.0.0.1", n1="10.0.0.11") as (new, m1, n1):
+        m1.ok(f"{SETUP} --unlock person --unlock-key-file unlock.key")
+        m1.ok("strongroom token create --role worker --output token")
+        join(m1, n1, f"{SETUP} --manager 10.0.0.1 --token-file token", with_kills=False)
+        for service, node in (("web", "m1"), ("other", "n1")):
+            m1.ok(f"strongroom secret create of-{service}", VALUE)
+            secret = f"source=of-{service},target=db-password"
+            m1.ok(
+                f"strongroom service create {service} --secret {secret} "
+                f"--constraint node.name=={node}"
+            )
+        m1.ok("strongroom backup create all")
+        for file in ("all", "unlock.key"):
+            new.ok(f"umask 077; cat > {file}", m1.run(f"sudo cat {file}").stdout)
+        m1.power_off()
+        n1.power_off()
+        new.ok(f"{SETUP} --unlock systemd --restore all --unlock-key-file unlock.key")
+        new.ok(f"{SETUP} --replace-node n1")
+        of_other = FILE.replace("web", "other")
+        wait_for_file(new, path=of_other)
+
+        replace = f"{SETUP} --replace-node m1"
+        *give_up, show, discard = re.findall("`(.*?)`", refusal(new, replace))
+        for command in (*give_up, replace):
+            new.ok(command)
+        wait_for_file(new)
+        assert "of-other" in new.ok(show)
+        new.ok(discard)
+        wait_until(lambda: new.run(f"sudo test -e {of_other}").returncode, "n1's file is deleted")
+        wait_for_file(new)
+
+
+@pytest.mark.extended
 def test_a_library_update_restarts_only_a_manager_that_unlocks_itself(machine):
     shutil.copytree("/etc/needrestart", machine.disk / "etc/needrestart")
     machine.ok("sudo mkdir /usr/local/lib && echo /usr/local/lib | sudo tee /etc/ld.so.conf")
@@ -307,7 +341,9 @@ def test_advice_works_where_sudo_lacks_the_launchers_and_after_a_move(venv):
         show = f"sudo cat {settings} && stat -c '%G %a' {settings}"
         before = m1.ok(show)
         assert "not this machine's address" in refusal(m1, f"{SETUP} --advertise 10.0.0.2")
-        (repair,) = re.findall("`(sudo .* --advertise .*)`", m1.ok(SETUP))
+        (repair,) = re.findall("`(sudo .* --advertise .*)`", report := m1.ok(SETUP))
+        enrol = report.partition("choose a NAME and run:")[2].replace("NAME", "moved")
+        m1.ok(f"{enrol}strongroom secret inspect db-password --context moved")
         m1.ok(repair)
         assert m1.ok(show) == before.replace("10.0.0.1", "10.0.0.5")
         wait_until(lambda: "10.0.0.5" in m1.ok("strongroom manager ls"), "it is announced")
