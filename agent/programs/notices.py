@@ -86,6 +86,8 @@ class Notices:
             if service is not None and (mount := self._table.mount_of(service_id)).is_complete:
                 with suppress(OSError):
                     stamps = load_stamps(mount.files / "..data")
+                    if any(one.state == "crashed" and one.stamps == stamps for one in found):
+                        self._failed.add_crash(service, self._table.mounted)
                     self._fixed[service_id] = _list_fixed(found, stamps)
                     versions = describe_versions(service)
                     self._of_starts[service_id] = join_notices(
@@ -97,7 +99,7 @@ class Notices:
                 self._follow_failure(service, starts.get(service_id, []))
 
     def _follow_failure(self, service: ServiceAssignment, starts: list[Start]) -> None:
-        """Leave a service unproven after a failed program has ended, until another one runs."""
+        """Keep a notice after a failed program has ended, until another one runs."""
         service_id = service.service_id
         parts = parts_of(self._get_notice(service_id))
         if RESTART_FAILED in parts:
@@ -105,14 +107,13 @@ class Notices:
         if service_id not in self._failed.service_ids:
             return
         containers = self._containers.find_containers(lambda name: name == service.name)
-        programs = frozenset((*(start.program for start in starts), *(i for _, i in containers)))
-        is_owed = not self._table.mount_of(service_id).is_complete or self._failed.follow(
-            service, programs, fails=RESTART_FAILED in parts
-        )
-        if is_owed and not {RESTARTING, RESTART_FAILED, UNPROVEN}.intersection(parts):
-            self._of_starts[service_id] = join_notices(
-                self._of_starts.get(service_id, ""), UNPROVEN
-            )
+        running = (start.program for start in starts if start.state != "crashed")
+        programs = frozenset((*running, *(i for _, i in containers)))
+        notice = UNPROVEN
+        if self._table.mount_of(service_id).is_complete:
+            notice = self._failed.follow(service, programs, fails=RESTART_FAILED in parts)
+        if notice and not {RESTARTING, RESTART_FAILED, UNPROVEN}.intersection(parts):
+            self._of_starts[service_id] = join_notices(notice, self._of_starts.get(service_id, ""))
 
     def look_if_due(self, now_s: float) -> bool:
         """Look at a bounded rate; return whether `restarting` has changed."""
@@ -178,7 +179,7 @@ def _list_fixed(starts: list[Start], stamps: Mapping[str, str]) -> dict[str, tup
 
 
 def _describe_restarts(starts: list[Start], stamps: Mapping[str, str]) -> str:
-    restarted = [start for start in starts if start.state != "fixed"]
+    restarted = [start for start in starts if start.state not in {"fixed", "crashed"}]
     if any(start.stamps != stamps or start.state == "starting" for start in restarted):
         return RESTARTING
     if any(start.state == "failed" for start in restarted):

@@ -20,8 +20,9 @@ from strongroom.cluster.protocol.printable import printable
 
 _DIRECTORY: Final = "programs"
 
-State = Literal["fixed", "starting", "unproven", "running", "failed"]
-"""`fixed`: `exec` does not restart the program. The others are those of `programs.restart`."""
+State = Literal["fixed", "starting", "unproven", "running", "failed", "crashed"]
+"""`fixed`: `exec` does not restart the program. `crashed`: its first start has failed, and `exec`
+ends. The others are those of `programs.restart`."""
 
 
 class Start(NamedTuple):
@@ -85,11 +86,14 @@ class StartRecord:
 
 
 def load_starts(run_dir: Path) -> Iterator[Start]:
-    """Yield the records of running processes, and delete the others."""
+    """Yield the records of running processes, and delete the others; a crash is yielded once."""
     for record in sorted((run_dir / _DIRECTORY).glob("*")):
         with suppress(OSError, ValueError, LookupError, TypeError):  # damage stays local
-            if identify(int(record.stem.partition("-")[0])) != record.stem:
+            has_ended = identify(int(record.stem.partition("-")[0])) != record.stem
+            content = record.read_bytes()
+            if has_ended:
                 record.unlink()
-            elif not record.suffix:
-                fields = json.loads(record.read_bytes())
-                yield Start(*(fields[name] for name in Start._fields))
+            if not record.suffix:
+                fields = json.loads(content)
+                if not has_ended or fields["state"] == "crashed":
+                    yield Start(*(fields[name] for name in Start._fields))

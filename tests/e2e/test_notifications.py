@@ -177,6 +177,8 @@ def test_rotation_stays_paused_after_the_failed_program_was_stopped_until_one_ru
     failing.kill()
     app.restart_agent()
     wait_until(lambda: not app.error(), "the failure has ended with its `exec`")
+    assert app.start("echo crashes; exit 3", *RESTART).child.wait() == 3
+    wait_until(app.error, "a failure at the first start counts too")
     app.start(SERVER, *RESTART)
     assert app.cluster.ok("GET", rollout)["state"] == "paused"
     wait_until(lambda: app.cluster.ok("GET", rollout)["state"] == "finished", "it has run")

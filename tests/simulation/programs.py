@@ -16,7 +16,6 @@ from strongroom.agent.programs.starts import StartRecord, State, load_stamps
 
 PERIOD_S: Final = 0.5
 CRASH_AFTER_S: Final = 4.0
-UNIT_RESTART_S: Final = 3.0
 
 
 class RestartedProgram:
@@ -26,6 +25,8 @@ class RestartedProgram:
         self, run_dir: Path, service_id: str, file: Path, log_in: Callable[[str], bool]
     ) -> None:
         self.drain_s = 8.0
+        self.restart_s = 3.0
+        """Its unit's `RestartSec`."""
         self.crashes_with: Callable[[str], bool] = lambda _password: False
         self.password: str | None = None
         """None while it does not run."""
@@ -58,8 +59,7 @@ class RestartedProgram:
             if self._load_stamps() != stamps:
                 stops_at_s = min(stops_at_s, age_s + self.drain_s)
             elif age_s == CRASH_AFTER_S and self.crashes_with(password):
-                is_first_start = state == "running"
-                return await (self._end(UNIT_RESTART_S) if is_first_start else self._fail(stamps))
+                return await (self._crash if state == "running" else self._fail)(stamps)
             elif age_s >= (PROBATION_S if state == "failed" else PROOF_S):
                 state = "running"
             elif state == "starting" and age_s >= STARTING_S:
@@ -73,6 +73,13 @@ class RestartedProgram:
             record.unlink()
         await asyncio.sleep(pause_s)
         return "running"
+
+    async def _crash(self, stamps: dict[str, str]) -> State:
+        """The first start fails. The record outlives `exec` until the agent has read it."""
+        self.password = None
+        self._save("crashed", stamps)
+        await asyncio.sleep(PERIOD_S)
+        return await self._end(self.restart_s)
 
     async def _fail(self, stamps: dict[str, str]) -> State:
         self.password = None

@@ -86,6 +86,7 @@ def test_failed_program_exits_with_6_and_the_printed_way_back_works(stage, repli
     time.sleep(30)
     assert {program.password for program in replicas} == {FIRST}
     assert stage.redis.logs_in("cache", FIRST)
+    assert "rotation failed" not in str(stage.call("GET", "/v1/status")["findings"])
     for program in replicas:
         program.crashes_with = lambda _password: False
         program.refused &= {FIRST}  # a rollback waits for no restart
@@ -109,6 +110,27 @@ def test_reboots_revoke_nothing_until_the_failed_programs_run(stage, replicas):
     time.sleep(30)
     assert not stage.redis.logs_in("cache", FIRST)
     assert_in_order(stage, replicas)
+
+
+@pytest.mark.parametrize("works", [False, True])
+def test_next_rotation_waits_for_failed_programs_that_their_units_start(stage, replicas, works):
+    for program in replicas:
+        program.crashes_with = lambda password: password != FIRST
+    assert stage.run(ROTATE).code == 6
+    for node in ("n2", "n3"):
+        stage.restart_agent(node, "lose_power")
+    time.sleep(70)
+    assert "shop does not run" in str(stage.call("GET", "/v1/status")["findings"])
+    for program in replicas:
+        program.restart_s = 15  # so that the rotation finds no `exec`
+    while any(program.password for program in replicas):
+        time.sleep(1)
+    for program in replicas:
+        program.crashes_with = lambda _password: not works
+    assert stage.run(ROTATE).code == (0 if works else 6)
+    assert stage.redis.logs_in("cache", FIRST) != works
+    if works:
+        assert_in_order(stage, replicas)
 
 
 def test_restart_that_never_ends_only_warns_after_the_patience(stage, replicas):

@@ -27,7 +27,7 @@ def publish(mount, value):
         Generations(directory).publish(files, b"", os.getegid(), 0o700, complete=bool(files))
 
 
-def run_with(mount, first_run, *later_codes):
+def run_with(mount, first_run, *later_codes, record=None):
     """Return the exit code, and the value that each run found. `first_run` gets the watch."""
     found, codes = [], [*later_codes, 0]
 
@@ -38,11 +38,21 @@ def run_with(mount, first_run, *later_codes):
 
     publish(mount, b"one")
     launch = Launch(mount, mount, 1, 1, ("program",))
-    return restart.run_restarting(launch, run, None, is_unisolated=True), found
+    return restart.run_restarting(launch, run, record, is_unisolated=True), found
 
 
 def test_failure_without_a_change_of_content_ends_exec(tmp_path):
     assert run_with(tmp_path, lambda _: publish(tmp_path, b"one") or 3) == (3, [b"one"])
+
+
+@pytest.mark.parametrize(
+    ("code", "received", "state"),
+    [(3, signal.SIGHUP, "crashed"), (0, signal.SIGHUP, "running"), (3, signal.SIGTERM, "running")],
+)
+def test_only_a_failure_is_recorded_as_a_crash(tmp_path, code, received, state):
+    record = StartRecord(tmp_path, {}, "program")
+    run_with(tmp_path / "web", lambda watch: watch.note_signal(received) or code, record=record)
+    assert [start.state for start in load_starts(tmp_path)] == [state]
 
 
 def test_program_that_fails_after_its_restart_is_tried_again(tmp_path, monkeypatch):
