@@ -398,7 +398,7 @@ def _confirm(rotation: RotationRecord, secret: SecretRecord, facts: Facts, now_s
 def _retire(rotation: RotationRecord, secret: SecretRecord, facts: Facts, now_s: float) -> Move:
     if secret.primary.number == rotation.previous:
         if facts.has_failed_program and not rotation.attempts:
-            return _roll_back(rotation, _REPLACED)
+            return _roll_back(rotation, BY_HAND)
         # The third party may already refuse the old credential: an operator must check.
         why = "the secret was rolled back after the hook confirmed the new credential"
         return WriteState(_failed(rotation, f"{why}; check which of the two it accepts", now_s))
