@@ -159,7 +159,9 @@ def a_restore_onto_a_new_machine(owner):
         owner.machines.pop(name).power_off()
     printed = owner.type(new, commands_of("backup#restore")[0].replace("FILE", "last.backup"))
     owner.install_hook(new)
-    follow_the_manager(owner)
+    (repoint,) = re.findall("`(sudo .* --manager HOST)`", printed)
+    if "n1" in owner.machines:
+        owner.type(owner.machines["n1"], repoint.replace("HOST", new.address))
     assert new.run("sudo ls /run/strongroom-agent/secrets/web").returncode, "before a decision"
     compare, replace, admit = re.findall(r"^  ((?:sudo )?strongroom .*)", printed, re.MULTILINE)
     lost = owner.type(new, compare)
