@@ -16,9 +16,16 @@ def busy(ports: Iterable[int]) -> dict[int, str]:
     return {port: owner_of(port) for port in taken}
 
 
+def listening(ports: Iterable[int]) -> list[int]:
+    """Return the ports that accept connections. A locked manager only holds its own."""
+    return [port for port in ports if any(_listening_inodes(port))]
+
+
 def owner_of(port: int) -> str:
     """Return "pid 12 (command)" of who listens on a port, as far as this user may know."""
     inodes = set(_listening_inodes(port))
+    if not inodes:
+        return "a program that does not listen on it, such as a locked manager"
     for process in Path("/proc").iterdir():
         if process.name.isdigit() and inodes & set(_socket_inodes(process)):
             return f"pid {process.name} ({_command(process)})"

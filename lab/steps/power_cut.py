@@ -40,7 +40,7 @@ def _start_locked(lab: Lab) -> None:
     done = lab.shell.attempt("strongroom", "secret", "ls")
     claim = "still no manager responds: the command's exit code is"
     lab.narrator.observe(claim, seen=done.code, expected=_NO_MANAGER_CAN_ANSWER)
-    open_ports = sorted(set(ports.busy(lab.layout.ports)) - {lab.layout.third_party_port})
+    open_ports = sorted(set(ports.listening(lab.layout.ports)) - {lab.layout.third_party_port})
     lab.narrator.observe("ports on which a locked manager listens", seen=open_ports, expected=[])
 
 
