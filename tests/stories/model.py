@@ -66,6 +66,8 @@ class Secret:
     """The versions that were primary, in that order."""
     next_at: float = math.inf
     """When the managers last said that the schedule rotates it."""
+    seen_due_at: float = math.inf
+    """When that was last seen to be due after a restore, where no check waits for the rotation."""
     requests: list[float | None] = field(default_factory=list)
     """The overlap of each requested rotation that may still happen; None: the secret's own."""
     queued: bool = False
@@ -382,14 +384,15 @@ class Model:
         secret.queued = (secret.queued or (is_due and not self.recovery)) and not self.is_hook_down(
             secret
         )
-        newest = max(secret.versions)
+        newest, earliest = max(secret.versions), min(self.now, secret.seen_due_at)
         for number in sorted(report.versions):
             if overlaps and newest < number <= report.primary:
                 if secret.value in secret.exposed:
                     secret.cut_overlaps(seen.now, certainly=False)
                 secret.versions[number] = Version(None)
-                secret.replace_primary(number, overlaps, self.now, seen.now).owed = secret.hook
+                secret.replace_primary(number, overlaps, earliest, seen.now).owed = secret.hook
         secret.next_at = report.next_at
+        secret.seen_due_at = seen.now if self.recovery and report.next_at <= seen.now else math.inf
         can_wait = secret.overlap_may_run(seen.now) or self.is_hook_down(secret)
         can_wait |= self.recovery is not None or self.is_out_of_reach(secret)
         if not can_wait or (secret.primary > newest and len(overlaps) == 1):

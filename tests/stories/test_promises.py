@@ -13,6 +13,7 @@ from tests.stories.model import (
     note_refused_passwords,
 )
 from tests.stories.promises import find_violations
+from tests.stories.recovery import Recovery
 from tests.stories.stage import initial_model
 
 OWED = "version 1 of secret db must still be revoked: a service pins it"
@@ -220,3 +221,13 @@ def test_rights_follow_grants_and_membership(model):
     assert not model.allows("alice", "view", "red")
     model.removed_members.add("bob")
     assert not model.allows("bob", "view", "red")
+
+
+@pytest.mark.parametrize(("seen_at", "valid_until"), [(3 * HOUR, 4 * HOUR), (2 * HOUR, 6 * HOUR)])
+def test_rotation_that_was_due_after_a_restore_may_precede_a_jump(model, seen_at, valid_until):
+    model.recovery = Recovery({}, set(), set(), {})
+    lost = {"lost": frozenset({("n1", "web", "api-key", 2)})}
+    model = model.follow(observation(seen_at, **lost))
+    model.now = 5 * HOUR
+    model = model.follow(after_rotation(5 * HOUR, **lost))
+    assert model.secrets["db"].versions[1].valid_until == valid_until
