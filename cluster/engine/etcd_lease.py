@@ -35,6 +35,10 @@ log = structlog.get_logger()
 
 ROLL_S = 60
 """How long a lease accepts new request ids; a short time limits how many expire at once."""
+FEW_IDS: Final = 100
+IDLE_ROLL_S: Final = 600
+"""The same while it has fewer than `FEW_IDS`. Granting a lease and its expiry are writes too, and
+the expiry makes the next barrier write: a lease a minute would keep an idle cluster writing."""
 MARGIN_S = 60
 CALL_S = 2.0
 WRITE_S: Final = 8.0
@@ -46,24 +50,27 @@ RECHECK_S: Final = 5.0
 
 
 class RollingLease:
-    """The lease for request ids of the current minute; it is never renewed, so it expires."""
+    """The lease for the latest request ids; it is never renewed, so it expires."""
 
     def __init__(self, terms: TermWatch, clock: Clock) -> None:
         self._terms = terms
         self._clock = clock
         self._lease = 0
         self._granted_s = -math.inf
+        self._ids = 0
         self._granting = asyncio.Lock()
 
     async def current(self) -> int:
         """Return a lease that lasts at least `REQUEST_TTL_S`. Raises AioRpcError, NewTerm."""
         async with self._granting:
             now_s = self._clock.boottime_s()
-            if now_s - self._granted_s >= ROLL_S:
-                ttl_s = REQUEST_TTL_S + ROLL_S + MARGIN_S
+            if now_s - self._granted_s >= (IDLE_ROLL_S if self._ids < FEW_IDS else ROLL_S):
+                ttl_s = REQUEST_TTL_S + IDLE_ROLL_S + MARGIN_S
                 reply = await self._terms.ask(LEASE_GRANT, pb.LeaseGrantRequest(TTL=ttl_s))
                 self._lease = reply.ID
                 self._granted_s = now_s
+                self._ids = 0
+            self._ids += 1
             return self._lease
 
     def discard(self, lease: int) -> None:

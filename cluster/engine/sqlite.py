@@ -250,6 +250,7 @@ class SqliteEngine:
     async def compact(self, revision: int) -> None:
         """See `Engine.compact`."""
         await self._change(lambda: self._file.compact(revision))
+        await self._write(self._file.empty_log)
         self._wake()
 
     async def recover_space(self) -> None:

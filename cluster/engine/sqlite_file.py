@@ -45,6 +45,7 @@ from strongroom.cluster.protocol.errors import (
 )
 
 PAGE_BYTES = 4096
+BUSY_S = 10
 BUSY = "another program has locked the store; end it (a backup or `sqlite3`), then try again"
 AFTER_ALL_KEYS = b"\xff" * (MAX_KEY_BYTES + 1)
 
@@ -107,7 +108,7 @@ def create(path: Path) -> None:
 
 def connect(path: Path) -> sqlite3.Connection:
     """Return a connection whose commits are durable when they return."""
-    db = sqlite3.connect(path, isolation_level=None, check_same_thread=False, timeout=10)
+    db = sqlite3.connect(path, isolation_level=None, check_same_thread=False, timeout=BUSY_S)
     try:
         db.execute(f"PRAGMA page_size = {PAGE_BYTES:d}")
         db.execute("PRAGMA journal_mode = WAL")
@@ -370,6 +371,20 @@ class SqliteFile:
         if self.revision - self.compacted >= 2 * RETAINED_REVISIONS:
             with contextlib.suppress(StorageFull, Busy, Broken):
                 self.compact(self.revision - RETAINED_REVISIONS)
+
+    def empty_log(self) -> None:
+        """Move the log into the file and truncate it, unless a reader or the disk prevents that.
+
+        Until then both keep the pages of compacted records, and an idle store fills its log slowly.
+        """
+        if self._broken:
+            return
+        with contextlib.suppress(sqlite3.Error):
+            self._writer.execute("PRAGMA busy_timeout = 0")
+            try:
+                self._writer.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+            finally:
+                self._writer.execute(f"PRAGMA busy_timeout = {BUSY_S * 1000:d}")
 
     def shrink(self) -> None:
         """Return free pages to the disk; ignores a disk too full for the copy that this takes.

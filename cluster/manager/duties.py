@@ -6,18 +6,25 @@ The holder won a campaign in the engine, and each of its writes compares the cam
 holder that was replaced while it was paused or disconnected therefore cannot write. Each manager
 also holds a liveness campaign of its own, which ends soon after the manager dies.
 
-`Writability` tests by a small write every few seconds whether this manager can write to the store.
-A barrier is not enough, because reads still work when the disk is full. Each test commits a small
-record and waits until the view is up to date, as every delivery of a secret has to. Readiness
-follows the last result at once. The duties are given up only after several seconds of failure, so
-that a short delay does not move them. A slow test has not failed while the engine has a leader.
+`Writability` tests every few seconds whether this manager can write to the store. A barrier is not
+enough, because reads still work when the disk is full. So a test commits a small record and waits
+until the view is up to date, as every delivery of a secret has to. Such writes would wear out the
+memory card of an idle manager, which therefore leaves most of them out: as long as the barrier
+succeeds, the disk has room, and the last test was good and fast.
+
+Readiness follows the last result at once. The duties are given up only after several seconds of
+failure, so that a short delay does not move them. A slow test has not failed while the engine has a
+leader.
 """
 
 import asyncio
 import contextlib
+import math
+import os
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 import structlog
@@ -45,7 +52,8 @@ from strongroom.cluster.engine.interface import (
 )
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.manager.root_key import RootKeyDuty, RootKeyShares
-from strongroom.cluster.manager.slow_writes import SlowWrites
+from strongroom.cluster.manager.slow_writes import SLOW_WRITE_S, SlowWrites
+from strongroom.cluster.protocol.disk_space import MIB, free_bytes
 from strongroom.cluster.protocol.errors import ClusterError, StorageFull
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
 from strongroom.cluster.store.audit_trim import AuditTrim
@@ -60,6 +68,10 @@ Duty = Callable[[DutyHolder], Awaitable[None]]
 
 WRITE_TEST_S: Final = 3.0
 """Between two tests, and the time limit of each without a leader."""
+IDLE_WRITE_S: Final = 120.0
+"""Between two test writes of an idle manager."""
+ROOM_BYTES: Final = 64 * MIB
+"""With less free disk space, every test writes. etcd extends its log by this much at a time."""
 SLOW_TEST_S: Final = 15.0
 """The time limit of a test while there is a leader."""
 GIVE_UP_S: Final = 8.0
@@ -85,17 +97,23 @@ RETRY_S: Final = 1.0
 
 @dataclass(slots=True)
 class Writability:
-    """The result of the last test write."""
+    """The result of the last test."""
 
     engine: Engine
     store: SealedStore
     manager_id: ManagerId
     clock: Clock
     entropy: Entropy
+    directory: Path
+    """Of the engine's files."""
     reason: str = ""
     """Why no record can be written; empty while one can."""
     _last_success_s: float = field(init=False)
     _key: bytes = field(init=False)
+    _write_due_s: float = -math.inf
+    _moment: int = 0
+    """Of the store at the last test write. Every transaction of this manager changes it, also one
+    that fails."""
 
     def __post_init__(self) -> None:
         self._last_success_s = self.clock.monotonic_s()
@@ -111,9 +129,12 @@ class Writability:
 
     async def look(self) -> None:
         """Test once, and log a changed result."""
+        began_s = self.clock.monotonic_s()
         before, self.reason = self.reason, await self._try()
         if not self.reason:
             self._last_success_s = self.clock.monotonic_s()
+        if self.reason or self.clock.monotonic_s() - began_s >= SLOW_WRITE_S:
+            self._write_due_s = -math.inf
         if self.reason != before:
             event = log.warning if self.reason else log.info
             event("store.writability", writable=not self.reason, reason=self.reason)
@@ -149,6 +170,10 @@ class Writability:
                 status = await self.engine.status()
                 if status.alarms:
                     return FULL if _is_full(status.alarms) else ALARM
+                if await self._is_idle_and_healthy():
+                    return ""
+                self._write_due_s = self.clock.monotonic_s() + IDLE_WRITE_S
+                self._moment = self.store.moment()
                 outcome = await self.engine.transact(
                     self.entropy.token(REQUEST_ID_SIZE), (), (Put(self._key, b"\0"),)
                 )
@@ -164,6 +189,22 @@ class Writability:
         except ClusterError as error:
             return reason if error.retryable else FAULTY
         return ""
+
+    async def _is_idle_and_healthy(self) -> bool:
+        """Return whether a test needs no write."""
+        if self.clock.monotonic_s() >= self._write_due_s or self.store.moment() != self._moment:
+            return False
+        try:
+            async with asyncio.timeout(SLOW_WRITE_S):
+                await self.store.barrier()
+                return await asyncio.to_thread(_has_room, self.directory)
+        except (TimeoutError, ClusterError, OSError):
+            return False  # the write finds the reason
+
+
+def _has_room(directory: Path) -> bool:
+    # After an error, a file system may have become read-only.
+    return os.access(directory, os.W_OK) and free_bytes(directory) >= ROOM_BYTES
 
 
 def _is_full(alarms: tuple[str, ...]) -> bool:

@@ -12,7 +12,13 @@ from strongroom.cluster.engine import etcd_pb2 as pb
 from strongroom.cluster.engine.etcd import EtcdEngine
 from strongroom.cluster.engine.etcd_calls import transaction
 from strongroom.cluster.engine.etcd_channel import LEASE_REVOKE, TXN, EtcdChannel
-from strongroom.cluster.engine.etcd_lease import EtcdCampaigns
+from strongroom.cluster.engine.etcd_lease import (
+    FEW_IDS,
+    IDLE_ROLL_S,
+    ROLL_S,
+    EtcdCampaigns,
+    RollingLease,
+)
 from strongroom.cluster.engine.interface import (
     Absent,
     Committed,
@@ -121,6 +127,17 @@ async def test_a_lost_lease_of_request_ids_is_replaced(engine: EtcdEngine) -> No
     await engine._channel.ask(LEASE_REVOKE, pb.LeaseRevokeRequest(ID=lease))
     await commit(engine, Put(b"k", b"2"))
     assert await engine._calls.lease.current() != lease
+
+
+async def test_only_a_busy_lease_of_request_ids_is_replaced_every_minute(engine, clock) -> None:
+    lease = RollingLease(engine._calls._terms, clock)
+    first = await lease.current()
+    clock.advance(IDLE_ROLL_S - 1)
+    assert await lease.current() == first
+    clock.advance(1)
+    (second,) = {await lease.current() for _ in range(FEW_IDS)}
+    clock.advance(ROLL_S)
+    assert first != second != await lease.current()
 
 
 async def test_a_duty_is_lost_when_its_member_is_silent(member: RunningMember) -> None:

@@ -12,14 +12,16 @@ import pytest
 from strongroom.cluster.control.operations.upgrade import ALIVE_PREFIX
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.dispatcher.presence import mark_down
-from strongroom.cluster.engine.interface import Engine, EngineStatus, OutcomeUnknown
+from strongroom.cluster.engine.interface import Engine, EngineStatus, OutcomeUnknown, Put
 from strongroom.cluster.manager import duties
 from strongroom.cluster.manager.duties import ORPHAN_AFTER_S, Duties, Writability
 from strongroom.cluster.protocol.errors import Conflict, NoQuorum, StorageFull
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
+from strongroom.cluster.store.records.audit import AuditEntry, RequestRecord
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Create, Write
 from tests.support.stores import StoreLab, sqlite_lab
 from tests.unit.control.lab import TRUST_DOMAIN, ControlLab
 
@@ -215,15 +217,68 @@ def engine(stores: StoreLab) -> Failing:
 
 
 @pytest.fixture
-def looking(stores: StoreLab, store: SealedStore, engine: Failing) -> Writability:
-    return Writability(engine, store, ManagerId("m1"), stores.clock, stores.entropy)  # type: ignore[arg-type]  # a port
+def looking(stores: StoreLab, store: SealedStore, engine: Failing, tmp_path: Path) -> Writability:
+    port = cast("Engine", engine)
+    return Writability(port, store, ManagerId("m1"), stores.clock, stores.entropy, tmp_path)
 
 
-async def test_look_writes(stores: StoreLab, looking: Writability) -> None:
-    before = (await stores.engine.status()).revision
+async def look_writes(looking: Writability) -> bool:
+    before = (await looking.engine.status()).revision
     await looking.look()
     assert looking.reason == ""
-    assert (await stores.engine.status()).revision > before
+    return (await looking.engine.status()).revision > before
+
+
+@pytest.fixture
+def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A stall of the machine does not make a test slow."""
+    monkeypatch.setattr(duties, "SLOW_WRITE_S", PATIENCE_S)
+
+
+@pytest.mark.usefixtures("patient")
+async def test_idle_manager_writes_rarely(stores: StoreLab, looking: Writability) -> None:
+    assert await look_writes(looking)
+    stores.clock.advance(duties.IDLE_WRITE_S - 1)
+    assert not await look_writes(looking)
+    stores.clock.advance(1)
+    assert await look_writes(looking)
+
+
+@pytest.mark.usefixtures("patient")
+async def test_every_test_writes_while_the_disk_has_little_room(
+    looking: Writability, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await looking.look()
+    monkeypatch.setattr(duties, "ROOM_BYTES", 1 << 60)
+    assert await look_writes(looking)
+    assert await look_writes(looking)
+
+
+@pytest.mark.usefixtures("patient")
+async def test_write_that_failed_makes_the_next_test_write(
+    stores: StoreLab, store: SealedStore, looking: Writability
+) -> None:
+    """A quota or a disk error does not show in the free space."""
+    await looking.look()
+    stores.engine._file.quota_pages = stores.engine._file.size_bytes() // 4096 + 20
+    record = RequestRecord(
+        id="large", caller="", digest="", status=200, answer=bytes(500_000), expires_at=0.0
+    )
+    entry = AuditEntry(at=0.0, caller="", action="test", resource="", allowed=True)
+    with pytest.raises(StorageFull):
+        await store.commit(Write((Create(record),), (entry,)))
+    assert await look_writes(looking)
+    assert not await look_writes(looking)
+
+
+async def test_idle_manager_notices_at_once_that_it_is_cut_off(
+    store: SealedStore, engine: Failing, looking: Writability
+) -> None:
+    await looking.look()
+    store.majority.record(is_lost=True)
+    engine.outcome = OutcomeUnknown("lost")
+    await looking.look()
+    assert looking.reason == duties.NO_QUORUM
 
 
 @pytest.mark.parametrize(
@@ -258,7 +313,7 @@ async def test_duties_are_given_up_only_after_a_while(
     stores: StoreLab, engine: Failing, looking: Writability
 ) -> None:
     await looking.look()
-    stores.clock.advance(duties.GIVE_UP_S)
+    stores.clock.advance(duties.IDLE_WRITE_S)
     assert not looking.is_lost()
     engine.outcome = OutcomeUnknown("lost")
     await looking.look()
@@ -266,8 +321,9 @@ async def test_duties_are_given_up_only_after_a_while(
     engine.outcome = None
     await looking.look()
     assert not looking.is_lost()
-    engine.outcome = OutcomeUnknown("lost")
+    engine.alarms = ("no space",)
     await looking.look()
+    assert looking.reason
     assert not looking.is_lost()
 
 
@@ -278,6 +334,8 @@ async def test_view_that_lags_behind_writes_is_reported(
     await looking.look()
     assert looking.reason == ""
     await looking.store.close()
+    await looking.engine.transact(bytes(16), (), (Put(b"of another manager", b""),))
+    monkeypatch.setattr(duties, "SLOW_WRITE_S", 0.01)
     monkeypatch.setattr(duties, "SLOW_TEST_S", 0.3)
     await looking.look()
     assert looking.reason == duties.BEHIND

@@ -42,7 +42,9 @@ class MetricsLab:
         self.metrics = metrics
         self.presence = Presence()
         store = control.store
-        writability = Writability(store.engine, store, ManagerId(MANAGER), clock, control.entropy)
+        writability = Writability(
+            store.engine, store, ManagerId(MANAGER), clock, control.entropy, Path()
+        )
         receipts = Receipts(store, ManagerId(MANAGER), metrics)
         receipts.follow()
         self.gauges = Gauges(
