@@ -20,7 +20,7 @@ import structlog
 
 from strongroom.cluster.engine.etcd_data import load_stored_cluster
 from strongroom.cluster.engine.etcd_member import MemberSettings
-from strongroom.cluster.engine.etcd_membership import fetch_view
+from strongroom.cluster.engine.etcd_peer import fetch_view
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.errors import ClusterError, Unavailable
 

@@ -29,7 +29,7 @@ from strongroom.cluster.engine.etcd_member import (
     find_etcd,
     usable_memory,
 )
-from strongroom.cluster.engine.etcd_membership import fetch_view
+from strongroom.cluster.engine.etcd_peer import fetch_view
 from strongroom.cluster.engine.interface import Put
 from strongroom.cluster.protocol.errors import Unavailable
 from strongroom.cluster.protocol.system_calls import create_memory_file

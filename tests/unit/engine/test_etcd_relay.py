@@ -9,7 +9,7 @@ import pytest
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from strongroom.cluster.config import Config
-from strongroom.cluster.engine.etcd_membership import parse_view
+from strongroom.cluster.engine.etcd_peer import parse_view
 from strongroom.cluster.manager import engine_start
 from strongroom.cluster.pki.ca import new_engine_authority
 from strongroom.cluster.pki.tls import server_context

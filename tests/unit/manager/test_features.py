@@ -85,3 +85,5 @@ def test_manager_starts_without_the_code_of_unused_features():
     unused = r"joserfc|sansldap|api\.docker|features\..*\.(routes|operations|check|provider)"
     assert "strongroom.cluster.features.sign_on.manager" in loaded
     assert [name for name in loaded if re.search(unused, name)] == []
+    # Only etcd needs them, and they would be a tenth of the memory of a manager on SQLite.
+    assert {"grpc", "google.protobuf"}.isdisjoint(loaded)

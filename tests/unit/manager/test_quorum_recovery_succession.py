@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from strongroom.cluster.config import Config
 from strongroom.cluster.engine.etcd_member import EtcdMember, MemberSettings
-from strongroom.cluster.engine.etcd_membership import CLUSTER_HEADER
+from strongroom.cluster.engine.etcd_peer import CLUSTER_HEADER
 from strongroom.cluster.manager.engine_start import (
     StartedEngine,
     look_for_successor,
