@@ -32,6 +32,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "a pipe; of a template, its text is written (default: list the service's files)",
     )
     add_label_argument(parser)
+    add_place_arguments(parser)
+
+
+def add_place_arguments(parser: argparse.ArgumentParser) -> None:
+    """Declare the flags that say where the services' files are."""
     place = parser.add_mutually_exclusive_group()
     place.add_argument(
         "--run-dir",
@@ -48,6 +53,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
+def get_mount_root(arguments: argparse.Namespace) -> Path:
+    """Return the directory that has a subdirectory for each service."""
+    root: Path = arguments.given_root or arguments.run_dir / "secrets"
+    return root
+
+
 def run(arguments: argparse.Namespace) -> int:
     """List the files, or write the bytes of one as they were stored."""
     if arguments.name is not None and not _is_output_a_pipe():
@@ -56,7 +67,7 @@ def run(arguments: argparse.Namespace) -> int:
             "`| strongroom secret rotate NAME -` or `| strongroom secret create NAME -`",
             USAGE,
         )
-    root: Path = arguments.given_root or arguments.run_dir / "secrets"
+    root = get_mount_root(arguments)
     try:
         # One generation, even if the agent publishes another meanwhile.
         generation = (root / check_service_name(arguments.service) / "..data").resolve()

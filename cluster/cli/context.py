@@ -58,6 +58,11 @@ def add_commands(parser: Parser) -> None:
                     help="try this manager address first from now on; use it when a manager has "
                     "moved or is reached through NAT; repeatable",
                 )
+                verb.add_switch(
+                    "--accept-older-store",
+                    help="forget the newest revision that this context has seen; use it after a "
+                    "manager was reverted to a snapshot",
+                )
             continue
         if name == "show":
             verb.add_argument(
@@ -106,6 +111,8 @@ def _use(args: Namespace) -> None:
     if args.manager:
         seen = files.seen(args.name)
         files.remember(args.name, seen._replace(given=tuple(args.manager), last_good=""))
+    if args.accept_older_store:
+        files.remember(args.name, files.seen(args.name)._replace(revision=""))
     say(f"context {args.name} is in use")
 
 

@@ -18,7 +18,13 @@ from strongroom.cluster.client.output import (
     warn,
 )
 from strongroom.cluster.protocol.api import lost as api
-from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, NotFound, PermissionDenied
+from strongroom.cluster.protocol.errors import (
+    REVERTED_PAGE,
+    Conflict,
+    InvalidRequest,
+    NotFound,
+    PermissionDenied,
+)
 
 HELP: Final = "after a restore, list what nodes have that the backup lacks, and decide about it"
 DESCRIPTION: Final = (
@@ -119,7 +125,7 @@ def _run(args: Namespace) -> None:
 def _list(args: Namespace, connection: Connection) -> None:
     found = connection.send(api.rotate_lost_versions() if args.rotate else api.list_lost_versions())
     _print_lost(args, found["lost"])
-    if found.get("restored") and args.format != "json" and not args.quiet:
+    if (found.get("restored") or found.get("ahead")) and args.format != "json" and not args.quiet:
         if found.get("new"):
             say("")
             print_rows(args, found["new"], _NEW)
@@ -137,6 +143,11 @@ def _list(args: Namespace, connection: Connection) -> None:
     elif not found["lost"]:
         unknown = "; versions that no node reports are not known" if found.get("restored") else ""
         warn(f"no node has reported a version that is missing from the store{unknown}")
+    if ahead := found.get("ahead"):
+        warn(
+            f"these nodes claim that the store went back in time: {cell(ahead)}; admit them before "
+            f"you store or rotate anything, or evict them: see {REVERTED_PAGE}"
+        )
     _explain_new(found)
     if incomplete := found.get("incomplete"):
         warn(f"these nodes may retain more, which is listed after you decide: {cell(incomplete)}")

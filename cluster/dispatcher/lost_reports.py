@@ -5,7 +5,6 @@ their status records, for the other managers, except in store format 1. The repo
 waits for admission is only shown: no duty reads it, and only the node's eviction stores it.
 """
 
-import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
@@ -40,8 +39,6 @@ from strongroom.cluster.store.steps import Remove, Replace, Write
 from strongroom.cluster.store.view import View
 from strongroom.cluster.system import Clock
 
-HELLO_TIMEOUT_S: Final = 2.0
-"""An agent sends its Hello at once."""
 MAX_EXPOSED: Final = 1_000
 """The most versions of one report that count as the node's exposure."""
 
@@ -65,21 +62,17 @@ class LostReports:
     _hellos: dict[str, int] = field(default_factory=dict)
     """A hash of the Hello with which an unadmitted node reported; it calls every few seconds."""
 
-    async def receive_unadmitted(self, node_id: NodeId, link: Link) -> None:
+    async def receive_unadmitted(self, node_id: NodeId, link: Link, hello: wire.Hello) -> None:
         """Take the report of a node that waits for admission, before its session is refused."""
-        node = self.store.view.nodes.get_intact(node_id)
-        if node is None or not node.record.waits:
+        if not self._waits(node_id):
             return
-        with suppress(TimeoutError, ClusterError):
-            hello = await asyncio.wait_for(link.receive(), HELLO_TIMEOUT_S)
-            if not isinstance(hello, wire.Hello):
-                return
+        with suppress(ClusterError):
             state = hash((hello.envelope_keys, hello.held))
             if self._hellos.get(node_id) == state:
                 return
             view = self.store.view
             lost = await receive_inventory(link, view, node_id, hello, MAX_FILES_UNADMITTED)
-            if is_awaited(view, node_id):
+            if self._waits(node_id) or is_awaited(view, node_id):
                 self._files[node_id], self._hellos[node_id] = lost, state
 
     def note_session(self, lost: LostFiles) -> None:
@@ -199,11 +192,15 @@ class LostReports:
         if decide(self.store.view) is not None:
             await self.store.update(decide)
 
+    def _waits(self, node_id: str) -> bool:
+        node = self.store.view.nodes.get_intact(node_id)
+        return node is not None and node.record.waits
+
     def _get_current(self, node_id: str) -> LostFiles | None:
         """Return the report in memory, unless the node has had a session elsewhere since."""
         status = self.store.view.node_statuses.get_intact(node_id)
         is_here = status is not None and status.record.manager_id == self.manager_id
-        is_current = is_here or is_awaited(self.store.view, node_id)
+        is_current = is_here or self._waits(node_id) or is_awaited(self.store.view, node_id)
         return self._files.get(node_id) if is_current else None
 
     def _select(self, node_id: str, recorded: tuple[LostVersion, ...]) -> list[LostVersion]:

@@ -204,7 +204,8 @@ class Presence:
         names: dict[Incarnation, list[str]] = {}
         for node_id, incarnation in self._later.items():
             node = self.store.view.nodes.get(node_id)
-            if node is not None and node.record.revoked_at is None:
+            is_later = not self.store.incarnation.supersedes(incarnation)  # or the view lagged
+            if is_later and node is not None and node.record.revoked_at is None:
                 names.setdefault(incarnation, []).append(node.record.name)
         most = sorted(names.items(), key=lambda item: (-len(item[1]), item[0]))[:SHOWN]
         return [(str(incarnation), sorted(nodes)[:SHOWN]) for incarnation, nodes in most]

@@ -9,6 +9,9 @@ from typing import ClassVar, TypeVar
 
 E = TypeVar("E", bound=BaseException)
 
+REVERTED_PAGE = "docs/how-to/backup.md#a-manager-was-reverted"
+OLDER_STORE_ADVICE = f"if a manager was reverted to a snapshot, see {REVERTED_PAGE}"
+
 
 class ClusterError(Exception):
     """The root of the tree; never raised itself."""

@@ -13,6 +13,7 @@ from typing import Final, Self
 
 from strongroom.cluster.engine.interface import Engine, Put
 from strongroom.cluster.protocol.errors import (
+    OLDER_STORE_ADVICE,
     AlreadyExists,
     IntegrityError,
     InvariantViolation,
@@ -224,19 +225,21 @@ class SealedStore:
 
         Raises Unavailable for a later incarnation, or a revision that the store has not reached.
         """
-        own = self.incarnation
-        if seen.incarnation != own:
-            if seen.incarnation.counter > own.counter:
-                raise Unavailable(
-                    "this manager has an older incarnation of the store; ask another manager"
-                )
-            return
-        if self.view.revision < seen.number:
+
+        def is_behind() -> bool:
+            own = self.incarnation
+            if seen.incarnation == own:
+                return self.view.revision < seen.number
+            return seen.incarnation.counter > own.counter
+
+        if is_behind():
             # A barrier, because the watch does not deliver revisions that changed none of our keys,
             # and because waiting for a revision invented by the caller would only time out.
             await self.barrier()
-        if self.view.revision < seen.number:
-            raise Unavailable("this manager has not reached that revision; ask another manager")
+        if is_behind():
+            is_same = seen.incarnation == self.incarnation
+            what = "has not reached that revision" if is_same else "has an older incarnation"
+            raise Unavailable(f"this manager's store {what}; {OLDER_STORE_ADVICE}")
 
     async def mark(self) -> int:
         """Commit an empty write, which every watch delivers, and return its revision.

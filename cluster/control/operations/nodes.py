@@ -52,6 +52,7 @@ from strongroom.cluster.control.rules.receipts import find_node, node_state
 from strongroom.cluster.control.rules.restored import may_lack_receipts
 from strongroom.cluster.control.rules.task_history import Ending, history_steps
 from strongroom.cluster.control.rules.versions import find_version, with_overlaps_ended
+from strongroom.cluster.control.rules.went_back import drop_claim
 from strongroom.cluster.protocol.api import nodes as api
 from strongroom.cluster.protocol.api.exposure import Eviction, EvictionReport, SecretOutcome
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError, NodeNotFound
@@ -164,6 +165,7 @@ class Nodes:
                 claim = view.names.get(name_id(Kind.NODE, revoked.name))
                 if claim is not None and claim.record.owner == revoked.id:
                     steps.append(Remove(claim))
+                steps += drop_claim(view, revoked.id)
             return Decision(steps, {"id": revoked.id, "name": revoked.name})
 
         return await self._requests.run_once(context, Action.NODE_REMOVE, _resource(name), decide)

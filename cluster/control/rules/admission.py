@@ -1,19 +1,30 @@
 """Decides what a node's record is once an operator has vouched for the node. Pure.
 
 `node admit` accepts the certificate that the node presents, and a trust token gives it a new one.
-Afterwards that certificate is the only one that is accepted.
+Afterwards that certificate is the only one that is accepted. If the node was ahead of the store
+(`went_back`), its admission also begins a new incarnation, and the rest is as after a restore.
 """
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple
 
 import msgspec
 
+from strongroom.cluster.control.rules.restored import after_lost
+from strongroom.cluster.control.rules.went_back import (
+    Revert,
+    get_open_claim,
+    needs_incarnation,
+    write_claim,
+    write_revert,
+)
 from strongroom.cluster.pki.renewal import may_return
 from strongroom.cluster.protocol.errors import SessionExpired
-from strongroom.cluster.store.records.cluster import ClusterRecord, Outage
-from strongroom.cluster.store.records.members import NodeRecord
+from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord, Outage
+from strongroom.cluster.store.records.members import NodeRecord, NodeState
+from strongroom.cluster.store.steps import Replace, Step
+from strongroom.cluster.store.view import View
 
 MIN_OUTAGE: Final = timedelta(minutes=15)
 """A gap in the heartbeat that counts as an outage: nodes could not renew certificates."""
@@ -39,6 +50,31 @@ def admitted_node(node: NodeRecord, certificate: NodeCertificate) -> NodeRecord:
         renewed_in=certificate.renewed_in,
         join=None,
     )
+
+
+def accept_claim(
+    view: View, node: NodeRecord, now_s: float, draw_id: Callable[[], str]
+) -> list[Step]:
+    """Return the further steps of an admission, if the node waits because it was ahead."""
+    claim, replace = get_open_claim(view, node), msgspec.structs.replace
+    if claim is None:
+        return []
+    stored, steps = view.cluster[CLUSTER_ID], list[Step]()
+    cluster = before = stored.record
+    if needs_incarnation(view, node):
+        cluster = replace(
+            before,
+            incarnation_counter=max(before.incarnation_counter + 1, int(now_s)),
+            incarnation_unique=draw_id(),
+            first_version=after_lost(view, now_s),
+            previous_incarnation=str(before.incarnation),
+        )
+        revert = Revert(str(cluster.incarnation), before.first_version)
+        steps += [Replace(stored, cluster), write_revert(view, revert)]
+    if (status := view.node_statuses.get_intact(node.id)) is not None:
+        # Awaited from now on, so that no schedule replaces a file before the node has reported it.
+        steps.append(Replace(status, replace(status.record, state=NodeState.UNKNOWN, since=now_s)))
+    return [*steps, write_claim(view, node.id, replace(claim, first_version=cluster.first_version))]
 
 
 def check_not_replaced(node: NodeRecord, own_serials: Collection[str]) -> None:

@@ -22,6 +22,7 @@ from typing import Final
 
 import msgspec
 
+from strongroom.cluster.control.rules.went_back import get_open_claim
 from strongroom.cluster.protocol.identity import Kind as IdentityKind
 from strongroom.cluster.protocol.identity import SpiffeId
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
@@ -109,7 +110,8 @@ def tasks_to_renew(view: View, now_s: float) -> list[TaskRecord]:
 
 def nodes_awaiting_admission(view: View) -> list[NodeRecord]:
     """Return the nodes that every step of a rotation waits for, without a time limit."""
-    return [stored.record for stored in view.nodes.values() if stored.record.waits]
+    nodes = (stored.record for stored in view.nodes.values())
+    return [node for node in nodes if node.waits and get_open_claim(view, node) is None]
 
 
 def members_to_renew(
@@ -136,7 +138,7 @@ def members_to_renew(
         *(
             one
             for one in nodes
-            if one.serials
+            if (one.serials or get_open_claim(view, one))
             and one.revoked_at is None
             and now_s < one.not_after + grace_s
             and not (one.renewed_in == mark and _uses_newest(view, one))
@@ -159,7 +161,7 @@ def must_renew(view: View, caller: SpiffeId) -> bool:
 def _uses_newest(view: View, node: NodeRecord) -> bool:
     """Return whether the node has its newest certificate, and so the bundle that came with it."""
     status = view.node_statuses.get(node.id)
-    return status is not None and status.record.serial == node.serials[0]
+    return status is not None and status.record.serial in node.serials[:1]
 
 
 def services_to_renew(view: View, node_id: NodeId) -> frozenset[ServiceId]:

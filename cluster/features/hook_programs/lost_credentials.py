@@ -129,7 +129,7 @@ class LostCredentials:
         """Return why the lost credentials of a secret may still be needed, or ""."""
         if may_be_drill(view):
             return "no node of the backup is admitted, so it may be the running cluster's"
-        if has_awaited_nodes(view):
+        if has_awaited_nodes(view) or any(one.record.waits for one in view.nodes.intact()):
             return "a node that has not returned may use it; admit or remove that node"
         stored = view.secret_by_name(name)
         if stored is None or not is_new_version(view, stored.record.primary):

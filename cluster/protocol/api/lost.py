@@ -45,7 +45,8 @@ class NewDelivery(TypedDict):
 class LostList(TypedDict):
     """The lost versions, the nodes that have not reported or reported more than is listed, whether
     the store was ever restored, recovered or migrated, and whether rotations are paused. `waiting`
-    has the nodes that wait for admission, and `new` what they would newly get."""
+    has the nodes that wait for admission, `ahead` those of them that claim that the store went back
+    in time, and `new` what they would newly get."""
 
     lost: list[LostSecret]
     not_reported: list[str]
@@ -53,6 +54,7 @@ class LostList(TypedDict):
     restored: bool
     paused: bool
     waiting: list[str]
+    ahead: list[str]
     new: list[NewDelivery]
 
 

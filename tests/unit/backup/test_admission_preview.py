@@ -53,8 +53,8 @@ async def test_agent_without_an_inventory_is_compared_by_its_versions(lab):
     node_id = await lab.running("card", "same")
     await begin_incarnation(lab)
     link = FakeLink(None, NodeKeys.generate(node_id))
-    link.say(hello_with(node_id, (held(lab, "same", 1),)))
-    await lab.presence.lost.receive_unadmitted(node_id, link)
+    hello = hello_with(node_id, (held(lab, "same", 1),))
+    await lab.presence.lost.receive_unadmitted(node_id, link, hello)
     assert preview(lab) == {"red": ["card:1"]}
 
 

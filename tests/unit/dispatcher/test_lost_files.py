@@ -64,9 +64,9 @@ async def call_unadmitted(lab: DispatchLab, node_id: NodeId, *files: wire.HeldFi
         return
 
     link = FakeLink(ignore, NodeKeys.generate(node_id))
-    link.say(hello_with(node_id, files, wire.INVENTORY))
     link.say(wire.Inventory(files, is_last=True))
-    await lab.presence.lost.receive_unadmitted(node_id, link)
+    hello = hello_with(node_id, files, wire.INVENTORY)
+    await lab.presence.lost.receive_unadmitted(node_id, link, hello)
     return link
 
 

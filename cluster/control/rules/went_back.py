@@ -1,0 +1,130 @@
+"""What the store records of a node that is *ahead*: it has seen writes that the store lacks. Pure.
+
+That happens when a manager is reverted to a snapshot, and `dispatcher.went_back` notices it. But it
+is only the node's claim. So the node waits for admission, as after a restore, while for everything
+else it counts as down: it delays nothing that a silent node would not. An admin's admission accepts
+the claim, and begins a new incarnation in the same engine (`admission`).
+
+The records are NameRecords, as the pause of a restore is, because the way back from an upgrade is a
+snapshot of a store in an older format. Source: ADR 0034.
+"""
+
+from enum import StrEnum
+from typing import Final
+
+import msgspec
+
+from strongroom.cluster.protocol.errors import REVERTED_PAGE
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NameRecord, NodeRecord, name_id
+from strongroom.cluster.store.records.secrets import SecretVersion
+from strongroom.cluster.store.steps import Create, Remove, Replace, Step
+from strongroom.cluster.store.view import View
+
+UNKNOWN_NODE: Final = (
+    "the cluster does not know this node, so it must join again, which deletes its files; if it "
+    f"joined after a manager's snapshot or backup, first save them: see {REVERTED_PAGE}"
+)
+_REVERT_ID: Final = name_id(Kind.CLUSTER, "went-back")
+
+
+class Evidence(StrEnum):
+    """What a node has, and the store never committed."""
+
+    VERSION = "version"
+    REVISION = "revision"
+    CERTIFICATE = "certificate"
+
+
+class Ahead(msgspec.Struct, frozen=True):
+    """A node's last claim."""
+
+    evidence: Evidence
+    incarnation: str
+    """The one that lost the writes."""
+    shared_until_s: float
+    """Versions that were created before this time are from before the snapshot."""
+    first_version: int = 0
+    """The cluster's, as of the node's admission; 0 until then."""
+
+
+class Revert(msgspec.Struct, frozen=True):
+    """The last incarnation that an admission began."""
+
+    incarnation: str
+    former_first_version: int
+
+
+def get_claim(view: View, node_id: str) -> Ahead | None:
+    """Return a node's last claim, also if it was admitted since."""
+    stored = view.names.get_intact(_claim_id(node_id))
+    return None if stored is None else msgspec.json.decode(stored.record.owner, type=Ahead)
+
+
+def get_open_claim(view: View, node: NodeRecord) -> Ahead | None:
+    """Return the claim because of which a node waits for admission, if that is why it does."""
+    claim = get_claim(view, node.id) if node.waits else None
+    return claim if claim is not None and not claim.first_version else None
+
+
+def needs_incarnation(view: View, node: NodeRecord) -> bool:
+    """Return whether a node claims that this incarnation lost writes.
+
+    Then the store may have used the numbers of lost versions again, and no version replaces one.
+    """
+    claim = get_open_claim(view, node)
+    return claim is not None and claim.incarnation == str(
+        view.cluster[CLUSTER_ID].record.incarnation
+    )
+
+
+def get_revert(view: View) -> Revert | None:
+    """Return how this incarnation began, if an admission began it."""
+    stored = view.names.get_intact(_REVERT_ID)
+    revert = None if stored is None else msgspec.json.decode(stored.record.owner, type=Revert)
+    present = str(view.cluster[CLUSTER_ID].record.incarnation)
+    return revert if revert is not None and revert.incarnation == present else None
+
+
+def may_differ(view: View, node_id: str, version: SecretVersion) -> bool:
+    """Return whether a node may have got other bytes under a version's number before a revert."""
+    claim = get_claim(view, node_id)
+    if claim is None or version.number == 1:  # the first version has a random id of its own
+        return False
+    is_before_admission = not claim.first_version or version.number < claim.first_version
+    return is_before_admission and version.created_at > claim.shared_until_s
+
+
+def explain_claim(name: str) -> str:
+    """Return why the managers refuse a node that is ahead."""
+    return (
+        "this node has seen changes that the store lacks, and keeps its files; an admin must read "
+        f"`strongroom status`, and run `strongroom node admit {name}`"
+    )
+
+
+def write_claim(view: View, node_id: str, claim: Ahead) -> Step:
+    """Return the step that records a node's claim."""
+    return _write(view, _claim_id(node_id), claim)
+
+
+def write_revert(view: View, revert: Revert) -> Step:
+    """Return the step that records how an incarnation began."""
+    return _write(view, _REVERT_ID, revert)
+
+
+def drop_claim(view: View, node_id: str) -> list[Step]:
+    """Return the steps that remove the claim of a node that is evicted."""
+    stored = view.names.get(_claim_id(node_id))
+    return [] if stored is None else [Remove(stored)]
+
+
+def _claim_id(node_id: str) -> str:
+    return name_id(Kind.CLUSTER, f"ahead/{node_id}")
+
+
+def _write(view: View, record_id: str, content: Ahead | Revert) -> Step:
+    record = NameRecord(id=record_id, owner=msgspec.json.encode(content).decode())
+    before = view.names.get(record_id)
+    return Create(record) if before is None else Replace(before, record)

@@ -1,0 +1,70 @@
+"""Suspends a node that shows that the store went back in time, before it gets a manifest.
+
+`rules.lost_writes` finds the evidence, and `rules.went_back` has the records. Source: ADR 0034.
+"""
+
+from collections.abc import Callable
+from contextlib import suppress
+
+import structlog
+from msgspec.structs import replace
+
+from strongroom.cluster.control.policy import Action
+from strongroom.cluster.control.rules.lost_writes import MARGIN_S, Loss, last_seen_s
+from strongroom.cluster.control.rules.went_back import (
+    Ahead,
+    write_claim,
+)
+from strongroom.cluster.protocol.errors import IntegrityError
+from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.members import NodeRecord, NodeState
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Replace, Step, Write
+from strongroom.cluster.store.view import View
+
+log = structlog.get_logger(__name__)
+
+Find = Callable[[View, NodeRecord, float], Loss | None]
+
+
+async def suspend_if_ahead(store: SealedStore, node_id: str, find: Find, now_s: float) -> bool:
+    """Make a node wait for admission if `find` shows a loss; return whether it did."""
+    loss: Loss | None = None
+
+    def decide(view: View) -> Write | None:
+        nonlocal loss
+        node, loss = view.nodes.get_intact(node_id), None
+        # Format 1 has no place for the first version number of a new incarnation.
+        if node is None or view.format < FORMAT_2:
+            return None
+        if node.record.waits or node.record.revoked_at is not None:
+            return None
+        with suppress(IntegrityError):  # a damaged record may be the missing one
+            loss = find(view, node.record, now_s)
+        if loss is None:
+            return None
+        claim = Ahead(*loss, shared_until_s=last_seen_s(view, node.record, now_s) - MARGIN_S)
+        steps: list[Step] = [
+            Replace(node, replace(node.record, serials=(), public_keys=(), join=None)),
+            write_claim(view, node_id, claim),
+        ]
+        if (status := view.node_statuses.get_intact(node_id)) is not None:
+            steps.append(Replace(status, replace(status.record, state=NodeState.DOWN, since=now_s)))
+        entry = AuditEntry(
+            at=now_s,
+            caller=f"node/{node_id}",
+            action=Action.SESSION_OPEN.value,
+            resource=f"node/{node.record.name}",
+            allowed=False,
+            detail=f"it shows a {loss.evidence} that the store lacks, and waits for admission",
+        )
+        return Write(tuple(steps), (entry,))
+
+    if decide(store.view) is None:
+        return False
+    await store.barrier()  # this manager may only lag
+    await store.update(decide)
+    if loss is not None:
+        log.warning("node.ahead_of_store", node_id=node_id, evidence=loss.evidence.value)
+    return loss is not None

@@ -1,0 +1,54 @@
+"""Hears a node whose certificate the cluster has signed, but does not have on record.
+
+It gets no session. It may wait for admission, or show that the store went back in time; then an
+admin needs its certificate and the list of its files.
+"""
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+from strongroom.cluster.control.rules.admission import NodeCertificate, trust_advice
+from strongroom.cluster.control.rules.went_back import UNKNOWN_NODE, explain_claim, get_open_claim
+from strongroom.cluster.dispatcher.link import Link
+from strongroom.cluster.dispatcher.sessions import SessionParts
+from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.errors import ClusterError
+from strongroom.cluster.protocol.ids import Incarnation, NodeId
+
+HELLO_TIMEOUT_S: Final = 2.0
+"""An agent sends its Hello at once."""
+NOT_ACCEPTED: Final = (
+    "this node's certificate is not accepted; after a restore or recovery, run "
+    f"`strongroom node admit NAME`; otherwise {trust_advice('NAME')}"
+)
+
+
+async def hear_refused(
+    parts: SessionParts, node_id: NodeId, presented: NodeCertificate, link: Link, address: str
+) -> str:
+    """Take what the node has to show, and return why it is refused."""
+    view = parts.store.view
+    stored = view.nodes.get(node_id)
+    if stored is None:
+        await parts.store.barrier()  # it may have just joined at another manager
+        return UNKNOWN_NODE if view.nodes.get(node_id) is None else NOT_ACCEPTED
+    parts.renewal.note_waiting(node_id, presented, address)
+    if stored.record.waits or presented.not_after_s > stored.record.not_after:
+        with suppress(TimeoutError, ClusterError):
+            hello = await asyncio.wait_for(link.receive(), HELLO_TIMEOUT_S)
+            if isinstance(hello, wire.Hello):
+                if not (stored.record.waits or _obeys_later_incarnation(parts, node_id, hello)):
+                    await parts.renewal.suspend_if_renewed(node_id, presented)
+                await parts.presence.lost.receive_unadmitted(node_id, link, hello)
+    node = (view.nodes.get(node_id) or stored).record
+    return NOT_ACCEPTED if get_open_claim(view, node) is None else explain_claim(node.name)
+
+
+def _obeys_later_incarnation(parts: SessionParts, node_id: NodeId, hello: wire.Hello) -> bool:
+    """Return whether the node has its certificate from a restored copy of this cluster."""
+    if hello.highest is None:
+        return False
+    obeyed = Incarnation(hello.highest.counter, hello.highest.unique)
+    parts.presence.note_incarnation(node_id, obeyed)
+    return not parts.store.incarnation.supersedes(obeyed)

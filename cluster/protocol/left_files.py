@@ -1,0 +1,21 @@
+"""The warning for a machine that joins as a new node while it has the files of an earlier one."""
+
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from strongroom.cluster.protocol.errors import REVERTED_PAGE
+
+
+def describe_left_files(mount_root: Path) -> str:
+    """Return the warning, or "" if no service has files there, or they cannot be listed."""
+    names: list[str] = []
+    with suppress(OSError):
+        names = sorted(one.name for one in mount_root.iterdir() if os.path.lexists(one / "..data"))
+    if not names:
+        return ""
+    return (
+        f"this machine still has files of {', '.join(names)}; its agent deletes those that the "
+        "cluster does not assign to the new node; if they may be newer than a manager's snapshot "
+        f"or backup, save them before the agent starts: see {REVERTED_PAGE}"
+    )
