@@ -18,7 +18,7 @@ import h11
 import structlog
 
 from strongroom.agent.programs.health import Basis, Finding, HealthWatch
-from strongroom.agent.programs.processes import programs_of
+from strongroom.agent.programs.processes import find_running
 from strongroom.agent.programs.service_command import ServiceCommands
 from strongroom.agent.programs.service_ids import WITHHELD
 from strongroom.cluster.protocol.addresses import LoopbackUrl, parse_loopback_url
@@ -111,9 +111,14 @@ class HealthChecks:
         self._group = group
         self._watch = HealthWatch()
         self._tasks: dict[str, asyncio.Task[Finding | None]] = {}
+        self._programs: dict[str, Path | None] = {}
+        """What each service's last process check found."""
 
     def follow(self, services: Iterable[ServiceAssignment]) -> None:
         """Update the checks for the mounted services, and cancel obsolete ones."""
+        services = tuple(services)
+        for service_id in self._programs.keys() - {service.service_id for service in services}:
+            del self._programs[service_id]
         for service_id in self._watch.follow(services, self._clock.boottime_s()):
             self._tasks[service_id].cancel()
 
@@ -186,9 +191,11 @@ class HealthChecks:
             detail = "process checks need isolated services; run `strongroom dev` as root"
             return Finding(healthy=False, detail=detail)
         device = self._path_of(basis.service_id).stat().st_dev
-        # In a thread, because it reads the status of every process.
-        runs = await asyncio.to_thread(_is_running, device, basis.uid)
-        return Finding(runs, "" if runs else "not running")
+        last_found = self._programs.get(basis.service_id)
+        # In a thread, because it may read the status of every process.
+        found = await asyncio.to_thread(find_running, device, basis.uid, last_found)
+        self._programs[basis.service_id] = found
+        return Finding(found is not None, "" if found else "not running")
 
 
 async def _ask_url(url: str) -> Finding:
@@ -201,7 +208,3 @@ async def _ask_url(url: str) -> Finding:
     if status is None:
         return Finding(healthy=False, detail="no http answer")
     return Finding(status in _GOOD, "" if status in _GOOD else f"http status {status}")
-
-
-def _is_running(device: int, uid: int) -> bool:
-    return any(True for _ in programs_of(device, uid))

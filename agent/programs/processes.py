@@ -87,8 +87,24 @@ def programs_of(device: int, uid: int) -> Iterator[Program]:
                 yield found
 
 
+def find_running(device: int, uid: int, last_found: Path | None) -> Path | None:
+    """Return the /proc directory of one running program of a service, or None.
+
+    `last_found`: the previous result. While that is a program, no other process is read.
+    """
+
+    def is_program(process: Path) -> bool:
+        with suppress(OSError, LookupError):
+            return _is_program(process, _facts(process), device, uid)
+        return False
+
+    if last_found is not None and is_program(last_found):
+        return last_found
+    return next(filter(is_program, _list_processes(uid)), None)
+
+
 def _list_processes(uid: int) -> list[Path]:
-    """Return the processes with a real uid. Each health check calls this, so it parses nothing."""
+    """Return the processes with a real uid. Each command calls this, so it parses nothing."""
     line = f"\nUid:\t{uid}\t".encode()
     found = []
     for entry in os.scandir("/proc"):
@@ -152,18 +168,24 @@ def open_namespace(device: int, uid: int) -> int | None:
     return first[1] if first is not None else None
 
 
+def _is_program(process: Path, facts: dict[str, list[str]], device: int, uid: int) -> bool:
+    if facts["Uid"][0] != str(uid) or not _sees(process, device):
+        return False
+    parent = process.parent / facts["PPid"][0]
+    if _has_own_namespace(facts):
+        return not is_job(process.parent / _facts(parent)["PPid"][0])
+    return len(facts["NSpid"]) <= 1 and not _sees(parent, device)
+
+
+def _has_own_namespace(facts: dict[str, list[str]]) -> bool:
+    return facts["NSpid"][1:][-1:] == [_FIRST_PID]
+
+
 def _program(process: Path, pidfd: int, device: int, uid: int) -> Program | None:
     facts = _facts(process)
-    if facts["Uid"][0] != str(uid) or not _sees(process, device):
+    if not _is_program(process, facts, device, uid):
         return None
-    parent = process.parent / facts["PPid"][0]
-    own_namespace = facts["NSpid"][1:][-1:] == [_FIRST_PID]
-    if own_namespace:
-        supervisor = process.parent / _facts(parent)["PPid"][0]
-        if is_job(supervisor):
-            return None
-    elif len(facts["NSpid"]) > 1 or _sees(parent, device):
-        return None
+    own_namespace = _has_own_namespace(facts)
     started = int((process / "stat").read_text().rpartition(")")[2].split()[_START_TIME])
     blocked = int(facts["SigBlk"][0], 16)
     blocks_all = blocked.bit_count() > signal.NSIG // 2
