@@ -6,7 +6,7 @@ library only.
 Sources: mount_setattr(2), fsopen(2), open_tree(2), move_mount(2), prctl(2), proc_pid_mountinfo(5).
 """
 
-import _socket  # `socket` takes long to import, and each health command imports this module
+import _socket  # `socket` takes long to import, and `exec` imports this module
 import ctypes
 import errno
 import os

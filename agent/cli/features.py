@@ -43,6 +43,12 @@ def load_features() -> "Features":
     )
 
 
+def import_for_exec() -> None:
+    """Import the modules that `exec_program` would import on use."""
+    import strongroom.agent.features.dev.launch
+    import strongroom.agent.programs.sandbox  # noqa: F401
+
+
 def exec_program(launch: "Launch", *, is_unisolated: bool) -> int:
     """Run the program of `exec`, and return its exit code."""
     from strongroom.agent.features import dev

@@ -1,21 +1,21 @@
 """Runs commands as a service, with a time limit, and limits how many run at once.
 
-A command runs through `strongroom-agent exec`, so it has exactly the service's rights and view, and
-can signal the service's running program. The service is named by its id, so a later service with
-the same name is never used by mistake. The output is discarded, because it could contain a secret
-value. Source: docs/how-to/services.md#timing-of-checks.
+A command runs through the code of `strongroom-agent exec`, in a child of the fork server. So it has
+exactly the service's rights and view, and can signal the service's running program. The service is
+named by its id, so a later service with the same name is never used by mistake. The output is
+discarded, because it could contain a secret value. Source:
+docs/how-to/services.md#timing-of-checks.
 """
 
 import asyncio
-import os
 import signal
-import sys
 from collections.abc import AsyncIterator, Coroutine, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 from strongroom.agent import linux
+from strongroom.agent.programs.fork_server import ForkServer, Supervisor
 from strongroom.cluster.protocol.errors import TooManyRequests
 from strongroom.cluster.protocol.system_calls import open_pidfd, send_pidfd_signal
 
@@ -96,6 +96,7 @@ class ServiceCommands:
     def __init__(self, run_dir: Path) -> None:
         self._run_dir = run_dir
         self._scheduler = CommandScheduler()
+        self._server = ForkServer()
 
     async def run(
         self,
@@ -112,30 +113,25 @@ class ServiceCommands:
         a check is stopped because too many are slow. In every case the command and its children
         have ended afterwards.
         """
-        async with self._scheduler.slot(is_check=is_check):
-            return await self._run(self._program(service_id, name), command, timeout_s)
+        request = {
+            "service_id": service_id,
+            "name": name,
+            "command": command,
+            "run_dir": str(self._run_dir),
+        }
+        async with (
+            self._scheduler.slot(is_check=is_check),
+            AsyncExitStack() as cleanup,
+            asyncio.timeout(min(max(timeout_s, _SHORTEST_S), LONGEST_S)),
+        ):
+            supervisor = await cleanup.enter_async_context(self._server.fork())
+            cleanup.push_async_callback(lambda: _finish(_end(supervisor)))
+            supervisor.start(request)
+            return await supervisor.wait()
 
-    async def _run(self, program: Sequence[str], command: Sequence[str], timeout_s: float) -> int:
-        process = await asyncio.create_subprocess_exec(
-            *program,
-            *command,
-            stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.DEVNULL,
-            stderr=asyncio.subprocess.DEVNULL,
-            cwd="/",
-            start_new_session=True,
-        )
-        try:
-            async with asyncio.timeout(min(max(timeout_s, _SHORTEST_S), LONGEST_S)):
-                return await process.wait()
-        finally:
-            await _finish(_end(process))
-
-    def _program(self, service_id: str, name: str) -> list[str]:
-        program = [sys.executable, "-I", "-m", "strongroom.agent.cli.main", "exec"]
-        # Unlike a service's own program, the agent's commands must end with the agent.
-        program += ["--ends-with", str(os.getpid()), "--service-id", service_id]
-        return [*program, "--service", name, "--run-dir", str(self._run_dir), "--"]
+    def close(self) -> None:
+        """Stop the fork server. Call it when no command runs any more."""
+        self._server.close()
 
 
 async def _finish(work: Coroutine[None, None, None]) -> None:
@@ -151,7 +147,7 @@ async def _finish(work: Coroutine[None, None, None]) -> None:
         raise cancelled
 
 
-async def _end(process: asyncio.subprocess.Process) -> None:
+async def _end(supervisor: Supervisor) -> None:
     """Kill the command with all its children.
 
     This kills pid 1 of the command's namespace, or has the warden kill the command (see
@@ -159,18 +155,16 @@ async def _end(process: asyncio.subprocess.Process) -> None:
     supervisor itself is killed only if that fails: its children would pass to this machine's pid 1,
     which in a container may be the agent, and the agent would never reap them.
     """
-    if process.returncode is None and _kill_children(process.pid):
-        await _wait(process)
-    if process.returncode is None:
-        with suppress(ProcessLookupError):
-            process.kill()
-        await _wait(process)
+    if supervisor.is_running() and _kill_children(supervisor.pid):
+        await _wait(supervisor)
+    supervisor.kill()
+    await _wait(supervisor)
 
 
-async def _wait(process: asyncio.subprocess.Process) -> None:
+async def _wait(supervisor: Supervisor) -> None:
     with suppress(TimeoutError):
         async with asyncio.timeout(_KILL_TIMEOUT_S):
-            await process.wait()
+            await supervisor.wait()
 
 
 def _kill_children(pid: int) -> bool:

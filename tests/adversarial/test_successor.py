@@ -13,6 +13,7 @@ import pytest
 
 from tests.support.mounts import reachable_directory
 from tests.support.node import PYTHON
+from tests.support.processes import children_of
 from tests.support.running import (
     AgentProcess,
     Process,
@@ -60,6 +61,7 @@ def test_command_of_a_removed_service_never_runs_as_the_next_of_its_name(
     for number in range(4):
         cluster.rotate("red-own", OWN + b"-%d" % number)
     wait_until(took.exists, "the first command runs, and others wait")
+    assert find_supervisors(agent)
     cluster.ok("DELETE", "/v1/services/web")
     wait_until(lambda: not agent.mount("web").exists(), "red's service is gone")
     cluster.create_service("web", BLUE_UID, "blue-own")
@@ -72,7 +74,7 @@ def test_command_of_a_removed_service_never_runs_as_the_next_of_its_name(
     )
     cluster.rotate("next", b"2")
     wait_until(after.exists, "commands run still")
-    wait_until(lambda: not commands_of(agent, "web"), "red's commands have ended")
+    wait_until(lambda: not find_supervisors(agent), "red's commands have ended")
     assert str(BLUE_UID) not in took.read_text()
     assert OTHER not in took.read_bytes()
 
@@ -150,8 +152,6 @@ def exec_in(cluster: RunningCluster, agent: AgentProcess, service: str, script: 
     return Process(service, [*argv, PYTHON, "-I", "-c", script], log, cluster.env)
 
 
-def commands_of(agent: AgentProcess, service: str) -> list[str]:
-    """Return the command lines of what the agent runs in a service."""
-    children = Path(f"/proc/{agent.pid}/task/{agent.pid}/children").read_text().split()
-    lines = [Path(f"/proc/{pid}/cmdline").read_bytes().decode() for pid in children]
-    return [line for line in lines if f"\0{service}\0" in line]
+def find_supervisors(agent: AgentProcess) -> list[int]:
+    """Return the pids of what the agent runs in services: the children of its fork server."""
+    return [pid for server in children_of(agent.pid) for pid in children_of(server)]

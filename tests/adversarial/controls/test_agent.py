@@ -5,6 +5,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 from urllib.parse import urlsplit
@@ -235,16 +236,16 @@ async def test_command_is_for_one_service(monkeypatch: pytest.MonkeyPatch) -> No
     """Without the id, whoever has the name by then runs it, and gives it what it has."""
     with reachable_directory() as directory:
         async with running_node(directory) as node:
-            commands = ServiceCommands(node.run_directory)
 
             async def runs() -> int:
                 # What was red's is removed; the node's `red` is another team's.
                 reads = ("grep", "-q", "red-value", "/run/secrets/db")
-                return await commands.run("x" * 26, "red", reads, 60.0)
+                with closing(ServiceCommands(node.run_directory)) as commands:
+                    return await commands.run("x" * 26, "red", reads, 60.0)
 
             assert await runs() == NOT_FOUND_OR_NOT_PERMITTED
-            program = ServiceCommands._program  # what is taken away
-            monkeypatch.setattr(ServiceCommands, "_program", lambda s, _, n: program(s, "", n))
+            run = ServiceCommands.run  # the id is what is taken away
+            monkeypatch.setattr(ServiceCommands, "run", lambda s, _, *rest: run(s, "", *rest))
             assert await runs() == 0
 
 

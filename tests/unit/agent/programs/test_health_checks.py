@@ -4,7 +4,7 @@ import asyncio
 import os
 import signal
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -12,6 +12,7 @@ import msgspec
 import pytest
 
 from strongroom.agent.config import AgentConfig
+from strongroom.agent.programs import processes
 from strongroom.agent.programs.health_checks import HealthChecks
 from strongroom.agent.programs.service_command import ServiceCommands
 from strongroom.cluster.protocol.wire import (
@@ -22,6 +23,7 @@ from strongroom.cluster.protocol.wire import (
 )
 from tests.support.clock import ManualClock
 from tests.support.mounts import mounts_taken_away, reachable_directory
+from tests.support.processes import children_of
 from tests.support.running_agent import enrol, running, until
 from tests.support.scripted_peer import service
 from tests.support.tls_peer import TlsPeer, served
@@ -220,26 +222,35 @@ async def test_what_a_check_prints_is_seen_nowhere(
 async def test_command_whose_time_is_over_is_gone_when_that_is_said(config: AgentConfig) -> None:
     """Gone and reaped, here and now: a container may have nobody else to reap it."""
     async with placed(config, service("red", ("a", 1), uid=UID)):
-        children = Path(f"/proc/{os.getpid()}/task/{os.getpid()}/children")
-        others = set(children.read_text().split())
-        commands = ServiceCommands(config.run_dir)
-        began = asyncio.create_task(
-            commands.run(RED, "red", ("/bin/sh", "-c", "setsid sleep 3616 & sleep 3616"), 300.0)
-        )
-        await until(lambda: len(runs_as_service("3616")) >= 3)
-        (supervisor,) = set(children.read_text().split()) - others
-        began.cancel()
-        with pytest.raises(asyncio.CancelledError):
-            await began
-        assert runs_as_service("") == []
-        assert not Path(f"/proc/{supervisor}").exists()
+        others = set(children_of(os.getpid()))
+        with closing(ServiceCommands(config.run_dir)) as commands:
+            command = ("/bin/sh", "-c", "setsid sleep 3616 & sleep 3616")
+            began = asyncio.create_task(commands.run(RED, "red", command, 300.0))
+            await until(lambda: len(runs_as_service("3616")) >= 2)
+            (server,) = set(children_of(os.getpid())) - others
+            (supervisor,) = children_of(server)
+            began.cancel()
+            with pytest.raises(asyncio.CancelledError):
+                await began
+            assert runs_as_service("") == []
+            assert not Path(f"/proc/{supervisor}").exists()
 
 
 # --- the service's process ----------------------------------------------------------------------
 
 
+def recorded(function, calls: list[str]):
+    """Return the function, which now also notes its name in `calls`."""
+
+    def call(*arguments):
+        calls.append(function.__name__)
+        return function(*arguments)
+
+    return call
+
+
 async def test_process_counts_while_it_runs_and_a_command_of_ours_does_not(
-    config: AgentConfig, shared: Path
+    config: AgentConfig, shared: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     began = shared / "began"
     assignment = red(
@@ -259,6 +270,11 @@ async def test_process_counts_while_it_runs_and_a_command_of_ours_does_not(
         assert process.stdout is not None
         assert await process.stdout.readline() == b"ready\n"
         assert verdict(await told(manager, 3)) == (True, "")
+        calls: list[str] = []
+        for name in ("_list_processes", "_is_program"):
+            monkeypatch.setattr(processes, name, recorded(getattr(processes, name), calls))
+        await until(lambda: "_is_program" in calls)
+        assert "_list_processes" not in calls, "a program that was found is not searched for again"
         process.send_signal(signal.SIGKILL)
         await process.wait()
         assert verdict(await told(manager, 4)) == (False, "not running")

@@ -3,6 +3,7 @@
 import re
 import resource
 from collections.abc import AsyncIterator, Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -40,7 +41,8 @@ async def node(shared: Path) -> AsyncIterator[Node]:
 
 async def run(node: Node, *command: str) -> int:
     """Run a command as the agent does."""
-    return await ServiceCommands(node.run_directory).run(node.ids["red"], "red", command, 300.0)
+    with closing(ServiceCommands(node.run_directory)) as commands:
+        return await commands.run(node.ids["red"], "red", command, 300.0)
 
 
 def hard_limits(shown: str) -> dict[str, str]:

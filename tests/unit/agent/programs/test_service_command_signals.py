@@ -4,11 +4,13 @@ import asyncio
 import os
 import signal
 from collections.abc import AsyncIterator, Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from strongroom.agent.programs.processes import programs_of
+from strongroom.agent.programs import processes
+from strongroom.agent.programs.processes import find_running, programs_of
 from strongroom.agent.programs.service_command import ServiceCommands
 from strongroom.cluster.protocol.system_calls import send_pidfd_signal
 from tests.support.mounts import reachable_directory
@@ -54,7 +56,8 @@ async def server(node: Node) -> AsyncIterator[asyncio.subprocess.Process]:
 
 async def run(node: Node, *command: str, timeout_s: float = 60.0) -> int:
     """Run a command as the agent does."""
-    return await ServiceCommands(node.run_directory).run(node.ids["red"], "red", command, timeout_s)
+    with closing(ServiceCommands(node.run_directory)) as commands:
+        return await commands.run(node.ids["red"], "red", command, timeout_s)
 
 
 def sleeping() -> list[str]:
@@ -118,18 +121,42 @@ async def test_nothing_that_a_command_leaves_outlives_it(
     assert server.returncode is None
 
 
-async def test_daemon_of_a_unit_of_its_own_counts_by_its_first_process(node: Node) -> None:
-    """Its unit binds the files to /run/secrets; nothing starts it through `exec`."""
+async def test_program_that_was_found_is_checked_again_without_a_search(
+    node: Node, server: asyncio.subprocess.Process, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    device, uid = (node.mounts_root / "red").stat().st_dev, node.uids["red"]
+    # A process that has the pid of the last one is no program for that reason.
+    found = find_running(device, uid, Path(f"/proc/{os.getpid()}"))
+    assert found is not None
+    assert b"reloaded" in (found / "cmdline").read_bytes()
+    with monkeypatch.context() as patch:
+        patch.setattr(processes, "_list_processes", lambda _: pytest.fail("it has searched"))
+        assert find_running(device, uid, found) == found
+    assert find_running((node.mounts_root / "blue").stat().st_dev, uid, found) is None
+    server.terminate()
+    await server.wait()
+    assert find_running(device, uid, found) is None
+
+
+@pytest.mark.parametrize("flag", ["--reuid", "--ruid"])
+async def test_daemon_of_a_unit_of_its_own_counts_by_its_first_process(
+    node: Node, flag: str
+) -> None:
+    """Its unit binds the files to /run/secrets; nothing starts it through `exec`.
+
+    The real uid decides, as for a setuid program.
+    """
     uid, files = node.uids["red"], node.mounts_root / "red"
     forks = f"import os; os.fork()\n{SERVER}"
     binds = f"mkdir -p /run/secrets; mount --bind {files} /run/secrets"
-    unit = f'{binds}; exec setpriv --reuid {uid} "$@"'
+    unit = f'{binds}; exec setpriv {flag} {uid} "$@"'
     command = ["unshare", "--mount", "sh", "-c", unit, "sh", PYTHON, "-I", "-c", forks]
     daemon = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
     assert daemon.stdout is not None
     try:
         for _ in range(2):
             assert await daemon.stdout.readline() == b"ready\n"
+        assert find_running(files.stat().st_dev, uid, None) == Path(f"/proc/{daemon.pid}")
         found = 0
         for program in programs_of(files.stat().st_dev, uid):
             found += 1
