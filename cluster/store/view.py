@@ -25,6 +25,7 @@ from strongroom.cluster.store.indexes import (
     mounted_versions,
     with_mounted,
 )
+from strongroom.cluster.store.receipt_ages import ReceiptAges
 from strongroom.cluster.store.records.audit import (
     AuditCheckpointRecord,
     AuditStreamRecord,
@@ -90,6 +91,7 @@ Term = tuple[str, str]
 """(index, value to look up)."""
 
 _WITH_RECEIPTS: Final = (Kind.RECEIPT, Kind.DELIVERY)
+_WITH_VERSIONS: Final = (Kind.SECRET, Kind.CONFIG)
 _INDEXED: Final = {
     Kind.TASK, Kind.TASK_HISTORY, Kind.RECEIPT, Kind.SERVICE, Kind.ROTATION, Kind.SECRET,
     Kind.NAME, Kind.TEAM, Kind.OPERATOR, Kind.EXPOSED_VALUE, Kind.IMAGE_SIGNATURE,
@@ -305,6 +307,7 @@ class View:
         tables = (table for table in vars(self).values() if isinstance(table, Table))
         self._tables: dict[Kind, Table[Record]] = {table.kind: table for table in tables}
         self.receipts = ReceiptTable()
+        self.receipt_ages = ReceiptAges()
         self._reported: set[str] = set()
         """Tasks whose status or receipts changed since the last revision."""
         self._indexes = Indexes()
@@ -564,6 +567,8 @@ class View:
             self.project_use.follow(record, (s.record for t in kinds for s in t.rows.values()))
         if record.kind is Kind.TASK_STATUS:
             self._reported.add(record.id)
+        elif record.kind in _WITH_VERSIONS:
+            self.receipt_ages.note_change(SecretId(record.id))
         return (RecordChange(record.kind, record.id, before.record if before else None, record),)
 
     def drop(self, kind: Kind, record_id: str) -> tuple[RecordChange, ...]:
@@ -583,11 +588,14 @@ class View:
             self.rollout_steps.forget(before.record)
         elif isinstance(before.record, ProjectRecord):
             self.project_use.forget(before.record)
+        elif kind in _WITH_VERSIONS:
+            self.receipt_ages.note_change(SecretId(record_id))
         return (RecordChange(kind, record_id, before.record, None),)
 
     def _move_receipts(
         self, before: Stored[Record] | None, after: Stored[Record] | None
     ) -> tuple[RecordChange, ...]:
+        self.receipt_ages.move(before, after)
         changes = []
         for receipt_id, was, now in self.receipts.move(before, after):
             self._indexes.move(was, now)

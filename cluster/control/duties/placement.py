@@ -86,7 +86,7 @@ class PlacementDuty:
         self._place_after_s = self._advance_after_s = 0.0
         """When the pauses for computing time end, in monotonic time."""
         self._next_beat_s = self._clock.monotonic_s()
-        self._next_sweep_s = self._clock.monotonic_s()
+        self._next_sweep_s = self._next_note_s = self._clock.monotonic_s()
 
     async def run(self) -> None:
         """Run until cancelled. Raises Conflict if the campaign was lost."""
@@ -241,10 +241,11 @@ class PlacementDuty:
             return
         grace_s = self._store.cluster.return_grace_s
         view = self._store.view
-        requests = self._requests.expired(
-            view, self._clock.monotonic_s(), REQUEST_TTL.total_seconds()
-        )
-        steps = overdue(view, self._clock.now_s(), grace_s, requests)
+        # This reads all requests, so not for each write of a long sweep.
+        if (monotonic_s := self._clock.monotonic_s()) >= self._next_note_s:
+            self._requests.note(view, monotonic_s, REQUEST_TTL.total_seconds())
+            self._next_note_s = monotonic_s + SWEEP_PERIOD.total_seconds()
+        steps = overdue(view, self._clock.now_s(), grace_s, self._requests.expired(view))
         if steps:
             await self._commit(steps, Action.RECORD_SWEEP)
         if len(steps) >= STEPS_PER_WRITE:
