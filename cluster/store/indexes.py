@@ -113,7 +113,8 @@ class ReceiptTable(Table[ReceiptRecord]):
 
     def _set(self, stored: Stored[ReceiptRecord], *, removed: bool = False) -> ReceiptChange:
         receipt_id, source = stored.record.id, _source(stored)
-        before = self.rows.get(receipt_id)
+        # Removed first: else the table keeps the former record's id as its key, a second copy.
+        before = self.rows.pop(receipt_id, None)
         several = self._several.pop(receipt_id, None)
         if several is None:
             several = {} if before is None else {_source(before): before}
@@ -124,9 +125,7 @@ class ReceiptTable(Table[ReceiptRecord]):
         if len(several) > 1:
             self._several[receipt_id] = several
         after = max(several.values(), key=_telling) if several else None
-        if after is None:
-            self.rows.pop(receipt_id, None)
-        else:
+        if after is not None:
             self.rows[receipt_id] = after
         return ReceiptChange(
             receipt_id,

@@ -31,7 +31,16 @@ _REPEATED: Final = (
 """Fields with values that many receipts share."""
 
 
-class ReceiptRecord(Record, frozen=True, kw_only=True):
+def _intern(struct: msgspec.Struct, fields: Iterable[str]) -> None:
+    """Share the strings in some fields with all other records that have them.
+
+    There is a receipt per node and version. Copies would take a third of a manager's memory.
+    """
+    for name in fields:
+        msgspec.structs.force_setattr(struct, name, sys.intern(getattr(struct, name)))
+
+
+class ReceiptRecord(Record, frozen=True, kw_only=True, gc=False):
     """The durable record that a node may have received a version for a service.
 
     Id is `receipt_id()`. It is written before a manager sends the value; the agent's ack completes
@@ -63,10 +72,8 @@ class ReceiptRecord(Record, frozen=True, kw_only=True):
     """Whether it is for a config, not a secret."""
 
     def __post_init__(self) -> None:
-        """Intern repeated strings: there is a receipt per node and version, and these strings would
-        take a third of a manager's memory."""
-        for name in _REPEATED:
-            msgspec.structs.force_setattr(self, name, sys.intern(getattr(self, name)))
+        """Share repeated strings."""
+        _intern(self, _REPEATED)
 
     @property
     def since(self) -> float:
@@ -85,7 +92,7 @@ RECEIPTS_TOGETHER: Final = 64
 """The most receipts in a `DeliveryRecord`, which is written again as its nodes report."""
 
 
-class DeliveredVersion(msgspec.Struct, frozen=True, array_like=True):
+class DeliveredVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A version that a `DeliveryRecord` is about."""
 
     secret_id: SecretId
@@ -94,15 +101,23 @@ class DeliveredVersion(msgspec.Struct, frozen=True, array_like=True):
     config: bool = False
     orphaned_at: float | None = None
 
+    def __post_init__(self) -> None:
+        """Share repeated strings."""
+        _intern(self, ("secret_id", "name"))
 
-class DeliveredNode(msgspec.Struct, frozen=True, array_like=True):
+
+class DeliveredNode(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A node that a `DeliveryRecord` is about."""
 
     id: NodeId
     name: str
 
+    def __post_init__(self) -> None:
+        """Share repeated strings."""
+        _intern(self, ("id", "name"))
 
-class DeliveryState(msgspec.Struct, frozen=True, array_like=True):
+
+class DeliveryState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What is known of one version on one node; fields as in `ReceiptRecord`."""
 
     acked_at: float | None = None
@@ -111,7 +126,7 @@ class DeliveryState(msgspec.Struct, frozen=True, array_like=True):
     first_issued_at: float | None = None
 
 
-class DeliveryRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
+class DeliveryRecord(Record, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     """The receipts that were issued together: of the same versions of a service, on many nodes.
 
     Id is random. A version that is issued again has a receipt in another record.
@@ -128,9 +143,10 @@ class DeliveryRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """For each node, one for each version."""
 
     def __post_init__(self) -> None:
-        """Refuse a record whose parts do not belong together."""
+        """Refuse a record whose parts do not belong together, and share repeated strings."""
         if not self.versions or len(self.states) != len(self.nodes) * len(self.versions):
             raise ValueError("a delivery has one state for each version on each node")
+        _intern(self, ("service_id", "service_name", "issued_by"))
 
     def receipt(self, place: int) -> ReceiptRecord:
         """Return the receipt whose state is at an index of `states`."""
