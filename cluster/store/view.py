@@ -94,7 +94,7 @@ _WITH_RECEIPTS: Final = (Kind.RECEIPT, Kind.DELIVERY)
 _WITH_VERSIONS: Final = (Kind.SECRET, Kind.CONFIG)
 _INDEXED: Final = {
     Kind.TASK, Kind.TASK_HISTORY, Kind.RECEIPT, Kind.SERVICE, Kind.ROTATION, Kind.SECRET,
-    Kind.NAME, Kind.TEAM, Kind.OPERATOR, Kind.EXPOSED_VALUE, Kind.IMAGE_SIGNATURE,
+    Kind.NAME, Kind.TEAM, Kind.OPERATOR, Kind.EXPOSED_VALUE, Kind.IMAGE_SIGNATURE, Kind.ROLLOUT,
 }  # fmt: skip
 
 
@@ -141,6 +141,8 @@ def terms(record: Record) -> Iterable[Term]:  # noqa: C901, PLR0911, PLR0912  # 
             specs = filter(None, (record.spec, record.previous_spec))
             secrets = {ref.secret_id for spec in specs for ref in spec.references}
             return tuple(("service.secret", secret_id) for secret_id in secrets)
+        case RolloutRecord(finished_at=None):
+            return (("rollout.open", ""),)
         case RotationRecord():
             return (("rotation.secret", record.secret_id),)
         case ExposedValueRecord():
@@ -442,6 +444,11 @@ class View:
         """Return the ids of `services_referring_to`, also while other services are damaged."""
         found = self._indexes.get("service.secret", secret_id)
         return found | self.holds.services_holding(SecretId(secret_id))
+
+    def open_rollouts(self) -> tuple[Stored[RolloutRecord], ...]:
+        """Return the rollouts that have not finished, the oldest first."""
+        found = self.rollouts.pick(self._indexes.get("rollout.open", ""))
+        return tuple(sorted(found, key=lambda stored: stored.record.started_at))
 
     @property
     def holds(self) -> RolloutHolds:

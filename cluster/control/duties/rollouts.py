@@ -98,7 +98,7 @@ class RolloutDuty:
         self.is_due = False
         self._look_at_s = None
         view = self.store.view
-        open_ones = [s for s in view.rollouts.values() if s.record.finished_at is None]
+        open_ones = view.open_rollouts()
         whole = (s.record for s in open_ones if not _is_journalled(view, s.record))
         self.open_targets = sum(len(rollout.targets) for rollout in whole)
         # A window is kept only if this round brings it up to date.

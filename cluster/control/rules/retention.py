@@ -82,9 +82,7 @@ def needed_by_rollouts(view: View, secret: SecretRecord) -> frozenset[int]:
     the previous one only if no overlap is set: an offline node must not prolong an overlap.
     """
     needed: set[int] = set()
-    for rollout in (stored.record for stored in view.rollouts.values()):
-        if rollout.finished_at is not None:
-            continue
+    for rollout in (stored.record for stored in view.open_rollouts()):
         needed |= pinned_by(secret.id, (held.spec for held in rollout.held_specs))
         if rollout.secret_id != secret.id:
             continue

@@ -218,8 +218,8 @@ def supersede(view: View, by: RolloutRecord) -> list[Replace]:
                 superseded_by=RolloutId(by.id),
             ),
         )
-        for stored in view.rollouts.values()
-        if stored.record.finished_at is None and _same_object(stored.record, by)
+        for stored in view.open_rollouts()
+        if _same_object(stored.record, by)
     ]
 
 
@@ -481,7 +481,7 @@ def _unless(number: int, good: int) -> int | None:
 
 def _open_rollout(view: View, changes: SecretId | ServiceId) -> RolloutRecord | None:
     """Return the rollout of a secret or service that keeps tasks at a previous state, or None."""
-    for stored in view.rollouts.values():
+    for stored in view.open_rollouts():
         rollout = stored.record
         if changes in {rollout.secret_id, rollout.service_id} and is_holding(rollout):
             return rollout

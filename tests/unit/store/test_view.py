@@ -7,7 +7,7 @@ import pytest
 
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId
-from strongroom.cluster.store.records.deliveries import ReceiptRecord
+from strongroom.cluster.store.records.deliveries import ReceiptRecord, RolloutKind, RolloutRecord
 from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.records.members import NameRecord, name_id
 from strongroom.cluster.store.records.services import (
@@ -189,3 +189,19 @@ def test_a_subscriber_that_meets_poison_does_not_keep_others_from_hearing(view: 
     view.fault(Kind.NODE, "went back")
     view.publish(3, ())
     assert len(heard) == 1
+
+
+def test_open_rollouts_are_listed_oldest_first_until_they_finish() -> None:
+    view = View(str.encode)
+
+    def put(name: str, started_at: float, finished_at: float | None = None) -> list[str]:
+        record = RolloutRecord(
+            id=name, what=RolloutKind.SERVICE, name=name, targets=(), started_at=started_at,
+            started_by="admin", finished_at=finished_at,
+        )  # fmt: skip
+        view.put(Stored(record, 1, 1))
+        return [stored.record.id for stored in view.open_rollouts()]
+
+    put("b", 1.0)
+    assert put("a", 2.0) == ["b", "a"]
+    assert put("b", 1.0, 3.0) == ["a"]
