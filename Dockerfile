@@ -30,8 +30,13 @@ COPY agent source/agent
 COPY lab source/lab
 RUN sh install_pinned.sh own
 
+# python:3.x lacks the bytecode of its standard library, and containers cannot write it: each start would compile it.
+FROM ${BASE_IMAGE} AS compiled
+RUN python3 -c 'import compileall, re, sysconfig; \
+    compileall.compile_dir(sysconfig.get_path("stdlib"), rx=re.compile("/site-packages/"), quiet=2)'
+
 # What managers and agents have in common: one layer of their images.
-FROM ${BASE_IMAGE} AS shared
+FROM compiled AS shared
 COPY --from=packages /out/shared /opt/strongroom/lib/
 ENV PATH=/opt/strongroom/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \
     PYTHONPATH=/opt/strongroom/lib \
@@ -42,7 +47,10 @@ ENV PATH=/opt/strongroom/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/
 
 FROM shared AS agent
 COPY --from=packages /out/agent /opt/strongroom/
-RUN install -d -m 0700 -o 64000 -g 64000 /var/lib/strongroom-agent && python3 -c 'import strongroom.agent.main, strongroom.agent.joining'
+# The bytecode of the shared modules was removed with the code of the managers.
+RUN python3 -m compileall -q -l /opt/strongroom/lib/strongroom/cluster \
+    && install -d -m 0700 -o 64000 -g 64000 /var/lib/strongroom-agent \
+    && python3 -c 'import strongroom.agent.main, strongroom.agent.joining'
 USER 64000:64000
 CMD ["strongroom-agent", "run"]
 
@@ -87,7 +95,7 @@ RUN useradd --uid 64020 --user-group --create-home --no-log-init --key UID_MAX=6
 ENV STRONGROOM_UI_PORT=8000
 USER student
 
-FROM ${BASE_IMAGE} AS app
+FROM compiled AS app
 COPY --from=packages /out/app /app/
 ENV PATH=/app:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin PYTHONUNBUFFERED=1 LANG=C.UTF-8
 USER 65534:65534

@@ -332,7 +332,9 @@ write_start
 start_engine
 wait_for_engine
 say "importing the base images"
-"$work/bin/docker" import - strongroom-base:"$suite" <"${roots[base]}" >/dev/null
+# python:3.x has no bytecode at all. One package without it shows whether the images add it, and slows no test.
+tar --delete --wildcards './usr/lib/python3*/json/__pycache__' <"${roots[base]}" |
+    "$work/bin/docker" import - strongroom-base:"$suite" >/dev/null
 "$work/bin/docker" import - strongroom-database:"$suite" <"${roots[database]}" >/dev/null
 
 export PATH=$work/bin:$PATH BASE_IMAGE=strongroom-base:$suite DATABASE_IMAGE=strongroom-database:$suite \

@@ -1,6 +1,7 @@
-"""What the builder gets from a checkout, and whether the agent's image has all that it needs."""
+"""What the builder gets from a checkout, and whether the images have all that they need."""
 
 import os
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -69,6 +70,21 @@ def test_builder_gets_the_source_and_no_key() -> None:
         assert [name for name, count in counts.items() if count != "0"] == []
         assert needed - set(counts) == set()
     shutil.rmtree(copy)
+
+
+def find_compiled(image: str, modules: str) -> list[str]:
+    """Return the source files that Python compiles in an image to import these modules."""
+    imports = f"python3 -v -c 'import {modules}' 2>&1"
+    shown = run("docker", "run", "--rm", "--read-only", image, "sh", "-c", imports)
+    return re.findall(r"^# code object from (/.*\.py)$", shown, re.MULTILINE)
+
+
+@pytest.mark.usefixtures("images")
+def test_commands_in_the_images_start_from_bytecode() -> None:
+    assert find_compiled(os.environ["BASE_IMAGE"], "json"), "the control: the base lacks some"
+    assert find_compiled("strongroom-manager", "json, strongroom.cluster.cli.secret") == []
+    assert find_compiled("strongroom-agent", "json, strongroom.agent.cli.forks") == []
+    assert find_compiled("strongroom-app", "json") == []
 
 
 def test_agent_finds_every_import_in_its_image_and_serves_metrics(lab: ContainerLab) -> None:
