@@ -175,6 +175,11 @@ bench-peers: venv tools ## Measure beside OpenBao and Docker Swarm, turn by turn
 	@tools/keep_ownership.sh tools/setup_peers.sh
 	@tools/keep_ownership.sh $(PY) -m tests.bench.peers.run $(ARGS)
 
+.PHONY: bench-release
+bench-release: venv tools ## Measure beside the last release, turn by turn (ARGS="--full")
+	@tools/keep_ownership.sh tools/setup_release.sh "$(PYTHON)"
+	@tools/keep_ownership.sh $(PY) -m tests.bench.release.run $(ARGS)
+
 .PHONY: lint
 lint: venv ## Check style, spelling, layers and the generated docs
 	@$(PY) -m ruff check .

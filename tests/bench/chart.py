@@ -13,8 +13,7 @@ from html import escape
 from typing import Final
 
 from tests.bench.peers.sides import AHEAD_OF, OURS
-from tests.bench.rows import Row
-from tests.bench.summary import number
+from tests.bench.rows import Row, number
 
 WIDTH: Final = 900
 PLOT_LEFT: Final = 450

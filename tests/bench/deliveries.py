@@ -8,6 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
+from strongroom.cluster.client.connection import REQUEST_ID_HEADER
 from tests.bench import targets
 from tests.bench.rows import Row
 from tests.bench.stage import SECRET, VALUE_BYTES, Stage
@@ -42,9 +43,10 @@ class Operator:
             self._connection.close()
             self._connection.connect()
 
-    def send(self, method: str, path: str, body: bytes = b"") -> None:
+    def send(self, method: str, path: str, body: bytes = b"", request_id: str = "") -> None:
         """Send a request."""
-        self._connection.request(method, path, body)
+        headers = {REQUEST_ID_HEADER: request_id} if request_id else {}
+        self._connection.request(method, path, body, headers)
 
     def answer(self) -> dict[str, object]:
         """Return the answer to what was sent."""
@@ -53,6 +55,14 @@ class Operator:
         assert reply.status < 300, content
         self._used_at = time.monotonic()
         return content
+
+    def finish_rollout(self) -> None:
+        """Read the response to a rotation, and wait until its rollout is done."""
+        rollout = self.answer()["rollout"]
+        done = False
+        while not done:
+            self.send("GET", f"/v1/rollouts/{rollout}?wait=5")
+            done = bool(self.answer()["done"])
 
     def close(self) -> None:
         """End the connection."""
@@ -70,11 +80,7 @@ def deliver(operator: Operator, read: Callable[[], bytes | None], secret: str = 
             raise AssertionError("the rotated value did not arrive")
         time.sleep(POLL_S)
     readable = time.perf_counter() - started
-    rollout = operator.answer()["rollout"]
-    done = False
-    while not done:
-        operator.send("GET", f"/v1/rollouts/{rollout}?wait=5")
-        done = bool(operator.answer()["done"])
+    operator.finish_rollout()
     return Delivery(readable * 1_000, (time.perf_counter() - started) * 1_000)
 
 

@@ -8,7 +8,6 @@ import contextlib
 import os
 import time
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Final
 
 from tests.bench.commands import fill
@@ -18,7 +17,7 @@ from tests.bench.rows import MEDIAN, Row, percentile
 from tests.bench.stage import SECRET, SERVICE, UID, VALUE_BYTES, Size, Stage
 from tests.scale.fleet import PATIENCE_S
 from tests.scale.spread import SpreadFleet
-from tests.support.running import SCRIPTS, running_cluster, wait_until
+from tests.support.running import running_cluster, wait_until
 
 PAUSE_S: Final = 0.2
 """Between rounds: what follows the last ack is no part of the next."""
@@ -62,10 +61,10 @@ def by_agents(size: Size) -> Iterator[Row]:
 
 @contextlib.contextmanager
 def fleet_stage(
-    size: Size, managers: int = 3, engine: str = "etcd", scripts: Path = SCRIPTS
+    size: Size, managers: int = 3, engine: str = "etcd"
 ) -> Iterator[tuple[Stage, SpreadFleet]]:
     with (
-        running_cluster(managers=managers, engine=engine, scripts=scripts) as cluster,
+        running_cluster(managers=managers, engine=engine) as cluster,
         SpreadFleet(cluster) as agents,
     ):
         cluster.create_secret(SECRET, os.urandom(VALUE_BYTES))

@@ -20,7 +20,7 @@ from strongroom.cluster.engine.etcd_channel import RANGE, EtcdChannel
 from strongroom.cluster.pki.tls import client_context, server_context
 from strongroom.cluster.protocol.identity import Kind
 from tests.bench import targets
-from tests.bench.published import on_page, publish_floors
+from tests.bench.published import load_rows, publish_floors
 from tests.bench.requests import OUTSIDE, PUT, RAW_MERGED, engine_socket
 from tests.bench.rows import Row
 from tests.bench.stage import VALUE_BYTES, Stage
@@ -206,4 +206,4 @@ def _needs(path: Path) -> str:
 
 def publish_distances() -> None:
     """Write the distances of the published rows into their page."""
-    publish_floors(as_table(distances(on_page())))
+    publish_floors(as_table(distances(measured(load_rows()))))

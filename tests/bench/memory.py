@@ -1,4 +1,4 @@
-"""What the processes hold in memory that is theirs alone (RssAnon)."""
+"""What the processes hold in memory."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -10,6 +10,9 @@ from tests.bench.stage import Stage, status_kib
 from tests.support.processes import children_of
 
 SECRETS: Final = 1_000
+RESIDENT: Final = "VmRSS"
+ANONYMOUS: Final = "RssAnon"
+"""Without mapped files: it includes Python's code, but not that of a compiled program."""
 
 
 def memory(stage: Stage) -> list[Row]:
@@ -29,6 +32,6 @@ def of_managers(pids: Sequence[int]) -> tuple[list[float], list[float]]:
     return [own_mb(pid) for pid in pids], [own_mb(pid) for pid in engines]
 
 
-def own_mb(pid: int) -> float:
-    """Return the megabytes that are a process's alone."""
-    return status_kib(pid, "RssAnon") * 1_024 / 1e6
+def own_mb(pid: int, kind: str = ANONYMOUS) -> float:
+    """Return a process's megabytes of one kind."""
+    return status_kib(pid, kind) * 1_024 / 1e6

@@ -12,8 +12,7 @@ from http.client import HTTPConnection
 from typing import Final
 
 from strongroom.cluster.protocol.errors import OutcomeUnknown
-from tests.bench import targets
-from tests.bench.rows import MEDIAN, Row, percentile
+from tests.bench.rows import MEDIAN, Row, announce, percentile
 from tests.bench.stage import UID, VALUE_BYTES, Size, Stage, processor_s
 from tests.scale.filling import fill, name_of
 from tests.scale.fleet import SimulatedFleet
@@ -31,7 +30,18 @@ PATIENCE_S: Final = 900.0
 
 
 def pages(size: Size) -> Iterator[Row]:
-    """Measure every view."""
+    """Measure every view; the row's samples are the views."""
+    views = []
+    for view in _each_view(size):
+        announce(view)
+        views.append(view)
+    slowest = max(views, key=lambda view: view.value)
+    name = f"slowest view of the web page, {size.growth_secrets[-1]} secrets, {size.agents} nodes"
+    costs = [view.value for view in views]
+    yield Row.of(name, "CPU ms", costs, share=1.0, note=f"{slowest.name}; {slowest.note}")
+
+
+def _each_view(size: Size) -> Iterator[Row]:
     secrets, nodes = size.growth_secrets[-1], size.agents
     with running_cluster(engine="sqlite") as cluster:
         (manager,) = cluster.managers
@@ -135,8 +145,7 @@ def _measured(stage: Stage, pid: int, address: str, views: Mapping[str, str]) ->
                 took_s = time.perf_counter() - began
                 costs.append((_used(stage, pid) - before - idle * took_s) / ASKED * 1_000)
             note = f"answered in {percentile(taken_ms, MEDIAN):.0f} ms"
-            row = targets.view(name, stage.size.growth_secrets[-1], stage.size.agents)
-            yield Row.of(row, "CPU ms", costs, note=note)
+            yield Row.of(name, "CPU ms", costs, note=note)
 
 
 def _used(stage: Stage, pid: int) -> float:

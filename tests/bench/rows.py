@@ -1,18 +1,18 @@
 """What a measurement leaves behind: rows, as JSON and as a table."""
 
-import itertools
 import json
 import os
 import platform
 import re
 import statistics
+import sys
 import sysconfig
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final, Self
 
-from tests.bench.targets import target_of
+from tests.bench.targets import AT_MOST, target_of
 
 MEDIAN: Final = 0.5
 
@@ -74,39 +74,63 @@ def _rounded(value: float) -> float:
     return float(f"{value:.3g}") if value < 100 else round(value)  # three digits
 
 
-_HEADING = "| what | value | low | high | unit | n | load | target | met | note |"
-_RULE = "|---|--:|--:|--:|---|--:|--:|---|---|---|"
-_TWICE: Final = 2
-_MET = {None: "", True: "yes", False: "no"}
+_WITHOUT_UNIT: Final = frozenset({"ratio", "times", "count"})
+_RULES: Final = {
+    "what": "---", "value": "--:", "range": "--:", "n": "--:", "target": "---", "note": "---",
+}  # fmt: skip
+
+
+def number(value: float) -> str:
+    """Return a value with three significant digits, or all of its whole part."""
+    return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
+
+
+def with_unit(value: float, unit: str) -> str:
+    """Return a value as tables show it."""
+    if unit in _WITHOUT_UNIT:
+        return number(value)
+    return f"{number(value)}/s" if unit == "1/s" else f"{number(value)} {unit}"
+
+
+def verdict(row: Row) -> str:
+    """Return a row's target and whether it is met; empty without a target."""
+    if not row.target:
+        return ""
+    bound, value = row.target.split()
+    sign = "≤" if bound == AT_MOST else "≥"
+    return f"{sign} {number(float(value))}: {'met' if row.met else '**missed**'}"
 
 
 def as_table(rows: Sequence[Row]) -> str:
-    """Return the rows as Markdown."""
-    lines = [
-        f"| {row.name} | {row.value:g} | {row.low:g} | {row.high:g} | {row.unit} | {row.n} "
-        f"| {row.load:g} | {row.target} | {_MET[row.met]} | {_told(row)} |"
+    """Return the rows as Markdown, without the columns that are empty."""
+    cells = [
+        {
+            "what": row.name,
+            "value": with_unit(row.value, row.unit) if row.n else "",
+            "range": f"{number(row.low)}\N{EN DASH}{number(row.high)}" if row.n > 1 else "",
+            "n": str(row.n),
+            "target": verdict(row),
+            "note": row.note,
+        }
         for row in rows
     ]
-    return "\n".join([_HEADING, _RULE, *lines])
-
-
-def from_table(text: str) -> list[Row]:
-    """Return the measured rows of every table in a text that `as_table` wrote."""
-    rows = []
-    for table in text.split(f"{_HEADING}\n{_RULE}\n")[1:]:
-        for line in itertools.takewhile(lambda one: one.startswith("|"), table.splitlines()):
-            cells = [cell.strip() for cell in line[1:-1].split("|", 9)]
-            name, value, low, high, unit, n, load, target, met, note = cells
-            numbers = float(value), float(low), float(high), float(load), int(n)
-            rows.append(Row(name, unit, *numbers, target, met == "yes" if met else None, note))
-    return [row for row in rows if row.n]
+    columns = [column for column in _RULES if any(line[column] for line in cells)]
+    lines = [f"| {' | '.join(line[column] for column in columns)} |" for line in cells]
+    rule = "|".join(_RULES[column] for column in columns)
+    return "\n".join([f"| {' | '.join(columns)} |", f"|{rule}|", *lines])
 
 
 def as_report(rows: Sequence[Row]) -> str:
     """Return the table and what it was measured with."""
-    python = f"{platform.python_implementation()} {platform.python_version()}"
+    return f"{describe_machine()}.\n\n{as_table(rows)}"
+
+
+def describe_machine() -> str:
+    """Return this machine's processor and interpreter."""
     processor = processor_of(Path("/proc/cpuinfo").read_text())
-    return f"{processor}; {python}, {build_of(sysconfig.get_config_vars())}.\n\n{as_table(rows)}"
+    python = f"{platform.python_implementation()} {platform.python_version()}"
+    slower = "" if is_optimised(sysconfig.get_config_vars()) else " without optimisation"
+    return f"{processor}, {python}{slower}"
 
 
 def processor_of(cpuinfo: str) -> str:
@@ -115,26 +139,18 @@ def processor_of(cpuinfo: str) -> str:
     return " ".join(re.sub(r"\((R|TM)\)", "", model[1]).split()) if model else platform.machine()
 
 
-def build_of(variables: Mapping[str, object]) -> str:
+def is_optimised(variables: Mapping[str, object]) -> bool:
     """Return whether an interpreter was built with a profile of its use.
 
     Debian's packages are, but do not ask for it by the option; they clear the flag.
     """
     asked = "--enable-optimizations" in str(variables.get("CONFIG_ARGS"))
-    if asked or not variables.get("PGO_PROF_USE_FLAG"):
-        return "built with optimisation"
-    return "built without `--enable-optimizations`, which takes 15 % more processor time"
+    return asked or not variables.get("PGO_PROF_USE_FLAG")
 
 
-def _told(row: Row) -> str:
-    """Return the note, and by how much the target is missed."""
-    target = target_of(row.name)
-    if target is None or row.met is not False:
-        return row.note
-    times = target.missed_by(row.value)
-    much = f"{times:.2g} times over" if times >= _TWICE else f"by {(times - 1) * 100:.2g} %"
-    missed = f"missed {much}"
-    return f"{missed}; {row.note}" if row.note else missed
+def announce(row: Row) -> None:
+    """Show a row while the run goes on."""
+    sys.stderr.write(f"{row.name}: {row.value:g} {row.unit} ({row.low:g} to {row.high:g})\n")
 
 
 def save(rows: Sequence[Row], path: Path) -> None:

@@ -29,9 +29,8 @@ from tests.bench.maximums import maximums
 from tests.bench.memory import memory
 from tests.bench.pages import pages
 from tests.bench.published import publish
-from tests.bench.release import COMPARISONS
 from tests.bench.requests import requests
-from tests.bench.rows import Row, as_report, save
+from tests.bench.rows import Row, announce, as_report, save
 from tests.bench.stage import FULL, QUICK, Size, Stage, end_in_order, stage
 from tests.bench.starts import starts
 
@@ -62,7 +61,6 @@ ALONE: Final[dict[str, Callable[[Size], Iterable[Row]]]] = {
     "agents": by_agents,
     "groups": groups,
     "bulk": bulk,
-    **COMPARISONS,
 }
 """Each makes what it needs."""
 NAMES: Final = (*TOGETHER, *APART, *ALONE)
@@ -94,25 +92,19 @@ def main(arguments: list[str]) -> int:
         action="store_true",
         help="write the sections of what was measured into the page of benchmarks",
     )
-    parser.add_argument(
-        "names", nargs="*", metavar="NAME", help=f"of {', '.join(NAMES)}; release: all release-*"
-    )
+    parser.add_argument("names", nargs="*", metavar="NAME", help=f"of {', '.join(NAMES)}")
     asked = parser.parse_args(arguments)
-    unknown = [name for name in asked.names if name not in (*NAMES, "release")]
+    unknown = [name for name in asked.names if name not in NAMES]
     if unknown:
         parser.error(f"no such measurement: {unknown[0]}; there are {', '.join(NAMES)}")
     names = asked.names or (NAMES if asked.full else QUICKLY)
-    if "release" in names:
-        names = [*names, *COMPARISONS]
     rows: list[Row] = []
     for name, found in measure(names, FULL if asked.full else QUICK):
         before = len(rows)
         for row in found:
             rows.append(row)
             save(rows, LATEST)  # a run that is ended leaves what it measured
-            sys.stderr.write(
-                f"{row.name}: {row.value:g} {row.unit} ({row.low:g} to {row.high:g})\n"
-            )
+            announce(row)
         if asked.publish:
             publish(name, rows[before:])
             publish_distances()

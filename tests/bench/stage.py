@@ -11,7 +11,7 @@ from typing import Final
 
 from tests.bench.load import Asked, Target, numbered
 from tests.support.processes import children_of
-from tests.support.running import SCRIPTS, AgentProcess, Credential, RunningCluster, running_cluster
+from tests.support.running import SCRIPTS, AgentProcess, Credential, RunningCluster, empty_cluster
 
 UID: Final = 20_001
 SERVICE: Final = "bench"
@@ -88,10 +88,16 @@ class Stage:
 
 @contextlib.contextmanager
 def stage(
-    size: Size, managers: int = 3, engine: str = "etcd", scripts: Path = SCRIPTS
+    size: Size,
+    managers: int = 3,
+    engine: str = "etcd",
+    scripts: Path = SCRIPTS,
+    manager_flags: tuple[str, ...] = (),
 ) -> Iterator[Stage]:
     """Give a cluster whose service is in place; `scripts`: where its programs are."""
-    with running_cluster(managers=managers, engine=engine, agents=1, scripts=scripts) as cluster:
+    with empty_cluster(engine) as cluster:
+        cluster.scripts, cluster.manager_flags = scripts, manager_flags
+        cluster.found(managers).add_agent()
         cluster.create_secret(SECRET, os.urandom(VALUE_BYTES))
         cluster.create_service(SERVICE, UID, SECRET)
         yield Stage(cluster, size)
@@ -121,3 +127,14 @@ def processor_s(pid: int, *, of_children: bool = False) -> float:
     words = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     user, system = words[13:15] if of_children else words[11:13]
     return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+
+
+def tree_processor_s(pid: int) -> float:
+    """Return the processor time of a process and all its descendants, running or reaped."""
+    try:
+        own = processor_s(pid) + processor_s(pid, of_children=True)
+        return own + sum(map(tree_processor_s, children_of(pid)))
+    except (FileNotFoundError, ProcessLookupError):
+        if Path(f"/proc/{pid}").exists():  # only one of its threads has ended
+            return tree_processor_s(pid)
+        return 0.0

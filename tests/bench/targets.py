@@ -25,11 +25,6 @@ class Target:
         """Return whether a value keeps to it."""
         return value <= self.value if self.bound == AT_MOST else value >= self.value
 
-    def missed_by(self, value: float) -> float:
-        """Return how many times as good a value would have to be; 1 or less where it is met."""
-        better, worse = (self.value, value) if self.bound == AT_MOST else (value, self.value)
-        return worse / better if better else float("inf")
-
 
 CREATE: Final = "create, 1 caller"
 CREATE_MANY: Final = "create, 64 callers"
@@ -70,20 +65,34 @@ SOCKET_READS_AHEAD: Final = "read 1 KB on the local socket, 16 callers: ahead of
 KEPT_READS_AHEAD: Final = (
     "read 1 KB on the local socket, 16 callers, --keep-alive: ahead of OpenBao"
 )
-KEPT_READS_FAILED: Final = (
-    "read 1 KB on the local socket, 64 callers, --keep-alive: failed, Strongroom"
-)
-SOCKET_READS_FAILED: Final = "read 1 KB on the local socket, 64 callers: failed, Strongroom"
+SOCKET_READS_FAILED: Final = "failed reads in all of these rounds: Strongroom"
 LIST_AHEAD: Final = "list 1000 secrets by command: ahead of OpenBao"
-LIST_SPEED: Final = "list 1000 secrets by command, speed over 0.2.0"
-ROTATE_SPEED: Final = "rotate to new bytes in the file, speed over 0.3.0"
-CREATE_SPEED: Final = "create, 1 caller, speed over 0.3.0"
-CREATE_MANY_SPEED: Final = "create, 64 callers, speed over 0.3.0"
-FAILOVER_SPEED: Final = "kill -9 of the leader to first write, speed over 0.3.0"
-FLEET_SPEED: Final = "rotate to the last of {agents} agents' files, speed over 0.3.0"
-EXEC_SPEED: Final = "start of a program under exec, speed over 0.3.0"
-MEMORY_RATIO: Final = "memory of a manager, 1000 secrets, over 0.3.0"
-REST_RATIO: Final = "processor time at rest, 10 services with health checks, over 0.3.0"
+SLOWEST_VIEW: Final = "slowest view of the web page, 100000 secrets, 1000 nodes"
+IDLE_ON_SQLITE: Final = "idle writes of a manager on SQLite"
+IDLE_ON_ETCD: Final = "idle writes of one of three managers, with etcd"
+CHECKS: Final = "a node's processor time for command and process checks"
+AGED_ROTATION: Final = "processor time of a rotation after 10000 rotations, over that after 1000"
+AGED_MEMORY: Final = "anonymous memory that 10000 rotations add to a manager"
+RESIDENT: Final = "resident memory of a manager on SQLite"
+LIST_IN_IMAGES: Final = "`secret ls` with the images' bytecode"
+ROTATION: Final = "rotation to one file"
+FAILOVER: Final = "failover"
+LOCAL_READ: Final = "read on the local socket"
+
+BESIDE_RELEASE: Final = {
+    IDLE_ON_SQLITE: Target(AT_MOST, 0.1),
+    IDLE_ON_ETCD: Target(AT_MOST, 0.1),
+    CHECKS: Target(AT_MOST, 0.5),
+    AGED_ROTATION: Target(AT_MOST, 1.2),
+    AGED_MEMORY: Target(AT_MOST, 0.5),
+    RESIDENT: Target(AT_MOST, 0.9),
+    LIST_IN_IMAGES: Target(AT_MOST, 0.5),
+    ROTATION: Target(AT_MOST, 1),
+    FAILOVER: Target(AT_MOST, 1),
+    LOCAL_READ: Target(AT_MOST, 1),
+}
+"""This checkout's cost over the earlier release's, in the order of their table. Only
+`AGED_ROTATION` compares this checkout with itself."""
 
 _TARGETS: Final[dict[str, Target]] = {
     CREATE: Target(AT_LEAST, 200),  # a program creates 1,000 in 5 s, one after the other
@@ -115,36 +124,18 @@ _TARGETS: Final[dict[str, Target]] = {
     IN_GROUPS_GROWTH: Target(AT_MOST, 1.3),
     SECRETS_GROWTH: Target(AT_MOST, 1.2),
     SERVICES_GROWTH: Target(AT_MOST, 1.2),
-    LIST_SPEED: Target(AT_LEAST, 1.1),
-    FLEET_SPEED.format(agents=1_000): Target(AT_LEAST, 1.5),
-    MEMORY_RATIO: Target(AT_MOST, 0.8),
-    REST_RATIO: Target(AT_MOST, 0.5),
-    # The speed and the leads of earlier releases are to be kept.
-    FAILOVER_SPEED: Target(AT_LEAST, 1),
-    CREATE_SPEED: Target(AT_LEAST, 1),
-    ROTATE_SPEED: Target(AT_LEAST, 1),
-    EXEC_SPEED: Target(AT_LEAST, 1),
-    CREATE_MANY_SPEED: Target(AT_LEAST, 1),
+    SLOWEST_VIEW: Target(AT_MOST, 300),
+    **BESIDE_RELEASE,
     "rotate to new bytes in the service's file: ahead of OpenBao": Target(AT_LEAST, 27),
     "rotate to new bytes in the service's file: ahead of Docker Swarm": Target(AT_LEAST, 20),
     CREATE_MANY_AHEAD: Target(AT_LEAST, 2),
     KEPT_READS_AHEAD: Target(AT_LEAST, 1.5),
-    KEPT_READS_FAILED: Target(AT_MOST, 0),
     SOCKET_READS_AHEAD: Target(AT_LEAST, 1),
     SOCKET_READS_FAILED: Target(AT_MOST, 0),
     LIST_AHEAD: Target(AT_LEAST, 1.2),
 }
 
 
-_VIEW: Final = "view of the web page"
-_VIEW_MS: Final = Target(AT_MOST, 300)
-
-
-def view(name: str, secrets: int, nodes: int) -> str:
-    """Return the name of a view's row."""
-    return f"{_VIEW}, {secrets} secrets, {nodes} nodes: {name}"
-
-
 def target_of(name: str) -> Target | None:
     """Return a row's target, or None."""
-    return _VIEW_MS if name.startswith(_VIEW) else _TARGETS.get(name)
+    return _TARGETS.get(name)

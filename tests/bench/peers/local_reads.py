@@ -1,14 +1,11 @@
 """Measures a program's KV read on its agent's socket, beside one OpenBao on a unix socket.
 
-    python -m tests.bench.peers.local_reads [--full] [--publish]
-
 OpenBao gets its fastest setup: one server, storage in memory, no TLS and no audit device. Its token
 may read that one secret. The agent audits no read either: the manager recorded the delivery to the
 node once. Both get the same requests from `local_callers`, in alternating rounds. So beside the
 agent's default, which closes each connection, OpenBao keeps its connections.
 """
 
-import argparse
 import base64
 import contextlib
 import json
@@ -17,7 +14,7 @@ import socket
 import statistics
 import sys
 import tempfile
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -31,14 +28,12 @@ import msgspec
 from tests.bench.peers import local_callers
 from tests.bench.peers.local_callers import Job, Outcome
 from tests.bench.peers.openbao import PROGRAM
-from tests.bench.peers.sides import CannotRun
-from tests.bench.published import publish
-from tests.bench.rows import Row, as_report
-from tests.bench.stage import SECRET, SERVICE, UID, VALUE_BYTES, end_in_order, processor_s
+from tests.bench.peers.sides import AHEAD_OF, OPENBAO, CannotRun
+from tests.bench.rows import Row
+from tests.bench.stage import SECRET, SERVICE, UID, VALUE_BYTES, processor_s
 from tests.support.running import Process, running_cluster, wait_until
 
 TARGET: Final = f"/v1/secret/data/{SECRET}"
-SECTION: Final = "socket"
 CALLERS: Final = (16, 64)
 KEPT_SERVICE: Final = "kept-alive"
 WARM_UP_S: Final = 0.3
@@ -79,6 +74,7 @@ def rows(*, full: bool) -> list[Row]:
     rounds, seconds = (7, 1.0) if full else (3, 0.5)
     value = base64.b64encode(os.urandom(VALUE_BYTES * 3 // 4)).decode()
     found: list[Row] = []
+    outcomes: dict[str, list[Outcome]] = defaultdict(list)
     with _agent(value) as (default, kept), _openbao(PROGRAM, value) as peer:
         for server in (default, kept, peer):
             sample(server, 16, WARM_UP_S, keep_alive=True)
@@ -90,8 +86,11 @@ def rows(*, full: bool) -> list[Row]:
             for callers in CALLERS:
                 work = f"read 1 KB on the local socket, {callers} callers{suffix}"
                 measure = partial(sample, callers=callers, seconds=seconds, keep_alive=keep_alive)
-                found += _compare(work, ours, peer, measure, rounds)
-    return found
+                samples = _take_turns(ours, peer, measure, rounds)
+                found += _compare(work, samples)
+                for server, taken in samples.items():
+                    outcomes[server.name] += [one.outcome for one in taken]
+    return found + [_count_failures(name, taken) for name, taken in outcomes.items()]
 
 
 def sample(server: Server, callers: int, seconds: float, *, keep_alive: bool) -> Sample:
@@ -107,24 +106,31 @@ def sample(server: Server, callers: int, seconds: float, *, keep_alive: bool) ->
     return Sample(msgspec.json.decode(printed, type=Outcome), processor_s(server.pid) - before)
 
 
-def _compare(
-    work: str, ours: Server, peer: Server, measure: Callable[[Server], Sample], rounds: int
-) -> Iterator[Row]:
+def _take_turns(
+    ours: Server, peer: Server, measure: Callable[[Server], Sample], rounds: int
+) -> dict[Server, list[Sample]]:
     samples: dict[Server, list[Sample]] = {ours: [], peer: []}
     for turn in range(rounds):
         for server in (peer, ours) if turn % 2 else (ours, peer):
             samples[server].append(measure(server))
-            sys.stderr.write(f"{work}: {server.name} {samples[server][-1].rate:.0f}\n")
+            sys.stderr.write(f"local reads: {server.name} {samples[server][-1].rate:.0f}\n")
+    return samples
+
+
+def _compare(work: str, samples: dict[Server, list[Sample]]) -> Iterator[Row]:
     for server, found in samples.items():
         note = f"{server.note}; {_describe_cost(found)}"
         yield Row.of(f"{work}: {server.name}", "1/s", [one.rate for one in found], note=note)
     ahead = [mine.rate / other.rate for mine, other in zip(*samples.values(), strict=True)]
-    yield Row.of(f"{work}: ahead of {peer.name}", "times", ahead)
-    for server, found in samples.items():
-        failures = sum((Counter(one.outcome.failures) for one in found), Counter())
-        reads = sum(one.outcome.reads for one in found) + failures.total()
-        note = "; ".join([f"of {reads}", *(f"{why}: {n}" for why, n in failures.items())])
-        yield Row.of(f"{work}: failed, {server.name}", "reads", [failures.total()], note=note)
+    yield Row.of(f"{work}{AHEAD_OF}{OPENBAO}", "times", ahead)
+
+
+def _count_failures(side: str, outcomes: Sequence[Outcome]) -> Row:
+    failures = sum((Counter(outcome.failures) for outcome in outcomes), Counter())
+    reads = sum(outcome.reads for outcome in outcomes) + failures.total()
+    note = "; ".join([f"of {reads}", *(f"{why}: {n}" for why, n in failures.items())])
+    name = f"failed reads in all of these rounds: {side}"
+    return Row.of(name, "count", [failures.total()], note=note)
 
 
 def _describe_cost(samples: Sequence[Sample]) -> str:
@@ -197,15 +203,3 @@ def _fill_openbao(path: Path, value: str) -> str:
     post("sys/policies/acl/reader", root, policy=policy)
     created = post("auth/token/create", root, policies=["reader"], no_default_policy=True)
     return str(created["auth"]["client_token"])
-
-
-if __name__ == "__main__":
-    end_in_order()
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--full", action="store_true", help="repeat more")
-    parser.add_argument("--publish", action="store_true", help="write the page of benchmarks")
-    arguments = parser.parse_args()
-    measured = rows(full=arguments.full)
-    if arguments.publish:
-        publish(SECTION, measured)
-    sys.stdout.write(as_report(measured) + "\n")

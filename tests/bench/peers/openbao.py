@@ -17,13 +17,20 @@ import sys
 import tempfile
 import time
 import urllib.request
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from tests.bench.load import Asked, Target, generating, numbered
-from tests.bench.memory import own_mb
-from tests.bench.peers.sides import OPENBAO, OPENBAO_BY_DEFAULT, Amount, CannotRun, Work
+from tests.bench.peers.sides import (
+    FILE_WRITER,
+    OPENBAO,
+    OPENBAO_BY_DEFAULT,
+    SERVER,
+    Amount,
+    CannotRun,
+    Work,
+)
 from tests.bench.stage import VALUE_BYTES
 from tests.support.etcd_cluster import PeerCa
 from tests.support.ports import free_ports
@@ -38,6 +45,7 @@ PROGRAM: Final = next(
     None,
 )
 RENDER_S: Final = 1
+DEFAULT_RENDER_S: Final = 300
 GOLDEN_RATIO: Final = 1.618
 PATIENCE_S: Final = 90.0
 SECRET: Final = "credential"
@@ -260,11 +268,11 @@ class OpenBaoSide:
             case Work.LIST:
                 return self._list()
 
-    def memory(self) -> Mapping[str, float]:
-        """See `Side.memory`."""
+    def processes(self) -> Mapping[str, Sequence[int]]:
+        """See `Side.processes`."""
         assert self._bao.agent is not None
-        servers = max(own_mb(server.pid) for server in self._bao.servers)
-        return {"server": servers, "file writer": own_mb(self._bao.agent.pid)}
+        servers = [server.pid for server in self._bao.servers]
+        return {SERVER: servers, FILE_WRITER: [self._bao.agent.pid]}
 
     def _create(self, prefix: str = "") -> Asked:
         value = base64.b64encode(os.urandom(VALUE_BYTES * 3 // 4)).decode()
@@ -329,12 +337,12 @@ class DefaultTimingSide:
         """See `Side.sample`."""
         return self._bao.lose_leader() if work is Work.LOSE_LEADER else None
 
-    def memory(self) -> Mapping[str, float]:
-        """See `Side.memory`."""
+    def processes(self) -> Mapping[str, Sequence[int]]:
+        """See `Side.processes`."""
         return {}
 
 
-def _start_agent(bao: Bao, memory: Path) -> Path:
+def _start_agent(bao: Bao, memory: Path, render_s: int) -> Path:
     """Start the file writer; return the file it writes."""
     token, config, rendered = bao.base / "token", bao.base / "agent.hcl", memory / "credential"
     token.write_text(bao.token)
@@ -344,7 +352,7 @@ def _start_agent(bao: Bao, memory: Path) -> Path:
         f'  ca_cert = "{bao.base}/ca.pem"\n}}\n'
         f'auto_auth {{\n  method {{\n    type = "token_file"\n    config = {{\n'
         f'      token_file_path = "{token}"\n    }}\n  }}\n}}\n'
-        f'template_config {{\n  static_secret_render_interval = "{RENDER_S}s"\n}}\n'
+        f'template_config {{\n  static_secret_render_interval = "{render_s}s"\n}}\n'
         f'template {{\n  destination = "{rendered}"\n'
         f'  contents = "{{{{ with secret \\"secret/data/{SECRET}\\" }}}}'
         f'{{{{ .Data.data.value }}}}{{{{ end }}}}"\n}}\n'
@@ -357,13 +365,13 @@ def _start_agent(bao: Bao, memory: Path) -> Path:
 
 
 @contextlib.contextmanager
-def openbao() -> Iterator[OpenBaoSide]:
+def openbao(render_s: int = RENDER_S) -> Iterator[OpenBaoSide]:
     """Run OpenBao as for production. Raises CannotRun without its program."""
     with (
         tempfile.TemporaryDirectory(prefix="sr-bao-", dir="/dev/shm") as memory,
         _servers(PRODUCTION_TIMING) as bao,
     ):
-        yield OpenBaoSide(bao, _start_agent(bao, Path(memory)))
+        yield OpenBaoSide(bao, _start_agent(bao, Path(memory), render_s))
 
 
 @contextlib.contextmanager

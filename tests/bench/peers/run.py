@@ -1,6 +1,6 @@
 """Measures the same work on Strongroom and its peers, turn by turn in one run.
 
-    python -m tests.bench.peers.run [--full] [--publish] [--only PEER ...]
+    python -m tests.bench.peers.run [--full] [--publish] [SECTION ...] [--only PEER ...]
 
 Prints a Markdown table and writes `build/bench/latest.json`. A ratio counts, an absolute time does
 not: the sides share the machine with each other, and run all through the comparison.
@@ -11,16 +11,16 @@ import statistics
 import sys
 import time
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from typing import Final
 
-from tests.bench.peers import local_reads
+from tests.bench.peers import at_rest, local_reads
 from tests.bench.peers.openbao import openbao, openbao_by_default
 from tests.bench.peers.sides import AHEAD_OF, Amount, CannotRun, Side, Work
 from tests.bench.peers.strongroom import strongroom
 from tests.bench.peers.swarm import swarm
-from tests.bench.published import publish
+from tests.bench.published import BESIDE_PEERS, publish
 from tests.bench.rows import Row, as_report, save
 from tests.bench.run import LATEST
 from tests.bench.stage import QUICK, end_in_order
@@ -30,6 +30,7 @@ PEERS: Final[dict[str, Callable[[], AbstractContextManager[Side]]]] = {
     "openbao-default": openbao_by_default,
     "swarm": swarm,
 }
+
 REPEATED: Final = tuple(work for work in Work if work not in {Work.LIST, Work.LOSE_LEADER})
 ROTATIONS: Final = 5
 """A sample of rotations is the median of so many."""
@@ -47,34 +48,57 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--full", action="store_true", help="repeat more")
     parser.add_argument("--publish", action="store_true", help="write the page of benchmarks")
     parser.add_argument("--only", nargs="*", choices=PEERS, default=list(PEERS), metavar="PEER")
+    parser.add_argument(
+        "sections", nargs="*", metavar="SECTION", help=f"of {', '.join(BESIDE_PEERS)}"
+    )
     asked = parser.parse_args(arguments)
+    if unknown := set(asked.sections) - set(BESIDE_PEERS):
+        parser.error(f"no such section: {min(unknown)}; there are {', '.join(BESIDE_PEERS)}")
     if asked.publish and set(asked.only) != set(PEERS):
         parser.error("--publish replaces the rows of all peers; leave out --only")
-    amount, rounds, losses = (
-        (Amount(1_000, 3_000), 5, 7) if asked.full else (Amount(300, 600), 2, 1)
-    )
-    with ExitStack() as stack:
-        sides, missing = _started(stack, asked.only)
-        memory = _memory(sides)
-        samples = compare(sides, amount, rounds, losses)
-        rows = [*rows_of(sides, samples), *memory, *missing]
-    local = _local_reads(full=asked.full) if "openbao" in asked.only else []
-    save(rows + local, LATEST)
-    if asked.publish:
-        publish("peers", rows)
-        publish(local_reads.SECTION, local)
-    sys.stdout.write(as_report(rows + local) + "\n")
+    measure = {
+        "peers": lambda: _work(asked.only, full=asked.full),
+        "socket": lambda: _local_reads(full=asked.full) if "openbao" in asked.only else [],
+        "rest": lambda: _rest(asked.only, full=asked.full),
+    }
+    rows: list[Row] = []
+    for section in asked.sections or BESIDE_PEERS:
+        found = measure[section]()
+        rows += found
+        save(rows, LATEST)
+        if asked.publish:
+            publish(section, found)
+    sys.stdout.write(as_report(rows) + "\n")
     return 0
 
 
-def _started(stack: ExitStack, names: Sequence[str]) -> tuple[list[Side], list[Row]]:
-    """Return the sides that run, and a row for each that cannot."""
-    sides: list[Side] = [stack.enter_context(strongroom(QUICK))]
-    missing = []
-    for name in names:
+def _work(names: Sequence[str], *, full: bool) -> list[Row]:
+    amount, rounds, losses = (Amount(1_000, 3_000), 5, 7) if full else (Amount(300, 600), 2, 1)
+    with ExitStack() as stack:
+        ours = stack.enter_context(strongroom(QUICK))
+        peers, missing = _start(stack, PEERS, names)
+        sides = [ours, *peers]
+        return [*rows_of(sides, compare(sides, amount, rounds, losses)), *missing]
+
+
+def _rest(names: Sequence[str], *, full: bool) -> list[Row]:
+    with ExitStack() as stack:
+        ours, on_sqlite = stack.enter_context(at_rest.on_small_machines())
+        peers, missing = _start(stack, at_rest.PEERS, names)
+        return [*at_rest.rows(ours, on_sqlite, peers, full=full), *missing]
+
+
+def _start(
+    stack: ExitStack,
+    peers: Mapping[str, Callable[[], AbstractContextManager[Side]]],
+    names: Sequence[str],
+) -> tuple[list[Side], list[Row]]:
+    """Return the named peers that run, and a row for each that cannot."""
+    sides, missing = [], []
+    for name in (name for name in peers if name in names):
         started = time.monotonic()
         try:
-            sides.append(stack.enter_context(PEERS[name]()))
+            sides.append(stack.enter_context(peers[name]()))
             sys.stderr.write(f"{name} runs, after {time.monotonic() - started:.0f} s\n")
         except CannotRun as error:
             missing.append(Row.missing(name, str(error)))
@@ -139,24 +163,6 @@ def rows_of(sides: Sequence[Side], samples: Samples) -> list[Row]:
                     for mine, other in zip(own, theirs, strict=False)
                 ]
                 rows.append(Row.of(f"{work}{AHEAD_OF}{peer.name}", "times", ahead))
-    return rows
-
-
-def _memory(sides: Sequence[Side]) -> list[Row]:
-    """Return what each takes with its thousand secrets, before the work begins."""
-    taken = {side.name: side.memory() for side in sides}
-    ours, *peers = taken
-    rows = []
-    for what, own in taken[ours].items():
-        theirs = {peer: taken[peer][what] for peer in peers if what in taken[peer]}
-        rows += [
-            Row.of(f"memory, {what}: {name}", "MB", [megabytes], note="with 1000 secrets")
-            for name, megabytes in ({ours: own} | theirs).items()
-        ]
-        rows += [
-            Row.of(f"memory, {what}{AHEAD_OF}{peer}", "times", [megabytes / own])
-            for peer, megabytes in theirs.items()
-        ]
     return rows
 
 

@@ -1,14 +1,17 @@
 """What each side of a comparison can be asked to do: the same work, on the same machine."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, Protocol
 
 OURS: Final = "Strongroom"
+OURS_ON_SQLITE: Final = "Strongroom on SQLite"
 OPENBAO: Final = "OpenBao"
 OPENBAO_BY_DEFAULT: Final = "OpenBao with default timing"
 SWARM: Final = "Docker Swarm"
+SERVER: Final = "a server"
+FILE_WRITER: Final = "the file writer"
 AHEAD_OF: Final = ": ahead of "
 """Between the work and the peer, in the name of a ratio's row."""
 
@@ -60,6 +63,6 @@ class Side(Protocol):
         None where it has no such thing."""
         ...
 
-    def memory(self) -> Mapping[str, float]:
-        """Return megabytes (RssAnon) by kind of process, now."""
+    def processes(self) -> Mapping[str, Sequence[int]]:
+        """Return the ids of its servers and of its file writer, without their children."""
         ...

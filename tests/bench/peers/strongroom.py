@@ -4,15 +4,14 @@ import contextlib
 import itertools
 import json
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from tests.bench.commands import enrolled, fill, listed
 from tests.bench.deliveries import Operator, deliver
 from tests.bench.elections import lose_leader
 from tests.bench.load import Asked, Target, generating
-from tests.bench.memory import of_managers, own_mb
-from tests.bench.peers.sides import OURS, Amount, Work
+from tests.bench.peers.sides import FILE_WRITER, OURS, SERVER, Amount, Work
 from tests.bench.stage import SECRET, SERVICE, Size, Stage, creation, stage
 from tests.support.issuing import IssueCaller
 from tests.support.running import Credential, node_id_of
@@ -21,7 +20,6 @@ from tests.support.running import Credential, node_id_of
 class StrongroomSide:
     """Our side of a comparison."""
 
-    name: Final = OURS
     notes: Final[Mapping[Work, str]] = {
         Work.CREATE_ALONE: "audit entry in the same transaction",
         Work.CREATE_TOGETHER: "audit entry in the same transaction",
@@ -30,7 +28,8 @@ class StrongroomSide:
         Work.ROTATE: "push; no restart; file 0440; receipt committed first",
     }
 
-    def __init__(self, own: Stage) -> None:
+    def __init__(self, own: Stage, name: str = OURS) -> None:
+        self.name = name
         self._stage = own
         self._number = itertools.count()
         fill(own, 1_000)
@@ -62,11 +61,10 @@ class StrongroomSide:
                 listed(self._shell)
                 return (time.perf_counter() - started) * 1_000
 
-    def memory(self) -> Mapping[str, float]:
-        """See `Side.memory`."""
-        managers, engines = of_managers([one.pid for one in self._stage.cluster.managers])
-        both = [manager + engine for manager, engine in zip(managers, engines, strict=True)]
-        return {"server": max(both), "file writer": own_mb(self._stage.agent.pid)}
+    def processes(self) -> Mapping[str, Sequence[int]]:
+        """See `Side.processes`."""
+        managers = [manager.pid for manager in self._stage.cluster.managers]
+        return {SERVER: managers, FILE_WRITER: [self._stage.agent.pid]}
 
     def _creation(self) -> Asked:
         return creation(f"peer-{next(self._number)}")

@@ -7,16 +7,14 @@ import json
 import os
 import sys
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from tests.bench.load import Asked, Target, generating, numbered
-from tests.bench.memory import own_mb
 from tests.bench.peers.engines import IMAGE, PORT, Engine, engines
-from tests.bench.peers.sides import SWARM, Amount, Work
+from tests.bench.peers.sides import SERVER, SWARM, Amount, Work
 from tests.bench.stage import VALUE_BYTES
-from tests.support.processes import children_of
 from tests.support.running import wait_until
 
 SERVICE: Final = "reader"
@@ -163,10 +161,9 @@ class SwarmSide:
                 assert len(self._swarm.members[0].command("secret", "ls").splitlines()) > 999
                 return (time.perf_counter() - started) * 1_000
 
-    def memory(self) -> Mapping[str, float]:
-        """See `Side.memory`. The daemon manages, runs containers and writes files, all in one."""
-        daemons = [member.pid for member in self._swarm.members]
-        return {"server": max(own_mb(pid) + sum(map(own_mb, children_of(pid))) for pid in daemons)}
+    def processes(self) -> Mapping[str, Sequence[int]]:
+        """See `Side.processes`. The daemon manages, runs containers and writes files."""
+        return {SERVER: [member.pid for member in self._swarm.members]}
 
     def _rate(self, prefix: str, sockets: list[Path], callers: int, count: int) -> float:
         value = base64.b64encode(os.urandom(VALUE_BYTES)).decode()

@@ -6,7 +6,7 @@ import pytest
 
 from tests.bench import targets
 from tests.bench.floors import PATHS, WRITE, as_table, distances, measured, milliseconds
-from tests.bench.published import FLOORS_PAGE, on_page, replaced
+from tests.bench.published import PERFORMANCE, load_rows, replaced
 from tests.bench.rows import Row
 
 
@@ -37,7 +37,7 @@ def test_every_path_with_a_floor_is_named_once() -> None:
 
 
 def test_distances_on_the_page_are_those_of_the_published_rows() -> None:
-    page = FLOORS_PAGE.read_text()
-    found = distances(on_page())
+    page = PERFORMANCE.read_text()
+    found = distances(measured(load_rows()))
     assert found
     assert replaced(page, "floors", as_table(found)) == page

@@ -1,4 +1,4 @@
-"""The summary, its chart and the README's figures say what the sections of the benchmarks say."""
+"""The tables, the chart and the README's figures say what the published runs say."""
 
 import shutil
 from xml.etree import ElementTree as ET
@@ -8,16 +8,29 @@ import pytest
 from tests.bench import targets
 from tests.bench.chart import chart
 from tests.bench.peers.sides import Work
-from tests.bench.published import CHART, PAGE, README, ROOT, publish, summaries
-from tests.bench.rows import Row, as_report, from_table
-from tests.bench.summary import HEADLINES
+from tests.bench.published import (
+    BESIDE_RELEASE,
+    CHART,
+    PAGE,
+    PERFORMANCE,
+    README,
+    ROOT,
+    RUNS,
+    load_runs,
+    publish,
+    render,
+)
+from tests.bench.release.run import merge
+from tests.bench.release.sides import compare
+from tests.bench.rows import Row
+from tests.bench.summary import NOT_MEASURED
 
 SVG = "{http://www.w3.org/2000/svg}"
 
 
 @pytest.fixture
 def copy(tmp_path):
-    for path in (PAGE, CHART, README):
+    for path in (RUNS, PAGE, PERFORMANCE, CHART, README):
         target = tmp_path / path.relative_to(ROOT)
         target.parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(path, target)
@@ -36,48 +49,54 @@ def compared(work, unit, ours, peer, theirs, ahead):
     ]
 
 
-def test_summary_chart_and_readme_agree_with_the_sections():
-    stale = [path.name for path, text in summaries().items() if path.read_text() != text]
+def test_pages_and_chart_agree_with_the_published_runs():
+    stale = [path.name for path, text in render().items() if path.read_text() != text]
     assert stale == [], "run: python -m tests.bench.published"
-    assert len(HEADLINES) == 10
+    assert NOT_MEASURED not in README.read_text()
 
 
-def test_rows_are_read_back_as_they_were_published():
+def test_rows_are_read_back_as_they_were_published(copy):
     rows = [
-        Row.of(targets.TO_FILE, "ms", [9.0, 12.5, 14.0], note="a | b"),
-        Row.of("large", "bytes", [2e7]),
+        Row.of(targets.TO_FILE, "ms", [9.0, 12.5, 14.0], note='a | b {"name": []},'),
+        Row.missing("a peer", "no program"),
     ]
-    assert from_table(as_report([*rows, Row.missing("a peer", "no program")])) == rows
+    publish("deliveries", rows, copy)
+    assert load_runs(copy)["deliveries"].rows == rows
 
 
-def test_publishing_a_section_rewrites_summary_chart_and_readme(copy):
-    rows = [
+def test_publishing_a_section_rewrites_its_table_the_chart_and_the_readme(copy):
+    work = [
         *compared(Work.CREATE_TOGETHER, "1/s", 1500, "OpenBao", 1000, 1.5),
         *compared(Work.LOSE_LEADER, "s", 0.5, "OpenBao", 3, 6),
         *compared(Work.LOSE_LEADER, "s", 0.5, "OpenBao with default timing", 11, 22)[1:],
-        *compared("memory, server", "MB", 120, "Docker Swarm", 60, 0.5),
+        Row.missing("swarm", "needs root"),
     ]
-    publish("socket", [], copy)
-    publish("peers", rows, copy)
-    page = text_of(copy, PAGE)
-    assert "| 1,500/s | 1,000/s (1.5) |  | at least 2 times OpenBao: **missed** |" in page
+    rest = [
+        *compared("resident memory of a server", "MB", 120, "Docker Swarm", 60, 0.5),
+        Row.of("resident memory of a server: Strongroom on SQLite", "MB", [90]),
+        *compared("idle writes of a server", "MB a day", 100, "OpenBao", 0, 0)[:2],
+    ]
+    for section, rows in {"socket": [], "peers": work, "rest": rest}.items():
+        publish(section, rows, copy)
+    page, readme = text_of(copy, PAGE), text_of(copy, README)
+    assert "| 1,500/s | 1,000/s (1.5) |  | OpenBao ≥ 2: **missed** |" in page
     assert "| 500 ms | 3 s (6); with default timing 11 s (22) |  |  |" in page
-    assert "has the new value | not measured |" in page
+    assert "| idle writes of a server | 100 MB a day | 0 MB a day |  |  |" in page
+    assert "swarm: not run: needs root." in page
     assert "4 ratios to the peers, from 0.5 to 22. Strongroom is behind in 1 of them" in page
-    assert "| 120 MB |  | 60 MB |" in text_of(copy, README)
-    assert "memory, server: 0.5 times Docker Swarm." in text_of(copy, CHART)
+    assert "has the new value | not measured |" in readme
+    assert "| 120 MB; on SQLite 90 MB |  | 60 MB |" in readme
+    assert "resident memory of a server: 0.5 times Docker Swarm." in text_of(copy, CHART)
 
 
-@pytest.mark.parametrize(
-    ("ms", "cells"),
-    [
-        (900, "| 900 ms |  |  | at most 1.5 s: met |"),
-        (2000, "| 2 s |  |  | at most 1.5 s: **missed** |"),
-    ],
-)
-def test_summary_says_whether_a_target_is_met(copy, ms, cells):
-    publish("fleet", [Row.of(targets.FLEET_LAST, "ms", [ms])], copy)
-    assert cells in text_of(copy, PAGE)
+def test_a_row_beside_the_release_replaces_only_itself_and_shows_a_miss(copy):
+    kept = compare(targets.FAILOVER, "ms", [[500], [1_000]])
+    old, new = (compare(targets.RESIDENT, "MB", [[ours], [100]]) for ours in (80, 95))
+    publish(BESIDE_RELEASE, merge([kept, old], [new]), copy)
+    assert (
+        f"| {targets.RESIDENT} | 0.95 | 1 | ≤ 0.9: **missed** | 95 MB; 0.4.0: 100 MB |\n"
+        "| failover | 0.5 | 1 | ≤ 1: met | 500 ms; 0.4.0: 1,000 ms |\n"
+    ) in text_of(copy, PERFORMANCE)
 
 
 @pytest.mark.parametrize("times", [2, 400])

@@ -12,8 +12,17 @@ from tests.bench.generator import complete
 from tests.bench.memory import SECRETS
 from tests.bench.peers.run import compare, rows_of
 from tests.bench.peers.sides import Amount, Work
-from tests.bench.published import PAGE, replaced
-from tests.bench.rows import MEDIAN, Row, as_report, as_table, build_of, percentile, processor_of
+from tests.bench.published import BESIDE_PEERS, PAGE, replaced
+from tests.bench.release import sides
+from tests.bench.rows import (
+    MEDIAN,
+    Row,
+    as_report,
+    as_table,
+    is_optimised,
+    percentile,
+    processor_of,
+)
 from tests.bench.run import NAMES
 from tests.bench.stage import FULL
 
@@ -23,16 +32,16 @@ def test_a_row_says_whether_its_target_is_met() -> None:
     ahead = [Row.of(targets.CREATE_MANY_AHEAD, "times", [value]) for value in (2.0, 1.9)]
     assert [row.met for row in ahead] == [True, False]
     assert Row.of("something else", "ms", [1.0]).met is None
-    assert "| <= 15 | no |" in as_table([Row.of(targets.TO_FILE, "ms", [16.0])])
 
 
-def test_a_missed_target_says_by_how_much() -> None:
-    assert "| no | missed 2 times over |" in as_table([Row.of(targets.TO_FILE, "ms", [30.0])])
-    assert "| no | missed by 2 % |" in as_table([Row.of(targets.TO_FILE, "ms", [15.3])])
-    slow = Row.of(targets.CREATE_MANY_AHEAD, "times", [0.5], note="busy")
-    assert "| no | missed 4 times over; busy |" in as_table([slow])
-    assert "| yes |  |" in as_table([Row.of(targets.TO_FILE, "ms", [15.0])])
-    assert "missed inf times over" in as_table([Row.of(targets.CREATE_MANY_AHEAD, "times", [0])])
+def test_a_table_shows_a_missed_target_and_no_empty_column() -> None:
+    rows = [Row.of(targets.TO_FILE, "ms", [14.0, 16.0, 1_700.0]), Row.of("reads", "1/s", [2.5])]
+    assert as_table(rows).splitlines() == [
+        "| what | value | range | n | target |",
+        "|---|--:|--:|--:|---|",
+        f"| {targets.TO_FILE} | 16 ms | 14\N{EN DASH}1,700 | 3 | ≤ 15: **missed** |",
+        "| reads | 2.5/s |  | 1 |  |",
+    ]
 
 
 class Counting:
@@ -47,9 +56,6 @@ class Counting:
     def sample(self, work: Work, amount: Amount) -> float | None:
         self.created += amount.creates * (work in {Work.CREATE_ALONE, Work.CREATE_TOGETHER})
         return float(self.created)
-
-    def memory(self) -> Mapping[str, float]:
-        return {}
 
 
 def test_every_side_lists_a_thousand_secrets_and_no_more() -> None:
@@ -81,12 +87,11 @@ def test_what_could_not_run_has_a_row_that_says_why() -> None:
 
 
 def test_a_report_says_whether_its_interpreter_was_built_with_optimisation() -> None:
-    assert f"Python {platform.python_version()}, built with" in as_report([])
+    assert f"Python {platform.python_version()}" in as_report([])
     plain = {"CONFIG_ARGS": "'--enable-shared'", "PGO_PROF_USE_FLAG": "-fprofile-use"}
     debian = plain | {"PGO_PROF_USE_FLAG": ""}
     asked = plain | {"CONFIG_ARGS": "'--enable-shared' '--enable-optimizations'"}
-    assert "built without" in build_of(plain)
-    assert build_of(debian) == build_of(asked) == "built with optimisation"
+    assert [is_optimised(build) for build in (plain, debian, asked)] == [False, True, True]
 
 
 def test_a_report_names_its_processor() -> None:
@@ -105,6 +110,7 @@ def test_a_percentile_is_a_sample_and_the_half_is_the_median() -> None:
 
 
 def test_targets_are_for_what_a_full_run_measures() -> None:
+    rotations = sides.FULL.rotations
     sizes = {
         targets.LISTED: LISTED,
         targets.MEMORY_AT_FIRST: SECRETS,
@@ -119,6 +125,9 @@ def test_targets_are_for_what_a_full_run_measures() -> None:
         targets.DELIVERY: FULL.agents,
         targets.DELIVERY_OF_MANY: FULL.growth_agents[-1],
         targets.IN_GROUPS: FULL.growth_agents[-1],
+        targets.SLOWEST_VIEW: f"{FULL.growth_secrets[-1]} secrets, {FULL.agents} nodes",
+        targets.AGED_ROTATION: f"{rotations} rotations, over that after {rotations // 10}",
+        targets.AGED_MEMORY: rotations,
     }
     assert [name for name, size in sizes.items() if str(size) not in name] == []
 
@@ -140,7 +149,7 @@ def test_an_answer_is_complete_with_its_last_byte(answer: bytes, whole: bool) ->
 
 def test_a_table_is_published_between_its_marks_and_nowhere_else() -> None:
     page = PAGE.read_text()
-    for section in (*NAMES, "peers"):
+    for section in (*NAMES, *BESIDE_PEERS):
         written = replaced(page, section, "| first |")
         assert replaced(written, section, "| second |") == replaced(page, section, "| second |")
         assert written.partition("<!-- begin")[0] == page.partition("<!-- begin")[0]

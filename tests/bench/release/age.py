@@ -1,0 +1,67 @@
+"""What many rotations of one file do to a manager on SQLite: to its memory, and to the next one."""
+
+import os
+import statistics
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from functools import partial
+from typing import Final
+
+from strongroom.cluster.protocol.ids import format_id
+from tests.bench.deliveries import Operator
+from tests.bench.memory import own_mb
+from tests.bench.release.sides import EARLIER, Extent, compare, ratios, stages, take_turns
+from tests.bench.rows import Row, number
+from tests.bench.stage import SECRET, VALUE_BYTES, Stage, processor_s
+
+TURNS: Final = 5
+
+
+def age(extent: Extent) -> Iterator[Row]:
+    """Measure old clusters in turns with young ones: a machine's speed drifts within minutes."""
+    old, young = extent.rotations, extent.rotations // 10
+    each_turn = max(young * 12 // 100, 5)  # in a full run, twice the changes between two sweeps
+    with stages("sqlite") as aged, stages("sqlite") as fresh:
+        # The turns add rotations, so the young clusters reach their age in the middle of them.
+        counts = [old, old, *2 * [young - TURNS * each_turn // 2]]
+        with ThreadPoolExecutor(2) as pool:
+            added_mb = list(pool.map(_add_rotations_mb, [*aged, *fresh], counts))
+        samples = [partial(_rotation_ms, own, each_turn) for own in (*aged, *fresh)]
+        ours_old, theirs_old, ours_young, theirs_young = take_turns(samples, TURNS)
+    yield Row.of(
+        f"processor time of a rotation after {old} rotations, over that after {young}",
+        "ratio",
+        ratios(ours_old, ours_young),
+        note=f"{_describe(ours_old, ours_young)}; {EARLIER}: {_describe(theirs_old, theirs_young)}",
+    )
+    name = f"anonymous memory that {old} rotations add to a manager"
+    yield compare(name, "MB", [[megabytes] for megabytes in added_mb[:2]])
+
+
+def _add_rotations_mb(own: Stage, count: int) -> float:
+    (manager,) = own.cluster.managers
+    before = own_mb(manager.pid)
+    _rotate(own, count)
+    return own_mb(manager.pid) - before
+
+
+def _rotation_ms(own: Stage, count: int) -> float:
+    (manager,) = own.cluster.managers
+    before = processor_s(manager.pid)
+    _rotate(own, count)
+    return (processor_s(manager.pid) - before) / count * 1_000
+
+
+def _rotate(own: Stage, count: int) -> None:
+    """Rotate as the command does: with a request id, and until the node has the file."""
+    with closing(Operator(own, own.endpoints[0])) as operator:
+        for _ in range(count):
+            value, request_id = os.urandom(VALUE_BYTES), format_id(os.urandom(16))
+            operator.send("POST", f"/v1/secrets/{SECRET}/versions", value, request_id)
+            operator.finish_rollout()
+    assert own.in_file() == value
+
+
+def _describe(old_ms: list[float], young_ms: list[float]) -> str:
+    return f"{number(statistics.median(old_ms))} over {number(statistics.median(young_ms))} ms"
