@@ -21,17 +21,20 @@ from tests.support.command_line import CommandLine
 
 ROTATIONS: Final = 15
 """A sample is the median of so many."""
+MEMORY_ROUNDS: Final = 3
 READERS: Final = 16
 READ_S: Final = 0.3
 
 
-def memory(_: Extent) -> Iterator[Row]:
-    """Measure a manager on SQLite with 1,000 secrets."""
-    with stages("sqlite") as sides:
-        for own in sides:
-            fill(own, SECRETS)
-        taken = [[own_mb(own.cluster.managers[0].pid, RESIDENT)] for own in sides]
-    yield compare(targets.RESIDENT, "MB", taken)
+def memory(extent: Extent) -> Iterator[Row]:
+    """Measure a manager on SQLite with 1,000 secrets; each sample is of a new one."""
+    rounds = []
+    for _ in range(min(extent.turns, MEMORY_ROUNDS)):
+        with stages("sqlite") as sides:
+            for own in sides:
+                fill(own, SECRETS)
+            rounds.append([own_mb(own.cluster.managers[0].pid, RESIDENT) for own in sides])
+    yield compare(targets.RESIDENT, "MB", list(zip(*rounds, strict=True)))
 
 
 def listing(extent: Extent) -> Iterator[Row]:
