@@ -249,8 +249,9 @@ class AuditTrim:
         """Take step 5 for one chain."""
         prefix = self.store.keyring.stream_prefix(head.stream)
         last = self.store.keyring.stream_key(head.stream, head.sequence)
+        after = None  # from the start, each page would pass over the history of all deleted links
         while True:
-            page = await self.store.engine.list_page(prefix, limit=LINKS_PER_DELETE)
+            page = await self.store.engine.list_page(prefix, after=after, limit=LINKS_PER_DELETE)
             keys = [entry.key for entry in page.entries if entry.key <= last]
             if not keys:
                 return
@@ -260,7 +261,7 @@ class AuditTrim:
             )
             match outcome:
                 case Committed():
-                    continue
+                    after = keys[-1]
                 case CompareFailed():
                     raise errors.Conflict("this manager no longer holds the duty")
                 case OutcomeUnknown():

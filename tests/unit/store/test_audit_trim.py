@@ -11,6 +11,7 @@ from strongroom.cluster.durable import PART
 from strongroom.cluster.engine.interface import Delete, Engine, Operation, Outcome, Page
 from strongroom.cluster.protocol.errors import AuditChainBroken, Conflict, Unavailable
 from strongroom.cluster.protocol.ids import ManagerId
+from strongroom.cluster.store import audit_trim
 from strongroom.cluster.store.audit_chain import read_chain
 from strongroom.cluster.store.audit_export import ExportReader
 from strongroom.cluster.store.audit_trim import AuditTrim
@@ -483,3 +484,37 @@ async def test_trimming_on_etcd(etcd_lab: StoreLab, tmp_path: Path) -> None:
     await etcd_lab.put_raw(old.key, old.value)
     assert await faults(etcd_lab) == {Kind.NODE}
     await duty.resign()
+
+
+async def test_deleting_never_lists_deleted_links_again(
+    lab: StoreLab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An engine passes over the history of deleted keys, which would take quadratic time."""
+    monkeypatch.setattr(audit_trim, "LINKS_PER_DELETE", 2)
+    engine = PassingEngine(lab.engine)
+    store = await lab.open(engine=engine)
+    await nodes(store, *(f"n{number}" for number in range(20)))
+    await trim(lab, store, tmp_path)
+    assert (len(engine.deleted), engine.passed) == (20, 0)
+
+
+class PassingEngine:
+    """Wraps a real engine, and counts the deleted keys that listings pass over."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self.deleted: list[bytes] = []
+        self.passed = 0
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self._engine, name)
+
+    async def transact(self, request_id, compares, operations) -> Outcome:
+        """Forward the call."""
+        self.deleted += [one.key for one in operations if isinstance(one, Delete)]
+        return await self._engine.transact(request_id, compares, operations)
+
+    async def list_page(self, prefix: bytes, *, after: bytes | None = None, **options) -> Page:
+        """Forward the call."""
+        self.passed += sum(key.startswith(prefix) and key > (after or b"") for key in self.deleted)
+        return await self._engine.list_page(prefix, after=after, **options)
