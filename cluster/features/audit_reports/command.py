@@ -53,6 +53,8 @@ if TYPE_CHECKING:
     from strongroom.cluster.pki.audit_statement import AuditStatement
 
 FOLLOW_S: Final = 1.0
+ARCHIVES_TIMEOUT_S: Final = 3_600.0
+"""The manager verifies every export file that the cluster ever wrote, each in some seconds."""
 
 _ARCHIVES: Columns[api.Archive] = (
     ("FILE", lambda archive: archive.get("name")),
@@ -377,7 +379,7 @@ def _export(args: Namespace) -> None:
 def _archives(args: Namespace) -> int:
     from strongroom.cluster.client import admin_socket
 
-    response = admin_socket.send(args.admin_socket, api.verify_archives())
+    response = admin_socket.send(args.admin_socket, api.verify_archives(), ARCHIVES_TIMEOUT_S)
     rows = response["archives"]
     print_rows(args, rows, _ARCHIVES)
     if not rows:
