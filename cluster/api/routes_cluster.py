@@ -32,6 +32,8 @@ def key_routes(edge: Edge, keys: Keys, root_key: RootKey) -> Router:
     """Return the routes for the keys that seal the store."""
     router = Router(edge)
     router.write(key_api.rotate_key)(keys.rotate)
+    router.write(key_api.start_key_epoch)(keys.start_epoch)
+    router.write(key_api.reseal_records)(keys.reseal_some)
     router.read(key_api.inspect_root_key)(root_key.show)
     router.write(key_api.rotate_root_key)(root_key.rotate)
     return router

@@ -22,6 +22,7 @@ from strongroom.cluster.client.output import (
     cell,
     clear_progress,
     complain,
+    log_progress,
     print_json,
     print_result,
     print_rows,
@@ -42,6 +43,10 @@ _STEPS: Final = (
 POLL_S: Final = 1.0
 LONG_S: Final = 60.0
 """Even a large store takes no longer for the last step."""
+LOG_EVERY_S: Final = 10.0
+"""Between two lines of progress in a log."""
+WHOLE_ROTATION_S: Final = 86_400.0
+"""A manager before 0.5.0 responds only at the end, and would rotate again for a second request."""
 
 
 def add_commands(parser: Parser) -> None:
@@ -75,11 +80,41 @@ def _rotate(args: Namespace) -> int:
     if args.again or args.detach:
         raise InvalidRequest("--again and --detach go with --root")
     connection = connect(args)
-    response = connection.send(api.rotate_key())
+    response = _rotate_record_key(args, connection)
     line = f"key epoch {response.get('epoch')}; {response.get('resealed')} records sealed again"
     print_result(args, response, line, name=response.get("epoch"))
     ask_for_backup(args, connection)
     return ExitCode.DONE
+
+
+def _rotate_record_key(args: Namespace, connection: Connection) -> api.KeyEpoch:
+    """Start an epoch and have the managers reseal, with progress on standard error."""
+    started = connection.send_if_offered(api.start_key_epoch())
+    if started is not None and _reseal(args, connection, started["epoch"], started["left"]):
+        return {"epoch": started["epoch"], "resealed": started["left"]}
+    show_progress("sealing every record again")
+    return connection.send(api.rotate_key(), timeout_s=WHOLE_ROTATION_S)
+
+
+def _reseal(args: Namespace, connection: Connection, epoch: int, total: int) -> bool:
+    """Reseal until no record is left; return False if a manager is too old to continue."""
+    left, logged_s = total, connection.clock.monotonic_s()
+    while left:
+        line = f"key epoch {epoch}: {max(0, total - left)} of {total} records sealed again"
+        show_progress(line)
+        if connection.clock.monotonic_s() - logged_s >= LOG_EVERY_S and not args.quiet:
+            logged_s = connection.clock.monotonic_s()
+            log_progress(line)
+        try:
+            response = connection.send_if_offered(api.reseal_records())
+        except (ClusterError, TimeoutError, KeyboardInterrupt):
+            warn(f"key epoch {epoch} has begun, but old keys are in use; run the command again")
+            raise
+        if response is None:
+            return False
+        left = response["left"]
+    clear_progress()
+    return True
 
 
 def _rotate_root(args: Namespace) -> int:

@@ -85,6 +85,12 @@ def show_progress(*lines: str) -> None:
         sys.stderr.flush()
 
 
+def log_progress(line: str) -> None:
+    """Print a line of progress on standard error, where `show_progress` cannot draw."""
+    if not _draws():
+        warn(line)
+
+
 def clear_progress() -> None:
     """Remove the progress."""
     if _draws():

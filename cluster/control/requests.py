@@ -47,6 +47,7 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.identity import Kind as IdentityKind
 from strongroom.cluster.protocol.ids import is_id
+from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store.records.audit import AuditEntry, RequestRecord
 from strongroom.cluster.store.records.kinds import Record
 from strongroom.cluster.store.sealed_store import SealedStore
@@ -207,6 +208,8 @@ class Decision(Generic[Response_co]):
     """For the audit entry, if action and resource do not say what was done."""
     further_details: Sequence[str] = ()
     """For a request that acts on several resources: an audit entry for each after the first."""
+    keyring: Keyring | None = None
+    """Replaces the store's keyring, with the steps."""
 
     def __repr__(self) -> str:
         return f"Decision(status={self.status})"
@@ -420,7 +423,7 @@ class _Attempt:
             msgspec.structs.replace(entry, request_id=self._context.request_id, detail=text)
             for entry, text in zip(entries, texts, strict=False)
         )
-        return Write(steps=(*steps, *still, Create(record)), audit=audit)
+        return Write(steps=(*steps, *still, Create(record)), audit=audit, keyring=decision.keyring)
 
     def result(self, revision: int) -> Result[dict[str, object]]:
         """Return the response after the commit at `revision`, or the one of an earlier attempt."""

@@ -180,10 +180,18 @@ async def reseal(store: "SealedStore", batch: int = BATCH) -> AsyncIterator[int]
     Can be stopped and restarted at any time, on any manager, while other writes continue.
     """
     done = 0
-    while ids := list(islice(_older(store), batch)):
-        await asyncio.gather(*(store.update(partial(_reseal, store, *which)) for which in ids))
-        done += len(ids)
-        yield done
+    while count_older(store):  # once more if another epoch began meanwhile
+        older = _older(store)
+        while ids := list(islice(older, batch)):
+            await asyncio.gather(*(store.update(partial(_reseal, store, *which)) for which in ids))
+            done += len(ids)
+            yield done
+
+
+def count_older(store: "SealedStore", epoch: int | None = None) -> int:
+    """Return how many records and values are not sealed under `epoch`; None: the current one."""
+    wanted = epoch or store.keyring.current
+    return sum(found != wanted for found in _epochs(store.view))
 
 
 async def epochs_in_use(store: "SealedStore") -> frozenset[int]:
@@ -198,13 +206,15 @@ async def epochs_in_use(store: "SealedStore") -> frozenset[int]:
 
 def record_epochs(view: View) -> frozenset[int]:
     """Return the epochs that any record or value uses, without those of audit links."""
-    epochs: set[int] = set()
+    return frozenset(_epochs(view))
+
+
+def _epochs(view: View) -> Iterator[int]:
     for kind in Kind:
         view.check(kind)
         if kind is not Kind.SECRET_VALUE:
-            epochs.update(stored.epoch for stored in view.table(kind).values())
-    epochs.update(row.epoch for row in view.secret_values.rows.values())
-    return frozenset(epochs)
+            yield from (stored.epoch for stored in view.table(kind).values())
+    yield from (row.epoch for row in view.secret_values.rows.values())
 
 
 async def drop_epoch(store: "SealedStore", epoch: int, audit: tuple[AuditEntry, ...] = ()) -> int:
@@ -222,14 +232,16 @@ async def drop_epoch(store: "SealedStore", epoch: int, audit: tuple[AuditEntry, 
 
 
 def _older(store: "SealedStore") -> Iterator[tuple[Kind, str]]:
+    """Yield the records of older epochs. The view may change between two of them."""
     current = store.keyring.current
     for kind in Kind:
         if kind is not Kind.SECRET_VALUE:
             for stored in store.view.table(kind).values():
                 if stored.epoch != current:
                     yield kind, stored.record.id
-    for key, row in tuple(store.view.secret_values.rows.items()):
-        if row.epoch != current:
+    for key in tuple(store.view.secret_values.rows):
+        row = store.view.secret_values.rows.get(key)
+        if row is not None and row.epoch != current:
             yield Kind.SECRET_VALUE, store.open_row(key, row).id
 
 

@@ -303,6 +303,8 @@ class SealedStore:
             return self.view.revision
         for step in write.all_steps:
             self.view.check_record(*_target(step))
+        if write.keyring is not None:
+            return await self.replace_keyring(write.keyring, write=write)
         done = asyncio.get_running_loop().create_future()
         pending = prepare(write, self.keyring, self._history, self.view.revision, done)
         return await self._submit(pending)

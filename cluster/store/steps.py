@@ -10,6 +10,7 @@ from itertools import chain
 import msgspec
 
 from strongroom.cluster.engine.interface import Compare
+from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.tables import Stored
@@ -72,6 +73,8 @@ class Write:
     guards: tuple[Compare, ...] = ()
     shares: tuple[Share, ...] = ()
     """Steps of several callers in one write, each with its own audit entry."""
+    keyring: Keyring | None = None
+    """Replaces the current keyring, from which it is derived."""
 
     @property
     def all_steps(self) -> Iterator[Step]:

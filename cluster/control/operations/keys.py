@@ -1,8 +1,8 @@
 """The cluster's keys: rotates the record key and the root key, and manages the unlock keys.
 
-- The record key: a rotation starts a new epoch and reseals every record under it. It may be
-  interrupted; a repeated call starts one more epoch. `drop_epoch` destroys an old epoch once no
-  record is sealed under it.
+- The record key: a rotation starts a new epoch and reseals every record under it. The request's id
+  is committed with the keyring, so a repeated request starts none. Any manager can continue the
+  resealing. `drop_epoch` destroys an old epoch once no record is sealed under it.
 - The root key: an operator starts the rotation here, `cluster.manager.root_key` carries it out.
 - Unlock keys: an operator's command creates the key and sends only what the cluster needs to seal
   to it, so no manager has an unlock key that it was not started with. The list is part of the
@@ -12,6 +12,7 @@
 Source: docs/explanation/architecture.md#keys-and-encryption, ADR 0019, ADR 0021.
 """
 
+import asyncio
 import hmac
 from collections.abc import Callable, Iterable
 from typing import Final, TypeAlias
@@ -41,7 +42,7 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.seal.unlock import MOST_KEYS, UnlockKeyHalf
-from strongroom.cluster.store.key_epochs import reseal
+from strongroom.cluster.store.key_epochs import count_older, reseal
 from strongroom.cluster.store.records.cluster import (
     CLUSTER_ID,
     ClusterRecord,
@@ -62,6 +63,8 @@ FIRST = "first"
 """The name of the key that the cluster was created with."""
 MOST_RECOVERY_KEYS: Final = 8
 _KIND = "unlock-key"
+RESEAL_S: Final = 2.0
+"""How long one request reseals: far less than a client waits for its response."""
 
 Change: TypeAlias = Callable[[tuple[UnlockKeyEntry, ...]], tuple[UnlockKeyEntry, ...]]
 """Returns the new list for the present one."""
@@ -73,16 +76,38 @@ class Keys:
     def __init__(self, requests: Requests, entropy: Entropy) -> None:
         self._requests = requests
         self._entropy = entropy
+        self._resealing = asyncio.Lock()
+        """A repeated request waits, instead of competing for the same records."""
 
     async def rotate(self, context: RequestContext) -> api.KeyEpoch:
         """Start a new key epoch, reseal every record under it, and return their number."""
+        started = (await self.start_epoch(context)).body
+        async with self._resealing:
+            async for _ in reseal(self._requests.store):
+                pass
+        return {"epoch": started["epoch"], "resealed": started["left"]}
+
+    async def start_epoch(self, context: RequestContext) -> Result[api.Resealing]:
+        """Start a new key epoch; all records are `left`."""
         store = self._requests.store
-        entry = self._requests.check(context.principal, Action.KEY_ROTATE, _KEYRING)
-        await store.replace_keyring(store.keyring.with_new_epoch(self._entropy), (entry,))
-        resealed = 0
-        async for done in reseal(store):
-            resealed = done
-        return {"epoch": store.keyring.current, "resealed": resealed}
+
+        def decide(_view: View) -> Decision[api.Resealing]:
+            keyring = store.keyring.with_new_epoch(self._entropy)
+            left = count_older(store, keyring.current)
+            return Decision((), {"epoch": keyring.current, "left": left}, keyring=keyring)
+
+        return await self._requests.run_once(context, Action.KEY_ROTATE, _KEYRING, decide)
+
+    async def reseal_some(self, context: RequestContext) -> api.Resealing:
+        """Reseal records of older epochs for about `RESEAL_S`, and return how many are left."""
+        store, clock = self._requests.store, self._requests.clock
+        self._requests.check(context.principal, Action.KEY_ROTATE, _KEYRING)
+        await store.barrier()  # a manager that lacks the new epoch would find nothing left
+        end_s = clock.monotonic_s() + RESEAL_S
+        async for _ in reseal(store):
+            if clock.monotonic_s() >= end_s:
+                break
+        return {"epoch": store.keyring.current, "left": count_older(store)}
 
 
 class RootKey:

@@ -15,6 +15,13 @@ class KeyEpoch(TypedDict):
     resealed: int
 
 
+class Resealing(Written):
+    """The current key epoch, and the number of records that are still sealed under older ones."""
+
+    epoch: int
+    left: int
+
+
 class OpeningKey(TypedDict):
     """An unlock key, which has a name, or a recovery key."""
 
@@ -44,7 +51,18 @@ class RootKeyRotation(RootKeyState):
 
 @operation("POST", "/v1/keys/rotate")
 def rotate_key() -> KeyEpoch:
-    """Start a new key epoch and reseal every record under it."""
+    """Start a new key epoch and reseal every record under it. The response can take minutes; the
+    next two operations do the same in short steps."""
+
+
+@operation("POST", "/v1/keys/epochs")
+def start_key_epoch() -> Resealing:
+    """Start a new key epoch, without resealing."""
+
+
+@operation("POST", "/v1/keys/reseal")
+def reseal_records() -> Resealing:
+    """Reseal records of older key epochs for some seconds. Repeat it until none is `left`."""
 
 
 @operation("GET", "/v1/keys/root")

@@ -155,12 +155,6 @@ def test_nodes_are_changed(
         (["node", "inspect", "n1", "-q"], "GET /v1/nodes/n1", NODE, "n1\n"),
         (["node", "rm", "n1", "-q"], "DELETE /v1/nodes/n1", {"name": "n1"}, "n1\n"),
         (
-            ["key", "rotate"],
-            "POST /v1/keys/rotate",
-            {"epoch": 2, "resealed": 9},
-            "key epoch 2; 9 records sealed again\n",
-        ),
-        (
             ["upgrade", "finish"],
             "POST /v1/upgrade/finish",
             {"format": 2, "changed": True},

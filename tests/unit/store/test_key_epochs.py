@@ -172,3 +172,20 @@ async def test_a_manager_without_the_root_key_does_not_replace_the_keyring(lab: 
     lab.root_key = root_key
     with pytest.raises(Locked):
         await rotate(lab, store)
+
+
+async def test_resealing_scans_the_records_no_more_often_for_more_batches(
+    lab: StoreLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = await lab.open()
+    await fill(store, 30)
+    scans, values = [], store.view.nodes.values
+    monkeypatch.setattr(store.view.nodes, "values", lambda: scans.append(1) or values())
+    counts = []
+    for batch in (40, 1):
+        await rotate(lab, store)
+        scans.clear()
+        async for _ in reseal(store, batch):
+            pass
+        counts.append(len(scans))
+    assert counts[0] == counts[1] > 0

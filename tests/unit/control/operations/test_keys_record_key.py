@@ -1,0 +1,59 @@
+"""A rotation of the record key starts one epoch, however often and wherever it is requested."""
+
+import asyncio
+
+import pytest
+
+from strongroom.cluster.control.operations import keys
+from strongroom.cluster.control.operations.keys import Keys
+from strongroom.cluster.control.requests import Refusals, RequestContext, Requests
+from strongroom.cluster.store.key_epochs import BATCH, record_epochs
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Create, Write
+from tests.support.stores import StoreLab, node
+from tests.unit.control.lab import ADMIN, ControlLab
+
+Manager = tuple[SealedStore, Keys]
+
+
+@pytest.fixture
+async def managers(stores: StoreLab) -> list[Manager]:
+    """Two managers of a store with several batches of records."""
+    first = await stores.open("m1")
+    await ControlLab(stores, first).initialise()
+    await first.commit(Write(tuple(Create(node(f"n{number}")) for number in range(100))))
+    return [
+        (store, Keys(Requests(store, stores.clock, Refusals(stores.clock)), stores.entropy))
+        for store in (first, await stores.open("m2"))
+    ]
+
+
+def request(stores: StoreLab) -> RequestContext:
+    return RequestContext(ADMIN, stores.entropy.id(), "digest")
+
+
+async def test_repeated_request_waits_for_the_same_rotation_on_any_manager(
+    stores: StoreLab, managers: list[Manager]
+) -> None:
+    context = request(stores)
+
+    async def rotate(store: SealedStore, record_keys: Keys) -> object:
+        response = await record_keys.rotate(context)
+        assert record_epochs(store.view) == {2}
+        return response["epoch"], response["resealed"]
+
+    responses = await asyncio.gather(*(rotate(*one) for one in managers * 2))
+    assert {*responses, await rotate(*managers[1])} == {responses[0]}
+    assert (await managers[1][1].rotate(request(stores)))["epoch"] == 3
+
+
+async def test_another_manager_continues_in_short_steps(
+    stores: StoreLab, managers: list[Manager], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(keys, "RESEAL_S", 0.0)
+    (_, first), (store, second) = managers
+    left = [(await first.start_epoch(request(stores))).body["left"]]
+    while left[-1]:
+        left.append((await second.reseal_some(request(stores)))["left"])
+    assert left[1] - left[2] == BATCH
+    assert (store.keyring.current, record_epochs(store.view)) == (2, {2})
