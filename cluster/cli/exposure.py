@@ -31,7 +31,7 @@ from strongroom.cluster.client.output import (
 )
 from strongroom.cluster.protocol.api import exposure as api
 from strongroom.cluster.protocol.api.services import Volume
-from strongroom.cluster.protocol.errors import IntegrityError, Unavailable
+from strongroom.cluster.protocol.errors import IntegrityError, PayloadTooLarge, Unavailable
 
 WIPE_S: Final = 4.0
 """How long to wait for the node's wipe. A manager waits 2 s for the report, then records it."""
@@ -169,17 +169,21 @@ def _readers(volume: Volume) -> str:
 
 
 def _where(args: Namespace) -> None:
-    response = connect(args).send(api.locate_secret(args.name, version=args.version))
+    connection = connect(args)
+    response = connection.send(
+        api.locate_secret(args.name, version=args.version, max_bytes=connection.max_bytes)
+    )
+    rows = response["receipts"]
     if args.format == "json":
         print_json(response)
-        return
-    rows = response["receipts"]
-    if args.quiet:
+    elif args.quiet:
         for node in dict.fromkeys(cell(row.get("node")) for row in rows):
             say(node)
-        return
-    print_files(args, rows, _WHERE, _place_of)
-    _warn_about(response, args.version)
+    else:
+        print_files(args, rows, _WHERE, _place_of)
+        _warn_about(response, args.version)
+    if left_out := response.get("left_out"):
+        warn(f"{left_out} older rows are not shown; select a version with --version N")
 
 
 def _warn_about(response: api.SecretExposure, version: int | None) -> None:
@@ -192,9 +196,6 @@ def _warn_about(response: api.SecretExposure, version: int | None) -> None:
             "deliveries that a restore or recovery lost are not known; `strongroom backup lost` "
             "shows what nodes report"
         )
-    left_out = response.get("left_out", 0)
-    if left_out:
-        warn(f"{left_out} older rows are not shown; select a version with --version N")
     if response.get("removed") is True:
         warn(f"secret {name} was removed; these rows are kept for a limited time")
     if response.get("must_rotate"):
@@ -202,14 +203,16 @@ def _warn_about(response: api.SecretExposure, version: int | None) -> None:
 
 
 def _exposure(args: Namespace) -> None:
-    response = connect(args).send(api.show_node_exposure(args.name))
-    rows = response["receipts"]
+    connection = connect(args)
+    response = connection.send(api.show_node_exposure(args.name, max_bytes=connection.max_bytes))
+    rows, removed = response["receipts"], response.get("removed_left_out", [])
     if args.format == "json":
         print_json(response)
     elif args.quiet:
-        secrets = (row for row in rows if not row.get("config"))
-        for secret in dict.fromkeys(cell(row.get("secret")) for row in secrets):
+        shown = (cell(row.get("secret")) for row in rows if not row.get("config"))
+        for secret in dict.fromkeys((*shown, *removed)):
             say(secret)
+        return
     else:
         say(f"node         {cell(response.get('name'))} ({cell(response.get('id'))})")
         evicted_at = response.get("evicted_at")
@@ -222,8 +225,19 @@ def _exposure(args: Namespace) -> None:
             say(f"same name    {other}")
         say("")
         print_files(args, rows, _EXPOSURE, _place_of)
+        if removed:
+            warn(f"removed secrets without a row: {', '.join(removed)}")
         for line in cautions.of_lost_records(response):
             warn(line)
+    _warn_of_left_out(response)
+
+
+def _warn_of_left_out(exposure: api.NodeExposure) -> None:
+    if left_out := exposure.get("left_out"):
+        warn(
+            f"{left_out} older rows are not shown, but every secret and every version in use is; "
+            "`strongroom secret where NAME --version N` shows any version"
+        )
 
 
 def _evict(args: Namespace) -> int:
@@ -234,9 +248,12 @@ def _evict(args: Namespace) -> int:
     code, exposure = ExitCode.DONE, None
     try:
         exposure = None if args.detach else _wait_for_wipe(connection, response)
+        if args.format == "json" and exposure is not None and exposure.get("left_out"):
+            exposure = _exposure_of(connection, response, connection.max_bytes) or exposure
+            _warn_of_left_out(exposure)
         if args.rotate and not args.detach:
             code, response = _wait_for_rotations(args, connection, response)
-    except IntegrityError as error:
+    except (IntegrityError, PayloadTooLarge) as error:  # managers before 0.5.0 do not shorten
         code = complain(f"the eviction's progress is not known: {error.message}")
     _print_eviction(args, response, exposure)
     if exposure is not None:
@@ -260,9 +277,12 @@ def _wait_for_wipe(connection: Connection, response: api.EvictionReport) -> api.
         time.sleep(PAUSE_S)
 
 
-def _exposure_of(connection: Connection, response: api.EvictionReport) -> api.NodeExposure | None:
+def _exposure_of(
+    connection: Connection, response: api.EvictionReport, max_bytes: int = 0
+) -> api.NodeExposure | None:
+    """Return the evicted node's exposure, by default with the necessary receipts only."""
     try:
-        return connection.send(api.show_node_exposure(response["id"]))
+        return connection.send(api.show_node_exposure(response["id"], max_bytes=max_bytes))
     except Unavailable:
         # The node is evicted already, so a short outage of the managers is no failure.
         return None
@@ -280,6 +300,7 @@ def _wait_for_rotations(
     waiting = set(started)
     end_s = connection.clock.monotonic_s() + args.timeout
     while waiting:
+        asked_s = connection.clock.monotonic_s()
         exposure = _exposure_of(connection, response)
         if exposure is not None:
             outcomes = _present_outcomes(exposure, report)
@@ -291,7 +312,8 @@ def _wait_for_rotations(
             report |= {one: _updated(report[one], outcomes.get(one)) for one in started}
         if not waiting or connection.clock.monotonic_s() >= end_s:
             break
-        time.sleep(PAUSE_S)
+        # With a long history, polling would take the manager's time from the rotations.
+        time.sleep(max(PAUSE_S, connection.clock.monotonic_s() - asked_s))
     left = {name for name in started if report[name].get("outcome") == _MUST_ROTATE}
     response = {
         **response,

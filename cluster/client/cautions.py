@@ -107,8 +107,8 @@ def is_removed_secret(row: Receipt) -> bool:
 
 def of_removed_secrets(exposure: NodeExposure) -> Iterator[str]:
     """Warn if a node had secrets that an eviction cannot rotate, because they were removed."""
-    rows = exposure["receipts"]
-    if names := sorted({cell(row.get("secret")) for row in rows if is_removed_secret(row)}):
+    shown = (cell(row.get("secret")) for row in exposure["receipts"] if is_removed_secret(row))
+    if names := sorted({*shown, *exposure.get("removed_left_out", ())}):
         yield (
             f"the node had secrets that have since been removed: {', '.join(names)}; removing a "
             "secret does not revoke it, so check that the external systems refuse these values"

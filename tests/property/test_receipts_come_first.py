@@ -14,7 +14,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from strongroom.cluster.control.operations.exposure import node_exposure
 from strongroom.cluster.control.rules.receipts import held_versions, is_live
 from strongroom.cluster.control.rules.versions import find_version
 from strongroom.cluster.protocol.api.exposure import Eviction
@@ -23,6 +22,7 @@ from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
 from strongroom.cluster.store.records.members import Availability
 from tests.property.mortal_manager import NODES, SECRETS, Fuse, World
+from tests.unit.control.lab import AUDITOR
 
 Doing = Callable[[World], Coroutine[None, None, object]]
 
@@ -67,8 +67,7 @@ def check(world: World) -> None:
     for node_id, secret_id, version in world.delivered:
         held = held_versions(view, NodeId(node_id))
         assert version in held.get(SecretId(secret_id), ()), (node_id, secret_id, version)
-        receipts = [one.record for one in view.receipts_of_node(NodeId(node_id))]
-        rows = node_exposure(view, NodeId(node_id), receipts, ())["receipts"]
+        rows = world.lab.exposure.of_node(AUDITOR, node_id)["receipts"]
         assert isinstance(rows, list)
         assert any((row["secret_id"], row["version"]) == (secret_id, version) for row in rows)
 

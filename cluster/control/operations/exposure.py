@@ -24,6 +24,7 @@ from strongroom.cluster.control.rules.lost_exposure import (
     absent_outcomes,
     unstored_receipts,
 )
+from strongroom.cluster.control.rules.receipt_limits import fitting_rows, json_size, needed_of_node
 from strongroom.cluster.control.rules.receipts import (
     EVICTED,
     REMOVED,
@@ -47,7 +48,7 @@ from strongroom.cluster.store.view import View
 from strongroom.cluster.system import iso_time
 
 ROWS: Final = 10_000
-"""Most rows of a response, the newest versions first; the counts are of all."""
+"""Most rows of one secret in a response; the counts are of all."""
 
 _GONE: Final = frozenset({EVICTED, REMOVED})
 
@@ -86,6 +87,7 @@ class Exposure:
         nodes: int | None = None,
         nodes_after: str = "",
         node: str = "",
+        max_bytes: int | None = None,
     ) -> api.SecretExposure:
         """Return where a secret's versions are or were: each receipt, and counts by version.
 
@@ -108,19 +110,26 @@ class Exposure:
         if nodes is not None:
             names, paged = NodePage(nodes, nodes_after, node).of(receipts)
             receipts = [one for one in receipts if one.node_name in names]
-        return {
+        listed = newest_receipts(receipts)
+        response: api.SecretExposure = {
             "id": secret_id,
             "name": found_name,
             "removed": secret is None,
             "must_rotate": must_rotate(secret) if secret is not None else "",
             "versions": counted,
-            "receipts": receipts_response(view, newest_receipts(receipts), principal),
-            "left_out": max(0, len(receipts) - ROWS),
+            "receipts": receipts_response(view, listed, principal),
+            "left_out": len(receipts) - len(listed),
+            "versions_left_out": 0,
             "incomplete": may_lack_receipts(view, secret.created_at if secret else 0.0),
             **paged,
         }
+        if max_bytes is None or json_size(response) <= max_bytes:
+            return response
+        return _shortened(view, principal, response, listed, max_bytes)
 
-    def of_node(self, principal: Principal, name: str) -> api.NodeExposure:
+    def of_node(
+        self, principal: Principal, name: str, *, max_bytes: int | None = None
+    ) -> api.NodeExposure:
         """Return every version that a node may have received, and which of them are live.
 
         `name`: a name, also of an evicted node, or an id. For an evicted node, `secrets` has the
@@ -138,22 +147,79 @@ class Exposure:
         outcomes = eviction_outcomes(view, held if is_gone else {}, self._requests.clock.now_s())
         outcomes += absent_outcomes(view, receipts)
         reused = exposed.reused(issued) if held != issued else ()
-        return {
-            **node_exposure(view, node_id, receipts, reused),
+        response: api.NodeExposure = {
+            **_summary(view, node_id, receipts, reused),
             "eviction": _eviction(view, held),
             "secrets": with_damaged_secrets(view, node_id, outcomes) if is_gone else [],
         }
+        return _with_receipts(view, response, receipts, reused, max_bytes)
 
 
-def node_exposure(
+def _shortened(
+    view: View,
+    principal: Principal,
+    response: api.SecretExposure,
+    listed: Sequence[ReceiptRecord],
+    max_bytes: int,
+) -> api.SecretExposure:
+    """Return a response that fits: it counts only the versions of `listed` and those in use."""
+    numbers = {one.version for one in listed}
+    versions = [one for one in response["versions"] if one["live"] or one["version"] in numbers]
+    short: api.SecretExposure = {
+        **response,
+        "versions": versions,
+        "versions_left_out": len(response["versions"]) - len(versions),
+        "receipts": [],
+    }
+    rows = fitting_rows(view, listed, max_bytes - json_size(short), principal=principal)
+    return {**short, "receipts": rows, "left_out": short["left_out"] + len(listed) - len(rows)}
+
+
+def _with_receipts(
+    view: View,
+    response: api.NodeExposure,
+    receipts: Sequence[ReceiptRecord],
+    reused: Collection[tuple[SecretId, VersionNumber]],
+    max_bytes: int | None,
+) -> api.NodeExposure:
+    """Return a node's exposure with its receipts, and with what it says of those left out."""
+    if max_bytes is None:
+        return {**response, "receipts": _marked(receipts_response(view, receipts), reused)}
+    names = {one.secret_id: one.secret_name for one in receipts if not one.config}
+    removed = {key: name for key, name in names.items() if key not in view.secrets.rows}
+    rows = fitting_rows(
+        view,
+        receipts,
+        max_bytes - json_size(response),
+        reserve=json_size(list(removed.values())),
+        needed=needed_of_node(view, receipts, reused),
+    )
+    response = {**response, "receipts": _marked(rows, reused)}
+    if len(rows) < len(receipts):
+        shown = {row["secret_id"] for row in rows}
+        response["left_out"] = len(receipts) - len(rows)
+        response["removed_left_out"] = sorted({removed[key] for key in removed.keys() - shown})
+    return response
+
+
+def _marked(
+    rows: Iterable[api.Receipt], reused: Collection[tuple[SecretId, VersionNumber]]
+) -> list[api.Receipt]:
+    return [
+        {**row, "live": True} if (row["secret_id"], row["version"]) in reused else row
+        for row in rows
+    ]
+
+
+def _summary(
     view: View,
     node_id: NodeId,
     receipts: Sequence[ReceiptRecord],
     reused: Collection[tuple[SecretId, VersionNumber]],
 ) -> api.NodeExposure:
-    """Return every version that a node may have received.
+    """Return a node's exposure with the counts of its receipts, but without their rows.
 
-    `reused`: those that count as live because their value is in use as another version.
+    `reused`: the versions that count as live because their value is in use as another version.
     """
     stored = view.nodes.get(node_id)
     if stored is not None:
@@ -174,10 +240,7 @@ def node_exposure(
         "held": sum(receipt.dropped_at is None for receipt in receipts),
         "incomplete": may_lack_receipts(view, stored.record.created_at if stored else 0.0),
         "same_name": namesakes(view, node_id, name),
-        "receipts": [
-            {**row, "live": True} if (row["secret_id"], row["version"]) in reused else row
-            for row in receipts_response(view, receipts)
-        ],
+        "receipts": [],
     }
 
 
@@ -203,10 +266,11 @@ def receipts_name(receipts: Iterable[ReceiptRecord], otherwise: str) -> str:
 
 
 def newest_receipts(receipts: list[ReceiptRecord]) -> list[ReceiptRecord]:
-    """Return at most `ROWS` receipts, those of the newest versions."""
+    """Return at most `ROWS` receipts: those of held files, then those of the newest versions."""
     if len(receipts) <= ROWS:
         return receipts
-    return sorted(receipts, key=lambda receipt: (-receipt.version, receipt.id))[:ROWS]
+    ranked = sorted(receipts, key=lambda one: (one.dropped_at is not None, -one.version, one.id))
+    return ranked[:ROWS]
 
 
 def _one_each(receipts: Iterable[ReceiptRecord]) -> Iterable[ReceiptRecord]:

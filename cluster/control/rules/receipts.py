@@ -179,8 +179,12 @@ def receipts_response(
         if principal is not None and not _is_known(view, principal, receipt):
             row["service"], row["volumes"] = "", []
         rows.append(row)
-    rows.sort(key=lambda row: (row["secret"], -row["version"], row["node"], row["service"]))
-    return rows
+    return sorted(rows, key=row_order)
+
+
+def row_order(row: Receipt) -> tuple[str, int, str, str]:
+    """Return the key by which a response's receipts are sorted."""
+    return row["secret"], -row["version"], row["node"], row["service"]
 
 
 def _is_known(view: View, principal: Principal, receipt: ReceiptRecord) -> bool:

@@ -36,6 +36,7 @@ class PageClient:
         self._connection = connect(args)
         self.context = self._connection.context
         self.managers = self._connection.managers
+        self.max_bytes = self._connection.max_bytes
         self.hidden: list[str] = []
         """What the operator's role may not see on this page."""
         self.kept = kept if kept is not None else {}

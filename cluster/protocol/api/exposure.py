@@ -69,6 +69,8 @@ class SecretExposure(NodePaging):
     receipts: list[Receipt]
     left_out: int
     """The number of older receipts that did not fit."""
+    versions_left_out: NotRequired[int]
+    """With `max_bytes`: the number of older entries of `versions` that did not fit."""
     incomplete: NotRequired[bool]
     """Whether a restore or recovery may have lost records of deliveries."""
 
@@ -92,6 +94,8 @@ class DeliveryMatrix(TypedDict):
     nodes_next: str | None
     searched: NotRequired[bool]
     """Absent if the manager is of a release that ignores `contains`, `label` and `delivered`."""
+    left_out: NotRequired[int]
+    """The number of older receipts that did not fit."""
 
 
 class EvictionPreview(TypedDict):
@@ -126,6 +130,10 @@ class NodeExposure(TypedDict):
     same_name: list[str]
     """The ids of other nodes that have or had this name."""
     receipts: list[Receipt]
+    left_out: NotRequired[int]
+    """With `max_bytes`: the number of older receipts that did not fit."""
+    removed_left_out: NotRequired[list[str]]
+    """The names of the removed secrets of which no receipt fitted."""
     eviction: NotRequired[list[EvictionPreview]]
     secrets: NotRequired[list[SecretOutcome]]
     """Empty unless the node is evicted."""
@@ -160,10 +168,12 @@ def locate_secret(
     nodes: Annotated[int | None, Bounds(ge=1, le=1_000)] = None,
     nodes_after: str = "",
     node: str = "",
+    max_bytes: Annotated[int | None, Bounds(ge=0)] = None,
 ) -> SecretExposure:
     """Show which nodes may have had which version of a secret, for which service, and since when;
     also of a removed secret. With `nodes`, only for so many nodes whose names contain `node`;
-    `nodes_next` is the `nodes_after` of the next ones, or null."""
+    `nodes_next` is the `nodes_after` of the next ones, or null. A response above `max_bytes` leaves
+    out the oldest versions."""
 
 
 @operation("GET", "/v1/deliveries")
@@ -177,17 +187,22 @@ def list_deliveries(
     delivered: bool = False,
     node: str = "",
     nodes_after: str = "",
+    max_bytes: Annotated[int | None, Bounds(ge=0)] = None,
 ) -> DeliveryMatrix:
     """Show a page of secrets with a page of the nodes that may have had any of them. `node` is a
     part of the nodes' names; `nodes_next` is the `nodes_after` of the next nodes, or null.
     `contains` and `label` select secrets as in `GET /v1/search`, and `delivered` only those that
-    were sent to a node."""
+    were sent to a node. A response above `max_bytes` leaves out the oldest receipts, but keeps one
+    for each secret and node."""
 
 
 @operation("GET", "/v1/nodes/{name}/exposure")
-def show_node_exposure(name: str) -> NodeExposure:
+def show_node_exposure(
+    name: str, *, max_bytes: Annotated[int | None, Bounds(ge=0)] = None
+) -> NodeExposure:
     """Show every secret version that a node may have received, and which are still live; also of an
-    evicted node."""
+    evicted node. A response above `max_bytes` leaves out the oldest receipts, but still names
+    every secret, and every version that may work."""
 
 
 @operation("POST", "/v1/nodes/{name}/evict")

@@ -7,6 +7,7 @@ import pytest
 
 from strongroom.cluster.cli import exposure
 from strongroom.cluster.client.context_files import Context
+from strongroom.cluster.protocol.https_client import RESPONSE_LIMIT
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run
 
@@ -80,7 +81,7 @@ def test_where_prints_a_row_for_each_node(run: Run, manager: Canned, context: Co
 def test_where_asks_for_one_version(run: Run, manager: Canned, context: Context) -> None:
     manager.on("GET /v1/secrets/db/where", (200, {**WHERE, "receipts": []}))
     done = run("secret", "where", "db", "--version", "2")
-    assert manager.only().path == "/v1/secrets/db/where?version=2"
+    assert manager.only().path == f"/v1/secrets/db/where?version=2&max_bytes={RESPONSE_LIMIT}"
     assert done.err == "strongroom: no delivery of version 2 of secret db is recorded\n"
     assert run("secret", "where", "db", "--version", "0").code == 2
 
@@ -253,3 +254,13 @@ def test_no_open_receipt_is_no_report_of_a_wipe(
     done = run("node", "evict", "n1", "--rotate")
     assert "whether its agent wiped any is not known" in done.out
     assert "it is not known what else the node received" in done.err
+
+
+def test_evict_prints_its_report_if_an_older_manager_sends_too_much(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    manager.on("POST /v1/nodes/n1/evict", (200, EVICTED))
+    manager.on(f"GET /v1/nodes/{'n' * 26}/exposure", (200, b" " * (RESPONSE_LIMIT + 1)))
+    done = run("node", "evict", "n1", "--rotate")
+    assert "node n1 is evicted" in done.out
+    assert (done.code, "must be rotated  do it" in done.out) == (1, True)

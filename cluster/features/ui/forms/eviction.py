@@ -13,6 +13,7 @@ from strongroom.cluster.features.ui.forms.form import (
 )
 from strongroom.cluster.features.ui.forms.offers import Offers
 from strongroom.cluster.protocol.api import exposure as api
+from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.ids import check_name
 
 
@@ -33,9 +34,14 @@ def _state(exposure: api.NodeExposure) -> str:
     return f"{exposure['id']}.{hash(previewed)}"
 
 
+def _request_exposure(entries: Entries) -> ApiRequest[api.NodeExposure]:
+    """Return the request for the node's secrets, without the history of their deliveries."""
+    return api.show_node_exposure(check_name(entries.text("node")), max_bytes=0)
+
+
 def _view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
     require_offer(offers.is_admin())
-    exposure = client.send(api.show_node_exposure(check_name(entries.text("node"))))
+    exposure = client.send(_request_exposure(entries))
     return {
         "exposure": exposure,
         "preview": _preview(exposure),
@@ -52,7 +58,7 @@ def _words(entries: Entries) -> list[str]:
 
 def _evict(submission: Submission) -> Outcome:
     entries = submission.entries
-    exposure = submission.connection.send(api.show_node_exposure(check_name(entries.text("node"))))
+    exposure = submission.connection.send(_request_exposure(entries))
     name = exposure["name"]
     submission.require_unchanged(f"node {name}, or the list of its secrets,", _state(exposure))
     submission.require_confirmed("evict this node", name)

@@ -38,7 +38,7 @@ def progress_of(client: PageClient, outcome: Outcome) -> dict[str, object]:
     elif outcome.removed_from:
         shown["lost_on"] = lost_files.fetch_holders(client, secret=outcome.secret)
     if outcome.eviction is not None:
-        exposure = client.send(show_node_exposure(outcome.eviction["id"]))
+        exposure = client.send(show_node_exposure(outcome.eviction["id"], max_bytes=0))
         wipe = cautions.describe_wipe(exposure)
         lines.append(Line("good", "the node gets no more secrets and cannot reconnect"))
         lines.append(Line("good" if cautions.has_wiped(exposure) else "warn", wipe))

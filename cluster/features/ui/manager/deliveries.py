@@ -8,6 +8,7 @@ from strongroom.cluster.control.operations.exposure import newest_receipts
 from strongroom.cluster.control.pages import Paging, page_through
 from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach, scopes_of
 from strongroom.cluster.control.requests import Requests
+from strongroom.cluster.control.rules.receipt_limits import fitting_rows, json_size, newest_of_each
 from strongroom.cluster.control.rules.receipts import (
     must_rotate,
     receipts_response,
@@ -40,6 +41,7 @@ class Deliveries:
         delivered: bool = False,
         node: str = "",
         nodes_after: str = "",
+        max_bytes: int | None = None,
     ) -> api.DeliveryMatrix:
         """Return a page of secrets, with their receipts for a page of the nodes that had any of
         them.
@@ -76,27 +78,29 @@ class Deliveries:
         }
         found = sorted({one.node_name for of_one in receipts.values() for one in of_one})
         names = [name for name in found if name > nodes_after][:NODES]
-        columns = frozenset(names)
-        return {
-            "secrets": [
-                {
-                    **secret,
-                    "receipts": receipts_response(
-                        view,
-                        newest_receipts(
-                            [r for r in receipts[secret["id"]] if r.node_name in columns]
-                        ),
-                        principal,
-                    ),
-                }
-                for secret in page.entries
-            ],
+        shown = [[r for r in of_one if r.node_name in names] for of_one in receipts.values()]
+        response: api.DeliveryMatrix = {
+            "secrets": page.entries,
             "next": page.next,
             "nodes": list(names),
             "searched": True,
             "nodes_found": len(found),
             "nodes_next": names[-1] if names and names[-1] != found[-1] else None,
         }
+        listed = [receipt for of_one in shown for receipt in newest_receipts(of_one)]
+        if max_bytes is None:
+            rows = receipts_response(view, listed, principal)
+        else:
+            cells = newest_of_each(listed, lambda one: (one.secret_id, one.node_name))
+            # In each secret's own list, the first row has no comma.
+            room = max_bytes - json_size(response) + sum(map(bool, shown)) - 1
+            rows = fitting_rows(view, listed, room, needed=cells, principal=principal)
+        by_id = {secret["id"]: secret for secret in page.entries}
+        for row in rows:
+            by_id[row["secret_id"]]["receipts"].append(row)
+        if left_out := sum(map(len, shown)) - len(rows):
+            response["left_out"] = left_out
+        return response
 
 
 def _without_receipts(secret: SecretRecord) -> api.SecretDeliveries:

@@ -28,7 +28,7 @@ def index(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> 
 def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
     """Return one node, also an evicted one, with a page of its deliveries."""
     name = query["name"]
-    exposure = client.send(exposure_api.show_node_exposure(name))
+    exposure = client.send(exposure_api.show_node_exposure(name, max_bytes=client.max_bytes))
     try:
         record = client.send(inspect_node(name))
     except NotFound:

@@ -73,6 +73,7 @@ def matrix(client: PageClient, _commands: Commands, query: Mapping[str, str]) ->
         "nodes": nodes,
         "lost_on": lost_files.fetch_holders(client),
         "all_nodes": found.get("nodes_found"),
+        "left_out": found.get("left_out", 0),
         "more_nodes": found.get("nodes_next"),
         "secrets": [
             (secret, [one.get(name, []) for name in nodes])
@@ -96,6 +97,7 @@ def _fetch_matrix(
         after=query.get("after", ""),
         node=query.get("node", ""),
         nodes_after=query.get("nodes_after", ""),
+        max_bytes=client.max_bytes,
     )
     try:
         return client.send(request)
@@ -111,7 +113,9 @@ def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) ->
     name = query["name"]
     node_part, nodes_after = query.get("node", ""), query.get("nodes_after", "")
     where = client.send(
-        exposure_api.locate_secret(name, nodes=NODES, node=node_part, nodes_after=nodes_after)
+        exposure_api.locate_secret(
+            name, nodes=NODES, node=node_part, nodes_after=nodes_after, max_bytes=client.max_bytes
+        )
     )
     try:
         secret = client.send(inspect_secret(name))

@@ -7,9 +7,12 @@ import pytest
 
 from strongroom.cluster.features.ui import deliveries
 from strongroom.cluster.features.ui.deliveries import Delivery, by_node, known_at, moment
+from strongroom.cluster.protocol.https_client import RESPONSE_LIMIT
 from tests.unit.cli.canned import Canned
 from tests.unit.features.ui.browser import Browser
 from tests.unit.features.ui.test_pages import HOSTILE
+
+LIMIT = f"max_bytes={RESPONSE_LIMIT}"
 
 
 def at(hour: int) -> str:
@@ -139,7 +142,7 @@ def test_a_version_is_mounted_again_after_a_rollback() -> None:
 def test_matrix_shows_who_has_what_and_had(page: Browser, manager: Canned) -> None:
     seen = page.get("/deliveries?name=d&label=a=b&node=n&after=b&limit=9")
     assert [one.path for one in manager.asked] == [
-        "/v1/deliveries?contains=d&label=a%3Db&delivered=true&after=b&node=n",
+        f"/v1/deliveries?contains=d&label=a%3Db&delivered=true&after=b&node=n&{LIMIT}",
         "/v1/lost-versions",
     ]
     assert re.search(r"v2 .*mounted", seen.text)
@@ -164,7 +167,7 @@ def test_matrix_of_a_manager_without_search_says_so(page: Browser, manager: Cann
     manager.on("GET /v1/deliveries", (200, old))
     assert "only by the start of the name" not in page.get("/deliveries").text
     assert "only by the start of the name" in page.get("/deliveries?name=d").text
-    assert manager.asked[-2].path == "/v1/deliveries?prefix=d&delivered=true"
+    assert manager.asked[-2].path == f"/v1/deliveries?prefix=d&delivered=true&{LIMIT}"
 
 
 def test_moments_are_in_the_form_of_the_managers() -> None:
@@ -208,7 +211,7 @@ def test_node_shows_what_an_eviction_would_rotate(page: Browser, manager: Canned
     assert "rotate it by hand" in text
     assert re.search(r"/secrets/key.*>v\d.*rotates at once<", text)
     paths = [one.path for one in manager.asked]
-    assert paths == ["/v1/nodes/n1/exposure", "/v1/nodes/n1", "/v1/lost-versions"]
+    assert paths == [f"/v1/nodes/n1/exposure?{LIMIT}", "/v1/nodes/n1", "/v1/lost-versions"]
     assert "strongroom node evict NAME --rotate" in text
     assert page.get("/nodes/n1?secret=none").text.count('<th scope="row">') == 2
 
@@ -223,7 +226,7 @@ def test_nodes_of_a_secret_are_paged_by_the_manager(page: Browser, manager: Cann
     where = {"receipts": HISTORY, "left_out": 0, "nodes_found": 90, "nodes_next": "n2"}
     manager.on("GET /v1/secrets/db/where", (200, where))
     text = page.get("/secrets/db?node=n&nodes_after=a").text
-    assert manager.asked[0].path == "/v1/secrets/db/where?nodes=25&node=n&nodes_after=a"
+    assert manager.asked[0].path == f"/v1/secrets/db/where?nodes=25&node=n&nodes_after=a&{LIMIT}"
     assert "A page of 90 nodes" in text
     assert 'href="?node=n&amp;nodes_after=n2"' in text
 
