@@ -5,7 +5,7 @@ hold a secret value.
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -32,6 +32,7 @@ from strongroom.cluster.control.rules.receipts import (
     find_secret,
     is_live,
     is_source_damaged,
+    live_numbers,
     must_rotate,
     namesakes,
     node_state,
@@ -233,10 +234,7 @@ def _summary(
         "state": node_state(view, node_id),
         "evicted_at": iso_time(evicted_at),
         "versions": len(versions),
-        "live": sum(
-            _live(view, one) or (one.secret_id, one.version) in reused
-            for one in _one_each(receipts)
-        ),
+        "live": len(versions & {*_live_versions(view, receipts), *reused}),
         "held": sum(receipt.dropped_at is None for receipt in receipts),
         "incomplete": may_lack_receipts(view, stored.record.created_at if stored else 0.0),
         "same_name": namesakes(view, node_id, name),
@@ -255,7 +253,7 @@ def _eviction(view: View, held: Versions) -> list[api.EvictionPreview]:
         }
         for secret_id, had in held.items()
         if (stored := view.secrets.get(secret_id)) is not None
-        if (numbers := [number for number in had if is_live(stored.record, number)])
+        if (numbers := live_numbers(stored.record).intersection(had))
     ]
     return sorted(rows, key=lambda row: row["secret"])
 
@@ -273,16 +271,15 @@ def newest_receipts(receipts: list[ReceiptRecord]) -> list[ReceiptRecord]:
     return ranked[:ROWS]
 
 
-def _one_each(receipts: Iterable[ReceiptRecord]) -> Iterable[ReceiptRecord]:
-    """Return one receipt for each version; each service has its own."""
-    return {(receipt.secret_id, receipt.version): receipt for receipt in receipts}.values()
-
-
-def _live(view: View, receipt: ReceiptRecord) -> bool:
-    if is_source_damaged(view, receipt):
-        return True
-    stored = view.source(receipt.secret_id)
-    return is_live(stored.record if stored is not None else None, receipt.version)
+def _live_versions(
+    view: View, receipts: Sequence[ReceiptRecord]
+) -> Iterator[tuple[SecretId, VersionNumber]]:
+    """Yield the versions in use of the receipts' secrets; of a damaged one, all with a receipt."""
+    for secret_id, receipt in {one.secret_id: one for one in receipts}.items():
+        if is_source_damaged(view, receipt):
+            yield from ((secret_id, one.version) for one in receipts if one.secret_id == secret_id)
+        elif (stored := view.source(secret_id)) is not None:
+            yield from ((secret_id, number) for number in live_numbers(stored.record))
 
 
 def _counted(

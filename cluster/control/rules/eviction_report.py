@@ -16,7 +16,7 @@ from strongroom.cluster.control.rules.revocations import (
 )
 from strongroom.cluster.control.rules.rotation import latest_rotation, open_rotation, pinned_now
 from strongroom.cluster.control.rules.rotation_report import describe_revocation
-from strongroom.cluster.control.rules.versions import find_version, in_overlap
+from strongroom.cluster.control.rules.versions import in_overlap
 from strongroom.cluster.protocol.api.exposure import SecretOutcome
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
@@ -115,8 +115,9 @@ def _replaced_versions(
     owed = owed_revocations(view, secret)
     pinned, needed = pinned_now(view, secret_id), needed_versions(view, secret)
     is_rotating = open_rotation(view, secret_id) is not None
+    listed = {version.number: version for version in secret.versions}
     for number in numbers:
-        version = find_version(secret, number)
+        version = listed.get(number)
         if revocations := [one for one in owed if one.version == number]:
             for revocation in revocations:
                 state = revocation_state(view, secret, revocation, now_s)
@@ -138,7 +139,8 @@ def _after_revocations(
     view: View, secret: SecretRecord, numbers: Collection[VersionNumber]
 ) -> tuple[str, str]:
     """Return outcome and detail when none of the node's versions is in use or owed."""
-    versions = [find_version(secret, number) for number in sorted(numbers)]
+    listed = {version.number: version for version in secret.versions}
+    versions = [listed.get(number) for number in sorted(numbers)]
     # A restore loses the receipts and versions that came after its backup.
     is_restored = view.cluster[CLUSTER_ID].record.first_version > 1
     is_unproven = is_restored or any(one is None or one.revoked is None for one in versions)

@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.control.policy import Principal
-from strongroom.cluster.control.rules.receipts import LIVE, receipts_response, row_order
+from strongroom.cluster.control.rules.receipts import live_numbers, receipts_response, row_order
 from strongroom.cluster.control.rules.restored import REPORTED
 from strongroom.cluster.protocol.api.exposure import Receipt
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
@@ -83,9 +83,9 @@ def needed_of_node(
             existing.add(secret_id)
         elif (stored := view.source(secret_id)) is not None:
             existing.add(secret_id)
-            numbers = [one.number for one in stored.record.versions if one.state in LIVE]
+            numbers = live_numbers(stored.record)
             if isinstance(stored.record, SecretRecord):
-                numbers += [owed.version for owed in stored.record.revocations]
+                numbers.update(owed.version for owed in stored.record.revocations)
             working.update((secret_id, number) for number in numbers)
     of_existing = (one for one in receipts if one.secret_id in existing)
     of_working = (one for one in receipts if (one.secret_id, one.version) in working)

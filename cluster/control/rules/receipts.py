@@ -114,6 +114,11 @@ def is_live(secret: VersionedRecord | None, number: VersionNumber) -> bool:
     return version is not None and version.state in LIVE
 
 
+def live_numbers(secret: VersionedRecord) -> set[VersionNumber]:
+    """Return the versions in use; for a long history, this is faster than `is_live` of each."""
+    return {version.number for version in secret.versions if version.state in LIVE}
+
+
 def node_state(view: View, node_id: NodeId) -> str:
     """Return "ready", "down", "unknown", "evicted", or "removed" if the record is gone."""
     node = view.nodes.get(node_id)
