@@ -13,12 +13,10 @@ from typing import Final
 import yaml
 
 from strongroom.cluster.features.adopt.moves import WORD_FIELDS, Move
-from strongroom.cluster.features.adopt.yaml_text import refusing_bad_yaml
+from strongroom.cluster.features.adopt.yaml_text import Edit, apply_edits, refusing_bad_yaml
 from strongroom.cluster.features.imports.dotenv import read_assignments
 from strongroom.cluster.features.imports.patterns import PLACEHOLDER, Needle, is_credential_name
 
-Edit = tuple[int, int, str]
-"""Start, end and new text."""
 Keys = tuple[str, ...]
 
 _BOM: Final = "\ufeff"
@@ -68,7 +66,7 @@ def edit_compose_file(text: str, moves: Mapping[str, Move], needles: Sequence[Ne
         ]
         if all(is_moved(moves, keys) for keys in (*(keys for keys, _ in places), *inherited)):
             edits += _edit_scalar(body, node, *places[0], needles)
-    return text[: len(text) - len(body)] + _apply(body, edits)
+    return text[: len(text) - len(body)] + apply_edits(body, edits)
 
 
 def _walk_scalars(
@@ -108,7 +106,9 @@ def _edit_scalar(
     # The value is there only after YAML's escapes and folded lines are read.
     edits = _find_edits(node.value, before, needles)
     return (
-        [(start, end, json.dumps(_apply(node.value, edits), ensure_ascii=False))] if edits else []
+        [(start, end, json.dumps(apply_edits(node.value, edits), ensure_ascii=False))]
+        if edits
+        else []
     )
 
 
@@ -137,17 +137,8 @@ def edit_variables_file(
         else:
             found = _find_edits(body[one.start : one.end], "", needles)
             edits += [(one.start + first, one.start + last, new) for first, last, new in found]
-    return text[: len(text) - len(body)] + _apply(body, edits)
+    return text[: len(text) - len(body)] + apply_edits(body, edits)
 
 
 def _find_edits(text: str, before: str, needles: Sequence[Needle]) -> list[Edit]:
     return [(*span, PLACEHOLDER) for needle in needles for span in needle.find(text, before)]
-
-
-def _apply(text: str, edits: Sequence[Edit]) -> str:
-    parts, at = [], 0
-    for start, end, new in sorted(edits, key=lambda edit: (edit[0], -edit[1])):
-        if start >= at:
-            parts += [text[at:start], new]
-            at = end
-    return "".join([*parts, text[at:]])

@@ -6,6 +6,7 @@ as it did without a guard. Otherwise compose stops, and prints the volume's name
 """
 
 import json
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
@@ -13,12 +14,15 @@ import yaml
 
 from strongroom.cluster.features.adopt.moves import Move
 from strongroom.cluster.features.adopt.yaml_text import (
+    Edit,
+    apply_edits,
     entries_of,
     items_of,
+    merged_mappings,
     parse_services,
-    prepend,
+    plan_entry,
+    plan_first_item,
     refusing_bad_yaml,
-    set_entry,
 )
 
 GUARD_VOLUME: Final = "_passwords-are-in-strongroom--start-with-its-override-file"
@@ -38,26 +42,54 @@ def add_guards(text: str, moves: Sequence[Move]) -> str:
     """
     guards = {move.service: guard_of(move) for move in moves}
     with refusing_bad_yaml():
-        services = parse_services(text)
-        for name, guard in guards.items():
-            if name not in services or guard in _guards_in(services[name]):
-                continue
-            for edited in _propose_edits(text, services[name], json.dumps(guard)):
-                if _are_all_replaced(after := parse_services(edited), guards):
-                    text, services = edited, after
-                    break
-    return text
+        edited = apply_edits(text, _plan_guards(text, parse_services(text), guards))
+        return edited if _are_all_replaced(parse_services(edited), guards) else text
 
 
-def _propose_edits(text: str, service: yaml.MappingNode, item: str) -> Iterator[str]:
-    """Yield the text with the item in the service's list, then in its own copy of a shared list."""
+def _plan_guards(
+    text: str, services: Mapping[str, yaml.MappingNode], guards: Mapping[str, str]
+) -> Iterator[Edit]:
+    """Yield the edits, in time that is linear in the number of services."""
+    sources = {name: _find_sources(service) for name, service in services.items()}
+    # For each node, the services that an edit of it would reach, by the guard that they need.
+    reached: dict[yaml.Node, dict[str | None, set[str]]] = defaultdict(lambda: defaultdict(set))
+    for name, nodes in sources.items():
+        for node in nodes:
+            reached[node][guards.get(name)].add(name)
+    for name, guard in guards.items():
+        service = services.get(name)
+        if service is None or name not in reached[service][guard] or guard in _guards_in(service):
+            continue
+        for node, edit in _propose_edits(text, service, json.dumps(guard)):
+            if not any(names for other, names in reached[node].items() if other != guard):
+                yield edit
+                for guarded in list(reached[node][guard]):
+                    for source in sources[guarded]:
+                        reached[source][guard].discard(guarded)
+                break
+
+
+def _find_sources(service: yaml.MappingNode) -> list[yaml.Node]:
+    """Return the nodes that decide a service's `volumes`: mappings, and last the list."""
+    sources: list[yaml.Node] = []
+    for source in merged_mappings(service):
+        sources.append(source)
+        if own := [value for key, value in source.value if key.value == "volumes"]:
+            return [*sources, own[0]]
+    return sources
+
+
+def _propose_edits(
+    text: str, service: yaml.MappingNode, item: str
+) -> Iterator[tuple[yaml.Node, Edit]]:
+    """Yield the edit of the service's list, then that for its own copy of a shared list."""
     volumes = entries_of(service).get("volumes")
     if isinstance(volumes, yaml.SequenceNode):
-        yield prepend(text, volumes, item)
+        yield volumes, plan_first_item(text, volumes, item)
         if service.start_mark.index < volumes.start_mark.index:
             return  # the list is defined here
     items = [item, *map(_in_flow_style, items_of(volumes))]
-    yield set_entry(text, service, "volumes", f"[{', '.join(items)}]")
+    yield service, plan_entry(text, service, "volumes", f"[{', '.join(items)}]")
 
 
 def _in_flow_style(node: yaml.Node) -> str:

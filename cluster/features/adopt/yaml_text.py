@@ -4,13 +4,16 @@ An anchor can carry an edit to other places, so callers check the result with co
 """
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
 import yaml
 
 from strongroom.cluster.protocol.errors import InvalidRequest
+
+Edit = tuple[int, int, str]
+"""Start, end and new text."""
 
 _BEFORE_CONTENT: Final = re.compile(r"(?:[&!]\S*|\s|#.*)*+")
 """Anchor, tag and comments."""
@@ -39,17 +42,24 @@ def parse_services(text: str) -> dict[str, yaml.MappingNode]:
 def entries_of(node: yaml.Node | None) -> dict[str, yaml.Node]:
     """Return the entries of a mapping, with those that `<<` merges into it."""
     entries: dict[str, yaml.Node] = {}
+    for source in merged_mappings(node):
+        for key, value in source.value:
+            if isinstance(key, yaml.ScalarNode) and key.value != "<<":
+                entries.setdefault(key.value, value)
+    return entries
+
+
+def merged_mappings(node: yaml.Node | None) -> Iterator[yaml.MappingNode]:
+    """Yield a mapping and those that `<<` merges into it, in their order of precedence."""
     waiting, seen = [node], set()
     while waiting:
         source = waiting.pop(0)
         if isinstance(source, yaml.MappingNode) and source not in seen:
             seen.add(source)
+            yield source
             for key, value in source.value:
                 if key.value == "<<":
                     waiting[:0] = items_of(value) or [value]
-                elif isinstance(key, yaml.ScalarNode):
-                    entries.setdefault(key.value, value)
-    return entries
 
 
 def items_of(node: yaml.Node | None) -> list[yaml.Node]:
@@ -57,26 +67,41 @@ def items_of(node: yaml.Node | None) -> list[yaml.Node]:
     return node.value if isinstance(node, yaml.SequenceNode) else []
 
 
-def prepend(text: str, node: yaml.CollectionNode, entry: str) -> str:
-    """Return the text with a new first item of a list, or `key: value` of a mapping."""
+def apply_edits(text: str, edits: Iterable[Edit]) -> str:
+    """Return the text with the edits; of two that overlap, the first counts."""
+    parts, at = [], 0
+    for start, end, new in sorted(edits, key=lambda edit: (edit[0], -edit[1])):
+        if start >= at:
+            parts += [text[at:start], new]
+            at = end
+    return "".join([*parts, text[at:]])
+
+
+def plan_first_item(text: str, node: yaml.CollectionNode, entry: str) -> Edit:
+    """Return the edit for a new first item of a list, or `key: value` of a mapping."""
     start = _content_start(text, node)
     if node.flow_style:
-        return f"{text[: start + 1]}{entry}{', ' if node.value else ''}{text[start + 1 :]}"
-    indent = " " * (start - text.rfind("\n", 0, start) - 1)
+        return start + 1, start + 1, f"{entry}{', ' if node.value else ''}"
+    line_start = text.rfind("\n", 0, start) + 1
     dash = "- " if isinstance(node, yaml.SequenceNode) else ""
-    line_end = "\r\n" if "\r\n" in text else "\n"
-    return f"{text[:start]}{dash}{entry}{line_end}{indent}{text[start:]}"
+    line_end = "\r\n" if text.endswith("\r\n", 0, line_start) else "\n"
+    return start, start, f"{dash}{entry}{line_end}{' ' * (start - line_start)}"
 
 
-def set_entry(text: str, node: yaml.MappingNode, name: str, value: str) -> str:
-    """Return the text in which the mapping has this value of its own, given in flow style."""
+def plan_entry(text: str, node: yaml.MappingNode, name: str, value: str) -> Edit:
+    """Return the edit that gives the mapping this value of its own, written in flow style."""
     for key, old in node.value:
         if key.value != name:
             continue
         if alias := _ALIAS.match(text, key.end_mark.index):
-            return f"{text[: alias.start(1)]}{value}{text[alias.end(1) :]}"
-        return f"{text[: key.end_mark.index]}: {value}{text[_content_end(text, old) :]}"
-    return prepend(text, node, f"{name}: {value}")
+            return alias.start(1), alias.end(1), value
+        return key.end_mark.index, _content_end(text, old), f": {value}"
+    return plan_first_item(text, node, f"{name}: {value}")
+
+
+def set_entry(text: str, node: yaml.MappingNode, name: str, value: str) -> str:
+    """Return the text with the edit of `plan_entry`."""
+    return apply_edits(text, [plan_entry(text, node, name, value)])
 
 
 def replace_scalar(text: str, node: yaml.Node, value: str) -> str:

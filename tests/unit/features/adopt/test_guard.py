@@ -1,0 +1,24 @@
+"""The cost of adding guards. `test_planning_with_compose.py` checks their effect."""
+
+import cProfile
+import pstats
+
+import pytest
+
+from strongroom.cluster.features.adopt.guard import GUARD_VOLUME, add_guards
+from strongroom.cluster.features.adopt.moves import Move
+
+
+@pytest.mark.parametrize("service", ["{image: app}", "{volumes: [./a:/a]}", "{<<: *shared}"])
+def test_the_calls_grow_linearly_with_the_services(service):
+    def count_calls(size):
+        names = [f"s{number}" for number in range(size)]
+        text = "x-shared: &shared {volumes: [./b:/b]}\nservices:\n  unmoved: {<<: *shared}\n"
+        text += "".join(f"  {name}: {service}\n" for name in names)
+        moves = [Move(name, name, "/run/secrets") for name in names]
+        with cProfile.Profile() as profile:
+            guarded = add_guards(text, moves)
+        assert guarded.count(GUARD_VOLUME) == size
+        return pstats.Stats(profile).total_calls
+
+    assert count_calls(40) < 4.4 * count_calls(10)
