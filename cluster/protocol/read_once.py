@@ -16,6 +16,6 @@ KEY: Final = "key"
 
 
 def add_read_once_warning(response: ReadOnceWarning, labels: Mapping[str, str], hook: str) -> None:
-    """Add the label's value to a rotation's response, unless a hook tells the application."""
-    if not hook and labels.get(LABEL) in {PASSWORD, KEY}:
+    """Add the label's value to a rotation's response, unless a hook changes the password."""
+    if labels.get(LABEL) == KEY or (labels.get(LABEL) == PASSWORD and not hook):
         response["read_once"] = labels[LABEL]

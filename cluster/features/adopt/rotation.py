@@ -1,7 +1,8 @@
 """What it takes to rotate each secret, judged by the variables and flags that receive it. Pure.
 
 The rules go by names, since derived images and clients use the variables of the official images.
-A needless warning costs less than a lockout, so the most demanding use of a secret decides.
+A needless warning costs less than a lockout, so the most demanding use of a secret decides, and
+a secret that no name shows to be a password or a token counts as a key.
 """
 
 import re
@@ -10,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from strongroom.cluster.features.adopt.moves import Insert, Move
+from strongroom.cluster.features.adopt.moves import Insert, Move, secrets_of
 from strongroom.cluster.features.adopt.project import Tree, environment_of, mapping
 from strongroom.cluster.protocol import read_once
 
@@ -24,14 +25,24 @@ class Rotation(NamedTuple):
     advice: str
 
 
+_ISSUED: Final = (
+    r"S3|AWS|MINIO|STORAGE_SECRET|STRIPE|CAPTCHA|API_?(KEY|SECRET)|ACCESS_?KEY|CLIENT_?SECRET"
+    r"|CONSUMER|OAUTH|OIDC|WEBHOOK|LICEN[CS]E|SMTP|MAILGUN|SENDGRID"
+)
+"""Keys that only log in somewhere."""
+_KEY_ADVICE: Final = (
+    "stored data may depend on it; change it only by the application's own procedure"
+)
 _RULES: Final = (
     (
         read_once.KEY,
         (
-            r"(?!WORDPRESS_|.*(S3|AWS|MINIO|STORAGE_SECRET|STRIPE|CAPTCHA))"
-            r".*(CRYPT|SALT|PEPPER|PASSPHRASE|MASTERKEY|APP_KEY|APP_SECRET|SECRET_KEY)"
+            r"(?!WORDPRESS_\w+_SALT)"
+            r".*(CRYPT|CIPHER|FERNET|KMS|_SSE_|SALT|PEPPER|PASSPHRASE|(RESTIC|KOPIA|BACKUP)_PASS)"
+            r"|(?!WORDPRESS_|.*(S3|AWS|MINIO|STORAGE_SECRET|STRIPE|CAPTCHA))"
+            r".*(MASTER_?KEY|APP_KEY|APP_SECRET|SECRET_KEY)"
         ),
-        "stored data may depend on it; change it only by the application's own procedure",
+        _KEY_ADVICE,
     ),
     (
         read_once.PASSWORD,
@@ -44,14 +55,16 @@ _RULES: Final = (
     ),
     (
         "restart",
-        r".*REQUIREPASS$|MINIO_ROOT_PASSWORD|WORDPRESS_\w+_(SALT|(AUTH|IN|NONCE)_KEY)",
+        r".*REQUIREPASS$|MINIO_ROOT_PASSWORD|WORDPRESS_\w*(_SALT|(AUTH|_IN|NONCE)_KEY)",
         "read at every start; rotate, and restart",
     ),
+    (read_once.KEY, rf"(?!.*({_ISSUED})).*(KEY|SECRET)S?(_[0-9]+)?(_+FILE)?$", _KEY_ADVICE),
     (
         "unknown",
-        r"",
+        rf".*(PASS|PW|TOKEN|AUTH|BEARER|://|{_ISSUED})|_[AP]$",
         "use not known; if it encrypts no data, change it where it is checked, rotate, and restart",
     ),
+    (read_once.KEY, r"", _KEY_ADVICE),
 )
 
 
@@ -73,6 +86,9 @@ def _find_uses(service: Tree, move: Move) -> Iterator[tuple[str, str]]:
     """Yield each secret with the variables, flags and schemes of URLs that say what it is."""
     for key, secrets in move.secrets_by_key().items():
         yield from ((secret, key) for secret in secrets)
+    for variable in move.variables:
+        if variable.source:
+            yield from ((secret, variable.source) for secret in secrets_of([variable.text]))
     for file in move.files:
         for name, value in environment_of(service).items():
             if value == f"{move.directory}/{file.target}":

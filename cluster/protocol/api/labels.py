@@ -26,7 +26,7 @@ class LabelsChanged(Written):
 
 
 class ReadOnceWarning(TypedDict):
-    """Present if a rotated secret has the label `read-once` and no hook."""
+    """Present if a rotated secret has the label `read-once`, except for a password with a hook."""
 
     read_once: NotRequired[str]
     """`password` or `key`."""

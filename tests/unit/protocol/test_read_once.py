@@ -1,0 +1,12 @@
+"""Which rotations warn of the label `read-once`."""
+
+import pytest
+
+from strongroom.cluster.protocol.read_once import add_read_once_warning
+
+
+@pytest.mark.parametrize(("label", "expected"), [("key", {"read_once": "key"}), ("password", {})])
+def test_a_hook_silences_the_warning_only_for_a_password(label, expected):
+    response = {}
+    add_read_once_warning(response, {"read-once": label}, "db")
+    assert response == expected
