@@ -193,6 +193,32 @@ def test_a_rotation_warns_if_the_database_reads_the_value_once(admin, run, tmp_p
     assert "only once" in admin.run(*rotate, "--generate", "password").stderr
 
 
+def test_a_rotation_warns_if_the_value_may_encrypt_data(admin, run, tmp_path):
+    flow = write_project(tmp_path / "flow")
+    (flow / "compose.yaml").write_text(COMPOSE.replace("DB_PASSWORD", "FERNET_KEY"))
+    (flow / ".env").write_text("FERNET_KEY=c4n4ry-key\n")
+    assert "flow-fernet-key: stored data may depend" in run("compose", "adopt", flow, "--apply")[1]
+    rotated = admin.run("secret", "rotate", "flow-fernet-key", "-", stdin=b"by hand")
+    assert (rotated.code, "stored data may depend" in rotated.stderr) == (0, True)
+
+
+def test_an_edit_reaches_the_file_of_a_url_but_no_edit_of_a_value(agent, run, tmp_path):
+    mail = write_project(tmp_path / "mail")
+    apply = ("compose", "adopt", mail, "--apply", "--json")
+    assert run(*apply)[0] == 0
+    (mail / "compose.yaml").write_text(COMPOSE.replace("@db/app", "@db/${DB_NAME}"))
+    (mail / ".env").write_text("DB_PASSWORD=c4n4ry-edited\nDB_NAME=other\n")
+    report = json.loads(run(*apply)[1])
+    assert agent.read("mail-feeds", "DATABASE_URL.value").endswith(b":c4n4ry%2Furl@db/other")
+    assert "restart feeds`" in report["next_steps"][0]
+    again = json.loads(run(*apply)[1])
+    (note,) = again["notes"]
+    assert (again["result"], note.split()[:4]) == (
+        "unchanged",
+        ["mail-db-password", "is", "not", "known"],
+    )
+
+
 @pytest.mark.threat("T-194")
 @pytest.mark.control("T-194", without="cluster/features/adopt/merging.py::require_same_values")
 def test_a_merge_gives_no_service_another_value(admin, agent, run, tmp_path, monkeypatch):

@@ -2,8 +2,11 @@
 
 from typing import Final
 
+from strongroom.cluster.features.adopt.credentials import Findings, Resolved
 from strongroom.cluster.features.adopt.editing import edit_compose_file, edit_variables_file
+from strongroom.cluster.features.adopt.following import align_copies
 from strongroom.cluster.features.adopt.guard import add_guards
+from strongroom.cluster.features.adopt.harmless import find_doubts
 from strongroom.cluster.features.adopt.moves import Adoption, Insert, Move, Variable
 from strongroom.cluster.features.adopt.override import parse_override, render_override
 from strongroom.cluster.features.adopt.project import (
@@ -31,6 +34,15 @@ def _configuration(data: bytes) -> None:
         list(find_embedded(text))
 
 
+def _text_beside(data: bytes) -> None:
+    text = _text(data)
+    project = {"services": {"db": {"environment": {"KEY": text}}}}
+    resolved = Resolved(project, project, {}, frozenset(), "", frozenset(), frozenset())
+    move = _MOVE.with_copy("KEY", [(text[:40], Insert("key"), text[40:80])])
+    align_copies(resolved, move, Findings())
+    find_doubts(resolved, _MOVE.with_copy("KEY", [(text,)]), "KEY")
+
+
 _COMPOSE: Final = (
     b"x-a: &a {KEY: '%b'}\nservices:\n  db:\n    environment: {<<: *a}\n    command: >\n"
     b"      run -p%b\n  web:\n    extends: db\n    environment: [KEY=db]\n" % (CANARY, CANARY)
@@ -53,6 +65,11 @@ TARGETS: Final = (
         words=(b"$$", b"${", b" #", b"\\"),
     ),
     Target("adopt-configuration", _configuration, (_PRINTED,), words=(b"[", b"://", b"password=")),
+    Target(
+        "adopt-text-beside", _text_beside,
+        (b"url: db://me:%b@db/a?b=c\n[login]\npassword = '%b' # d\n" % (CANARY, CANARY),),
+        words=(b"://", b"password: ", b"--auth ", b"moved-to-strongroom"),
+    ),
     Target(
         "adopt-override", lambda data: render_override(parse_override(_text(data))),
         (render_override(Adoption("shop", CANARY.decode(), "owner", moves=(_MOVE,))).encode(),),

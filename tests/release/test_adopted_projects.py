@@ -1,11 +1,11 @@
-"""A compose project that release 0.3.0 adopted, and its user then edited, is repaired."""
+"""A compose project that an earlier release adopted, and its user then edited, is repaired."""
 
 import json
 import subprocess
 
 import pytest
 
-from tests.release.releases import NEW, V3, Site
+from tests.release.releases import NEW, V3, V4, Site
 from tests.support.config_readers import path_with_compose
 from tests.support.running import empty_cluster
 
@@ -202,3 +202,50 @@ def test_a_script_into_which_0_3_0_pasted_a_value_is_renewed_or_named(shop):
     assert shop.start("web") == "--passworda b$x;/@&c"
     (note,) = shop.adopt(NEW)["notes"]
     assert (note.split()[0], "as shell code" in note) == ("edited", True)
+
+
+COPIED = """\
+services:
+  db: {image: postgres, environment: {POSTGRES_PASSWORD: "${DB_PASSWORD}"}}
+  app:
+    image: app
+    command: [SETTINGS]
+    environment:
+      SETTINGS: |
+        login:
+          password: Harbour-Lantern-71
+        database:
+          password: ${DB_PASSWORD}
+        door: swordfish
+        theme: evening
+  api: {image: app, environment: {API_KEY: invalid, API_ALLOW_FROM: invalid}}
+"""
+
+
+def test_text_that_0_4_0_copied_is_found_and_taken_out(shop):
+    (shop.directory / "compose.yaml").write_text(COPIED)
+    (shop.directory / ".env").write_text("DB_PASSWORD=of-the-database\n")
+    moved = [row["secrets"] for row in shop.adopt(V4, "--apply")["moved"]]
+    (shop.directory / ".env").write_text('DB_PASSWORD=""\n')
+    settings = shop.start("app")
+    assert "Harbour" in shop.files()["compose.override.yaml"]
+
+    applied = shop.adopt(NEW, "--apply")
+    notes = "\n".join(applied["notes"])
+    assert "copied the value of shop-settings-password into compose.override.yaml" in notes
+    assert "copy of text in line 5, 6 of SETTINGS" in notes
+    assert "api (API_ALLOW_FROM) shares shop-api-key" in notes
+    assert "api: without the override" not in notes
+    shop.ok(NEW.program("strongroom"), *notes.partition("`strongroom ")[2].split("`")[0].split())
+    moved[2].insert(0, "shop-settings-password")
+    assert ([row["secrets"] for row in applied["moved"]], shop.start("app")) == (moved, settings)
+
+    shop.edit("compose.yaml", "swordfish", "${DOOR_PASSWORD}")
+    shop.edit(".env", "\n", "\nDOOR_PASSWORD=swordfish\n")
+    shop.adopt(NEW, "--apply", "--harmless", "app.SETTINGS")
+    copies = shop.files()["compose.override.yaml"].encode()
+    copies += shop.agent.read("shop-app", "with-secrets")
+    assert (b"Harbour" in copies, b"swordfish" in copies) == (False, False)
+    again = shop.adopt(NEW, "--apply")
+    assert (again["result"], shop.start("app")) == ("unchanged", settings)
+    assert not any(note.startswith("app") for note in again["notes"])

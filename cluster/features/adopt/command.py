@@ -16,6 +16,7 @@ from strongroom.cluster.features.adopt.compose import await_files
 from strongroom.cluster.features.adopt.credentials import Resolved, resolve_project
 from strongroom.cluster.features.adopt.engine import inspect_image, list_containers
 from strongroom.cluster.features.adopt.guard import GUARD_VOLUME
+from strongroom.cluster.features.adopt.harmless import list_doubtful_copies
 from strongroom.cluster.features.adopt.merging import (
     find_merges,
     merge_secrets,
@@ -27,7 +28,12 @@ from strongroom.cluster.features.adopt.moves import (
     Corrections,
     Move,
 )
-from strongroom.cluster.features.adopt.originals import Original, find_hidden_edits, find_originals
+from strongroom.cluster.features.adopt.originals import (
+    Original,
+    find_assembled,
+    find_hidden_edits,
+    find_originals,
+)
 from strongroom.cluster.features.adopt.override import parse_override, render_override, set_record
 from strongroom.cluster.features.adopt.places import Place, find_places
 from strongroom.cluster.features.adopt.planning import Left, Plan, check_result, make_plan
@@ -38,6 +44,7 @@ from strongroom.cluster.features.adopt.project import (
     mapping,
     services_of,
 )
+from strongroom.cluster.features.adopt.readers import find_readers, list_reader_lines
 from strongroom.cluster.features.adopt.removal import (
     Removal,
     carry_out,
@@ -48,9 +55,11 @@ from strongroom.cluster.features.adopt.renewal import plan_renewal
 from strongroom.cluster.features.adopt.repair import plan_repair
 from strongroom.cluster.features.adopt.report import (
     Report,
+    list_chance_sharing,
     list_change_steps,
     list_equal_secrets,
     list_exec_notes,
+    list_leaks,
     list_notes,
     list_rows,
     print_report,
@@ -91,7 +100,8 @@ def _check_flags(args: Namespace) -> None:
     has_key = args.unlock_key_file is not None or args.recovery_key_file is not None
     if not args.remove_originals and (args.backup or has_key or args.application_works):
         raise InvalidRequest("--backup, its key and --application-works go with --remove-originals")
-    if args.remove_originals and (args.include or args.exclude or args.secret_name or args.prefix):
+    corrections = (args.include, args.exclude, args.harmless, args.secret_name, args.prefix)
+    if args.remove_originals and any(corrections):
         raise InvalidRequest("corrections go with the plan and --apply; leave them out here")
     if args.remove_originals and args.restart_on_change:
         raise InvalidRequest(
@@ -112,11 +122,18 @@ class _Run:
         self._connection = self._connect()
         self._before = self._read_adoption() if exists else self._begin_adoption()
         self._refuse_stray_guards()
-        self._repair = plan_repair(project, resolved, self._before, self._override, inspect_image)
+        self._repair = plan_repair(
+            project, resolved, self._before, self._override, inspect_image, args.harmless
+        )
         self._is_edited = exists and self._override != render_override(self._before)
         corrections = self._correct(self._before.corrections)
         self._renewal = renewal = plan_renewal(
-            project, resolved, self._repair.adoption, self._repair.override, inspect_image
+            project,
+            resolved,
+            self._repair.adoption,
+            self._repair.override,
+            inspect_image,
+            args.harmless,
         )
         restarting = self._add_restarts(renewal.adoption)
         renewal.override = patch_restarts(renewal.override, renewal.adoption, restarting)
@@ -126,13 +143,16 @@ class _Run:
         """What earlier runs moved, after the repair, the renewal and the merges."""
         self._has_updates = bool(self._repair.findings) or self._updated != self._before
         corrected = replace(self._updated, corrections=corrections)
-        self._plan = make_plan(resolved, corrected, inspect_image)
+        self._plan = make_plan(
+            resolved, corrected, inspect_image, args.harmless, is_edited=self._is_edited
+        )
         if self._has_updates and self._is_edited:
             self._plan = self._plan_without_new()  # their refusal must not hold up the updates
         self._plan.adoption = self._add_restarts(self._plan.adoption)
         self._notes += list_restart_notes(self._before, self._plan.adoption)
         self._plan.merges = merges
-        self._plan.repaired = self._repair.wrapped
+        self._plan.repaired = [*self._repair.wrapped, *renewal.rewritten]
+        self._notes += list_leaks(self._before.moves, self._plan.leaked, project.override.name)
         self._originals = {
             move.service: find_originals(resolved, move) for move in self._plan.adoption.moves
         }
@@ -199,6 +219,8 @@ class _Run:
         removal = plan_removal(self._project, self._resolved, proven)
         if not any(removal):
             return self._report("unchanged", [], [])
+        for line in list_reader_lines(find_readers(self._project, self._resolved, proven)):
+            warn(line)
         self._confirm()
         overrides = [self._override]
         if proven != list(self._before.moves):
@@ -216,7 +238,8 @@ class _Run:
 
     def warn_of_findings(self) -> None:
         """Say which credentials to change, in a run that prints no notes."""
-        for finding in self._repair.findings:
+        copies = list_doubtful_copies(self._resolved, self._before.moves, self._args.harmless)
+        for finding in (*self._repair.findings, *copies):
             warn(finding)
 
     def _add_restarts(self, adoption: Adoption) -> Adoption:
@@ -326,6 +349,7 @@ class _Run:
         for flag, given in (
             ("include", args.include),
             ("exclude", args.exclude),
+            ("harmless", args.harmless),
             ("secret-name", names),
         ):
             # By position: a mistyped command line may have a value in place of a name.
@@ -358,8 +382,13 @@ class _Run:
             self._connection, self._plan, dict(self._args.label), self._list_rotations()
         )
         objects.check()
+        originals = [original for found in self._originals.values() for original in found]
+        self._notes += [
+            f"{name} is not known to have the value that your files have now, and the services get "
+            "the secret's; to change that, see docs/how-to/adopt.md#change-a-credential"
+            for name in objects.find_changed(originals)
+        ]
         if merges := self._plan.merges:
-            originals = [original for found in self._originals.values() for original in found]
             require_same_values(self._connection, self._before, merges, originals)
             self._notes += [f"{old}: --apply merges it into {new}" for old, new in merges.items()]
         return objects
@@ -427,6 +456,9 @@ class _Run:
             *([] if self._project.reads_override else [self._how_to_use_override()]),
             f"run `{self._up}`, and try the application",
         ]
+        if services := " ".join(dict.fromkeys(self._renewal.rewritten)):
+            # Compose sees no change, so `up` does not recreate them.
+            start.insert(-1, f"run `{self._project.command_line()} restart {services}`")
         if not any(plan_removal(self._project, self._resolved, self._plan.adoption.moves)):
             return start if self._plan.new or self._has_updates else []
         context = f" --context {self._args.context}" if self._args.context else ""
@@ -460,6 +492,12 @@ class _Run:
                     f"{move.service} ({', '.join(edited)}): changed since the move, but the copy "
                     f"in {project.override.name} is what runs; see that it has the change too"
                 )
+            if assembled := find_assembled(self._resolved, move):
+                yield (
+                    f"{move.service} ({', '.join(assembled)}): stored whole, but made of several "
+                    "parts; their edits have no effect, and you must remove them from your files"
+                )
+        yield from list_doubtful_copies(self._resolved, moves)
         for path in map(project.display_path, find_mounted_files(project, self._resolved, moves)):
             if any(place.where == path for place in on_disk):
                 yield (
@@ -480,6 +518,7 @@ class _Run:
         notes = list(list_notes(resolved, moves, originals)) if plan.new else []
         notes += list_exec_notes(moves, self._project.command_line()) if plan.new else ()
         notes += list_equal_secrets(moves, originals)
+        notes += list_chance_sharing(resolved, self._before.moves, originals)
         notes += [*self._repair.findings, *self._repair.obstacles, *self._notes, *plan.warnings()]
         report = Report(
             project=self._name,
@@ -494,6 +533,7 @@ class _Run:
             on_disk=on_disk,
             next_steps=steps,
             rotations=self._list_rotations(),
+            scripts=find_readers(self._project, resolved, moves),
         )
         print_report(report, as_json=self._args.format == "json", quiet=self._args.quiet)
         if self._args.quiet:

@@ -2,8 +2,9 @@
 
 import json
 import re
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 from urllib.parse import quote, unquote
@@ -29,6 +30,7 @@ from strongroom.cluster.features.imports.patterns import (
     find_embedded,
     is_credential_name,
     is_credential_value,
+    looks_secret,
 )
 from strongroom.cluster.protocol.errors import InvalidRequest
 
@@ -37,6 +39,19 @@ _DISTINCT_LENGTH: Final = 6
 """A shorter value appears by chance in other text."""
 _OWN_WORDS: Final = "/run/secrets strongroom password export"
 _NAMING: Final = re.compile(r"(?i)(user|username|name|db|database|host|hostname|type|engine)$")
+_STAND_IN: Final = re.compile(
+    r"(?i)<.*>|x+|\*+|(?:please|my|super|top|an?)?[_ -]?(?:(?:change|replace|your|insert)[a-z_ -]*"
+    r"|invalid|example|secret|password|default|dummy|placeholder|todo|unset|not[_ -]?set|unused"
+    r"|undefined|disabled|empty|sample|test(?:ing)?)[123!]*"
+)
+_DEFAULT: Final = re.compile(r"\$\{(\w+):?-([^${}]+)\}")
+_ASSIGNMENT: Final = re.compile(
+    r"""(?<![\w.-])(?P<name>[\w.-]++)["']?[ \t]*[:=][ \t]*(?:"([^"\\\n\0]+)"|'([^'\n\0]+)'(?!'))
+      | ^[ \t-]*+(?P<line>[\w.-]++)[ \t]*(?::[ \t]|=)[ \t]*+
+        (?![|>&*!{\[])([^\n\0"'\#;]*[^\s\0"'\#;])(?=[ \t\r]*$|[ \t]+\#)""",
+    re.MULTILINE | re.VERBOSE,
+)
+"""A value of YAML, JSON or an ini file: in quotes, or up to the end of its line."""
 _WHOLE_REFERENCE: Final = re.compile(r"\$(\w+)|\$\{(\w+)(?::?[-?][^}]*)?\}")
 
 
@@ -55,10 +70,33 @@ class Resolved:
     """The names of services, images, users and the like, in one text."""
     guarded: frozenset[str]
     """The services that have a guard."""
+    shared_defaults: frozenset[str]
+    """The defaults, as in `${NAME:-default}`, that several variables have."""
 
     def needle(self, value: str) -> Needle:
         """Return the search for a value."""
         return Needle(value, len(value) < _DISTINCT_LENGTH or value in self.names)
+
+    def is_stand_in(self, value: str) -> bool:
+        """Return whether a value is a placeholder such as `changeme`."""
+        is_default = value in self.shared_defaults and not looks_secret("", value)
+        return is_default or bool(_STAND_IN.fullmatch(value))
+
+    def narrow_needle(self, value: str) -> Needle:
+        """Return the search that also finds a placeholder only where a password stands."""
+        return Needle(value, self.needle(value).is_word or self.is_stand_in(value))
+
+    def is_assembled(self, service: str, name: str) -> bool:
+        """Return whether compose puts a variable together from several parts."""
+        written = environment_of(mapping(self.written, "services", service)).get(name) or ""
+        return bool(referenced_names(written)) and not _WHOLE_REFERENCE.fullmatch(written)
+
+    def inserted_names(self, service: str, key: str) -> list[str]:
+        """Return the variables that compose inserts into a variable or one of `WORD_FIELDS`."""
+        written = mapping(self.written, "services", service)
+        return referenced_names(
+            (written if key in WORD_FIELDS else environment_of(written)).get(key)
+        )
 
 
 def resolve_project(project: Project) -> Resolved:
@@ -85,7 +123,12 @@ def resolve_project(project: Project) -> Resolved:
     for path, text in walk_texts(configuration):
         is_name = path[-1] in {"image", "source", "target"} or _NAMING.search(path[-1])
         names += [*path, text] if is_name else path
-    return Resolved(configuration, written, inputs, refilled, "\n".join(names), find_guarded(whole))
+    defaults = {pair for _, text in walk_texts(written) for pair in _DEFAULT.findall(text)}
+    counts = Counter(default for _, default in defaults)
+    shared = frozenset(default for default, count in counts.items() if count > 1)
+    return Resolved(
+        configuration, written, inputs, refilled, "\n".join(names), find_guarded(whole), shared
+    )
 
 
 @dataclass(slots=True, repr=False)
@@ -101,6 +144,10 @@ class Credential:
     url: bool = False
     is_repetition: bool = False
     """Whether it was found by the value of another credential."""
+    is_beside: bool = False
+    """Whether it was found only because its variable is moved for another value."""
+    recorded: str | None = None
+    """In a text that an earlier run moved: its secret there, or "" if it is new."""
     secret: str = ""
 
 
@@ -117,17 +164,48 @@ class Findings:
     files: list[tuple[Tree, Credential]] = field(default_factory=list)
     unmovable: dict[str, str] = field(default_factory=dict)
     """The reason for each entry of `secrets:` that has no value to store."""
+    added: list[Credential] = field(default_factory=list)
+    """Those that are new in the texts that an earlier run moved."""
 
     def credentials(self) -> list[Credential]:
         """Return all occurrences."""
         texts = [*self.variables.values(), *(one for words in self.words.values() for one in words)]
         found = [piece for text in texts for piece in text if isinstance(piece, Credential)]
-        return found + [credential for _, credential in self.files]
+        return found + [credential for _, credential in self.files] + self.added
 
 
-def text_of(pieces: Pieces) -> Text:
+def text_of(pieces: Sequence[str | Insert | Credential]) -> Text:
     """Return the pieces with the names of secrets in place of values."""
-    return tuple(one if isinstance(one, str) else Insert(one.secret, one.url) for one in pieces)
+    return tuple(
+        Insert(one.secret, one.url) if isinstance(one, Credential) else one for one in pieces
+    )
+
+
+def split_assignments(service: str, key: str, pieces: Pieces) -> Pieces:
+    """Return a variable's pieces with the further credentials of a configuration in it."""
+    text, spans = "", []
+    for piece in pieces:
+        if isinstance(piece, Credential):
+            spans.append((len(text), len(text) + 1, piece))
+        text += piece if isinstance(piece, str) else "\0"
+    for found in _ASSIGNMENT.finditer(text):
+        name, group = found["name"] or found["line"], found.lastindex or 0
+        value = found[group]
+        is_reference = re.search(r"\$[{(]|\{\{|%\(", value)
+        if is_credential_name(name) and is_credential_value(value) and not is_reference:
+            credential = Credential(service, key, f"{key}-{name}", value, is_beside=True)
+            spans.append((*found.span(group), credential))
+    return _cut(text, spans)
+
+
+def _cut(text: str, spans: Iterable[tuple[int, int, Credential]]) -> Pieces:
+    pieces: Pieces = []
+    at = 0
+    for start, end, credential in sorted(spans, key=lambda span: (span[0], -span[1])):
+        if start >= at:
+            pieces += [text[at:start], credential]
+            at = end
+    return [piece for piece in (*pieces, text[at:]) if piece != ""]
 
 
 def selects(selectors: Sequence[str], service: str, *names: str) -> bool:
@@ -138,15 +216,17 @@ def selects(selectors: Sequence[str], service: str, *names: str) -> bool:
 def find_credentials(resolved: Resolved, corrections: Corrections) -> dict[str, Findings]:
     """Return the credentials of each service; `naming` gives them their secrets."""
     services = services_of(resolved.configuration)
-    known = {
-        value: name
-        for name, value in resolved.inputs.items()
-        if is_credential_name(name) and is_credential_value(value)
-    }
     first = [_Search(resolved, corrections, name, {}).run() for name in services]
     # The second pass also finds where the values of the first are repeated.
-    repeated = {one.value: one.stem for found in first for one in found.credentials()} | known
-    return {name: _Search(resolved, corrections, name, repeated).run() for name in services}
+    known = defaultdict(list)
+    for found in first:
+        for credential in found.credentials():
+            if not credential.is_beside:  # the second pass may find that it is a repetition
+                known[credential.value].append(credential.stem)
+    for name, value in resolved.inputs.items():
+        if is_credential_name(name) and is_credential_value(value):
+            known[value].append(name)
+    return {name: _Search(resolved, corrections, name, known).run() for name in services}
 
 
 def read_compose_secret(resolved: Resolved, key: str) -> str:
@@ -170,10 +250,14 @@ def read_compose_secret(resolved: Resolved, key: str) -> str:
 
 
 class _Search:
-    """Searches one service. `known`: the stem of each value whose repetitions count."""
+    """Searches one service. `known`: the stems of each value whose repetitions count."""
 
     def __init__(
-        self, resolved: Resolved, corrections: Corrections, name: str, known: Mapping[str, str]
+        self,
+        resolved: Resolved,
+        corrections: Corrections,
+        name: str,
+        known: Mapping[str, Sequence[str]],
     ) -> None:
         self._resolved, self._corrections, self._name = resolved, corrections, name
         self._known = known
@@ -213,26 +297,16 @@ class _Search:
             self._found.variables[name] = [Credential(self._name, name, source or name, value)]
             self._found.sources[name] = source
         elif (pieces := self._split(name, value, "")) != [value]:
-            self._found.variables[name] = pieces
+            self._found.variables[name] = split_assignments(self._name, name, pieces)
 
     def _split(self, key: str, text: str, before: str) -> Pieces:
-        pieces: Pieces = []
-        at = 0
-        for start, end, credential in sorted(
-            self._find_spans(key, text, before), key=lambda span: (span[0], -span[1])
-        ):
-            if start >= at:
-                pieces += [text[at:start], credential]
-                at = end
-        return [piece for piece in (*pieces, text[at:]) if piece != ""]
+        return _cut(text, self._find_spans(key, text, before))
 
     def _find_spans(
         self, key: str, text: str, before: str
     ) -> Iterator[tuple[int, int, Credential]]:
-        written = (
-            self._written.get(key) if key in WORD_FIELDS else environment_of(self._written).get(key)
-        )
-        inserted = {self._resolved.inputs.get(name): name for name in referenced_names(written)}
+        names = self._resolved.inserted_names(self._name, key)
+        inserted = {self._resolved.inputs.get(name): name for name in names}
         embedded = list(find_embedded(text))
         is_flag = before.startswith("--") and "=" not in before and is_credential_name(before)
         if is_flag and is_credential_value(text) and not text.startswith("-"):
@@ -247,10 +321,26 @@ class _Search:
             url = in_url and quote(value if is_input else unquote(value), safe="") == value
             value = unquote(value) if url else value
             is_repetition = key == "healthcheck" and value in self._known
-            stem = self._known[value] if is_repetition else stem
+            stem = self._known[value][-1] if is_repetition else stem
             yield start, end, Credential(self._name, key, stem, value, url, is_repetition)
-        for value, stem in self._known.items():
-            for start, end in self._resolved.needle(value).find(text, before):
-                if text[start:end] in {value, quote(value, safe="", errors="surrogateescape")}:
-                    url = text[start:end] != value
-                    yield start, end, Credential(self._name, key, stem, value, url, True)
+        for value in self._known:
+            yield from self._find_repetitions(key, text, before, value)
+
+    def _find_repetitions(
+        self, key: str, text: str, before: str, value: str
+    ) -> Iterator[tuple[int, int, Credential]]:
+        needle, stems = self._resolved.needle(value), self._known[value]
+        found = Credential(self._name, key, stems[-1], value, is_repetition=True)
+        if not needle.is_word and needle.is_in(text) and self._resolved.is_stand_in(value):
+            # An equal placeholder shows no connection; a shared variable does.
+            names = [*self._resolved.inserted_names(self._name, key), key]
+            if shared := [name for name in names if name in stems]:
+                found = replace(found, stem=shared[0], is_repetition=False)
+            else:
+                needle = self._resolved.narrow_needle(value)
+                if key not in WORD_FIELDS:
+                    found = replace(found, stem=key, is_repetition=False)
+                    before = key if text == value else ""
+        for start, end in needle.find(text, before):
+            if text[start:end] in {value, quote(value, safe="", errors="surrogateescape")}:
+                yield start, end, replace(found, url=text[start:end] != value)

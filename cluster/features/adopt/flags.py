@@ -90,6 +90,12 @@ def _add_corrections(verb: Parser) -> None:
         help="do not move this variable, entry of `secrets:` or whole service; repeatable",
     )
     verb.add_repeatable(
+        "--harmless",
+        metavar="[SERVICE.]NAME",
+        help="confirm that the other text of this variable, command, entrypoint or healthcheck "
+        "has no secret, so that it may be copied into the override; repeatable",
+    )
+    verb.add_repeatable(
         "--secret-name",
         type=_assignment,
         metavar="[SERVICE.]NAME=SECRET",

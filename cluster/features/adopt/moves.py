@@ -8,6 +8,7 @@ from typing import Final
 from urllib.parse import quote, unquote
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from strongroom.cluster.protocol.lockouts import EXEC_FILE, SHELL_FILE
 
@@ -87,6 +88,10 @@ class Move(Struct, frozen=True, omit_defaults=True):
     """Whether a script of `sh -c` has variables; release 0.3.0 pasted the values into it."""
     restarts: bool = False
     """Whether its volume has `RESTART_OPTION`."""
+    harmless: tuple[str, ...] = ()
+    """The variables and fields whose copied text the user has declared harmless."""
+    order: tuple[tuple[str, bool], ...] = ()
+    """File and form of the first `inserts`, where later secrets stand before them in the texts."""
 
     @property
     def volume(self) -> str:
@@ -101,12 +106,39 @@ class Move(Struct, frozen=True, omit_defaults=True):
         """Return each form of each secret in the variables and words once."""
         words = (word for field in WORD_FIELDS for word in self.words(field))
         texts = (*(variable.text for variable in self.variables), *words)
-        return list(dict.fromkeys(insert for text in texts for insert in inserts_of(text)))
+        found = dict.fromkeys(insert for text in texts for insert in inserts_of(text))
+        places = {form: place for place, form in enumerate(self.order)}
+        return sorted(found, key=lambda insert: places.get((insert.file, insert.url), len(places)))
+
+    def numbered_after(self, earlier: "Move") -> "Move":
+        """Return the move in which the earlier secrets keep their `shell_name`.
+
+        A container has the earlier wrapper until `up`, but gets the new `SHELL_FILE` at once.
+        """
+        inserts = earlier.inserts()
+        if self.inserts()[: len(inserts)] == inserts:
+            return self
+        return replace(self, order=tuple((insert.file, insert.url) for insert in inserts))
 
     def texts_by_key(self) -> dict[str, tuple[Text, ...]]:
         """Return the text of each variable, and the words of each field that has a secret."""
         words = {key: self.words(key) for key in WORD_FIELDS if has_secret(self.words(key))}
         return {variable.name: (variable.text,) for variable in self.variables} | words
+
+    def copies(self) -> dict[str, tuple[Text, ...]]:
+        """Return the text of each variable, and the words of each field that is copied."""
+        words = {key: self.words(key) for key in WORD_FIELDS if getattr(self, key) is not None}
+        return {variable.name: (variable.text,) for variable in self.variables} | words
+
+    def with_copy(self, key: str, words: Sequence[Text]) -> "Move":
+        """Return the move with another of `copies`."""
+        if key in WORD_FIELDS:
+            return replace(self, **{key: tuple(words)})
+        variables = (
+            replace(variable, text=words[0]) if variable.name == key else variable
+            for variable in self.variables
+        )
+        return replace(self, variables=tuple(variables))
 
     def secrets_by_key(self) -> dict[str, tuple[str, ...]]:
         """Return the secrets of each variable, field and entry of `secrets:`."""

@@ -45,6 +45,7 @@ def name_secrets(configuration: Tree, credentials: Sequence[Credential], before:
         first_name = chosen.get(find_selector(chosen, first.service, first.key, first.stem), name)
         for credential in group:
             selector = find_selector(chosen, credential.service, credential.key, credential.stem)
+            selector = "" if credential.is_beside else selector
             # A name for one service's variable separates it from the same variable of others.
             is_peer = _identity(credential) == _identity(first) and not credential.is_repetition
             credential.secret = chosen.get(selector, name if is_peer else first_name)
@@ -81,8 +82,12 @@ def _group(configuration: Tree, credentials: Sequence[Credential]) -> list[list[
 
 def _recorded_names(group: Sequence[Credential], before: Adoption) -> list[str]:
     moved = {move.service: move.secrets_by_key() for move in before.moves}
-    found = (moved.get(credential.service, {}).get(credential.key, ()) for credential in group)
-    return [secrets[0] for secrets in found if len(secrets) == 1]
+    found = (
+        moved.get(one.service, {}).get(one.key, ()) if one.recorded is None else (one.recorded,)
+        for one in group
+        if one.recorded is not None or not one.is_beside
+    )
+    return [secrets[0] for secrets in found if len(secrets) == 1 and secrets[0]]
 
 
 def _choose_name(
@@ -100,7 +105,10 @@ def _choose_name(
     prefix = before.corrections.prefix or before.project
     parts = (prefix, "" if is_unique else group[0].service, group[0].stem)
     names = (object_name(*parts, str(number) if number > 1 else "") for number in count(1))
-    return next(name for name in names if values.get(name, value) == value)
+    # The original of a secret in the same text may be gone, so that `values` lacks its name.
+    moves = [move for move in before.moves if move.service == group[0].service]
+    taken = moves[0].secrets_by_key().get(group[0].key, ()) if group[0].recorded == "" else ()
+    return next(name for name in names if values.get(name, value) == value and name not in taken)
 
 
 def _describe_collision(one: Credential, credentials: Sequence[Credential]) -> str:

@@ -41,7 +41,11 @@ def find_removed(resolved: Resolved, move: Move, present: Findings) -> list[str]
     for key, text, now in texts:
         secrets = [insert.secret for insert in inserts_of(text)]
         values = extract(text, now) or {}
-        if keys.count(key) < len(secrets) or {"", PLACEHOLDER}.intersection(values.values()):
+        # Earlier releases moved placeholders that no longer count as credentials.
+        found = keys.count(key) + sum(
+            resolved.is_stand_in(values.get(secret, "")) for secret in secrets
+        )
+        if found < len(secrets) or {"", PLACEHOLDER}.intersection(values.values()):
             removed.update(secrets)
     return sorted(removed)
 
@@ -64,6 +68,13 @@ def find_hidden_edits(resolved: Resolved, move: Move) -> list[str]:
         and (words := words_of(service, key))
         and not _are_same_words(move.words(key), words)
     ]
+
+
+def find_assembled(resolved: Resolved, move: Move) -> list[str]:
+    """Return the variables that are one secret, while the project's files have them in parts."""
+    environment = environment_of(mapping(resolved.configuration, "services", move.service))
+    whole = (one.name for one in move.variables if len(one.text) == 1 and environment.get(one.name))
+    return [name for name in whole if resolved.is_assembled(move.service, name)]
 
 
 def _are_same_words(copy: Sequence[Text], words: Sequence[str]) -> bool:

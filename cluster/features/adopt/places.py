@@ -2,7 +2,7 @@
 
 import os
 import stat
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -44,7 +44,7 @@ def find_places(
 ) -> list[Place]:
     """Return the places of the values, which are given by service."""
     originals = {one for found in values.values() for one in found}
-    needles = [(one.secret, resolved.needle(one.value.strip())) for one in originals]
+    needles = [(one.secret, resolved.narrow_needle(one.value.strip())) for one in originals]
     if not needles:
         return []
     places = [*_search_files(project, resolved, needles), *_search_engine(resolved, needles)]
@@ -85,8 +85,22 @@ def _search_files(project: Project, resolved: Resolved, needles: Needles) -> Ite
     for key in mapping(resolved.configuration, "secrets"):
         if path := secret_file_of(resolved.configuration, key):
             kinds[path] = "secret file"
+    # In the project's own files, a placeholder counts wherever removal would take it out.
+    wide = [(secret, resolved.needle(needle.value)) for secret, needle in needles]
+    for found in read_files(project, kinds):
+        if isinstance(found, Place):
+            yield found
+            continue
+        path, text = found
+        secrets, lines = _search_text(text, wide if path in kinds else needles)
+        if secrets:
+            yield Place(kinds.get(path, "other file"), project.display_path(path), secrets, lines)
+
+
+def read_files(project: Project, first: Collection[Path]) -> Iterator[tuple[Path, str] | Place]:
+    """Yield `first` and the project's other files with their text, and what was not read."""
     skipped = 0
-    for count, path in enumerate(_walk(kinds, project)):
+    for count, path in enumerate(_walk(first, project)):
         if count >= _FILES_LIMIT:
             yield Place("not searched", f"files after the first {_FILES_LIMIT:,}")
             break
@@ -99,14 +113,12 @@ def _search_files(project: Project, resolved: Resolved, needles: Needles) -> Ite
             skipped += not isinstance(error, FileNotFoundError)
             continue
         skipped += len(content) > _FILE_LIMIT
-        secrets, lines = _search_text(content.decode(errors="surrogateescape"), needles)
-        if secrets:
-            yield Place(kinds.get(path, "other file"), project.display_path(path), secrets, lines)
+        yield path, content.decode(errors="surrogateescape")
     if skipped:
         yield Place("not searched", f"{skipped} unreadable or large files, beyond their first MiB")
 
 
-def _walk(first: Mapping[Path, str], project: Project) -> Iterator[Path]:
+def _walk(first: Collection[Path], project: Project) -> Iterator[Path]:
     """Yield the project's own files, then all others, those near the top first."""
     yield from first
     directories = [project.directory]

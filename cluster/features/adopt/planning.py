@@ -19,6 +19,8 @@ from strongroom.cluster.features.adopt.credentials import (
     text_of,
 )
 from strongroom.cluster.features.adopt.engine import Image
+from strongroom.cluster.features.adopt.following import Aligned, align_copies, is_copied, list_added
+from strongroom.cluster.features.adopt.harmless import accept_copies
 from strongroom.cluster.features.adopt.images import find_convention
 from strongroom.cluster.features.adopt.moves import (
     WORD_FIELDS,
@@ -52,6 +54,10 @@ _USUAL_DIRECTORY: Final = "/run/secrets"
 _OTHER_DIRECTORY: Final = "/run/strongroom"
 _SHELL_NAME: Final = re.compile(r"[A-Za-z_]\w*", re.ASCII)
 _REPLACED: Final = frozenset({"environment", "secrets", "volumes", *WORD_FIELDS})
+_EDITED: Final = (
+    "it has a further credential, but the override was edited; move your changes to the compose "
+    "file, and run this command again"
+)
 
 
 class Left(NamedTuple):
@@ -74,6 +80,8 @@ class Plan:
     """The services whose files change without a new credential."""
     merges: Mapping[str, str] = field(default_factory=dict)
     """The secret that replaces each merged one."""
+    leaked: list[Credential] = field(default_factory=list)
+    """Those of `new` whose values an earlier run copied into the override."""
 
     def warnings(self) -> list[str]:
         """Return where a shell interprets a value, or did so before the move."""
@@ -89,19 +97,38 @@ class Plan:
         ]
 
 
-def make_plan(resolved: Resolved, before: Adoption, inspect: Callable[[str], Image | None]) -> Plan:
-    """Return `before` with every further credential that can be moved."""
+def make_plan(
+    resolved: Resolved,
+    before: Adoption,
+    inspect: Callable[[str], Image | None],
+    harmless: Sequence[str] = (),
+    *,
+    is_edited: bool = False,
+) -> Plan:
+    """Return `before` with every further credential that can be moved.
+
+    `harmless`: the selectors of `--harmless`. `is_edited`: the override's texts must stay.
+    """
     plan = Plan(before)
     moves = {move.service: move for move in before.moves}
     findings = find_credentials(resolved, before.corrections)
+    edits = {name: align_copies(resolved, move, findings[name]) for name, move in moves.items()}
     credentials = [credential for found in findings.values() for credential in found.credentials()]
     name_secrets(resolved.configuration, credentials, before)
     for name, found in findings.items():
-        if name in moves:
-            _forget_moved(found, moves[name])
+        earlier, extended = moves.get(name), dict(moves)
+        if earlier is not None:
+            _forget_moved(found, earlier)
+            further = {key: words for key, words in edits[name].items() if list_added(words)}
+            if is_edited and further:
+                plan.left.append(Left(name, tuple(further), _EDITED))
+            else:
+                extended[name] = _add_to_copies(earlier, further, found)
         planner = _ServicePlanner(resolved, name, found, inspect)
         try:
-            move = planner.plan(moves, before)
+            move = planner.plan(extended, before)
+            if found.credentials():
+                move = accept_copies(resolved, earlier, move, harmless)
         except InvalidRequest as error:
             if found.credentials():
                 keys = tuple(dict.fromkeys(one.key for one in found.credentials()))
@@ -109,8 +136,9 @@ def make_plan(resolved: Resolved, before: Adoption, inspect: Callable[[str], Ima
                 plan.unmoved += found.credentials()
         else:
             if found.credentials():
-                moves[name] = move
+                moves[name] = move.numbered_after(earlier) if earlier else move
                 plan.new += found.credentials()
+                plan.leaked += [one for one in found.added if is_copied(resolved, earlier, one)]
         plan.unmoved += planner.unmoved
         plan.left += [Left(name, (key,), reason) for key, reason in found.unmovable.items()]
     plan.adoption = replace(before, moves=tuple(moves[name] for name in sorted(moves)))
@@ -123,6 +151,7 @@ def wrap_variables(
     move: Move,
     variables: Sequence[Variable],
     inspect: Callable[[str], Image | None],
+    harmless: Sequence[str],
 ) -> Move:
     """Return the move with a wrapper in place of these file settings. Raises InvalidRequest."""
     for credential in find_credentials(resolved, Corrections())[move.service].credentials():
@@ -134,7 +163,8 @@ def wrap_variables(
         for variable in move.variables
     )
     planner = _ServicePlanner(resolved, move.service, Findings(), inspect)
-    return planner.wrap_healthcheck(planner.wrap(replace(move, variables=exported)))
+    wrapped = planner.wrap_healthcheck(planner.wrap(replace(move, variables=exported)))
+    return accept_copies(resolved, move, wrapped, harmless)
 
 
 def _find_emptied(resolved: Resolved, moves: Mapping[str, Move]) -> Iterator[Left]:
@@ -149,6 +179,14 @@ def _find_emptied(resolved: Resolved, moves: Mapping[str, Move]) -> Iterator[Lef
             if is_gone and variable not in moved:
                 reason = "it gets no real value, since the original is removed; set it up by hand"
                 yield Left(name, (variable,), reason)
+
+
+def _add_to_copies(move: Move, edits: Mapping[str, Aligned], found: Findings) -> Move:
+    """Return the move with these texts, and add their further credentials to `found`."""
+    for key, words in edits.items():
+        found.added += list_added(words)
+        move = move.with_copy(key, [*map(text_of, words)])
+    return move
 
 
 def _forget_moved(found: Findings, move: Move) -> None:

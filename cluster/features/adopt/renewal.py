@@ -1,19 +1,26 @@
 """Renews a wrapper's copies of the entrypoint, command and healthcheck after an image update.
 
 The record has the old copy, the image the new one, and the override may have the user's edit of the
-old one. Where both have changed the same words, the user's stay. Edited variables (`exports`) and
-unprotected scripts (`scripts`) are renewed in the same way.
+old one. Where both have changed the same words, the user's stay. Edits of the compose file
+(`following`), of the wrapper (`exports`) and unprotected scripts (`scripts`) are renewed likewise.
 """
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from strongroom.cluster.features.adopt.credentials import Resolved
+from strongroom.cluster.features.adopt.credentials import (
+    Findings,
+    Resolved,
+    find_credentials,
+    text_of,
+)
 from strongroom.cluster.features.adopt.engine import Image
 from strongroom.cluster.features.adopt.exports import follow_edits, read_export
+from strongroom.cluster.features.adopt.following import align_copies, list_added
+from strongroom.cluster.features.adopt.harmless import accept_copies
 from strongroom.cluster.features.adopt.moves import (
     WORD_FIELDS,
     Adoption,
@@ -40,6 +47,8 @@ class Renewal:
     adoption: Adoption
     override: str
     notes: list[str] = field(default_factory=list)
+    rewritten: list[str] = field(default_factory=list)
+    """The services in whose volume the file of a variable gets another text."""
 
 
 def plan_renewal(
@@ -48,15 +57,19 @@ def plan_renewal(
     adoption: Adoption,
     override: str,
     inspect: Callable[[str], Image | None],
+    harmless: Sequence[str] = (),
 ) -> Renewal:
     """Return the renewal of an adoption whose override has this text. Changes nothing."""
     renewal = Renewal(adoption, override)
     wrapped = [move for move in adoption.moves if overridden_words(move)]
     running = services_of(project.resolve(override, ignore_guards=True)) if wrapped else {}
-    for move in wrapped:
-        service = running[move.service]
+    findings = find_credentials(resolved, adoption.corrections) if adoption.moves else {}
+    for move in adoption.moves:
+        service = running.get(move.service, {})
         plain = mapping(resolved.configuration, "services", move.service)
-        current = follow_edits(move, plain, service)
+        current = followed = _follow(
+            renewal, resolved, move, findings[move.service], service, harmless
+        )
         if move.entrypoint is not None:
             name = str(service.get("image") or f"{adoption.project}-{move.service}")
             if (image := inspect(name)) and image.has_shell:
@@ -68,7 +81,8 @@ def plan_renewal(
                 )
         current = protect_scripts(current)
         if current != move:
-            _renew(renewal, move, current, service)
+            stale = [key for key in WORD_FIELDS if getattr(followed, key) != getattr(current, key)]
+            _renew(renewal, move, current, service, stale)
     after = running
     if renewal.adoption != adoption:
         renewed = {move.service for move in wrapped if move not in renewal.adoption.moves}
@@ -79,6 +93,46 @@ def plan_renewal(
         if overridden_words(move):
             renewal.notes += _list_harmful_edits(move, after[move.service])
     return renewal
+
+
+def _follow(
+    renewal: Renewal,
+    resolved: Resolved,
+    move: Move,
+    found: Findings,
+    running: Tree,
+    harmless: Sequence[str],
+) -> Move:
+    """Return the move with the texts that the user has changed since, where that is safe."""
+    plain = mapping(resolved.configuration, "services", move.service)
+    agreed, current = follow_edits(move, plain, running).copies(), move
+    aligned = align_copies(resolved, move, found)
+    for key, copy in move.copies().items():
+        if agreed[key] != copy:
+            edited = current.with_copy(key, agreed[key])
+        elif key in aligned and not list_added(aligned[key]):
+            edited = current.with_copy(key, [*map(text_of, aligned[key])])
+            if not _can_merge(move, edited, running):
+                continue
+        else:
+            continue
+        try:
+            current = accept_copies(resolved, current, edited, harmless)
+        except InvalidRequest as error:
+            renewal.notes.append(f"{move.service}: your edit has no effect, since {error.message}")
+            continue
+        renewal.notes.append(f"{move.service} ({key}): changed since the move; --apply renews it")
+        if any(variable.name == key and variable.setting for variable in move.variables):
+            renewal.rewritten.append(move.service)
+    return accept_copies(resolved, current, current, harmless)
+
+
+def _can_merge(old: Move, new: Move, running: Tree) -> bool:
+    before, after = overridden_words(old), overridden_words(new)
+    return all(
+        merge_words(before.get(key, []), words_of(running, key) or [], words) is not None
+        for key, words in after.items()
+    )
 
 
 def _list_harmful_edits(move: Move, running: Tree) -> Iterator[str]:
@@ -121,8 +175,8 @@ def _copy_image(move: Move, service: Tree, image: Image) -> Move:
     return move
 
 
-def _renew(renewal: Renewal, old: Move, new: Move, running: Tree) -> None:
-    if stale := [key for key in WORD_FIELDS if getattr(old, key) != getattr(new, key)]:
+def _renew(renewal: Renewal, old: Move, new: Move, running: Tree, stale: Sequence[str]) -> None:
+    if stale:
         renewal.notes.append(
             f"{old.service}: its image has another {' and '.join(stale)} than the wrapper copied; "
             "--apply renews the stale wrapper"
@@ -160,6 +214,8 @@ def merge_words(old: list[str], edited: list[str], new: list[str]) -> list[str] 
         return edited  # the user has already renewed it
     if old and new and edited[: len(old)] == old:
         return new + edited[len(old) :]
+    if old and new and edited[:1] == old[:1] and old[1:] == new[1:]:
+        return new[:1] + edited[1:]
     if old and edited and old[:1] == new[:1]:
         rest = merge_words(old[1:], edited[1:], new[1:])
         return None if rest is None else [edited[0], *rest]

@@ -54,6 +54,7 @@ def plan_repair(
     adoption: Adoption,
     override: str,
     inspect: Callable[[str], Image | None],
+    harmless: Sequence[str] = (),
 ) -> Repair:
     """Return the repair of an adoption whose override has this text. Changes nothing."""
     repair = Repair(adoption, override)
@@ -74,7 +75,7 @@ def plan_repair(
         if unread := _find_unread(mapping(effective.configuration, "services", move.service), move):
             repair.findings += [_describe_unread(move, variable) for variable in unread]
             try:
-                wrapped = wrap_variables(effective, move, unread, inspect)
+                wrapped = wrap_variables(effective, move, unread, inspect, harmless)
                 own_fields = _find_own_fields(resolved, effective, move)
                 _replace_move(
                     repair, project, move, structs.replace(wrapped, own_fields=own_fields)

@@ -5,16 +5,20 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from strongroom.cluster.client.output import print_json, print_table, say
-from strongroom.cluster.features.adopt.credentials import Resolved
+from strongroom.cluster.features.adopt.credentials import Credential, Resolved
 from strongroom.cluster.features.adopt.moves import (
     WORD_FIELDS,
+    Insert,
     Move,
     secrets_of,
 )
+from strongroom.cluster.features.adopt.naming import object_name
 from strongroom.cluster.features.adopt.originals import Original
 from strongroom.cluster.features.adopt.places import Place
 from strongroom.cluster.features.adopt.planning import Left
+from strongroom.cluster.features.adopt.readers import Reader, list_reader_lines
 from strongroom.cluster.features.adopt.rotation import Rotation
+from strongroom.cluster.features.imports.patterns import is_credential_name
 from strongroom.cluster.protocol.lockouts import EXEC_FILE
 
 
@@ -46,6 +50,7 @@ class Report(NamedTuple):
     on_disk: Sequence[Place]
     next_steps: Sequence[str]
     rotations: Sequence[Rotation]
+    scripts: Sequence[Reader]
 
 
 def list_rows(moves: Sequence[Move], new: set[tuple[str, str]]) -> Iterator[Row]:
@@ -79,11 +84,34 @@ def list_notes(
         )
     for value, secrets in _group_by_value(originals).items():
         names = ", ".join(sorted(secrets))
-        if resolved.needle(value).is_word:
+        if resolved.narrow_needle(value).is_word:
             yield (
                 f"{names}: easy to guess, and searched for only where a password stands; change "
                 "it as in docs/how-to/adopt.md#change-a-credential"
             )
+            continue
+        needle = resolved.needle(value)
+        outer = {one.secret for one in originals if one.value != value and needle.is_in(one.value)}
+        for secret in sorted(outer):
+            yield f"{secret} contains the value of {names}, and does not follow its rotation"
+
+
+def list_leaks(before: Sequence[Move], leaked: Sequence[Credential], file: str) -> Iterator[str]:
+    """Yield a note for each value that an earlier run copied into `file`, and this one moves."""
+    moves = {move.service: move for move in before}
+    for credential in leaked:
+        move = moves[credential.service]
+        yield (
+            f"{move.service} ({credential.key}): an earlier run copied the value of "
+            f"{credential.secret} into {file}; --apply takes it out; then change it as in "
+            "docs/how-to/adopt.md#change-a-credential"
+        )
+        for template in move.templates().values():
+            if credential.value in template:
+                yield (
+                    f"{move.service}: a config may have that value too; after --apply, run "
+                    f"`strongroom config rm {move.config_name(template)} --drop-rollback`"
+                )
 
 
 def list_exec_notes(moves: Sequence[Move], compose: str) -> Iterator[str]:
@@ -109,6 +137,24 @@ def list_equal_secrets(moves: Sequence[Move], originals: Sequence[Original]) -> 
                 "they are one credential, give them one name, as with --secret-name "
                 f"{selectors.get((others[0],), 'SERVICE.NAME')}={first}"
             )
+
+
+def list_chance_sharing(
+    resolved: Resolved, moves: Sequence[Move], originals: Sequence[Original]
+) -> Iterator[str]:
+    """Yield the variables that an earlier run gave a secret for an equal placeholder alone."""
+    stand_ins = {one.secret for one in originals if resolved.is_stand_in(one.value)}
+    for move in moves:
+        for variable in move.variables:
+            match variable.text:
+                case (Insert(secret, merged_from=""),) if secret in stand_ins:
+                    names = (variable.name, *resolved.inserted_names(move.service, variable.name))
+                    is_own = any(object_name(name) in secret for name in names)
+                    if not is_own and not variable.source and not is_credential_name(variable.name):
+                        yield (
+                            f"{move.service} ({variable.name}) shares {secret}, perhaps only "
+                            "because their placeholders were equal; a rotation changes it too"
+                        )
 
 
 def list_change_steps(originals: Sequence[Original], compose: str) -> Iterator[str]:
@@ -144,6 +190,7 @@ def print_report(report: Report, *, as_json: bool, quiet: bool) -> None:
             "moved": [one._asdict() for one in report.moved],
             "left": [one._asdict() for one in report.left],
             "rotations": [one._asdict() for one in report.rotations],
+            "scripts": [one._asdict() for one in report.scripts],
             "on_disk": [one._asdict() for one in report.on_disk],
         }
         print_json(report._asdict() | objects)
@@ -165,6 +212,7 @@ def _print_text(report: Report) -> None:
             f"{one.service} ({', '.join(one.names)}): {one.reason}" for one in report.left
         ],
         "notes": report.notes,
+        "scripts that use a moved name": list_reader_lines(report.scripts),
         "changed files": report.changed_files,
         "values on disk": [*map(_describe_place, report.on_disk)],
         "next": report.next_steps,

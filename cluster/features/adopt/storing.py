@@ -15,6 +15,7 @@ from strongroom.cluster.cli.secret_versions import warn_if_exposed
 from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.client.service_changes import update_request
 from strongroom.cluster.features.adopt.moves import Adoption, Move
+from strongroom.cluster.features.adopt.originals import Original
 from strongroom.cluster.features.adopt.planning import Plan
 from strongroom.cluster.features.adopt.rotation import Rotation
 from strongroom.cluster.features.imports.marked_values import MarkedValues, Value
@@ -122,6 +123,16 @@ class Objects:
             if self._exists("secret", name)
             and read_once.LABEL not in self._labels["secret"][name.lower()]
         ]
+
+    def find_changed(self, originals: Sequence[Original]) -> list[str]:
+        """Return the secrets that were never rotated, and whose original was edited since."""
+        values = {}
+        for original in originals:
+            secret = self._secrets.get(original.secret.lower())
+            if secret and len(secret["versions"]) == 1 and self._marked.is_own_import(secret):
+                value = SecretBytes(original.value.encode(errors="surrogateescape"))
+                values[secret["name"]] = secret, value
+        return sorted(values.keys() - self._marked.find_unchanged(values.values()))
 
     def find_lacking_script(self, *, refused: bool = False) -> list[Move]:
         """Return the services of earlier runs that lack the current `EXEC_FILE`, and can get it.

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 from strongroom.cluster.features.adopt.credentials import Resolved, selects
 from strongroom.cluster.features.adopt.moves import WORD_FIELDS, Move
+from strongroom.cluster.features.adopt.originals import find_originals
 from strongroom.cluster.features.adopt.places import variable_files
 from strongroom.cluster.features.adopt.planning import Left, Plan
 from strongroom.cluster.features.adopt.project import (
@@ -23,11 +24,17 @@ def find_suspects(project: Project, resolved: Resolved, plan: Plan) -> Iterator[
     """Yield those that the plan does not explain already."""
     moves = {move.service: move for move in plan.adoption.moves}
     explained = {(left.service, name) for left in plan.left for name in left.names}
+    values = {
+        original.value for move in moves.values() for original in find_originals(resolved, move)
+    }
+    stand_ins = [one for one in values if resolved.narrow_needle(one) != resolved.needle(one)]
     used = set(resolved.inputs)
     for name, service in services_of(resolved.configuration).items():
         used.update(environment := environment_of(service))
         for key, text in _remaining_texts(service, moves.get(name)).items():
-            if (name, key) in explained or not looks_secret(key, text):
+            # A placeholder that a credential has too may be that credential.
+            is_equal = any(value in text for value in stand_ins)
+            if (name, key) in explained or not (is_equal or looks_secret(key, text)):
                 continue
             if selects(plan.adoption.corrections.exclude, name, key):
                 yield Left(name, (key,), "you excluded it")

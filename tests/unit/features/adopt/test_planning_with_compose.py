@@ -14,6 +14,7 @@ from strongroom.cluster.features.adopt.engine import Image
 from strongroom.cluster.features.adopt.guard import GUARD_VOLUME
 from strongroom.cluster.features.adopt.moves import Adoption, Corrections
 from strongroom.cluster.features.adopt.override import parse_override, render_override
+from strongroom.cluster.features.adopt.places import find_places
 from strongroom.cluster.features.adopt.planning import check_result, make_plan
 from strongroom.cluster.features.adopt.project import (
     environment_of,
@@ -21,8 +22,10 @@ from strongroom.cluster.features.adopt.project import (
     services_of,
     words_of,
 )
+from strongroom.cluster.features.adopt.readers import find_readers
 from strongroom.cluster.features.adopt.renewal import plan_renewal
 from strongroom.cluster.features.adopt.repair import plan_repair
+from strongroom.cluster.features.adopt.report import list_notes
 from strongroom.cluster.features.adopt.rotation import list_rotations
 from strongroom.cluster.features.adopt.suspects import find_suspects
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -573,3 +576,168 @@ def test_a_script_that_may_run_a_value_is_named(tmp_path):
     scripts = ["eval a ${TOKEN}", "`a ${TOKEN} b`", "cat <<E\n${TOKEN}\nE", "sh -c 'a ${TOKEN}'"]
     shop = adopt_scripts(tmp_path, scripts)
     assert sum("as shell code" in note for note in shop.plan.warnings()) == 2 * len(scripts)
+
+
+CONFIGURED = """\
+services:
+  db: {image: postgres, environment: {POSTGRES_PASSWORD: of-the-database}}
+  known:
+    image: app
+    entrypoint: [printenv, SETTINGS]
+    environment:
+      SETTINGS: |
+        database: {user: shop, password: "of-the-database"}
+        login:
+          password: Harbour Lantern 71
+  unknown: {image: app, environment: {SETTINGS: "password: of-the-database\\nadmin: swordfish"}}
+  argument: {image: app, command: serve --db-pass of-the-argument --admin Harbour-Gate-72}
+"""
+
+
+def test_text_beside_a_value_is_copied_only_if_it_is_known_to_be_harmless(tmp_path):
+    shop = Adopted(tmp_path, {"compose.yaml": CONFIGURED})
+    templates = [move.templates() for move in shop.plan.adoption.moves]
+    assert not re.search("Harbour|swordfish", f"{shop.override}{templates}")
+    original = environment_of(services_of(shop.resolved.configuration)["known"])["SETTINGS"]
+    assert shop.run("known", *shop.services["known"]["entrypoint"]) == f"{original}\n"
+    assert shop.values["shop-settings-password"] == "Harbour Lantern 71"
+    assert len(shop.values) == 2
+    assert "line 2 of SETTINGS" in shop.left["unknown", "SETTINGS"]
+    assert "word 5 of command" in shop.left["argument", "command"]
+    assert shop.plan_repair(shop.override).findings == []
+
+    whole = Adoption("shop", "n1", "owner", Corrections(include=("unknown.SETTINGS",)))
+    corrected = make_plan(shop.resolved, whole, IMAGES.get, ["argument.command"])
+    override = render_override(corrected.adoption)
+    assert (corrected.left, "swordfish" in override, "Gate" in override) == ([], False, True)
+    stored = [originals.Original(one.secret, one.value) for one in corrected.new]
+    (note,) = list_notes(shop.resolved, [], stored)
+    assert note.startswith("shop-settings contains the value of shop-postgres-password")
+
+
+EDITED = {
+    "compose.yaml": """\
+services:
+  web:
+    image: app
+    entrypoint: [printenv, URL, DSN]
+    environment:
+      URL: db://${DB_USER}:${PASSWORD}@db/${DB_NAME}
+      DSN: host=db password=${PASSWORD}
+  job: {image: app, command: "--password ${PASSWORD} --url db://me:literal-one@db/${DB_NAME}"}
+  two: {image: app, environment: {URLS: "db://a:first-value@east db://b:second-value@west"}}
+""",
+    ".env": "PASSWORD=of-the-shop\nDB_USER=me\nDB_NAME=old\n",
+}
+
+
+@pytest.mark.parametrize("are_removed", [False, True])
+def test_a_later_edit_beside_a_value_is_followed_or_named(tmp_path, are_removed):
+    def edit(name, *pairs):
+        text = shop.files()[name]
+        for old, new in pairs:
+            text = text.replace(old, new)
+        (shop.directory / name).write_text(text)
+        shop.resolved = resolve_project(shop.project)
+
+    shop = Adopted(tmp_path, EDITED)
+    if are_removed:
+        shop.remove_originals()
+    edit(".env", ("=me", "=you"), ("=old", "=a$$b"))
+    edit(
+        "compose.yaml", ("{PASSWORD}\n", "{PASSWORD} sslmode=require\n"), ('/${DB_NAME}"', '/new"')
+    )
+    edit("compose.yaml", ("east", "@"), ("west", "east"), ("@@", "@west"))
+    mine = shop.override.replace('"DSN"]', '"DSN", PWD]', 1)
+    renewal = renew(shop, mine, IMAGES["app"])
+    after = services_of(shop.project.resolve(renewal.override))
+    assert after["web"]["entrypoint"][-1] == "PWD"
+    assert shop.run("web", *after["web"]["entrypoint"][:-1]).splitlines() == [
+        "db://you:of-the-shop@db/a$b",
+        "host=db password=of-the-shop sslmode=require",
+    ]
+    printed = shop.run("job", *after["job"]["entrypoint"])
+    assert printed == "--password|of-the-shop|--url|db://me:literal-one@db/new|"
+    hidden = [originals.find_hidden_edits(shop.resolved, move) for move in renewal.adoption.moves]
+    assert hidden == [[], ["URLS"], []]
+
+    edit("compose.yaml", ("sslmode=require", "door=swordfish"))
+    refused = renew(shop, renewal.override, IMAGES["app"])
+    assert refused.override == renewal.override
+    assert ["--harmless web.DSN" in note for note in refused.notes] == [True]
+
+
+def test_a_setting_that_was_emptied_with_the_password_keeps_its_text(tmp_path):
+    compose = "services: {web: {image: app, environment: {URL: 'db://me:${PASS}@db/${PASS}'}}}"
+    shop = Adopted(tmp_path, {"compose.yaml": compose, ".env": "PASS=shop\n"})
+    assert shop.remove_originals()[".env"] == 'PASS=""\n'
+    shop.resolved = resolve_project(shop.project)
+    assert renew(shop, shop.override, IMAGES["app"]).override == shop.override
+
+
+def test_scripts_that_use_a_name_are_listed_before_and_after_it_is_emptied(tmp_path):
+    compose = """\
+services:
+  db:
+    image: mariadb
+    environment: {MYSQL_ROOT_PASSWORD: "${DBROOT}", MYSQL_DATABASE: "${DBNAME}"}
+    labels: {job: "sh -c 'dump -p$$MYSQL_ROOT_PASSWORD'"}
+  tls: {image: app, secrets: [key]}
+secrets: {key: {file: tls.key}}
+"""
+    files = {
+        ".env": "DBROOT=of-the-root\nDBNAME=shop\n",
+        "tls.key": "of-the-file",
+        "backup": "#!/bin/sh\n. ./.env\ndump -p${DBROOT} $DBNAME\n",
+        "Makefile": "check:\n\topenssl pkey -in ./tls.key\n",
+        "other.sh": "echo $DBNAME $OLD_DBROOT\n",
+        "README.md": "Set DBROOT.\n",
+    }
+    shop = Adopted(tmp_path, {"compose.yaml": compose, **files})
+    expected = [
+        ("`labels` of service db", ("MYSQL_ROOT_PASSWORD",), ()),
+        ("Makefile", ("tls.key",), (2,)),
+        ("backup", ("DBROOT",), (3,)),
+    ]
+    moves = shop.plan.adoption.moves
+    assert find_readers(shop.project, shop.resolved, moves) == expected
+    shop.remove_originals()
+    assert find_readers(shop.project, resolve_project(shop.project), moves) == expected
+
+
+def test_an_equal_placeholder_joins_no_variables(tmp_path):
+    compose = """\
+services:
+  api:
+    image: app
+    command: serve --on-error invalid
+    environment:
+      API_KEY: ${API_KEY:-invalid}
+      API_KEY_READ_ONLY: ${API_KEY_READ_ONLY:-invalid}
+      API_ALLOW_FROM: ${API_ALLOW_FROM:-invalid}
+  db: {image: app, environment: {MYSQL_ROOT_PASSWORD: "${DBROOT}", OTHER_TOKEN: changeme}}
+  web: {image: app, environment: {DBROOT: "${DBROOT}"}}
+"""
+    files = {"compose.yaml": compose, ".env": "DBROOT=changeme\n", "code.php": "echo 'invalid';"}
+    shop = Adopted(tmp_path, files)
+    assert {one.key: one.secret for one in shop.plan.new} == {
+        "API_KEY": "shop-api-key",
+        "API_KEY_READ_ONLY": "shop-api-key-read-only",
+        "MYSQL_ROOT_PASSWORD": "shop-dbroot",
+        "OTHER_TOKEN": "shop-other-token",
+        "DBROOT": "shop-dbroot",
+    }
+    suspects = find_suspects(shop.project, shop.resolved, shop.plan)
+    assert [left.names for left in suspects] == [("API_ALLOW_FROM",), ("command",)]
+    values = {"api": [originals.Original("shop-api-key", "invalid")]}
+    places = find_places(shop.project, shop.resolved, values)
+    assert [place.where for place in places if place.secrets] == ["compose.yaml"]
+
+
+def test_a_container_that_is_not_yet_recreated_keeps_its_values(tmp_path):
+    compose = "services: {web: {image: app, command: '--password of-the-first', environment: {}}}"
+    shop = Adopted(tmp_path, {"compose.yaml": compose})
+    (shop.directory / "compose.yaml").write_text(compose.replace("{}", "{TOKEN: of-the-second}"))
+    shop.plan = make_plan(resolve_project(shop.project), shop.plan.adoption, IMAGES.get)
+    shop.values["shop-token"] = "of-the-second"
+    assert shop.run("web", *shop.services["web"]["entrypoint"]) == "--password|of-the-first|"

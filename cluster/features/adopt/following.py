@@ -1,0 +1,157 @@
+"""Finds the places of an earlier run's secrets in the text that the project has now. Pure.
+
+The copy and the present text are compared by words and signs. In the present text, a secret's place
+has a value, `PLACEHOLDER`, or nothing if its variable was emptied. Where the comparison is in doubt
+there is no result: the copy stays, and `originals.find_hidden_edits` reports the edit.
+"""
+
+import re
+from collections.abc import Iterator, Sequence
+from difflib import SequenceMatcher
+from typing import Final
+
+from strongroom.cluster.features.adopt.credentials import (
+    Credential,
+    Findings,
+    Pieces,
+    Resolved,
+    split_assignments,
+)
+from strongroom.cluster.features.adopt.moves import WORD_FIELDS, Insert, Move, Text, secrets_of
+from strongroom.cluster.features.adopt.project import environment_of, mapping, words_of
+from strongroom.cluster.features.imports.patterns import PLACEHOLDER
+
+Lexeme = str | Insert | Credential
+Aligned = list[list[Lexeme]]
+"""The present words, with the copy's secrets in their places and any further credentials."""
+
+_NEXT_WORD: Final = "\0"
+_VALUE: Final = "\1"
+_LEXEME: Final = re.compile(rf"{PLACEHOLDER}|(?:(?!{PLACEHOLDER})\w)+|\n[ \t]*|.", re.DOTALL)
+_EMPTIED: Final = re.compile(r"\0?\x01|\x01\0")
+"""What a text loses with an emptied variable; a word of its own is gone altogether."""
+_SETTING: Final = re.compile(r"\0?\w[\w.-]*\0?")
+
+
+def align_copies(resolved: Resolved, move: Move, found: Findings) -> dict[str, Aligned]:
+    """Return the present text of each copy that differs; set `recorded` of the credentials."""
+    changed = {}
+    for key, copy in move.copies().items():
+        present = _read_present(resolved, move, key, found)
+        lexemes = None if present is None else _align(resolved, move, copy, present)
+        if lexemes is not None and lexemes != _split_lexemes(copy):
+            changed[key] = _join(lexemes)
+    return changed
+
+
+def list_added(words: Aligned) -> list[Credential]:
+    """Return the credentials that the copy has no secret for."""
+    return [part for word in words for part in word if isinstance(part, Credential)]
+
+
+def is_copied(resolved: Resolved, move: Move | None, credential: Credential) -> bool:
+    """Return whether the copy of a credential's variable or field has its value as plain text."""
+    words = move.copies().get(credential.key, ()) if move else ()
+    needle = resolved.needle(credential.value)
+    return any(needle.is_in(part) for word in words for part in word if isinstance(part, str))
+
+
+def _read_present(resolved: Resolved, move: Move, key: str, found: Findings) -> list[Pieces] | None:
+    service = mapping(resolved.configuration, "services", move.service)
+    if key in WORD_FIELDS:
+        words = words_of(service, key)
+        if not words or words[0] == "NONE" or key in move.own_fields:
+            return None
+        return found.words.get(key)
+    variable = next(variable for variable in move.variables if variable.name == key)
+    value = environment_of(service).get(key)
+    is_whole = len(variable.text) == 1 and len(found.variables.get(key, ())) <= 1
+    if not value or is_whole or key in found.sources:
+        return None
+    if variable.setting and (re.search(r"[{\n]", value) or value != value.strip()):
+        return None  # its file cannot have that text
+    if key not in found.variables:
+        found.variables[key] = split_assignments(move.service, key, [value])
+    return [found.variables[key]]
+
+
+def _align(
+    resolved: Resolved, move: Move, copy: Sequence[Text], present: Sequence[Pieces]
+) -> list[Lexeme] | None:
+    old, new = _split_lexemes(copy), _split_lexemes(present)
+    old_keys = [*map(_key_of, old)]
+    # A value that the copy has as plain text is none of its secrets, and must match nothing.
+    new_keys = [
+        "" if _is_plain_in_copy(resolved, move, lexeme) else _key_of(lexeme) for lexeme in new
+    ]
+    lexemes: list[Lexeme] = []
+    matched: list[tuple[Lexeme, Lexeme]] = []
+    gone, added = set(), set()
+    matcher = SequenceMatcher(None, old_keys, new_keys, autojunk=False)
+    for tag, start, end, new_start, new_end in matcher.get_opcodes():
+        before, after = old[start:end], new[new_start:new_end]
+        if tag == "equal":
+            lexemes += before
+            matched += zip(before, after, strict=True)
+        elif (merged := _merge(before, after)) is not None:
+            lexemes += merged
+            gone.update(old_keys[start:end])
+            added.update(new_keys[new_start:new_end])
+        else:
+            return None
+    # With reordered parts, one secret could take the place of another.
+    if len(secrets_of(copy)) > 1 and any(key.isalnum() for key in gone & added):
+        return None
+    for insert, credential in matched:
+        if isinstance(insert, Insert) and isinstance(credential, Credential):
+            credential.recorded = insert.secret
+    for credential in list_added([lexemes]):
+        credential.recorded = ""
+    return lexemes
+
+
+def _is_plain_in_copy(resolved: Resolved, move: Move, lexeme: Lexeme) -> bool:
+    return (
+        isinstance(lexeme, Credential)
+        and not resolved.needle(lexeme.value).is_word
+        and is_copied(resolved, move, lexeme)
+    )
+
+
+def _merge(before: list[Lexeme], after: list[Lexeme]) -> list[Lexeme] | None:
+    """Return what stands in the place of a changed part; None if that is in doubt."""
+    old, new = ("".join(map(_key_of, lexemes)) for lexemes in (before, after))
+    if PLACEHOLDER in after:
+        return None  # its value is not known
+    if _VALUE not in old:
+        # A setting that is now empty may have come from an emptied variable.
+        return None if not new and _SETTING.fullmatch(old) else after
+    if _EMPTIED.fullmatch(old) and (not new or (old == _VALUE and re.match(r"[\s;&\0]", new))):
+        return [*before, *after]
+    return None
+
+
+def _key_of(lexeme: Lexeme) -> str:
+    return lexeme if isinstance(lexeme, str) and lexeme != PLACEHOLDER else _VALUE
+
+
+def _split_lexemes(words: Sequence[Sequence[Lexeme]]) -> list[Lexeme]:
+    def split(word: Sequence[Lexeme]) -> Iterator[Lexeme]:
+        yield _NEXT_WORD
+        for part in word:
+            yield from _LEXEME.findall(part) if isinstance(part, str) else [part]
+
+    return [lexeme for word in words for lexeme in split(word)][1:]
+
+
+def _join(lexemes: Sequence[Lexeme]) -> Aligned:
+    words: Aligned = [[]]
+    for lexeme in lexemes:
+        word = words[-1]
+        if lexeme == _NEXT_WORD:
+            words.append([])
+        elif isinstance(lexeme, str) and word and isinstance(word[-1], str):
+            word[-1] += lexeme
+        else:
+            word.append(lexeme)
+    return words

@@ -1,0 +1,125 @@
+"""Lists the scripts that use a moved variable or file by its name, and so lose its value.
+
+A script on the machine reads `.env`, where the variable is emptied. One that `docker compose exec`
+or a scheduler starts in a container bypasses the wrapper. Any text file may be such a script.
+"""
+
+import re
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from strongroom.cluster.features.adopt.credentials import Resolved
+from strongroom.cluster.features.adopt.moves import WORD_FIELDS, Move
+from strongroom.cluster.features.adopt.places import (
+    Place,
+    read_files,
+    secret_file_of,
+    variable_files,
+)
+from strongroom.cluster.features.adopt.project import Project, mapping, services_of, walk_texts
+from strongroom.cluster.features.adopt.removal import plan_removal
+from strongroom.cluster.features.imports.dotenv import read_assignments
+from strongroom.cluster.features.imports.patterns import PLACEHOLDER, is_credential_name
+
+_NO_SCRIPT: Final = re.compile(
+    r"(?i)\.(?:md|rst|adoc|log|example|sample|dist)$|(?:^|/)(?:node_modules|site-packages)/"
+)
+_LINES_SHOWN: Final = 10
+_READERS_SHOWN: Final = 40
+
+
+class Reader(NamedTuple):
+    """A file, or a field of the compose file, that uses these names."""
+
+    where: str
+    names: tuple[str, ...]
+    lines: tuple[int, ...] = ()
+
+
+def find_readers(project: Project, resolved: Resolved, moves: Sequence[Move]) -> list[Reader]:
+    """Return the readers, before and after the originals are removed."""
+    names = sorted(_find_names(project, resolved, moves), key=len, reverse=True)
+    if not names:
+        return []
+    # `-p$NAME` and `${NAME}` count, `OTHER_NAME` does not.
+    pattern = re.compile(rf"(?<!\w)(?:{'|'.join(map(re.escape, names))})(?!\w)")
+    own = (*project.files, project.override, *variable_files(project, resolved))
+    skipped = {path.resolve() for path in own}
+    readers = list(_search_fields(resolved, pattern))
+    for found in read_files(project, ()):
+        if isinstance(found, Place):
+            continue  # `find_places` reports what was not searched
+        path, text = found
+        where = project.display_path(path)
+        if "\0" in text or _NO_SCRIPT.search(where) or not any(name in text for name in names):
+            continue
+        if path.resolve() not in skipped and (uses := list(pattern.finditer(text))):
+            lines = {text.count("\n", 0, use.start()) + 1 for use in uses[:_LINES_SHOWN]}
+            used = sorted({use[0] for use in uses})
+            readers.append(Reader(where, tuple(used), tuple(sorted(lines))))
+    return readers
+
+
+def list_reader_lines(readers: Sequence[Reader]) -> list[str]:
+    """Return the readers as text, with what to do about them."""
+    lines = []
+    for where, names, numbers in readers[:_READERS_SHOWN]:
+        place = f"{where}, line {', '.join(map(str, numbers))}" if numbers else where
+        lines.append(f"{place}: uses {', '.join(names)}")
+    if more := readers[_READERS_SHOWN:]:
+        lines.append(f"{len(more)} more files; --json lists them")
+    advice = (
+        "these get no value by `exec` after the move, or from your files after --remove-originals; "
+        "see docs/how-to/adopt.md#run-a-command-with-the-variables"
+    )
+    return [*lines, advice] if readers else []
+
+
+def _find_names(project: Project, resolved: Resolved, moves: Sequence[Move]) -> set[str]:
+    names: set[str] = set()
+    inserted: set[str] = set()
+    for move in moves:
+        names.update(variable.name for variable in move.variables)
+        for key in move.texts_by_key():
+            inserted.update(resolved.inserted_names(move.service, key))
+        for file in move.files:
+            entry = mapping(resolved.configuration, "secrets", file.key)
+            inserted.add(str(entry.get("environment")))
+            if path := secret_file_of(resolved.configuration, file.key):
+                names.add(_name_in_scripts(project, path))
+    edited = plan_removal(project, resolved, moves).edited if moves else {}
+    for path in variable_files(project, resolved):
+        before, after = (
+            {
+                one.name: one.value
+                for one in read_assignments(content.decode("utf-8-sig", "replace"))
+            }
+            for content in (path.read_bytes(), edited.get(path) or path.read_bytes())
+        )
+        for name, value in after.items():
+            was_emptied = not value and (name in inserted or is_credential_name(name))
+            if value != before.get(name) or PLACEHOLDER in value or was_emptied:
+                names.add(name)
+    return names
+
+
+def _name_in_scripts(project: Project, path: Path) -> str:
+    """A name such as `db` needs its directory to be told from other words."""
+    return path.name if re.search(r"[._-]", path.name) else project.display_path(path)
+
+
+def _search_fields(resolved: Resolved, pattern: re.Pattern[str]) -> Iterator[Reader]:
+    """Yield the labels of schedulers, lifecycle hooks and configs that expand a variable."""
+    fields = {
+        f"`{field}` of service {name}": value
+        for name, service in services_of(resolved.configuration).items()
+        for field, value in service.items()
+        if field not in {"environment", *WORD_FIELDS}
+    }
+    configs = mapping(resolved.configuration, "configs")
+    fields |= {f"config {name}": config for name, config in configs.items()}
+    for where, value in fields.items():
+        names = {name for _, text in walk_texts(value) for name in re.findall(r"\$\{?(\w+)", text)}
+        if used := sorted(filter(pattern.fullmatch, names)):
+            yield Reader(where, tuple(used))

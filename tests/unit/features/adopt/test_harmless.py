@@ -1,0 +1,147 @@
+"""Which text beside a moved value may be copied. `@@` stands for the moved value."""
+
+import shlex
+
+import pytest
+
+from strongroom.cluster.features.adopt.credentials import Resolved
+from strongroom.cluster.features.adopt.harmless import find_doubts
+from strongroom.cluster.features.adopt.moves import Insert, Move, Variable
+
+
+def text(written):
+    first, *others = written.split("@@")
+    return (first, *(part for other in others for part in (Insert("db"), other)))
+
+
+def doubts(move, key, written="", **inputs):
+    project = {"services": {"web": {"command": [written], "environment": {"X": written}}}}
+    none = frozenset()
+    return [
+        *find_doubts(Resolved(project, project, inputs, none, "shop db", none, none), move, key)
+    ]
+
+
+def in_variable(written):
+    return doubts(Move("web", "shop-web", "/run", variables=(Variable("X", text(written)),)), "X")
+
+
+def in_command(line, written="", **inputs):
+    move = Move("web", "shop-web", "/run", command=tuple(map(text, shlex.split(line))))
+    return doubts(move, "command", written, **inputs)
+
+
+@pytest.mark.parametrize(
+    "written",
+    [
+        "postgresql+psycopg2://airflow:@@@postgres:5432/airflow_2?sslmode=disable&timeout=10",
+        "postgres://app:@@@ep-cool-123456.c9akciq32.example/Shop2?schema=public",
+        "redis://:@@@cache:6379/0",
+        "amqp://guest:@@@[::1]:5672/%2F",
+        "mongodb://root:@@@m1:27017,m2:27017/wekan?authSource=admin&replicaSet=rs0&w=majority",
+        "jdbc:mysql://db:3306/app?user=me&password=@@&useSSL=false&serverTimezone=Europe/Berlin",
+        "mysql://me:@@@db/app?serverVersion=10.11.2-MariaDB&charset=utf8mb4",
+        "gitea:@@@tcp(db:3306)/gitea?parseTime=true",
+        "https://elastic:@@@search.example:9200/api/v2/",
+        "smtp://me%40example.test:@@@mail.example:587",
+        "Server=db,1433;Database=Orders;User Id=sa;Password=@@;TrustServerCertificate=True",
+        "host=db port=5432 user=keycloak dbname=keycloak password=@@ sslmode=require",
+        "-Xmx512m -XX:+UseG1GC -Dspring.datasource.password=@@ -Dfile.encoding=UTF-8",
+        "--requirepass @@ --maxmemory 256mb --maxmemory-policy allkeys-lru",
+        "neo4j/@@",
+        "Bearer @@",
+        "datasource:\n  driver: org.postgresql.Driver\n  password: @@\nauth:\n  on: no\n",
+        "[database]\nhost = db\npassword = @@\n\n[paths]\ndata = /var/lib/app\n",
+        '{"db": {"user": "wiki", "password": "@@", "pool": 5}}',
+    ],
+)
+def test_settings_in_a_variable_are_harmless(written):
+    assert in_variable(written) == []
+
+
+@pytest.mark.parametrize(
+    ("written", "doubt"),
+    [
+        ("password: @@\nlogin: swordfish", "swordfish"),
+        ("password: @@\nadmin: swordfish", "swordfish"),
+        ("password: @@\npin: 4711", "4711"),
+        ("password: @@\nsecret_id: swordfish", "swordfish"),
+        ("password: @@\nencryption: Harbour-Lantern-71", "Harbour-Lantern-71"),
+        ("password: @@\nkey: /9xQ/Zz+A", "/9xQ/Zz+A"),
+        ("password: @@\nnotify: chat://qZxKvTmWpLrB7nYc/1", "qZxKvTmWpLrB7nYc"),
+        ("password: @@\nkeys:\n  - swordfish", "swordfish"),
+        ("password: @@\nsecret:\n  shop", "shop"),
+        ("password: @@\nunseal: |\n  swordfish\n", "swordfish"),
+        ("password: @@ # swordfish", "swordfish"),
+        ("password: @@\nuser: admin:swordfish", "swordfish"),
+        ("password: @@\nuser: admin/swordfish", "admin/swordfish"),
+        ("password: @@\nname: qZxKvTmWpLrB7nYc", "qZxKvTmWpLrB7nYc"),
+        ("password: @@\nblob: c3dvcmRmaXNo==\nport: 1", "c3dvcmRmaXNo"),
+        ("password: @@\nblob: swordfish=\nport: 1", "swordfish"),
+        ("<password>@@</password><admin>swordfish</admin>", "swordfish"),
+        ("admin:@@,guest:swordfish", "swordfish"),
+        ("admin:@@,user:swordfish", "swordfish"),
+        ("db://me:@@@db/app?sig=abc", "abc"),
+        ("db://me:@@@db/app?door=swordfish", "swordfish"),
+        ("db://me:@@@db https://swordfish@errors.example/4", "swordfish"),
+        ("https://me:@@@hooks.example/T1/a41c07be93d25f68", "a41c07be93d25f68"),
+        ("https://me:@@@hooks.example/Harbour-Lantern-71", "Harbour-Lantern-71"),
+        ("https://me:@@@hooks.example/a#swordfish", "swordfish"),
+        ("Server=db;Password=@@;AccountKey=swordfish", "swordfish"),
+    ],
+)
+def test_other_text_in_a_variable_is_in_doubt(written, doubt):
+    assert doubt in " ".join(in_variable(written))
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "redis-server --appendonly yes --save 60 1 --loglevel warning --requirepass @@",
+        "sh -c 'exec valkey-server /etc/valkey/valkey.conf --requirepass \"@@\" --bind 0.0.0.0'",
+        "CMD mysqladmin ping -h 127.0.0.1 -u root -p@@ --silent",
+        "CMD-SHELL 'mysqladmin ping --password=\"$(cat /run/secrets/db-password)\" --silent'",
+        "CMD healthcheck.sh --su-mysql --connect --innodb_initialized",
+        "CMD-SHELL 'pg_isready -d ${POSTGRES_DB} -U $POSTGRES_USER -p 5432 || exit 1'",
+        "CMD-SHELL 'redis-cli --no-auth-warning -a @@ ping | grep -q PONG'",
+        "CMD-SHELL 'wget --no-verbose --tries=1 --spider http://localhost:3000/api/health'",
+        "CMD-SHELL 'curl -fs -u elastic:@@ -H \"Content-Type: application/json\" localhost:9200'",
+        "CMD mongosh --quiet --eval \"db.adminCommand('ping').ok\"",
+        "CMD-SHELL 'celery --app airflow.executors.celery.app inspect ping -d celery@${HOSTNAME}'",
+        "CMD node -e \"fetch('http://localhost/up').then(r => process.exit(r.ok ? 0 : 1))\"",
+        "CMD-SHELL '/opt/mssql-tools18/bin/sqlcmd -C -S localhost -U sa -P @@ -Q \"SELECT 1\"'",
+        "/usr/bin/tini -- docker-entrypoint.sh python3 manage.py runserver 0.0.0.0:8000",
+        "bash -c 'bundle exec rails db:migrate && npm run start:prod'",
+        "/usr/bin/tini -- wait-for-it elasticsearch:9200 -- /docker-entrypoint.sh",
+        "mysqld --default-authentication-plugin=mysql_native_password --charset=utf8mb4",
+    ],
+)
+def test_ordinary_commands_are_harmless(line):
+    assert in_command(line) == []
+
+
+@pytest.mark.parametrize(
+    ("line", "doubt"),
+    [
+        ("serve --password @@ --admin Harbour-Lantern-71", "Harbour-Lantern-71"),
+        ("serve --password @@ correct-horse-battery", "correct-horse-battery"),
+        ("serve --password @@ --admin hunter22", "hunter22"),
+        ("serve --password @@ --admin Summer.2024", "Summer.2024"),
+        ("serve --password @@ --admin harbour.lantern71", "harbour.lantern71"),
+        ("serve --password @@ --auth swordfish", "swordfish"),
+        ("serve --password @@ --admin swordfish", "swordfish"),
+        ("sh -c 'ADMIN=swordfish serve --password @@'", "swordfish"),
+        ("CMD redis-cli -a swordfish ping", "swordfish"),
+        ("CMD mysqladmin -pswordfish ping", "-pswordfish"),
+        ("CMD curl -u admin:swordfish localhost", "swordfish"),
+        ("CMD curl -H 'Authorization: Basic swordfish' localhost", "swordfish"),
+        ("CMD curl https://ping.example/5f1c2a9e-77b0-4c1d-9a55-0e3f6b8d2c41", "5f1c2a9e"),
+    ],
+)
+def test_other_words_of_a_command_are_in_doubt(line, doubt):
+    assert doubt in " ".join(in_command(line))
+
+
+def test_a_word_from_dot_env_is_harmless_only_as_a_known_setting():
+    assert in_command("serve @@ swordfish", "${ADMIN}", ADMIN="swordfish") == ["swordfish"]
+    assert in_command("serve @@ swordfish", "${DB_NAME}", DB_NAME="swordfish") == []
