@@ -46,3 +46,10 @@ def test_older_manager_does_it_in_one_request(
     manager.on("POST /v1/keys/reseal", OLDER)
     manager.on("POST /v1/keys/rotate", (200, {"epoch": 3, "resealed": 9}))
     assert run("key", "rotate").out == "key epoch 3; 9 records sealed again\n"
+
+
+def test_older_manager_does_it_on_its_admin_socket(run: Run, admin: Canned) -> None:
+    admin.on("POST /v1/keys/epochs", OLDER)
+    admin.on("POST /v1/keys/rotate", (200, {"epoch": 2, "resealed": 9}))
+    done = run("key", "rotate", "--admin-socket", admin.endpoint)
+    assert done.out == "key epoch 2; 9 records sealed again\n"
