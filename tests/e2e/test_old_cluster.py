@@ -9,6 +9,7 @@ import html
 import io
 import json
 import re
+import shutil
 import tempfile
 import time
 from argparse import Namespace
@@ -223,6 +224,7 @@ def check_key_rotation_and_trim(old: OldCluster, links: int) -> None:
 def restore(old: OldCluster) -> None:
     old.cluster.managers[0].stop()
     old.cluster.add_manager()
+    shutil.rmtree("strongroom")  # the contexts are lost too, so that the new one is used
     ok(
         f"backup restore backups/old.backup --engine {old.cluster.engine} "
         f"--unlock-key-file unlock.key --admin-socket {old.socket}"
