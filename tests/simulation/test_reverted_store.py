@@ -107,11 +107,17 @@ def test_three_managers_notice_it_while_one_is_cut_off_and_other_nodes_go_on():
 
 
 @pytest.mark.control("T-26", without="cluster/control/went_back.py::suspend_if_ahead")
-def test_without_the_check_the_last_copy_is_deleted(site, monkeypatch):
-    lose_changes(site)
+def test_without_the_check_the_last_copy_is_deleted(monkeypatch):
+    def files_after_a_revert():
+        with new_site() as site:
+            lose_changes(site)
+            site.node.start()
+            pass_time(site, 10)
+            return site.files()
+
+    assert files_after_a_revert() == KEPT
     monkeypatch.setattr(sessions, "suspend_if_ahead", lambda *_: asyncio.sleep(0, False))
-    site.node.start()
-    wait_until(lambda: site.files() == (b"old", None), "the node obeys the older store")
+    assert files_after_a_revert() == (b"old", None)
 
 
 def test_rotation_before_the_admission_replaces_nothing_and_the_list_says_so(site):
@@ -301,12 +307,17 @@ def test_liar_gets_nothing_changes_nothing_and_delays_nobody(two_nodes):
 
 
 @pytest.mark.control("T-26", without="cluster/control/rules/went_back.py::get_open_claim")
-def test_liar_that_counts_as_awaited_holds_back_the_others(two_nodes, monkeypatch):
-    share_a_scheduled_secret(two_nodes)
+def test_liar_that_counts_as_awaited_holds_back_the_others(monkeypatch):
+    def others_go_on():
+        with new_site(agents=2) as site:
+            share_a_scheduled_secret(site)
+            lie(site, site.cluster.agents[1])
+            site.cluster.agents[1].stop()
+            return follows_the_schedule(site)
+
+    assert others_go_on()
     monkeypatch.setattr(restored, "get_open_claim", lambda *_: None)
-    lie(two_nodes, two_nodes.cluster.agents[1])
-    two_nodes.cluster.agents[1].stop()
-    assert not follows_the_schedule(two_nodes)
+    assert not others_go_on()
 
 
 def test_liar_does_not_stop_the_rotation_of_an_authority(two_nodes):

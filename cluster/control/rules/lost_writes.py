@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from strongroom.cluster.control.rules.admission import NodeCertificate, with_current_outage
+from strongroom.cluster.control.rules.receipts import KEPT_S
 from strongroom.cluster.control.rules.restored import is_copy, is_inherited
 from strongroom.cluster.control.rules.went_back import (
     Evidence,
@@ -21,7 +22,6 @@ from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.members import NodeRecord
 from strongroom.cluster.store.view import View
 
-KEPT_S: Final = 90 * 86_400.0
 MARGIN_S: Final = 86_400.0
 """Between a node's last contact and its status record, with a clock that a revert has set back."""
 

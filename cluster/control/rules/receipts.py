@@ -35,6 +35,13 @@ from strongroom.cluster.store.records.services import task_id
 from strongroom.cluster.store.view import View
 from strongroom.cluster.system import iso_time
 
+# Receipts show who may have had a secret, so they outlive nodes and services. They are removed some
+# time after their version left the secret's record (the secret was removed, or the value destroyed
+# long ago). Otherwise a secret that rotates every hour would fill the store.
+
+KEPT_S: Final = 90 * 86_400.0
+"""How long a receipt is kept after its version left the secret's record."""
+
 LIVE: Final = frozenset({VersionState.PRIMARY, VersionState.ACTIVE})
 """States in which a version is in use, so that a leaked value still works."""
 

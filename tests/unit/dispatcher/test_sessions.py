@@ -319,13 +319,14 @@ def _pair(lab: DispatchLab, number: int, counter: int = 1) -> wire.RevisionPair:
     return wire.RevisionPair(counter, "first", number)
 
 
-async def test_agent_that_saw_what_is_not_there_is_sent_elsewhere(lab: DispatchLab) -> None:
+async def test_agent_that_saw_what_is_not_there_gets_nothing(lab: DispatchLab) -> None:
     node_id = await lab.running("db")
-    for seen in (_pair(lab, 10_000), _pair(lab, 1, counter=2)):
+    for seen, waits in ((_pair(lab, 1, counter=2), False), (_pair(lab, 10_000), True)):
         async with lab.talk(node_id, highest=seen) as talk:
             with pytest.raises(Unavailable):
                 await talk.ended()
         assert talk.link.sent == []
+        assert lab.view.nodes[node_id].record.waits is waits
 
 
 async def test_a_nodes_word_of_a_later_life_is_shown_and_decides_nothing(lab: DispatchLab) -> None:

@@ -3,9 +3,10 @@
 import msgspec
 import pytest
 
-from strongroom.cluster.control.duties.sweep import KEPT_S, unneeded_receipts
+from strongroom.cluster.control.duties.sweep import unneeded_receipts
 from strongroom.cluster.control.rules.admission import NodeCertificate
 from strongroom.cluster.control.rules.lost_writes import find_in_certificate, find_in_holdings
+from strongroom.cluster.control.rules.receipts import KEPT_S
 from strongroom.cluster.control.rules.versions import DESTROYED_KEPT
 from strongroom.cluster.protocol.wire import RevisionPair, VersionKey
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
