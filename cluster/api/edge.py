@@ -33,6 +33,7 @@ from strongroom.cluster.control.fair_slots import FairSlots
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.requests import RequestContext, Result
 from strongroom.cluster.control.rules.authorities import must_renew
+from strongroom.cluster.control.rules.went_back import is_revert_reported
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, NoQuorum
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.ids import Revision, is_id
@@ -188,8 +189,14 @@ class Edge:
         """Wait until this manager has the revision that the caller has seen: read-your-writes on
         any manager."""
         text = request.headers.get(REVISION_HEADER)
-        if text is not None:
-            await self.store.catch_up(Revision.parse(text))
+        if text is None:
+            return
+        seen, view = Revision.parse(text), self.store.view
+        is_ahead = seen.incarnation == self.store.incarnation and seen.number > view.revision
+        if is_ahead and is_revert_reported(view):
+            await self.store.barrier()  # the revision may be lost, and operators must get in
+        else:
+            await self.store.catch_up(seen)
 
     def respond(self, result: Result[Mapping[str, object]]) -> Response:
         """Return a result with the revision at which it is true."""

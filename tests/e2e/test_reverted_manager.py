@@ -18,16 +18,14 @@ def site(request):
         yield Site(cluster, admin_shell(cluster))
 
 
-def test_connected_node_keeps_its_files_and_a_context_that_is_ahead_gets_a_next_step(site):
+def test_connected_node_keeps_its_files_and_a_context_that_is_ahead_gets_in(site):
     snapshot = Snapshot(site.cluster)
     site.change()
     for number in range(30):
         site.type(f"secret create lost-{number} -", b"x")
     snapshot.revert()
 
-    refused = site.shell.run("status")
-    assert refused.code != 0
-    site.type_advice(refused.stderr, "context use")
+    wait_until(lambda: site.shell.run("status").code == 0, "the context gets in")
     findings = site.wait_for_claim("revision")
     site.type_advice(findings, "node admit")
     site.store_again()

@@ -120,6 +120,16 @@ def test_without_the_check_the_last_copy_is_deleted(monkeypatch):
     assert files_after_a_revert() == (b"old", None)
 
 
+def test_context_that_is_ahead_gets_a_next_step_while_no_node_reports_it(site):
+    site.node.stop()
+    snapshot = Snapshot(site.cluster)
+    for number in range(30):
+        site.type(f"secret create lost-{number} -", b"x")
+    snapshot.revert()
+    site.type_advice(site.shell.refused(5, "secret", "ls"), "context use")
+    assert site.type("secret ls -q").split() == ["db"]
+
+
 def test_rotation_before_the_admission_replaces_nothing_and_the_list_says_so(site):
     lose_changes(site)
     site.node.start()
@@ -192,10 +202,6 @@ def test_second_revert_to_a_later_snapshot_is_noticed_as_the_first(site):
         site.store_again()
         site.type("service update web --secret-rm key")
         site.type("secret rm key --drop-rollback")
-        site.node.stop()
-        renew(site, site.node)  # it waits with another certificate next time
-        site.node.start()
-        pass_time(site, 5)
 
 
 def test_second_revert_to_the_same_snapshot_needs_a_trust_token_and_loses_nothing(site):
@@ -318,6 +324,17 @@ def test_liar_that_counts_as_awaited_holds_back_the_others(monkeypatch):
     assert others_go_on()
     monkeypatch.setattr(restored, "get_open_claim", lambda *_: None)
     assert not others_go_on()
+
+
+def test_node_that_waits_again_is_admitted_with_its_present_certificate(site):
+    for _ in range(2):
+        lie(site, site.node)
+        site.type("node admit n1")
+        site.node.stop()
+        renew(site, site.node)
+    site.node.start()
+    site.type("secret rotate db -", b"new")
+    assert site.files()[0] == b"new"
 
 
 def test_liar_does_not_stop_the_rotation_of_an_authority(two_nodes):

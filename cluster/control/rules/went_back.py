@@ -79,6 +79,11 @@ def needs_incarnation(view: View, node: NodeRecord) -> bool:
     )
 
 
+def is_revert_reported(view: View) -> bool:
+    """Return whether `status` says that this incarnation may have lost writes."""
+    return any(needs_incarnation(view, stored.record) for stored in view.nodes.intact())
+
+
 def get_revert(view: View) -> Revert | None:
     """Return how this incarnation began, if an admission began it."""
     stored = view.names.get_intact(_REVERT_ID)
