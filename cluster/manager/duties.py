@@ -43,7 +43,10 @@ from strongroom.cluster.control.operations.upgrade import (
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.dispatcher.presence import mark_down
 from strongroom.cluster.engine.interface import (
+    MAX_KEY_BYTES,
+    MAX_OPERATIONS,
     REQUEST_ID_SIZE,
+    Absent,
     Committed,
     Compare,
     Engine,
@@ -70,6 +73,8 @@ WRITE_TEST_S: Final = 3.0
 """Between two tests, and the time limit of each without a leader."""
 IDLE_WRITE_S: Final = 120.0
 """Between two test writes of an idle manager."""
+TESTS_PER_FILLER: Final = 2.4
+"""A compare of the longest key takes a little more of etcd's log than so many test writes."""
 ROOM_BYTES: Final = 64 * MIB
 """With less free disk space, every test writes. etcd extends its log by this much at a time."""
 SLOW_TEST_S: Final = 15.0
@@ -114,6 +119,8 @@ class Writability:
     _moment: int = 0
     """Of the store at the last test write. Every transaction of this manager changes it, also one
     that fails."""
+    _left_out: int = 0
+    """Test writes since the last one."""
 
     def __post_init__(self) -> None:
         self._last_success_s = self.clock.monotonic_s()
@@ -171,11 +178,14 @@ class Writability:
                 if status.alarms:
                     return FULL if _is_full(status.alarms) else ALARM
                 if await self._is_idle_and_healthy():
+                    self._left_out += 1
                     return ""
                 self._write_due_s = self.clock.monotonic_s() + IDLE_WRITE_S
                 self._moment = self.store.moment()
                 outcome = await self.engine.transact(
-                    self.entropy.token(REQUEST_ID_SIZE), (), (Put(self._key, b"\0"),)
+                    self.entropy.token(REQUEST_ID_SIZE),
+                    self._take_filler(),
+                    (Put(self._key, b"\0"),),
                 )
                 if not isinstance(outcome, Committed):
                     return NO_QUORUM
@@ -189,6 +199,15 @@ class Writability:
         except ClusterError as error:
             return reason if error.retryable else FAULTY
         return ""
+
+    def _take_filler(self) -> list[Absent]:
+        """Return compares that fill etcd's log as the test writes would have that were left out.
+
+        Only newer entries push superseded ciphertext out of that log. Compares are written nowhere
+        else.
+        """
+        count, self._left_out = math.ceil(self._left_out / TESTS_PER_FILLER), 0
+        return [Absent(self._key.ljust(MAX_KEY_BYTES, b"\0"))] * min(count, MAX_OPERATIONS - 1)
 
     async def _is_idle_and_healthy(self) -> bool:
         """Return whether a test needs no write."""
