@@ -260,7 +260,7 @@ async def test_write_that_failed_makes_the_next_test_write(
 ) -> None:
     """A quota or a disk error does not show in the free space."""
     await looking.look()
-    stores.engine._file.quota_pages = stores.engine._file.size_bytes() // 4096 + 20
+    stores.engine._file.quota_pages = (await stores.engine.status()).size_bytes // 4096 + 20
     record = RequestRecord(
         id="large", caller="", digest="", status=200, answer=bytes(500_000), expires_at=0.0
     )
