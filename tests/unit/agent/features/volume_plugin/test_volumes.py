@@ -11,6 +11,7 @@ import pytest
 
 from strongroom.agent.config import AgentConfig
 from strongroom.agent.features.volume_plugin import volumes
+from strongroom.agent.features.volume_plugin.server import listen
 from strongroom.agent.features.volume_plugin.volumes import Volumes
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.system import Clock
@@ -215,6 +216,15 @@ async def test_names_outlive_the_agent_and_files_stay_meanwhile(
         assert not path.exists()
         listed = await call(config.docker_plugin, "VolumeDriver.List")
         assert listed["Volumes"] == []
+
+
+@pytest.mark.parametrize("is_taken_over", [False, True])
+async def test_agent_that_stops_removes_its_own_socket_only(config, manager, is_taken_over):
+    async with running(config):
+        await mounted(config)
+        if is_taken_over:
+            listen(config.docker_plugin).close()
+    assert config.docker_plugin.exists() is is_taken_over
 
 
 async def test_volume_that_allows_an_empty_start_gives_an_empty_set_that_is_filled_later(
