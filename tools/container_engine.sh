@@ -203,8 +203,9 @@ while :; do
     [[ ! -x /etc/on-boot ]] || /etc/on-boot >>/var/log/on-boot.log 2>&1
     status=0 places=() store=(--storage-driver overlay2)
     [[ ! -e /etc/containerd-store ]] || store=(--storage-driver overlayfs --feature containerd-snapshotter)
+    # By default an engine has addresses for only 31 networks, and each compose project of a test takes one.
     dockerd --host unix:///run/docker.sock --cgroup-parent "/$1" "${store[@]}" \
-        --userland-proxy=false --log-level warn >>/var/log/dockerd.log 2>&1 || status=$?
+        --default-address-pool base=172.16.0.0/12,size=24 --userland-proxy=false --log-level warn >>/var/log/dockerd.log 2>&1 || status=$?
     [[ -e /run/power-cut ]] || exit "$status"
     while read -r _ _ _ _ place _; do
         [[ $place != /run* && $place != /host/run* && $place != /var/lib/docker* ]] || places=("$place" "${places[@]}")
