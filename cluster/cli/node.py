@@ -107,7 +107,7 @@ def _list(args: Namespace) -> None:
     waiting = [str(node.get("name")) for node in nodes if node.get("waits_for_admission")]
     if waiting:
         warn(
-            f"nodes of the restored backup that get nothing yet: {len(waiting)}; admit them with "
+            f"nodes that get nothing after a restore or revert: {len(waiting)}; admit them with "
             "`strongroom node admit NAME` (after --new-authorities: `node trust`), or remove them"
         )
     for node in nodes:

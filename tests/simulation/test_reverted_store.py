@@ -194,6 +194,46 @@ def test_node_that_returns_after_the_admission_of_another_waits_too(two_nodes, h
     site.store_again()
 
 
+def test_value_stored_from_one_node_does_not_replace_the_newer_one_of_a_late_node(two_nodes):
+    site, late = two_nodes, two_nodes.cluster.agents[1]
+    site.type("service create shop --secret db --constraint node.name==n2")
+    snapshot = Snapshot(site.cluster)
+    site.type("secret rotate db -", b"lost")
+    site.node.stop()
+    site.type("secret rotate db - --detach", b"newest")
+    wait_until(lambda: late.read("shop", "db") == b"newest", "n2 has it")
+    late.stop()
+    site.revert(snapshot)
+    site.node.start()
+    wait_until(site.lost, "n1 reports")
+    site.type("node admit n1")
+    site.type("secret rotate db - --detach", b"lost")
+    wait_until(lambda: not site.lost(), "n1 follows")
+
+    late.start()
+    wait_until(site.lost, "n2 reports")
+    site.type_advice(site.lost()["db"]["detail"], "node admit")
+    pass_time(site, 10)
+    assert (site.lost()["db"]["outcome"], late.read("shop", "db")) == ("must be rotated", b"newest")
+    site.type("secret rotate db -", b"newest")
+    assert (site.lost(), site.node.read("web", "db")) == ({}, b"newest")
+
+
+def test_lost_value_of_an_exposed_secret_is_not_offered_for_storing_again(two_nodes):
+    site = two_nodes
+    site.type("service create shop --secret db --constraint node.name==n2")
+    site.cluster.agents[1].stop()
+    snapshot = Snapshot(site.cluster)
+    site.type("secret rotate db - --detach", b"lost")
+    wait_until(lambda: site.files()[0] == b"lost", "n1 has it")
+    site.revert(snapshot)
+    wait_until(site.lost, "n1 reports")
+    site.type("node admit n1")
+    assert "export" in site.lost()["db"]["detail"]
+    site.shell.run("node", "evict", "n2", "--rotate")
+    assert "export" not in site.lost()["db"]["detail"]
+
+
 def test_second_revert_to_a_later_snapshot_is_noticed_as_the_first(site):
     for _ in range(2):
         lose_changes(site)
@@ -213,7 +253,8 @@ def test_second_revert_to_the_same_snapshot_needs_a_trust_token_and_loses_nothin
     wait_until(lambda: "n1 obeyed a later incarnation" in site.findings(), "it is reported")
     assert not site.waits()
     trust(site, site.node)
-    site.type_advice(site.wait_for_claim("version"), "node admit")
+    assert "later incarnation" not in site.wait_for_claim("version")
+    site.type("node admit n1")
     pass_time(site, 60)
     assert site.files() == (b"newest", b"only copy")
     assert site.lost().keys() == {"db", "key"}

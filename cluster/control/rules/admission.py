@@ -74,7 +74,8 @@ def accept_claim(
     if (status := view.node_statuses.get_intact(node.id)) is not None:
         # Awaited from now on, so that no schedule replaces a file before the node has reported it.
         steps.append(Replace(status, replace(status.record, state=NodeState.UNKNOWN, since=now_s)))
-    return [*steps, write_claim(view, node.id, replace(claim, first_version=cluster.first_version))]
+    accepted = replace(claim, first_version=cluster.first_version, admitted_at=now_s)
+    return [*steps, write_claim(view, node.id, accepted)]
 
 
 def check_not_replaced(node: NodeRecord, own_serials: Collection[str]) -> None:

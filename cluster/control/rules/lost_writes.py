@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from strongroom.cluster.control.rules.admission import NodeCertificate, with_current_outage
 from strongroom.cluster.control.rules.receipts import KEPT_S
 from strongroom.cluster.control.rules.restored import is_copy, is_inherited
+from strongroom.cluster.control.rules.versions import DESTROYED_KEPT
 from strongroom.cluster.control.rules.went_back import (
     Evidence,
     get_claim,
@@ -112,7 +113,8 @@ def _may_be_swept(view: View, node: NodeRecord, key: VersionKey, now_s: float) -
     if stored is None:
         return last_seen_s(view, node, now_s) - MARGIN_S <= now_s - KEPT_S
     numbers = {version.number for version in stored.record.versions}
-    return key.version < max(numbers) and key.version not in numbers
+    later = sum(number > key.version for number in numbers)
+    return key.version not in numbers and later >= DESTROYED_KEPT
 
 
 def _may_be_inherited(view: View, node: NodeRecord, key: VersionKey) -> bool:

@@ -47,6 +47,7 @@ class Ahead(msgspec.Struct, frozen=True):
     """Versions that were created before this time are from before the snapshot."""
     first_version: int = 0
     """The cluster's, as of the node's admission; 0 until then."""
+    admitted_at: float = 0.0
 
 
 class Revert(msgspec.Struct, frozen=True):
@@ -99,6 +100,12 @@ def may_differ(view: View, node_id: str, version: SecretVersion) -> bool:
         return False
     is_before_admission = not claim.first_version or version.number < claim.first_version
     return is_before_admission and version.created_at > claim.shared_until_s
+
+
+def predates_admission(view: View, node_id: str, version: SecretVersion) -> bool:
+    """Return whether a version was created before an admin could know a node's lost versions."""
+    claim = get_claim(view, node_id)
+    return claim is not None and (not claim.first_version or version.created_at < claim.admitted_at)
 
 
 def explain_claim(name: str) -> str:

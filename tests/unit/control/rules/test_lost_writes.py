@@ -93,8 +93,8 @@ async def test_receipt_that_was_swept_while_the_node_was_away_is_not_missed(node
 async def test_version_that_its_secret_has_forgotten_is_not_missed(node):
     await node.lab.remove_service("red")
     secret = node.lab.view.secret_by_name("db").record
-    newer = msgspec.structs.replace(secret.primary, number=DESTROYED_KEPT + 2)
-    await node.lab.write(msgspec.structs.replace(secret, versions=(newer,)))
+    newer = (msgspec.structs.replace(secret.primary, number=2 + n) for n in range(DESTROYED_KEPT))
+    await node.lab.write(msgspec.structs.replace(secret, versions=tuple(newer)))
     for _ in range(2):
         await node.sweep()
         node.lab.clock.advance(KEPT_S)
