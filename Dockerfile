@@ -2,6 +2,7 @@
 #
 #   manager   strongroom, etcd              agent   strongroom-agent, no code of the managers
 #   app       the lab's applications        bootstrap   what founds the lab's cluster, on manager
+#   demo      bootstrap, and what gives the lab's services their secrets
 #   lab       the whole package and etcd: `strongroom lab` and `strongroom dev` in one container
 #   lesson    lab, for a user who is not root: what a trainer hands out
 #
@@ -70,6 +71,10 @@ CMD ["strongroom", "manager", "run"]
 FROM manager AS bootstrap
 COPY --from=packages /out/bootstrap /opt/strongroom/lab/
 CMD ["python3", "/opt/strongroom/lab/bootstrap.py"]
+
+FROM manager AS demo
+COPY --from=packages /out/demo /
+CMD ["python3", "-m", "strongroom.lab.compose.demo"]
 
 # The extra `lab`, with the functions of install_pinned.sh. Managers and agents are built without it.
 FROM dependencies AS scanner

@@ -1,5 +1,6 @@
 # Strongroom's lab in containers: three managers, two agents, three services and a third party.
-# docs/tutorial/compose.md goes through it. Readable by `docker compose` v2 and docker-compose 1.29.
+# `docker compose run --rm demo` starts it, and docs/tutorial/compose.md goes through it.
+# Readable by `docker compose` v2 and docker-compose 1.29.
 # The last four services stand apart. `lab` is the tour and the tasks in one container (docs/tutorial/lab.md#run-the-lab-in-docker);
 # `class` is the same for a student, `lesson` is `class` without root or capabilities, and `board` is their trainer's
 # (docs/how-to/teach-a-class.md).
@@ -20,6 +21,8 @@
 # application's image could plant files of its own in a volume that its agent trusts.
 
 x-closed: &closed
+  # Their images are built here. Compose would first look for them in a registry, and print errors.
+  pull_policy: never
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
@@ -115,7 +118,7 @@ services:
       - lab-node2-join:/run/join/node2:nocopy
       - lab-operator:/var/lib/strongroom-operator
 
-  # Where the operator types: docker-compose exec operator strongroom status
+  # Where the operator types: docker compose exec operator strongroom status
   operator:
     <<: *closed
     image: strongroom-manager
@@ -127,7 +130,7 @@ services:
     volumes:
       - lab-operator:/var/lib/strongroom-operator
 
-  # The operator's web page, while somebody looks at it: docker-compose up page
+  # The operator's web page, while somebody looks at it: docker compose up page
   page:
     <<: *closed
     image: strongroom-manager
@@ -195,11 +198,34 @@ services:
     <<: *app
     user: "64104:64104"
     networks: [outside]
-    command: [python3, -I, /app/third_party_api.py, serve, "8080", /run/console/sock, "0.0.0.0"]
-    tmpfs: ["/run/console:size=1m,mode=0700,uid=64104,gid=64104"]
+    # The umask opens its console to the demo, which is in its group.
+    command: [sh, -c, "umask 007; exec python3 -I /app/third_party_api.py serve 8080 /run/console/sock 0.0.0.0"]
+    volumes:
+      - lab-console-socket:/run/console:nocopy
     healthcheck:
       <<: *app-health
       test: [CMD, test, -S, /run/console/sock]
+
+  # Starts all of the above but `page`, does the work of `bootstrap`, and gives the services their secrets:
+  # docker compose run --rm demo. Unlike `up`, it saves the unlock key on disk, in lab-operator.
+  demo:
+    <<: *closed
+    image: strongroom-demo
+    build: {context: ., target: demo, args: {BASE_IMAGE: "${BASE_IMAGE:-python:3.12-slim-bookworm}"}}
+    profiles: [demo]
+    networks: [control]
+    depends_on: [m1, m2, m3, operator, node1, node2, red, blue, twitter, third-party]
+    group_add: ["64000", "64104"]
+    tmpfs: ["/tmp:size=1m,mode=0700,uid=64010,gid=64010"]
+    volumes:
+      - lab-m1-run:/run/managers/m1:nocopy
+      - lab-m2-run:/run/managers/m2:nocopy
+      - lab-m3-run:/run/managers/m3:nocopy
+      - lab-unlock:/run/unlock:nocopy
+      - lab-node1-join:/run/join/node1:nocopy
+      - lab-node2-join:/run/join/node2:nocopy
+      - lab-console-socket:/run/console:nocopy
+      - lab-operator:/var/lib/strongroom-operator
 
   # `strongroom lab` and `strongroom dev` for those without Linux: docker compose run --rm --service-ports lab
   # Its agents mount and give each service namespaces and a uid of its own, so it is root.
@@ -260,7 +286,7 @@ networks:
 # docker-compose 1.29 gives a container the volumes of the one that it replaces, whatever this file says.
 # A volume whose options change needs a new name: compose refuses the existing one, or keeps its old options.
 volumes:
-  # On disk: sealed stores, identities, the operator's key.
+  # On disk: sealed stores, identities, the operator's key; after the demo, also the unlock key.
   lab-m1-data: {}
   lab-m2-data: {}
   lab-m3-data: {}
@@ -289,3 +315,5 @@ volumes:
   lab-twitter-secrets: &twitter
     driver_opts: {type: tmpfs, device: strongroom, o: "size=4m,nr_inodes=1024,mode=2750,uid=64000,gid=24103,nosuid,nodev,noexec${STRONGROOM_NOSWAP-,noswap}"}
   lab-twitter-socket: *twitter
+  lab-console-socket:
+    driver_opts: {type: tmpfs, device: strongroom, o: "size=1m,mode=0770,uid=64104,gid=64104,nosuid,nodev,noexec${STRONGROOM_NOSWAP-,noswap}"}

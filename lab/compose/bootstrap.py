@@ -7,12 +7,16 @@ ever a word of a command or of a log. Started again it takes up what is missing,
 over data."""
 
 import argparse
+import fcntl
 import json
+import os
+import shlex
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -21,11 +25,20 @@ from typing import Any
 ADMIN = Path("/run/managers")
 JOIN = Path("/run/join")
 UNLOCK_KEY = Path("/run/unlock/key")
+SAVED_KEY = Path("/var/lib/strongroom-operator/demo-unlock.key")
+"""Only demo.py writes it. In a volume of the demo alone, it would outlive `down --volumes`."""
 CONTEXT = "lab"
 FIRST_ADMIN = "admin"
 SMALL_COMPOSE = "./small-cluster compose"
 SMALL_START = "./small-cluster start --key FILE"
 LAB_KEY = "~/strongroom-lab.key"
+DEMO = "docker compose run --rm demo"
+# If the key cannot be read, no file is created; `set -C` protects the key of another lab.
+SAVE_KEY = (
+    f"(umask 077; set -C; key=$(docker compose exec -T m1 cat {UNLOCK_KEY})"
+    f' && echo "$key" > {LAB_KEY})'
+)
+START_OVER = f"docker compose down --volumes; rm -f {LAB_KEY}"
 SIDES = ("left", "right")
 """The label `side` of the nodes, in their order."""
 PERIOD_S = 0.5
@@ -64,6 +77,23 @@ def say(text: str) -> None:
     sys.stdout.flush()
 
 
+def advise(*lines: str) -> None:
+    """Print advice in a frame, so that it stands out among the logs of all containers."""
+    for line in ("=" * 80, *lines, "=" * 80):
+        say(line)
+
+
+@contextmanager
+def exclusively() -> Iterator[None]:
+    """Wait for any other bootstrap or demo: two at once would replace each other's key."""
+    directory = os.open(UNLOCK_KEY.parent, os.O_RDONLY)
+    try:
+        fcntl.flock(directory, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(directory)
+
+
 def wait_until(check: Callable[[], bool], patience_s: float, otherwise: str) -> None:
     """Wait until `check` holds; raise BootstrapError if it does not."""
     end = time.monotonic() + patience_s
@@ -96,11 +126,20 @@ class Cluster:
     patience_s: float
     is_small: bool
     """Whether the file is packaging/small-cluster/strongroom.yml."""
+    is_demo: bool = False
+    """Whether commands are shown, and a new unlock key is written to disk."""
 
     @property
     def compose(self) -> str:
         """The command by which a person reaches these containers."""
-        return SMALL_COMPOSE if self.is_small else "docker-compose"
+        return SMALL_COMPOSE if self.is_small else "docker compose"
+
+    def change(self, *words: str) -> None:
+        """Run a command that changes something."""
+        if self.is_demo:
+            sys.stdout.write(f"$ {shlex.join(words)}\n")
+            sys.stdout.flush()
+        run(*words)
 
     def service_of(self, node: str) -> str:
         """Return the name of a node's agent in the compose file."""
@@ -140,13 +179,16 @@ def found(cluster: Cluster, states: Mapping[str, str]) -> None:
         )
     # A key that nothing was founded with opens nothing.
     UNLOCK_KEY.unlink(missing_ok=True)
-    words = ("--engine", cluster.engine, "--context", CONTEXT, "--unlock-key-file", str(UNLOCK_KEY))
+    SAVED_KEY.unlink(missing_ok=True)
+    key = SAVED_KEY if cluster.is_demo else UNLOCK_KEY
+    words = ("--engine", cluster.engine, "--context", CONTEXT, "--unlock-key-file", str(key))
     remove_context()
-    run("strongroom", "init", "--admin-socket", admin_socket(first), *words)
+    cluster.change("strongroom", "init", "--admin-socket", admin_socket(first), *words)
+    if cluster.is_demo:
+        return
     say(f"{first} created a cluster; the unlock key is in memory, in {UNLOCK_KEY} of each manager")
-    # `set -C`: typed again after a full stop, it would replace the saved key by nothing.
-    save = f"(umask 077; set -C; docker-compose exec -T {first} cat {UNLOCK_KEY} > {LAB_KEY})"
-    say(f"save it now, outside the checkout:  {SMALL_START if cluster.is_small else save}")
+    if cluster.is_small:
+        say(f"save it now, outside the checkout:  {SMALL_START}")
 
 
 def remove_context() -> None:
@@ -181,7 +223,7 @@ def join_managers(cluster: Cluster, states: Mapping[str, str]) -> None:
             )
         with tempfile.TemporaryDirectory() as directory:
             token = str(Path(directory) / "token")
-            run("strongroom", "token", "create", "--role", "manager", "--output", token)
+            cluster.change("strongroom", "token", "create", "--role", "manager", "--output", token)
             by = ("--token-file", token, "--unlock-key-file", str(UNLOCK_KEY))
             where = (
                 "--admin-socket",
@@ -189,7 +231,7 @@ def join_managers(cluster: Cluster, states: Mapping[str, str]) -> None:
                 "--manager",
                 f"{first}:7444",
             )
-            run("strongroom", "join", *where, *by)
+            cluster.change("strongroom", "join", *where, *by)
         say(f"{manager} joined")
 
 
@@ -229,10 +271,10 @@ def admit_nodes(cluster: Cluster) -> None:
                 say(f"{node} keeps its files; it gets those of the backup when you run:")
                 say(f"  {cluster.compose} exec operator strongroom node admit {node}")
                 continue
-            run("strongroom", "node", "rm", "--force", node)
+            cluster.change("strongroom", "node", "rm", "--force", node)
             say(f"{node} of the backup is removed; the agent here takes its place")
         if not before or before.get("waits_for_admission"):
-            hand_token(node)
+            hand_token(cluster, node)
             say(f"{node} has a join token")
         labels[node] = {"side": side, **before.get("labels", {})}
     for node, wanted in labels.items():
@@ -244,16 +286,16 @@ def admit_nodes(cluster: Cluster) -> None:
         )
         if wanted != known_nodes()[node]["labels"]:
             flags = [f"--label-add={key}={value}" for key, value in wanted.items()]
-            run("strongroom", "node", "update", node, *flags)
+            cluster.change("strongroom", "node", "update", node, *flags)
         say(f"{node} is ready")
 
 
-def hand_token(node: str) -> None:
+def hand_token(cluster: Cluster, node: str) -> None:
     """Put a single-use token for one name where only that node's agent reads."""
     token, place = JOIN / node / ".token", JOIN / node / "token"
     token.unlink(missing_ok=True)
     worker = ("--role", "worker", "--name", node, "--ttl", "15m", "--output", str(token))
-    run("strongroom", "token", "create", *worker)
+    cluster.change("strongroom", "token", "create", *worker)
     token.chmod(TOKEN_MODE)
     # Complete before it is seen.
     token.rename(place)
@@ -261,18 +303,59 @@ def hand_token(node: str) -> None:
 
 def show_unlock_steps(cluster: Cluster, locked: Sequence[str], empty: Sequence[str]) -> None:
     """Tell how to unlock; raise BootstrapError if that leaves something to be done afterwards."""
+    lines = []
     for manager in locked:
-        say(f"{manager} is locked, as after every full stop. Its data is untouched. Unlock it:")
-        unlock = f"docker-compose exec -T {manager} strongroom unlock --detach < {LAB_KEY}"
-        say(f"  {SMALL_START if cluster.is_small else unlock}")
+        unlock = f"docker compose exec -T {manager} strongroom unlock --detach < {LAB_KEY}"
+        lines += [
+            f"{manager} is locked, as after every full stop. Its data is untouched. Unlock it:",
+            f"  {SMALL_START if cluster.is_small else unlock}",
+        ]
+    if cluster.is_small:
+        for line in lines:
+            say(line)
+    elif SAVED_KEY.exists() and not cluster.is_demo:
+        advise(
+            "The managers are locked. The demo has saved their key, and unlocks them:", f"  {DEMO}"
+        )
+    else:
+        lost = "Without the key, nothing opens this lab. To delete it and start over:"
+        advise(*lines, lost, f"  {START_OVER}", f"  {DEMO}")
     if empty:
         raise BootstrapError(
             f"{' and '.join(empty)} hold no data; unlock the others, then start bootstrap again"
         )
 
 
+def show_next_steps(cluster: Cluster) -> None:
+    """Say that the cluster is up, and how to keep a lab whose key is only in memory."""
+    say(f"the cluster is up; {cluster.compose} exec operator strongroom status")
+    if not cluster.is_small and UNLOCK_KEY.exists() and not SAVED_KEY.exists():
+        advise(
+            "The unlock key is only in memory: Ctrl-C, `down` or a reboot loses it, and the lab.",
+            "Save it now, from another terminal in this directory:",
+            f"  {SAVE_KEY}",
+            "Or let the demo save it in a volume, and give the services their secrets:",
+            f"  {DEMO}",
+        )
+
+
+def complete(cluster: Cluster) -> None:
+    """Do what is missing, or say how to unlock."""
+    states = settled_states(cluster)
+    locked = [name for name in cluster.managers if states[name] == "locked"]
+    if locked:
+        empty = [name for name in cluster.managers if states[name] == "empty"]
+        show_unlock_steps(cluster, locked, empty)
+        return
+    found(cluster, states)
+    ensure_context(cluster)
+    join_managers(cluster, states)
+    admit_nodes(cluster)
+    show_next_steps(cluster)
+
+
 def main() -> int:
-    """Do what is missing; return an exit code."""
+    """Return an exit code."""
     parser = argparse.ArgumentParser(description="Create the cluster of a compose file, once.")
     parser.add_argument("--managers", nargs="+", default=["m1", "m2", "m3"], metavar="NAME")
     parser.add_argument("--nodes", nargs="+", default=["node1", "node2"], metavar="NAME")
@@ -286,21 +369,11 @@ def main() -> int:
     nodes = args.nodes[: args.agents]
     cluster = Cluster(args.managers, nodes, args.engine, args.patience, args.small)
     try:
-        states = settled_states(cluster)
-        locked = [name for name in cluster.managers if states[name] == "locked"]
-        if locked:
-            show_unlock_steps(
-                cluster, locked, [name for name in cluster.managers if states[name] == "empty"]
-            )
-            return 0
-        found(cluster, states)
-        ensure_context(cluster)
-        join_managers(cluster, states)
-        admit_nodes(cluster)
+        with exclusively():
+            complete(cluster)
     except (BootstrapError, OSError, subprocess.TimeoutExpired) as error:
         sys.stderr.write(f"bootstrap: {error}\n")
         return 1
-    say(f"the cluster is up; {cluster.compose} exec operator strongroom status")
     return 0
 
 

@@ -3,7 +3,7 @@
 #
 #   dependencies   /out/shared, which managers and agents both import, and /out/server, the managers' further ones
 #   own            strongroom itself, from /build/source: whole in the environment /opt/lab, and the parts of it that
-#                  go into /out/manager, /out/agent, /out/bootstrap and, for applications, /out/app
+#                  go into /out/manager, /out/agent, /out/bootstrap, /out/demo and, for applications, /out/app
 set -eu
 
 # What the agent imports. tests/architecture/test_packaging.py compares it with the agent's source.
@@ -71,6 +71,8 @@ install_own() {
     launcher /out/agent/bin/strongroom-agent strongroom.agent.cli.main
     install -m 0755 lab/compose/join_and_run.sh /out/agent/bin/join-and-run
     install -D -m 0644 -t /out/bootstrap lab/compose/bootstrap.py
+    install -D -m 0644 -t /out/demo/opt/strongroom/lib/strongroom/lab/compose lab/compose/bootstrap.py lab/compose/demo.py
+    install -D -m 0644 -t /out/demo/app lab/apps/third_party_api.py
 
     install -D -m 0644 -t /out/app lab/apps/*.py lab/probes/attacker.py
     install -m 0755 lab/compose/when_ready.sh /out/app/

@@ -1,6 +1,6 @@
 # A third node for the lab in containers, which checks images: docs/how-to/signed-images.md#try-a-moved-tag-in-the-lab.
 #
-#   docker-compose -f docker-compose.yml -f lab/compose/node3.yml up -d --no-deps node3
+#   docker compose -f docker-compose.yml -f lab/compose/node3.yml up -d --no-deps node3
 #
 # Unlike the lab's other containers it is root, may mount, and has the engine's socket: it controls this machine.
 # Its driver is `strongroom-lab`, so that it does not replace the plugin of a real agent.

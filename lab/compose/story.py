@@ -170,6 +170,7 @@ def restart_all(lab: ContainerLab) -> None:
         seen=told.count("is locked"),
         expected=3,
     )
+    lab.narrator.observe("it says how to start over without the key", seen="down --volumes" in told)
     for name in MANAGERS:
         socket = str(lab.layout.admin_socket(name))
         state = lab.shell.look(

@@ -28,6 +28,7 @@ def test_lab_refuses_the_moved_tag_and_runs_the_signed_image(tmp_path: Path) -> 
     results = []
     for command in commands_of(PLACE):
         typed = command.replace("/tmp/lab-", f"{tmp_path}/")
+        typed = typed.replace("docker compose ", "docker-compose ")
         done = subprocess.run(
             ["bash", "-o", "pipefail", "-c", typed],
             stdin=subprocess.DEVNULL,

@@ -4,22 +4,14 @@ import re
 from pathlib import Path
 
 from strongroom.lab.compose.driver import ContainerLab
+from tests.containers.browser import ADDRESS, OPEN
 from tests.support.running import wait_until
-
-OPEN = """
-import sys
-from http.client import HTTPConnection
-host, port, name, path = sys.argv[1:]
-connection = HTTPConnection(host, int(port), timeout=10)
-connection.request("GET", path, headers={"Host": f"{name}:{port}"})
-print(connection.getresponse().status)
-"""
 
 
 def test_page_is_for_the_machine_alone(lab: ContainerLab) -> None:
     lab.engine.run("docker-compose", "up", "--detach", "page")
     address = wait_until(
-        lambda: re.search(r"http://([\w.]+):(\d+)(/enter/\w+)", lab.engine.logs("page")),
+        lambda: re.search(ADDRESS, lab.engine.logs("page")),
         "the page has an address",
     )
     name, port, path = address.groups()

@@ -50,7 +50,7 @@ def test_kernel_knows_of_no_rights(lab: ContainerLab, name: str) -> None:
 def test_no_image_puts_files_into_memory(lab: ContainerLab, name: str) -> None:
     """Without nocopy an image's directory is copied into a volume that is empty when it starts."""
     volumes = _volumes_in_memory(lab, name)
-    assert volumes or name in {"operator", "third-party"}
+    assert volumes or name == "operator"
     copied = [one["Source"] for one in volumes if not one["VolumeOptions"].get("NoCopy")]
     assert copied == []
 
@@ -67,7 +67,7 @@ def _volumes_in_memory(lab: ContainerLab, name: str) -> list[dict[str, Any]]:
 def test_volumes_in_memory_are_limited_and_closed(lab: ContainerLab) -> None:
     names = lab.engine.run("docker", "volume", "ls", "--quiet").split()
     in_memory = [name for name in names if name.endswith(IN_MEMORY)]
-    assert len(in_memory) == 12
+    assert len(in_memory) == 13
     for volume in json.loads(lab.engine.run("docker", "volume", "inspect", *in_memory)):
         options = volume["Options"]["o"].split(",")
         assert volume["Options"]["type"] == "tmpfs"

@@ -107,11 +107,11 @@ def assert_rotation_arrives(value: str) -> None:
 
 def test_cluster_starts_beside_the_lab_and_outlives_its_clean_up(request) -> None:
     prepare()
-    tutorial.follow_section("start")
+    tutorial.start_without_demo()
     lab = containers_of(SHARED)
     request.getfixturevalue("example")
     assert containers_of(SHARED) == lab != set()
-    tutorial.follow_section("create-secrets")
+    tutorial.add_demo()
     assert "red-password" not in strongroom("secret ls -q")
     tutorial.follow_section("clean-up")
     assert f"{SHARED}_" not in ok("docker volume ls -q")
@@ -547,7 +547,7 @@ def test_start_repairs_the_manager_that_the_lab_of_0_3_0_replaced() -> None:
 
 @pytest.mark.usefixtures("cluster_of_0_3_0")
 def test_start_repairs_the_manager_that_the_lab_replaced() -> None:
-    tutorial.follow_section("start")
+    tutorial.follow_section("start-without-the-demo")
     assert ok(f"docker ps -aq --filter volume={SHARED}_m1-data") == ""
     assert_start_repairs("repaired")
 

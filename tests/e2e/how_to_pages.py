@@ -64,7 +64,7 @@ ELSEWHERE: Final = {
     ("ui", "strongroom ui"): "tests/e2e/test_ui.py",
     ("ui", "ssh"): "tests/e2e/test_ui.py",
     ("ui#make-changes-in-the-browser", "strongroom ui"): "tests/e2e/test_ui_edit.py",
-    ("ui", "docker-compose up page"): "tests/containers/test_page.py",
+    ("ui#in-containers", "docker"): "tests/containers/test_page.py",
     ("upgrade#upgrade-a-cluster", "strongroom upgrade finish"): "tests/release",
     ("upgrade#upgrade-the-small-cluster", ""): "tests/containers/test_your_own_compose.py",
     ("upgrade#upgrade-the-lab-in-containers", ""): "tests/containers/test_upgrade.py",

@@ -1,0 +1,241 @@
+"""`docker compose run --rm demo`: the lab with its secrets and services, in one command.
+
+It does what bootstrap.py does, and then what an operator would. Each step first looks at what
+exists, so a second run continues an interrupted one, or brings a stopped lab back. For that, the
+unlock key is saved on disk. It prints every command that changes something, and never a value.
+
+It has no access to Docker. What it reports comes from the managers and the third party's console.
+"""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+from strongroom.cluster import durable
+from strongroom.lab.compose import bootstrap
+from strongroom.lab.compose.bootstrap import (
+    DEMO,
+    SAVED_KEY,
+    UNLOCK_KEY,
+    BootstrapError,
+    Cluster,
+    admin_socket,
+    ask,
+    run,
+    state_of,
+    wait_until,
+)
+
+LAB = Cluster(("m1", "m2", "m3"), ("node1", "node2"), "etcd", 90.0, is_small=False, is_demo=True)
+PASSWORDS = ("red-password", "blue-password")
+CREDENTIAL = "twitter-credential"
+SERVICES = {
+    "red": ("red-password", "node1"),
+    "blue": ("source=blue-password,target=password", "node1"),
+    "twitter": (f"source={CREDENTIAL},target=api-credential", "node2"),
+}
+"""The secret reference and the node of each service."""
+THIRD_PARTY = ("python3", "-I", "/app/third_party_api.py")
+CONSOLE = "/run/console/sock"
+ISSUED = Path("/run/console/issued")
+CALLS = 3
+"""How many of twitter's calls are watched."""
+ROTATE = "docker compose exec -T operator strongroom secret rotate red-password --generate password"
+# After `up page`, `down --volumes` would leave that container, and the volume with the key.
+NEXT_STEPS = f"""\
+Web page; open the address that this prints:
+  docker compose run --rm --service-ports --use-aliases page
+Try an attack, as root in red's container:
+  docker compose exec -T --user 0 red python3 -I /app/attacker.py file /run/secrets/red-password
+Try a rotation:
+  {ROTATE}
+Try a rotation without one of the managers:
+  docker compose kill m1
+  {ROTATE}
+  docker compose start m1
+"""
+KEY_IS_SAVED = """\
+The unlock key is saved in the volume lab-operator, so that the demo can restart this lab.
+Whoever can read Docker's disk can therefore decrypt the store: keep no real secret here.
+"""
+KEY_IS_NOT_SAVED = "The demo has no unlock key: after a stop, unlock the managers yourself.\n"
+LAST_STEPS = """\
+Stop: `docker compose down`. Delete: add `--volumes`. More: docs/tutorial/compose.md
+"""
+
+
+def unlock_managers() -> dict[str, str]:
+    """Unlock the managers that are locked; return each one's state, `empty` or `serving`."""
+    states: dict[str, str] = {}
+
+    def are_settled() -> bool:
+        states.update({manager: state_of(manager) for manager in LAB.managers})
+        locked = [manager for manager, state in states.items() if state == "locked"]
+        if locked and not SAVED_KEY.exists():
+            bootstrap.show_unlock_steps(LAB, locked, [])
+            raise BootstrapError("this lab was started without the demo, which has no key for it")
+        for manager in locked:
+            unlock(manager)
+        return set(states.values()) <= {"empty", "serving"}
+
+    wait_until(
+        are_settled,
+        LAB.patience_s,
+        "a manager does not start; see `docker compose logs m1 m2 m3`",
+    )
+    return states
+
+
+def unlock(manager: str) -> None:
+    """Give a manager the saved key."""
+    socket, key = ("--admin-socket", admin_socket(manager)), ("--key-file", str(SAVED_KEY))
+    try:
+        LAB.change("strongroom", "unlock", "--detach", *socket, *key)
+    except BootstrapError:
+        if state_of(manager) == "locked":  # otherwise it has just unlocked itself
+            bootstrap.show_unlock_steps(LAB, [manager], [])
+            raise
+
+
+def start_cluster() -> None:
+    """Create or unlock the cluster, and wait for its nodes."""
+    if UNLOCK_KEY.exists():  # a lab that `up` created has its key only there
+        durable.replace(SAVED_KEY, UNLOCK_KEY.read_bytes())
+    states = unlock_managers()
+    bootstrap.found(LAB, states)
+    if SAVED_KEY.exists():  # for managers that join, or return after a kill
+        durable.replace(UNLOCK_KEY, SAVED_KEY.read_bytes())
+    bootstrap.ensure_context(LAB)
+    bootstrap.join_managers(LAB, states)
+    bootstrap.admit_nodes(LAB)
+
+
+def fetch_usage() -> tuple[int, int]:
+    """Return how many calls the third party has accepted, and how many it has refused."""
+    try:
+        usage = json.loads(run(*THIRD_PARTY, "usage", CONSOLE))
+    except BootstrapError:
+        raise BootstrapError(
+            "the third party does not respond; run `docker compose up -d third-party`"
+        ) from None
+    return sum(usage["accepted"]), usage["refused"]
+
+
+def store_credential(verb: str) -> None:
+    """Get a credential from the third party, and `create` or `rotate` twitter's secret with it."""
+    ISSUED.unlink(missing_ok=True)
+    try:
+        LAB.change(*THIRD_PARTY, "issue", CONSOLE, str(ISSUED))
+        LAB.change("strongroom", "secret", verb, CREDENTIAL, str(ISSUED))
+    finally:
+        ISSUED.unlink(missing_ok=True)
+
+
+def create_services() -> None:
+    """Create the secrets and services that are missing."""
+    secrets = run("strongroom", "secret", "ls", "--quiet").split()
+    for name in PASSWORDS:
+        if name not in secrets:
+            LAB.change("strongroom", "secret", "create", name, "--generate", "password")
+    if CREDENTIAL not in secrets:
+        store_credential("create")
+    services = run("strongroom", "service", "ls", "--quiet").split()
+    for name, (reference, node) in SERVICES.items():
+        if name not in services:
+            flags = ("--secret", reference, "--constraint", f"node.name=={node}")
+            LAB.change("strongroom", "service", "create", name, *flags)
+
+
+def watch_calls() -> tuple[int, int]:
+    """Wait for twitter's next calls; return how many were accepted, and how many refused."""
+    accepted_before, refused_before = fetch_usage()
+    wait_until(
+        lambda: sum(fetch_usage()) >= accepted_before + refused_before + CALLS,
+        LAB.patience_s,
+        "twitter makes no calls; see `docker compose logs twitter`",
+    )
+    accepted, refused = fetch_usage()
+    return accepted - accepted_before, refused - refused_before
+
+
+def observe_twitter() -> str:
+    """Return the line on twitter's calls, once the third party accepts them."""
+    accepted, refused = watch_calls()
+    if refused:
+        bootstrap.say("the third party refuses twitter's credential, as after each of its restarts")
+        store_credential("rotate")
+        accepted, refused = watch_calls()
+    if refused:
+        raise BootstrapError("the third party refuses twitter; see `docker compose logs twitter`")
+    return f"The third party accepted twitter's last {accepted} calls."
+
+
+def has_files(task: dict[str, Any]) -> bool:
+    """Return whether a task's node is connected, and has reported the current versions."""
+    is_current = all(
+        file["version_mounted"] == file["version_desired"] for file in task["references"]
+    )
+    return is_current and task["node_state"] == "ready" and not task["error"]
+
+
+def observe_files(service: str) -> list[str]:
+    """Return a line for each file of a service, once its nodes have reported them."""
+    tasks: list[dict[str, Any]] = []
+
+    def are_delivered() -> bool:
+        tasks[:] = ask("service", "ps", service)
+        return bool(tasks) and all(map(has_files, tasks))
+
+    wait_until(
+        are_delivered,
+        LAB.patience_s,
+        f"{service} lacks its files; see"
+        f" `docker compose exec operator strongroom service ps {service}`",
+    )
+    return [
+        f"  {task['node']}  {service:<8} holds {file['source']:<19}"
+        f"version {file['version_mounted']}  /run/secrets/{file['target']}"
+        for task in tasks
+        for file in task["references"]
+    ]
+
+
+def observe_managers() -> str:
+    """Return the line on the managers, once all are ready."""
+
+    def are_ready() -> bool:
+        ready = {one["name"] for one in ask("status")["managers"] if one["state"] == "ready"}
+        return ready >= set(LAB.managers)
+
+    wait_until(
+        are_ready,
+        LAB.patience_s,
+        "a manager is not ready; see `docker compose exec operator strongroom status`",
+    )
+    return f"The lab is running. The managers {', '.join(LAB.managers)} are ready."
+
+
+def main() -> int:
+    """Do what is missing, and print the last screen; return an exit code."""
+    try:
+        with bootstrap.exclusively():
+            start_cluster()
+            create_services()
+            twitter = observe_twitter()
+        files = [line for service in SERVICES for line in observe_files(service)]
+        observed = "\n".join([observe_managers(), *files, twitter])
+    except (BootstrapError, OSError, subprocess.TimeoutExpired) as error:
+        sys.stderr.write(f"demo: {error}\n")
+        return 1
+    except KeyboardInterrupt:
+        sys.stderr.write(f"\ndemo: interrupted; to continue, run `{DEMO}`\n")
+        return 130
+    key = KEY_IS_SAVED if SAVED_KEY.exists() else KEY_IS_NOT_SAVED
+    sys.stdout.write(f"\n{observed}\n\n{NEXT_STEPS}\n{key}{LAST_STEPS}")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
