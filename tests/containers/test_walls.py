@@ -100,5 +100,5 @@ def test_manager_and_agent_share_their_layers(lab: ContainerLab) -> None:
     words = ("docker", "image", "inspect", "strongroom-agent", "strongroom-manager")
     agent, manager = (one["RootFS"]["Layers"] for one in json.loads(lab.engine.run(*words)))
     shared = [a for a, b in zip(agent, manager, strict=False) if a == b]
-    # The base, and what both import from others.
-    assert len(shared) == 2
+    # The base, its bytecode, and what both import from others.
+    assert len(shared) == 3
