@@ -141,6 +141,14 @@ class Cluster:
             sys.stdout.flush()
         run(*words)
 
+    def token_of(self, manager: str) -> Path:
+        """Return where a manager's join token is until it has joined.
+
+        An interrupted join continues only with the same token, so the demo keeps it on disk.
+        """
+        directory = SAVED_KEY.parent if self.is_demo else Path(tempfile.gettempdir())
+        return directory / f"{manager}.token"
+
     def service_of(self, node: str) -> str:
         """Return the name of a node's agent in the compose file."""
         return "agent" if self.is_small else node
@@ -211,28 +219,25 @@ def ensure_context(cluster: Cluster) -> None:
 
 
 def join_managers(cluster: Cluster, states: Mapping[str, str]) -> None:
-    """Let the empty managers in, each by a token of its own."""
+    """Let in the managers that are `empty` or `interrupted`, each by a token of its own."""
     first, *others = cluster.managers
     for manager in others:
-        if states[manager] != "empty":
-            continue
-        if not UNLOCK_KEY.exists():
-            raise BootstrapError(
-                f"{manager} is empty, and the unlock key is gone from memory: join it by hand, see"
-                " docs/tutorial/compose.md#errors"
-            )
-        with tempfile.TemporaryDirectory() as directory:
-            token = str(Path(directory) / "token")
-            cluster.change("strongroom", "token", "create", "--role", "manager", "--output", token)
-            by = ("--token-file", token, "--unlock-key-file", str(UNLOCK_KEY))
-            where = (
-                "--admin-socket",
-                admin_socket(manager),
-                "--manager",
-                f"{first}:7444",
-            )
+        token = cluster.token_of(manager)
+        if states[manager] == "empty":
+            if not UNLOCK_KEY.exists():
+                raise BootstrapError(
+                    f"{manager} is empty, and the unlock key is gone from memory: join it by hand,"
+                    " see docs/tutorial/compose.md#errors"
+                )
+            token.unlink(missing_ok=True)
+            role = ("--role", "manager")
+            cluster.change("strongroom", "token", "create", *role, "--output", str(token))
+        if states[manager] in {"empty", "interrupted"}:
+            by = ("--token-file", str(token), "--unlock-key-file", str(UNLOCK_KEY))
+            where = ("--admin-socket", admin_socket(manager), "--manager", f"{first}:7444")
             cluster.change("strongroom", "join", *where, *by)
-        say(f"{manager} joined")
+            say(f"{manager} joined")
+        token.unlink(missing_ok=True)
 
 
 def known_nodes() -> dict[str, Any]:

@@ -67,8 +67,12 @@ Stop: `docker compose down`. Delete: add `--volumes`. More: docs/tutorial/compos
 
 
 def unlock_managers() -> dict[str, str]:
-    """Unlock the managers that are locked; return each one's state, `empty` or `serving`."""
+    """Unlock the managers that are locked; return each one's state.
+
+    It is `empty`, `serving`, or `interrupted` for a manager whose join has to be repeated.
+    """
     states: dict[str, str] = {}
+    tried: set[str] = set()
 
     def are_settled() -> bool:
         states.update({manager: state_of(manager) for manager in LAB.managers})
@@ -77,8 +81,12 @@ def unlock_managers() -> dict[str, str]:
             bootstrap.show_unlock_steps(LAB, locked, [])
             raise BootstrapError("this lab was started without the demo, which has no key for it")
         for manager in locked:
-            unlock(manager)
-        return set(states.values()) <= {"empty", "serving"}
+            if manager in tried and LAB.token_of(manager).exists():
+                states[manager] = "interrupted"
+            else:
+                unlock(manager)
+                tried.add(manager)
+        return set(states.values()) <= {"empty", "serving", "interrupted"}
 
     wait_until(
         are_settled,
@@ -94,7 +102,8 @@ def unlock(manager: str) -> None:
     try:
         LAB.change("strongroom", "unlock", "--detach", *socket, *key)
     except BootstrapError:
-        if state_of(manager) == "locked":  # otherwise it has just unlocked itself
+        # It may have just unlocked itself, or its join may be incomplete.
+        if state_of(manager) == "locked" and not LAB.token_of(manager).exists():
             bootstrap.show_unlock_steps(LAB, [manager], [])
             raise
 
@@ -108,7 +117,12 @@ def start_cluster() -> None:
     if SAVED_KEY.exists():  # for managers that join, or return after a kill
         durable.replace(UNLOCK_KEY, SAVED_KEY.read_bytes())
     bootstrap.ensure_context(LAB)
-    bootstrap.join_managers(LAB, states)
+    try:
+        bootstrap.join_managers(LAB, states)
+    except BootstrapError:
+        failed = "A manager has not joined. Run the demo again, or delete the lab first:"
+        bootstrap.advise(failed, f"  {bootstrap.START_OVER}")
+        raise
     bootstrap.admit_nodes(LAB)
 
 

@@ -23,7 +23,8 @@ def reader() -> Iterator[None]:
 
 def test_demo_continues_after_an_interruption_and_returns_after_a_power_cut() -> None:
     ok("docker compose run -d --name interrupted demo", directory=LAB)
-    wait_until(lambda: "$ strongroom join" in ok("docker logs interrupted"), "a manager joins")
+    m2 = tutorial.VOLUMES / "strongroom_lab-m2-data/_data"
+    wait_until(lambda: any(m2.glob("*seal*")), "m2 has begun to join")
     assert ok("docker kill -s INT interrupted; docker wait interrupted").endswith("130\n")
     ok("docker rm interrupted; docker compose down", directory=LAB)
     first = tutorial.check_last_screen(ok(DEMO, directory=LAB))

@@ -90,7 +90,9 @@ def try_suggestions(said: str) -> None:
 
 def follow_page() -> None:
     """Type every command from the demo to the clean-up, and check what the page says of it."""
-    said = follow_section("start")
+    demo, *look_at_files = commands_of(f"{PAGE}#start")
+    said = ok(demo, directory=LAB)
+    assert ok("\n".join(look_at_files), directory=LAB).count(" tmpfs ") == 2
     for command in ("init", "join", "secret create red-password", "service create twitter"):
         assert f"$ strongroom {command} " in said
     first = check_last_screen(said)
