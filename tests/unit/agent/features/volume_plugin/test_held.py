@@ -118,7 +118,6 @@ async def test_part_of_the_files_is_refused_also_by_the_next_agent(config) -> No
             await until(lambda: not (config.mount_root / "red/a").exists())
             await create(config, "impatient", wait="0")
             assert "lease" in await refusal(config, "impatient")
-    config.docker_plugin.unlink()
     async with running(config, clock):
         await until(config.docker_plugin.exists)
         assert (config.mount_root / "red/b").exists()
