@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 import msgspec
@@ -447,8 +448,10 @@ class View:
 
     def open_rollouts(self) -> tuple[Stored[RolloutRecord], ...]:
         """Return the rollouts that have not finished, the oldest first."""
-        found = self.rollouts.pick(self._indexes.get("rollout.open", ""))
-        return tuple(sorted(found, key=lambda stored: stored.record.started_at))
+        self.rollouts.check()
+        rows = self.rollouts.rows
+        found = [rows[one] for one in self._indexes.get("rollout.open", "") if one in rows]
+        return tuple(sorted(found, key=attrgetter("record.started_at", "record.id")))
 
     @property
     def holds(self) -> RolloutHolds:

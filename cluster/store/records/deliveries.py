@@ -72,8 +72,9 @@ class ReceiptRecord(Record, frozen=True, kw_only=True, gc=False):
     """Whether it is for a config, not a secret."""
 
     def __post_init__(self) -> None:
-        """Share repeated strings."""
-        _intern(self, _REPEATED)
+        """Share repeated strings as `_intern` does; this runs too often for another call."""
+        for name in _REPEATED:
+            msgspec.structs.force_setattr(self, name, sys.intern(getattr(self, name)))
 
     @property
     def since(self) -> float:
@@ -113,8 +114,9 @@ class DeliveredNode(msgspec.Struct, frozen=True, array_like=True, gc=False):
     name: str
 
     def __post_init__(self) -> None:
-        """Share repeated strings."""
-        _intern(self, ("id", "name"))
+        """Share repeated strings, as `ReceiptRecord` does."""
+        msgspec.structs.force_setattr(self, "id", sys.intern(self.id))
+        msgspec.structs.force_setattr(self, "name", sys.intern(self.name))
 
 
 class DeliveryState(msgspec.Struct, frozen=True, array_like=True, gc=False):
