@@ -23,7 +23,7 @@ def without_m3(lab: ContainerLab) -> Iterator[tuple[str, ...]]:
     """Return the docker-compose command of a lab whose file has lost a manager."""
     context = Path(os.environ["STRONGROOM_LAB"])
     text = (context / "docker-compose.yml").read_text()
-    lost = re.sub(r"\n  m3:\n(?:    .*\n)+", "\n", text).replace("[m1, m2, m3]", "[m1, m2]")
+    lost = re.sub(r"\n  m3:\n(?:    .*\n)+", "\n", text).replace("[m1, m2, m3", "[m1, m2")
     assert lost.count("m3-data") == text.count("m3-data") - 1
     (context / "lost.yml").write_text(lost)
     compose = ("docker-compose", "--project-name", "lost", "--file", "lost.yml")

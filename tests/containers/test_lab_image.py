@@ -7,6 +7,7 @@ import shlex
 import subprocess
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from ipaddress import ip_network
 from pathlib import Path
 from typing import Any
 
@@ -94,7 +95,7 @@ def fetch(address: str, port: int, path: str, **headers: str) -> dict[str, Any]:
 
 def find_other_address() -> str:
     """Return an address of the engine's machine that is not on loopback."""
-    return str(json.loads(run(*OTHER_ADDRESS))[0]["Subnet"]).replace(".0/16", ".1")
+    return str(ip_network(json.loads(run(*OTHER_ADDRESS))[0]["Subnet"])[1])
 
 
 def find_page(shown: str) -> tuple[str, str]:

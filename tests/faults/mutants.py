@@ -203,8 +203,8 @@ MUTANTS: Final = (
         (
             (
                 "cluster/api/edge.py",
-                "        if text is not None:\n            await",
-                "        if not text and text is not None:\n            await",
+                "        if text is None:\n            return\n",
+                "        if text or text is None:\n            return\n",
             ),
         ),
         "leader-alone,partition-one-way,pause-engine",

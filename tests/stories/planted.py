@@ -106,7 +106,7 @@ BUGS: Final = {
         (
             (
                 "cluster/dispatcher/lost_reports.py",
-                "if node is None or not node.record.waits:",
+                "if not self._waits(node_id):",
                 "if True:",
             ),
         ),
