@@ -25,6 +25,8 @@ Lexeme = str | Insert | Credential
 Aligned = list[list[Lexeme]]
 """The present words, with the copy's secrets in their places and any further credentials."""
 
+_LONGEST: Final = 128 * 1024
+"""Linux starts no program with a longer variable, and the comparison takes much memory."""
 _NEXT_WORD: Final = "\0"
 _VALUE: Final = "\1"
 _LEXEME: Final = re.compile(rf"{PLACEHOLDER}|(?:(?!{PLACEHOLDER})\w)+|\n[ \t]*|.", re.DOTALL)
@@ -78,6 +80,8 @@ def _read_present(resolved: Resolved, move: Move, key: str, found: Findings) -> 
 def _align(
     resolved: Resolved, move: Move, copy: Sequence[Text], present: Sequence[Pieces]
 ) -> list[Lexeme] | None:
+    if sum(len(part) for word in present for part in word if isinstance(part, str)) > _LONGEST:
+        return None
     old, new = _split_lexemes(copy), _split_lexemes(present)
     old_keys = [*map(_key_of, old)]
     # A value that the copy has as plain text is none of its secrets, and must match nothing.
