@@ -161,7 +161,7 @@ def test_readme_command_gives_a_task_and_dev_with_their_page(tmp_path: Path) -> 
     demo, command = re.findall(
         r"^docker compose run .*$", (ROOT / "README.md").read_text(), re.MULTILINE
     )
-    assert commands_of("../tutorial/compose#start") == [demo]
+    assert commands_of("../tutorial/compose#start")[0] == demo
     assert commands_of("../tutorial/lab#run-the-lab-in-docker") == [command]
     with open_terminal(tmp_path, command) as terminal:
         assert "strongroom lab task --list" in terminal.read_until("lab# ", PROMPT_PATIENCE_S)

@@ -145,6 +145,8 @@ class _Judge:
             gap, lexeme = self._outline[end : found.start()], found[0]
             if "\n" in gap and self._is_option(found):
                 option = ""
+            elif self._is_command and option[:1] == "$" and "=" not in gap:
+                option = ""  # a shell's variable has no value after it
             elif gap == ":" and earlier in {"-u", "--user"}:
                 option = "password"
             elif not self._is_command and option[:1] != "-" and not _ASSIGNS.search(gap):

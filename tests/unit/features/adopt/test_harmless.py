@@ -142,6 +142,11 @@ def test_other_words_of_a_command_are_in_doubt(line, doubt):
     assert doubt in " ".join(in_command(line))
 
 
+def test_a_shell_variable_is_no_option_unless_it_is_compared():
+    assert in_command("""sh -c 'echo "$API_TOKEN $QUEUE_PASSWORD"; exec sleep infinity'""") == []
+    assert in_command("""sh -c 'test "$PASSWORD" = swordfish'""") == ["swordfish"]
+
+
 def test_a_word_from_dot_env_is_harmless_only_as_a_known_setting():
     assert in_command("serve @@ swordfish", "${ADMIN}", ADMIN="swordfish") == ["swordfish"]
     assert in_command("serve @@ swordfish", "${DB_NAME}", DB_NAME="swordfish") == []
