@@ -75,6 +75,8 @@ class Owner:
         self.days_ago -= days
         for machine in self.machines.values():
             machine.set_calendar(-self.days_ago)
+        # A running manager caches the calendar for a second, and would date a certificate back.
+        time.sleep(2)
 
     def type(self, machine, command):
         """Type a command at a terminal, and answer setup's question; return what it printed."""
