@@ -103,6 +103,15 @@ def _draws() -> bool:
     return sys.stderr.isatty() and os.environ.get("TERM") not in {None, "", "dumb"}
 
 
+def is_for_people(args: Namespace) -> bool:
+    """Return whether the result goes to a terminal, and no flag asks for a format.
+
+    Only then may its layout differ from the released one, which programs read.
+    """
+    is_chosen = getattr(args, "format_given", False) or getattr(args, "quiet", False)
+    return args.format == "table" and not is_chosen and sys.stdout.isatty()
+
+
 def print_json(content: object) -> None:
     """Print `content` as JSON, in ASCII only, which is safe on a terminal."""
     import json

@@ -7,23 +7,11 @@ from typing import Any, Final
 from markupsafe import Markup, escape
 
 from strongroom.cluster.client.output import cell
+from strongroom.cluster.client.readable import duration, exact_time, size, who
 from strongroom.cluster.features.ui.commands import explained
 from strongroom.cluster.protocol.printable import printable
 
 _CELL_START: Final = re.compile(r"<(tr|td)\b")
-_UNITS_S: Final = (("d", 86_400), ("h", 3_600), ("m", 60))
-
-
-def who(caller: object) -> str:
-    """Return an identity without its trust domain, as the commands show it."""
-    name = cell(caller)
-    return name.removeprefix("spiffe://").partition("/")[2] if name.startswith("spiffe:") else name
-
-
-def duration(seconds: float) -> str:
-    """Return a time as commands take it, such as `30d`."""
-    whole = (f"{seconds / size:g}{unit}" for unit, size in _UNITS_S if seconds % size == 0)
-    return next(whole, f"{seconds:g}s") if seconds else "0s"
 
 
 def with_headings(rows: Markup, headings: Sequence[str]) -> Markup:
@@ -48,7 +36,9 @@ def with_headings(rows: Markup, headings: Sequence[str]) -> Markup:
 FILTERS: Final[Mapping[str, Callable[..., Any]]] = {
     "cell": cell,
     "duration": duration,
+    "exact_time": exact_time,
     "explained": explained,
+    "size": size,
     "who": who,
     "with_headings": with_headings,
 }

@@ -1,0 +1,59 @@
+"""Times, periods, sizes and people as the web page and a terminal show them."""
+
+from datetime import datetime
+from typing import Final
+
+from strongroom.cluster.client.output import cell
+
+_UNITS_S: Final = (("d", 86_400), ("h", 3_600), ("m", 60))
+_AGES_S: Final = (("years", 31_557_600), ("months", 2_629_800), ("days", 86_400), ("hours", 3_600))
+_KIB: Final = 1024
+
+
+def who(caller: object) -> str:
+    """Return an identity without its trust domain."""
+    name = cell(caller)
+    return name.removeprefix("spiffe://").partition("/")[2] if name.startswith("spiffe:") else name
+
+
+def duration(seconds: float) -> str:
+    """Return a period as commands take it, such as `30d`."""
+    whole = (f"{seconds / size:g}{unit}" for unit, size in _UNITS_S if seconds % size == 0)
+    return next(whole, f"{seconds:.10g}s") if seconds else "0s"
+
+
+def size(count: float) -> str:
+    """Return a number of bytes, such as `12 Bytes` or `1.5 KiB`."""
+    if count < _KIB:
+        return "1 Byte" if count == 1 else f"{count:.0f} Bytes"
+    for unit in ("KiB", "MiB", "GiB"):
+        count /= _KIB
+        if count < _KIB:
+            return f"{count:.1f} {unit}"
+    return f"{count / _KIB:.1f} TiB"
+
+
+def exact_time(time: str, length: int = 19) -> str:
+    """Return a time of the API in UTC. A `length` of 16 omits the seconds, 10 the time of day."""
+    return time[:length].replace("T", " ")
+
+
+def relative_time(time: str, now_s: float) -> str:
+    """Return a time of the API as seen from now, such as `2 min ago` or `in 30 days`."""
+    ahead_s = datetime.fromisoformat(time).timestamp() - now_s
+    if -60 < ahead_s < 1:  # noqa: PLR2004  # a minute; the manager's clock may be slightly ahead
+        return "just now"
+    return f"in {rough_period(ahead_s)}" if ahead_s > 0 else f"{rough_period(-ahead_s)} ago"
+
+
+def rough_period(seconds: float) -> str:
+    """Return a period in the largest unit of which it has two, such as `3 hours`."""
+    for unit, unit_s in _AGES_S:
+        if seconds >= 2 * unit_s:
+            return f"{round(seconds / unit_s)} {unit}"
+    return f"{round(seconds / 60)} min" if seconds >= 60 else f"{seconds:.0f} s"  # noqa: PLR2004  # a minute
+
+
+def counted(number: int, noun: str) -> str:
+    """Return a number with its noun, such as `1 node` or `2,000 nodes`."""
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"

@@ -1,0 +1,126 @@
+"""Lines for a person at a terminal: their width, colours and wrapping.
+
+Import this module only where `output.is_for_people` holds. Colour travels beside the text, in a
+`Span`, and `write_line` adds it after `printable` has seen the text. So no string that a caller
+holds contains an escape sequence, and text of users cannot bring one.
+"""
+
+import os
+import re
+import sys
+import unicodedata
+from collections.abc import Sequence
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+from strongroom.cluster.client.output import clear_progress
+from strongroom.cluster.protocol.name_lists import join_first
+from strongroom.cluster.protocol.printable import printable
+
+_DEFAULT_WIDTH: Final = 80
+_WORD: Final = re.compile(r"(?:`[^`]*`|[^ ])+")
+"""A command in backticks is one word, so that it can be copied from one line."""
+
+
+class Tone(StrEnum):
+    """What a colour means; the values are the terminal's codes."""
+
+    PLAIN = ""
+    STRONG = "1"
+    FAINT = "2"
+    BAD = "31"
+    GOOD = "32"
+    WARN = "33"
+
+
+class Span(NamedTuple):
+    """Text in one colour."""
+
+    text: str
+    tone: Tone = Tone.PLAIN
+
+
+_STATES: Final = {
+    Tone.GOOD: "active completed done healthy ok primary ready running valid verified",
+    Tone.WARN: "drain joining paused pause pending released retiring rolled_back rolling_back "
+    "staged starting unknown waiting",
+    Tone.BAD: "damaged down evicted expired exposed failed failing locked refused revoked "
+    "unhealthy unreachable",
+}
+_TONES: Final = {state: tone for tone, states in _STATES.items() for state in states.split()}
+
+
+def tone_of(state: str) -> Tone:
+    """Return the colour of a state, by its first word."""
+    return _TONES.get(re.split("[ ,:]", state, maxsplit=1)[0], Tone.PLAIN)
+
+
+def screen_width() -> int:
+    """Return the columns of the terminal: $COLUMNS, else its own answer, else 80."""
+    if (given := os.environ.get("COLUMNS", "")).isdecimal() and int(given):
+        return int(given)
+    try:
+        return os.get_terminal_size(sys.stdout.fileno()).columns or _DEFAULT_WIDTH
+    except OSError:
+        return _DEFAULT_WIDTH
+
+
+def text_width(text: str) -> int:
+    """Return the columns that `write_line` needs for `text`."""
+    text = printable(text)
+    return len(text) if text.isascii() else sum(map(_character_width, text))
+
+
+def _character_width(character: str) -> int:
+    if unicodedata.category(character) in {"Mn", "Me"}:
+        return 0
+    return 2 if unicodedata.east_asian_width(character) in {"W", "F"} else 1
+
+
+def fit_names(names: Sequence[str], width: int) -> str:
+    """Return as many whole names as fit, but at least one: "a, b and 9 more"."""
+    if text_width(whole := ", ".join(names)) <= width:
+        return whole
+    shown = 1
+    while text_width(join_first(names, shown + 1)) <= width:
+        shown += 1
+    return join_first(names, shown)
+
+
+def write_line(*parts: str | Span) -> None:
+    """Print the parts as one line, however long it is."""
+    is_coloured = not os.environ.get("NO_COLOR") and os.environ.get("TERM", "") not in {"", "dumb"}
+    line = ""
+    for text, tone in map(_as_span, parts):
+        safe = printable(text)
+        line += f"\x1b[{tone}m{safe}\x1b[0m" if is_coloured and tone and safe else safe
+    clear_progress()
+    sys.stdout.write(f"{line.rstrip(' ')}\n")
+
+
+def write_wrapped(*parts: str | Span, first: str | Span = "", indent: str | None = None) -> None:
+    """Print the parts, with spaces between them, on as many lines as the screen needs.
+
+    `first` begins the first line. `indent` begins the others, by default as many spaces. A word or
+    a command in backticks that is longer than a line stays whole.
+    """
+    used = text_width(_as_span(first).text)
+    indent = " " * used if indent is None else indent
+    width = screen_width()
+    line, gap = [_as_span(first)], ""
+    for text, tone in map(_as_span, parts):
+        for word in _WORD.findall(text):
+            if gap and used + text_width(gap + word) > width:
+                write_line(*line)
+                line, used, gap = [Span(indent)], len(indent), ""
+            if line[-1].tone == tone:
+                line[-1] = Span(line[-1].text + gap + word, tone)
+            else:
+                line += [Span(gap), Span(word, tone)]
+            used += text_width(gap + word)
+            gap = " "
+    write_line(*line)
+
+
+def _as_span(part: str | Span) -> Span:
+    return Span(part) if isinstance(part, str) else part

@@ -1,0 +1,38 @@
+"""Times, periods and sizes for people."""
+
+import pytest
+from jinja2.filters import do_filesizeformat
+
+from strongroom.cluster.client.readable import duration, relative_time, size
+from strongroom.cluster.protocol.parsing import duration_s
+from strongroom.cluster.system import iso_time
+
+NOW_S = 1_800_000_000.0
+
+
+@pytest.mark.parametrize(
+    ("ahead_s", "text"),
+    [
+        (0.5, "just now"),
+        (-59, "just now"),
+        (20, "in 20 s"),
+        (-125, "2 min ago"),
+        (3_598, "in 60 min"),
+        (-3 * 3_600, "3 hours ago"),
+        (30 * 86_400 - 5, "in 30 days"),
+        (-100 * 86_400, "3 months ago"),
+        (3_650 * 86_400, "in 10 years"),
+    ],
+)
+def test_a_time_reads_as_its_distance_from_now(ahead_s, text):
+    assert relative_time(iso_time(NOW_S + ahead_s), NOW_S) == text
+
+
+@pytest.mark.parametrize("seconds", [0.5, 45, 90, 3_600, 2_592_000, 2_592_001])
+def test_a_period_can_be_typed_as_it_is_shown(seconds):
+    assert duration_s(duration(seconds)) == seconds
+
+
+@pytest.mark.parametrize("count", [0, 1, 2, 1_023, 1_024, 511_999, 2**31, 2**41])
+def test_a_size_reads_in_binary_units(count):
+    assert size(count) == do_filesizeformat(count, binary=True)
