@@ -1,4 +1,4 @@
-"""Chooses the command that gives an operator a new certificate after theirs has expired."""
+"""Chooses the command that gives an operator a new certificate after theirs has ended."""
 
 import os
 import pwd
@@ -42,6 +42,18 @@ def advise_new_token(context: Context) -> str:
         f"run `strongroom operator enrol --again --context {context.name}` and enter a new token; "
         f'an admin creates it with "strongroom operator add {context.operator} --again", as does '
         "root on a manager with --admin-socket"
+    )
+
+
+def advise_new_admin(context: Context | None) -> str:
+    """Return the way back once no admin is left; `context`: that of a removed admin."""
+    if context is not None and context.sign_on is None:
+        name, enrol = context.operator, f"--again --context {context.name}"
+    else:
+        name, enrol = "NAME", "--manager HOST:7444 --context NEW_NAME"
+    return (
+        f"run `strongroom operator add {name} --role admin --admin-socket` as root on a manager, "
+        f"then `strongroom operator enrol {enrol}` with its token"
     )
 
 
