@@ -4,6 +4,7 @@ A request contains only what the flags name. The manager sets defaults and valid
 """
 
 import json
+import shlex
 from argparse import ArgumentTypeError, Namespace
 from collections.abc import Sequence
 from typing import Final
@@ -94,11 +95,18 @@ def command_of(given: Sequence[Sequence[str]]) -> list[str]:
     """
     words = [word for part in given for word in part]
     if isinstance(given[0], _Typed) and len(words[0].split()) != 1:
-        line = json.dumps(words[0].split() + words[1:])
+        listed = shlex.quote(json.dumps(_split_line(words[0], words[1:])))
         raise InvalidRequest(
-            f"the program's name contains spaces; to give a command with arguments, write '{line}'"
+            f"the program's name contains spaces; to give a command with arguments, write {listed}"
         )
     return words
+
+
+def _split_line(line: str, more: Sequence[str]) -> list[str]:
+    """Return the words that run a command line: by a shell, as in Docker, unless it needs none."""
+    if line.startswith("/") and shlex.join(line.split()) == line:
+        return [*line.split(), *more]
+    return ["/bin/sh", "-c", " ".join([line, *map(shlex.quote, more)])]
 
 
 class _Typed(tuple[str]):
@@ -116,7 +124,9 @@ def command_word(text: str) -> tuple[str, ...]:
     except (ValueError, RecursionError):
         words = None
     if not isinstance(words, list) or not all(isinstance(word, str) for word in words):
-        raise ArgumentTypeError("takes a word, or a JSON list of words")
+        raise ArgumentTypeError(
+            """takes a word, or a JSON list of words, such as '["/bin/sh", "-c", "LINE"]'"""
+        )
     return tuple(words)
 
 

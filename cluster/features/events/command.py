@@ -7,6 +7,7 @@ once.
 
 import argparse
 import json
+import shlex
 import time
 from argparse import Namespace
 from collections.abc import Iterator
@@ -16,7 +17,8 @@ from strongroom.cluster.cli.arguments import Parser, set_api_handler
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import cell, say, warn
 from strongroom.cluster.protocol.api.events import EventLine, follow_events
-from strongroom.cluster.protocol.errors import MalformedMessage, Unavailable
+from strongroom.cluster.protocol.errors import InvalidRequest, MalformedMessage, Unavailable
+from strongroom.cluster.protocol.parsing import duration_s, moment
 
 FIELDS: Final = ("type", "action", "name")
 GIVE_UP_S: Final = 60.0
@@ -57,7 +59,21 @@ def _filter(text: str) -> tuple[str, str]:
     return key, value
 
 
+def _refuse_time(since: str) -> None:
+    """Raise InvalidRequest for a time, which `docker events --since` takes."""
+    for read in (duration_s, moment):
+        try:
+            read(since)
+        except InvalidRequest:
+            continue
+        raise InvalidRequest(
+            "--since takes the revision of an event; to search by time, use "
+            f"`strongroom audit query --since {shlex.quote(since)}`"
+        )
+
+
 def _events(args: Namespace) -> None:
+    _refuse_time(args.since or "")
     for event in _followed(args) if args.follow else _past(args):
         _show(args, event)
 
