@@ -26,8 +26,11 @@ VERBS = {
     "exec": "run a program as a service, isolated",
     **features.VERBS,
 }
-_REPEATED: Final = re.compile(r"(invalid (?:choice|\w+ value)): .*?(?= \(choose from|$)", re.DOTALL)
+_REPEATED: Final = re.compile(
+    r"(invalid (?:choice|\w+ value)|ignored explicit argument):? .*?(?= \(choose from|$)", re.DOTALL
+)
 """The part of argparse's messages that quotes an argument."""
+_OPERATORS_COMMANDS: Final = ("config", "dev", "node", "secret", "service", "setup", "status")
 _DESCRIPTION = "Delivers a cluster's secrets to the services on this node, in memory only."
 
 
@@ -36,17 +39,28 @@ class _Parser(argparse.ArgumentParser):
 
     def error(self, message: str) -> NoReturn:
         """Print the usage and the message, and exit with the usage code."""
-        kind, _, words = message.partition(": ")
-        if kind == "unrecognized arguments":
-            flags = [word.partition("=")[0] for word in words.split() if word.startswith("-")]
-            message = f"unknown flag {flags[0]}" if flags else "too many arguments"
-            if flags[:1] == ["--token"]:
-                message += "; other users see arguments, so name a file with --token-file"
-        else:
-            message = _REPEATED.sub(r"\1", message)
         if sys.stderr is not None:
             self.print_usage(sys.stderr)
+        message = _REPEATED.sub(r"\1", message)
         raise SystemExit(fail(f"{message}; see `{self.prog} --help`", USAGE))
+
+    def refuse_words(self, extra: Sequence[str]) -> NoReturn:
+        """Exit because of words that this command does not take; name what it takes instead."""
+        from strongroom.cluster.protocol import suggestions
+
+        flags = [word.partition("=")[0] for word in extra if word.startswith("-") and word != "--"]
+        if not flags:
+            self.error("too many arguments")
+        known = self._option_string_actions
+        advice = suggestions.describe_suggestions(suggestions.suggest_flags(flags[0], known))
+        match self.prog.split()[-1], flags[0]:
+            case _, "--token" if "--token-file" in known:
+                advice = "; other users see arguments, so name a file with --token-file"
+            case "run", "--service":
+                advice = "; to run a program, use `strongroom-agent exec --service NAME -- CMD`"
+            case "exec", _:
+                advice += "; if it is a flag of the program, put -- before the program"
+        self.error(f"{suggestions.name_unknown_flag(flags[0])}{advice}")
 
 
 class Verb(Protocol):
@@ -66,48 +80,60 @@ def dispatch(words: Sequence[str]) -> int:
 
     Raises SystemExit with 2 for wrong usage.
     """
-    if words == ["version"]:
-        words = ["--version"]
-    elif words[:1] == ["help"]:
-        words = [*words[1:], "--help"]
-    elif words and words[0].startswith(("--format", "--socket", "-q", "--quiet")):
-        from strongroom.cluster.protocol.parsing import command_first
-
-        command, flags, rest = command_first(words, 1, ("--format", "--socket"), ("-q", "--quiet"))
-        words = [*command, *(word for flag in flags for word in flag), *rest]
+    words = _normalise(words)
     chosen = words[0] if words and words[0] in VERBS else None
     if words and chosen is None and not words[0].startswith("-"):
-        sys.exit(fail(f"unknown command{_near(words[0])}; see `strongroom-agent --help`", USAGE))
+        advice = _advise_on_command(words[0])
+        sys.exit(fail(f"unknown command{advice}; see `strongroom-agent --help`", USAGE))
     parser = _Parser(prog="strongroom-agent", description=_DESCRIPTION, allow_abbrev=False)
     parser.add_argument("--version", action="version", version=f"%(prog)s {__version__}")
     verbs = parser.add_subparsers(dest="verb", metavar="COMMAND", required=True)
     verb: Verb | None = None
+    leaf = parser
     for name in [chosen] if chosen else VERBS:  # only the help needs them all
         summary = VERBS[name]
         subparser = verbs.add_parser(
             name, help=summary, description=summary.capitalize() + ".", allow_abbrev=False
         )
         if name == chosen:
+            leaf = subparser
             verb = load_verb(name)
             verb.add_arguments(subparser)
     try:
-        arguments = parser.parse_args(words)
+        arguments, extra = parser.parse_known_args(words)
     except SystemExit as ended:
         if not ended.code:  # after --help or --version: flush the output and handle its errors
             from strongroom.agent.output import print_result
 
             ended.code = print_result("")
         raise
+    if extra:
+        leaf.refuse_words(extra)
     if verb is None:
         return FAILED
     return verb.run(arguments)
 
 
-def _near(word: str) -> str:
-    from difflib import get_close_matches
+def _normalise(words: Sequence[str]) -> Sequence[str]:
+    """Return the words with the command first, and `help` and `version` as flags."""
+    if words == ["version"]:
+        return ["--version"]
+    if words[:1] == ["help"]:
+        return [*words[1:], "--help"]
+    if words and words[0].startswith(("--format", "--socket", "-q", "--quiet")):
+        from strongroom.cluster.protocol.parsing import command_first
 
-    near = {"list": ["ls"]}.get(word) or get_close_matches(word, VERBS, 1)
-    return f", did you mean `{near[0]}`?" if near else ""
+        command, flags, rest = command_first(words, 1, ("--format", "--socket"), ("-q", "--quiet"))
+        return [*command, *(word for flag in flags for word in flag), *rest]
+    return words
+
+
+def _advise_on_command(word: str) -> str:
+    from strongroom.cluster.protocol.suggestions import describe_suggestions, suggest_command
+
+    if word in _OPERATORS_COMMANDS:
+        return f"; it belongs to the operators' program: see `strongroom {word} --help`"
+    return describe_suggestions(suggest_command(word, VERBS))
 
 
 def load_verb(name: str) -> Verb:

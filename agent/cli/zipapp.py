@@ -68,6 +68,7 @@ MODULES = (
     "cluster/protocol/platform.py",
     "cluster/protocol/printable.py",
     "cluster/protocol/service_ids.py",
+    "cluster/protocol/suggestions.py",
     "cluster/protocol/system_calls.py",
     "cluster/protocol/parsing.py",
     "cluster/protocol/tracebacks.py",

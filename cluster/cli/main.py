@@ -188,7 +188,9 @@ def _parse_front(words: list[str], given: Namespace) -> list[str]:
         parser.add_argument_group(heading, table or None)
     flag = words[0].partition("=")[0] if words else ""
     if flag.startswith("-") and flag not in {"--version", "--context", "--help", "-h"}:
-        parser.error(f"unknown flag {flag}, or it must come after the command")
+        from strongroom.cluster.protocol.suggestions import name_unknown_flag
+
+        parser.error(f"{name_unknown_flag(flag)}, or it must come after the command")
     args, rest = parser.parse_known_args(words, given)
     if args.version:
         sys.stdout.write(f"strongroom {__version__}\n")

@@ -226,7 +226,7 @@ def test_usage_errors_exit_2(capsys: pytest.CaptureFixture[str]) -> None:
         assert ended.value.code == 2
     said = capsys.readouterr().err
     assert "usage:" in said
-    assert "unknown command, did you mean `ls`?" in said
+    assert "unknown command; did you mean `ls`?" in said
 
 
 def test_help_lists_every_verb(capsys: pytest.CaptureFixture[str]) -> None:

@@ -1,0 +1,91 @@
+"""What people type who know Docker or Vault, with what does the same here."""
+
+from typing import Final
+
+_READ: Final = (
+    "no command prints a value to operators: use `strongroom secret inspect NAME` for its "
+    "versions; a service reads its file, or runs `strongroom-agent get NAME`"
+)
+_WRITE: Final = (
+    "use `strongroom secret create NAME`, or for a new value `strongroom secret rotate NAME`"
+)
+_RUN: Final = "to run a program with its secrets, use `strongroom-agent exec --service NAME -- CMD`"
+_VALUE: Final = "the value comes from standard input, or from a file that you name after the secret"
+_NEW_NODE: Final = (
+    "use `strongroom token create --role worker`, then on the new node "
+    "`strongroom-agent join --manager HOST --token-file FILE`"
+)
+_NEW_CONFIG: Final = (
+    "a config does not change: use `strongroom config create NEW FILE`, then "
+    "`strongroom service update SERVICE --config-rm OLD --config-add NEW`"
+)
+
+_ADVICE: Final[dict[str, tuple[str, ...]]] = {
+    _READ: ("get", "read", "kv get", "secret get", "secret read", "secret cat"),
+    _WRITE: ("put", "write", "kv put", "secret put", "secret set", "secret write"),
+    _RUN: ("exec", "run", "service exec", "service run", "service start"),
+    _NEW_NODE: ("node add", "node create", "node join", "swarm join", "swarm join-token"),
+    _NEW_CONFIG: ("config edit", "config rotate", "config update"),
+    "use `strongroom secret ls`": ("kv", "list", "ls"),
+    "use `strongroom secret rm NAME`": ("kv delete", "kv destroy"),
+    "use `strongroom secret rollback NAME`": ("kv rollback",),
+    "use `strongroom secret rotate NAME`": ("rotate", "kv patch", "secret patch", "secret edit"),
+    "use `strongroom backup create FILE`, then `strongroom backup export FILE --unlock-key-file "
+    "KEY --output /dev/shm/exported`": ("secret export",),
+    "use `strongroom service ls`, or for a service's nodes `strongroom service ps SERVICE`": (
+        "ps",
+        "node ps",
+    ),
+    "use `strongroom service logs SERVICE`": ("logs",),
+    "use `strongroom service update NAME --replicas N`": ("service scale",),
+    "use `strongroom operator login` for single sign-on, or with a token from an admin "
+    "`strongroom operator enrol --manager HOST`": ("login", "auth"),
+    "use `strongroom context rm NAME`": ("logout",),
+    "use `strongroom unlock`": ("unseal", "operator unseal", "swarm unlock"),
+    "use `strongroom dev` for a temporary cluster, or `strongroom setup` for a lasting one": (
+        "server",
+        "swarm",
+        "operator init",
+    ),
+    "use `strongroom node rm NAME`": ("swarm leave",),
+    "use `strongroom status`": ("info", "health"),
+    "use `strongroom key rotate`": ("operator rotate",),
+    "use `strongroom key unlock rotate NAME`": ("operator rekey", "swarm unlock-key"),
+    "use `strongroom manager ls`, or for a snapshot `strongroom backup create FILE`": (
+        "operator raft",
+    ),
+    "use `strongroom backup restore FILE`": ("restore",),
+    "use `strongroom token rm ID`": ("token revoke",),
+    "teams grant access: see `strongroom team --help`": ("policy",),
+    "use `strongroom compose adopt`": ("stack",),
+    "the agent is a program of its own: see `strongroom-agent --help`": ("agent",),
+    # Flags, and "..." for an argument too many.
+    "the name needs no flag: `strongroom service create NAME`": ("service create --name",),
+    f"a service has no image or command; {_RUN}": (
+        "service create ...",
+        "service create --image",
+        "service update --image",
+    ),
+    "variables belong to the program: use `strongroom-agent exec --service NAME --env KEY=VALUE "
+    "-- CMD`": ("service create -e", "service create --env", "service update --env-add"),
+    "use --global or --replicas N": ("service create --mode", "service update --mode"),
+    "use --account NAME or --uid N": ("service create --user", "service update --user"),
+    "use --filter label=KEY=VALUE": tuple(
+        f"{noun} ls --label" for noun in ("config", "node", "secret", "service")
+    ),
+    _VALUE: tuple(
+        f"secret {verb} {word}"
+        for verb in ("create", "rotate")
+        for word in ("...", "--file", "--from-file", "--from-literal", "--value")
+    ),
+    f"this command changes a secret's settings; {_WRITE}": ("secret update ...",),
+}
+HABITS: Final = {typed: advice for advice, habits in _ADVICE.items() for typed in habits}
+"""Maps the words after `strongroom` to the advice."""
+
+
+def advise_on_habit(command: str, word: str, following: str = "") -> str:
+    """Return the clause that follows the error about `word` after `command`, or ""."""
+    typed = " ".join([*command.split()[1:], word])
+    advice = HABITS.get(f"{typed} {following}") or HABITS.get(typed)
+    return f"; {advice}" if advice else ""

@@ -1,0 +1,145 @@
+"""What both programs suggest for an unknown word: never its opposite, and never the word."""
+
+import re
+
+import pytest
+
+from strongroom.agent.cli.main import main as agent_main
+from strongroom.cluster.protocol.suggestions import suggest_command, suggest_flags
+from tools.docs_commands import agent_parsers, leaves, operator_parsers
+
+ADDING = ("--add-{}", "--{}-add", "--with-{}", "--enable-{}", "--append-{}", "--add-{}s")
+REMOVING = (
+    *("--remove-{}", "--{}-remove", "--rm-{}", "--{}-rm", "--no-{}", "--delete-{}", "--{}-del"),
+    *("--drop-{}", "--without-{}", "--un{}", "--remove-{}s", "--{}_rm", "--remov-{}"),
+)
+UNCLEAR = ("--{}rm", "--{}-rn", "--erase-{}", "--{}-purge", "--de{}")
+"""Removals that may get no suggestion."""
+REMOVAL = re.compile(r"--(?:no|remove|drop)-(.+)|--(.+)-(?:rm|none)")
+
+
+@pytest.fixture(scope="module")
+def commands():
+    parsers = (*operator_parsers(), *agent_parsers())
+    return {leaf.prog: leaf._option_string_actions for one in parsers for leaf, _ in leaves(*one)}
+
+
+@pytest.fixture
+def refusal(run, capsys):
+    def refuse(line):
+        program, *words = line.split(" ")
+        if program == "strongroom":
+            done = run(*words)
+            assert done.code == 2
+            return done.err
+        with pytest.raises(SystemExit, match="2"):
+            agent_main(words)
+        return capsys.readouterr().err
+
+    return refuse
+
+
+def noun_of(flag):
+    found = REMOVAL.fullmatch(flag)
+    return found[1] or found[2] if found else flag.removeprefix("--").removesuffix("-add")
+
+
+def guess(patterns, flag, known):
+    guesses = (pattern.format(noun_of(flag)) for pattern in patterns)
+    return {typed: suggest_flags(typed, known) for typed in guesses if typed not in known}
+
+
+def test_no_guess_at_any_flag_leads_in_the_opposite_direction(commands):
+    distinct = {flag: known for known in commands.values() for flag in known if flag[1] == "-"}
+    pairs = [*distinct.items()]
+    pairs += [(flag, known) for known in commands.values() for flag in known if REMOVAL.match(flag)]
+    assert len(pairs) > 200
+    for flag, known in pairs:
+        for typed, found in guess(REMOVING + UNCLEAR, flag, known).items():
+            assert len(found) > 1 or all(map(REMOVAL.fullmatch, found)), (typed, found)
+        for typed, found in guess(ADDING, flag, known).items():
+            assert not any(map(REMOVAL.fullmatch, found)), (typed, found)
+
+
+def test_every_removal_and_addition_is_found_by_each_spelling(commands):
+    for known in commands.values():
+        for flag in known:
+            if REMOVAL.fullmatch(flag) or (flag.endswith("-add") and flag != "--add"):
+                patterns = ADDING if flag.endswith("-add") else REMOVING
+                for typed, found in guess(patterns, flag, known).items():
+                    assert found == [flag], typed
+
+
+def test_no_verb_is_suggested_for_its_opposite(commands):
+    verbs = {word for command in commands for word in command.split()[1:]}
+    for verb in verbs:
+        for typed in {f"un{verb}", f"de{verb}", f"no-{verb}", verb.removeprefix("un")} - verbs:
+            assert verb not in suggest_command(typed, verbs), typed
+
+
+@pytest.mark.parametrize(
+    ("typed", "told"),
+    [
+        ("service update web --remove-secret x", "; did you mean `--secret-rm`?"),
+        ("service update web --add-secret x", "; did you mean `--secret-add`?"),
+        ("service update web --secrets x", "has --secret, --secret-add and --secret-rm;"),
+        ("service create web --secret-add x", "; did you mean `--secret`?"),
+        ("service create web --secret-rm x", "--secret-rm; see"),
+        ("service create web --rm", "--rm; see"),
+        ("team update shop --member-rm alice", "; did you mean `--no-member`?"),
+        ("rollout resume web --yes", "--yes; see"),
+        ("backup lost --yes", "--yes; see"),
+        ("backup lost --all", "--all; see"),
+        ("setup --detach", "--detach; see"),
+        ("lab --nopage", "; did you mean `--no-page`?"),
+        ("setup --remote", "--remote; see"),
+        ("secret create db --gen", "; did you mean `--generate`?"),
+        ("key unlock add k --out x", "`--output`?; see `strongroom key unlock add --help`"),
+        ("node deactivate n1", "unknown command; see"),
+        ("lock", "unknown command; see"),
+        ("login", "`strongroom operator login`"),
+        ("exec web", "`strongroom-agent exec --service NAME -- CMD`"),
+        ("kv get db", "`strongroom-agent get NAME`"),
+        ("kv put db", "`strongroom secret create NAME`"),
+        ("operator unseal", "`strongroom unlock`"),
+        ("service create --name web", "`strongroom service create NAME`"),
+    ],
+)
+def test_operators_are_led_to_the_right_word_or_to_the_help(refusal, typed, told):
+    assert told in refusal(f"strongroom {typed}")
+
+
+@pytest.mark.parametrize(
+    ("typed", "told"),
+    [
+        ("get db --new-line", "--new-line; see `strongroom-agent get --help`"),
+        ("get db --no-newline", "--no-newline; see"),
+        ("get db --sockte x", "did you mean `--socket`?"),
+        ("exec --service web ls -l", "put -- before the program"),
+        ("run --service web", "`strongroom-agent exec --service NAME -- CMD`"),
+        ("secret ls", "`strongroom secret --help`"),
+        ("unjoin", "unknown command; see"),
+    ],
+)
+def test_the_agent_suggests_by_the_same_rules(refusal, typed, told):
+    assert told in refusal(f"strongroom-agent {typed}")
+
+
+@pytest.mark.parametrize(
+    "typed",
+    [
+        "strongroom -canary4711",
+        "strongroom kv put db password=canary",
+        "strongroom secret create db - canary",
+        "strongroom secret create db -canary",
+        "strongroom secret create db --Canary4711",
+        "strongroom secret create db --value canary",
+        "strongroom secret create db --detach=canary",
+        "strongroom secret create db --format canary",
+        "strongroom secret create db -qcanary",
+        "strongroom-agent get db -canary",
+        "strongroom-agent get db --newline=canary",
+    ],
+)
+def test_a_word_that_may_be_a_value_is_not_repeated(refusal, typed):
+    assert "anary" not in refusal(typed)
