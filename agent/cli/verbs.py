@@ -51,7 +51,8 @@ class _Parser(argparse.ArgumentParser):
         flags = [word.partition("=")[0] for word in extra if word.startswith("-") and word != "--"]
         if not flags:
             self.error("too many arguments")
-        known = self._option_string_actions
+        actions = self._option_string_actions.items()
+        known = [name for name, action in actions if action.help != argparse.SUPPRESS]
         advice = suggestions.describe_suggestions(suggestions.suggest_flags(flags[0], known))
         match self.prog.split()[-1], flags[0]:
             case _, "--token" if "--token-file" in known:
@@ -60,6 +61,8 @@ class _Parser(argparse.ArgumentParser):
                 advice = "; to run a program, use `strongroom-agent exec --service NAME -- CMD`"
             case "exec", _:
                 advice += "; if it is a flag of the program, put -- before the program"
+            case _:
+                pass
         self.error(f"{suggestions.name_unknown_flag(flags[0])}{advice}")
 
 

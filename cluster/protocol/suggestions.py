@@ -133,4 +133,5 @@ def _read_meaning(words: Sequence[str]) -> _Meaning:
     if not directions or words == ["detach"]:
         return _Meaning("-".join(words), _Direction.PLAIN)
     noun = "-".join(word for word in words if word not in directions)
-    return _Meaning(noun, _Direction.ADD if directions[0] in _ADDING else _Direction.REMOVE)
+    is_removal = any(word in _REMOVING for word in directions)
+    return _Meaning(noun, _Direction.REMOVE if is_removal else _Direction.ADD)
