@@ -72,13 +72,15 @@ def rollout_routes(edge: Edge, requests: Requests) -> Router:
             return progress["done"] or (stepwise and progress["step"] != after)
 
         async with edge.waiting(principal, wait):
-            return await long_poll(
+            progress = await long_poll(
                 edge.store.view,
                 lambda: rollouts.inspect(edge.current(principal), rollout_id, since),
                 is_over,
                 wait,
                 _rest_s,
             )
+        rollouts.add_wait(progress)
+        return progress
 
     router.write(rollouts_api.pause_rollout)(actions.pause)
     router.write(rollouts_api.resume_rollout)(actions.resume)

@@ -2,11 +2,21 @@
 
 from typing import Final
 
-from strongroom.cluster.protocol.api.rollouts import RolloutProgress
+from strongroom.cluster.protocol.api.rollouts import Rollout, RolloutProgress
 
 HIDDEN_SERVICE: Final = "of another team"
 _NAMED: Final = 10
 _OVER: Final = frozenset({"done", "gone", "back"})
+
+
+def is_rollback(rollout: Rollout) -> bool:
+    """Return whether a rollout returns a secret to an older version than the one it replaces.
+
+    Without `before`, it returns to the version that an unfinished rollout was replacing.
+    """
+    if rollout.get("what") != "rotate" or "before" not in rollout:
+        return False
+    return rollout["before"] is None or rollout["before"] > (rollout.get("version") or 0)
 
 
 def describe_reach(progress: RolloutProgress) -> str:

@@ -1,0 +1,62 @@
+"""Says what a rollout that is neither finished nor paused waits for. Pure.
+
+The text names no service but the rollout's own: a secret's tasks may belong to other teams.
+"""
+
+from collections.abc import Iterator
+from typing import Final
+
+from strongroom.cluster.control.rules.placement import shortage_reason
+from strongroom.cluster.control.rules.uptake import is_taking_up
+from strongroom.cluster.protocol.name_lists import join_first
+from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutTarget, TargetState
+from strongroom.cluster.store.records.members import NodeState
+from strongroom.cluster.store.view import View
+
+_NAMED: Final = 5
+_OVER: Final = frozenset({TargetState.DONE, TargetState.GONE, TargetState.BACK})
+
+
+def list_nodes_down(view: View, rollout: RolloutRecord) -> list[str]:
+    """Return the names of the nodes that lack the change and are not ready."""
+    lacking = (target for target in rollout.targets if target.state not in _OVER)
+    return _names(view, [target for target in lacking if not _is_ready(view, target)])
+
+
+def explain_wait(view: View, rollout: RolloutRecord) -> str:
+    """Return every reason why the rollout has not finished."""
+    return "; ".join(_find_reasons(view, rollout)) or "the managers take its next step"
+
+
+def _find_reasons(view: View, rollout: RolloutRecord) -> Iterator[str]:
+    if down := list_nodes_down(view, rollout):
+        names = join_first(down, _NAMED)
+        yield f"node {names} is down" if len(down) == 1 else f"nodes {names} are down"
+    reachable = [target for target in rollout.targets if _is_ready(view, target)]
+    released = [target for target in reachable if target.state is TargetState.RELEASED]
+    unconfirmed, watched = "files are not confirmed yet", "a restart or notification is under way"
+    if rollout.policy is not None:
+        unconfirmed, watched = "files or health are not confirmed yet", "tasks are being monitored"
+    for what, targets in (
+        ("tasks fail", [target for target in reachable if target.state is TargetState.FAILED]),
+        (unconfirmed, [target for target in released if not is_taking_up(target)]),
+        (watched, [target for target in released if is_taking_up(target)]),
+    ):
+        if targets:
+            yield f"{what} on {join_first(_names(view, targets), _NAMED)}"
+    has_next_group = any(target.state is TargetState.PENDING for target in reachable)
+    if has_next_group and rollout.rested_since is not None:
+        yield "the delay before the next tasks has not ended"
+    service = view.services.get(rollout.service_id or "")
+    if service is not None and (shortage := shortage_reason(view, service.record)):
+        yield shortage
+
+
+def _is_ready(view: View, target: RolloutTarget) -> bool:
+    status = view.node_statuses.get_intact(target.node_id)
+    return status is not None and status.record.state is NodeState.READY
+
+
+def _names(view: View, targets: list[RolloutTarget]) -> list[str]:
+    nodes = view.nodes.intact(frozenset(target.node_id for target in targets))
+    return sorted(node.record.name for node in nodes)
