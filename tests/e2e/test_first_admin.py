@@ -8,9 +8,11 @@ import pytest
 
 from tests.e2e.how_to_pages import FIRST, commands_of
 from tests.support.command_line import CommandLine
+from tests.support.lab_place import REPOSITORY
 from tests.support.running import running_cluster
 
 pytestmark = pytest.mark.slow
+INSTALL = REPOSITORY / "docs/how-to/install.md"
 
 
 def test_the_first_admins_key_moves_to_another_machine() -> None:
@@ -44,7 +46,11 @@ def test_the_first_admins_key_moves_to_another_machine() -> None:
         token = here.home / "ada.token"
         assert left_behind() == {str(key), str(token), str(context)}
         there.ok(*enrol[:-1], str(token))
-        there.ok(*remove)
+        assert "no enrolled admin" not in there.run(*remove).stderr
+        (accept,) = re.findall(r"`(strongroom operator accept .*?)`", INSTALL.read_text())
+        assert "operator accept" in there.run("status").stdout
+        there.ok(*accept.split()[1:])
+        assert "operator accept" not in there.run("status").stdout
         assert there.ok("operator", "ls", "-q") == "ada\n"
         assert here.run("operator", "ls").code == 3, "the key on the manager opens nothing"
         here.ok("context", "rm", "default")
