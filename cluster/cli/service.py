@@ -21,32 +21,22 @@ from strongroom.cluster.cli.rollout import change_of, follow
 from strongroom.cluster.cli.service_spec import (
     add_change_flags,
     add_spec_flags,
-    changes_spec,
-    contradiction,
     new_service,
-    refuse_changes,
-    spec_changes,
 )
 from strongroom.cluster.cli.service_tasks import show_tasks
-from strongroom.cluster.cli.signing_policy import agree_to_policy, policy_for_new, update_policy
+from strongroom.cluster.cli.signing_policy import policy_for_new
 from strongroom.cluster.cli.update_flags import add_health_flags
-from strongroom.cluster.client.connection import Connection, connect
+from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import (
     Columns,
     ExitCode,
-    complain,
     print_result,
     print_rows,
     say,
 )
-from strongroom.cluster.client.service_changes import changed_spec, update_request
 from strongroom.cluster.protocol.api import services as api
-from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.api.previews import ServicePlan, preview_service
 from strongroom.cluster.protocol.dev_paths import SECRETS, get_dev_directory
-from strongroom.cluster.protocol.errors import (
-    StaleVersion,
-)
 from strongroom.cluster.protocol.service_ids import IdRange
 
 
@@ -76,7 +66,6 @@ _NAME_COLUMNS: Columns[api.ReservedName] = (
     ("REMOVED", lambda reserved: reserved.get("removed_at")),
     ("TAKEN BY", lambda reserved: reserved.get("taken_by")),
 )
-_UPDATE_ATTEMPTS = 3
 
 
 def add_commands(parser: Parser) -> None:
@@ -111,6 +100,7 @@ def add_commands(parser: Parser) -> None:
 
     rollback = verbs.add_parser("rollback", help="restore the service's previous spec")
     rollback.add_argument("name", metavar="NAME", help="the service's name")
+    rollback.add_switch("--dry-run", help="only show the differences, and change nothing")
     rollback.set_defaults(run=_roll_back)
     for verb in (create, update, rollback):
         add_waiting(verb)
@@ -192,53 +182,15 @@ def _print_dev_files(service: str) -> None:
 
 
 def _update(args: Namespace) -> int:
-    if args.rollback:
-        refuse_changes(args)
-        return _roll_back(args)
-    if wrong := contradiction(args):
-        return complain(wrong, ExitCode.USAGE)
-    has_policy = args.signed_by or args.signed_by_rm or args.dry_run
-    if has_policy and not agree_to_policy(args, "service", has_other_changes=changes_spec(args)):
-        return ExitCode.DONE
-    if has_policy and not changes_spec(args):
-        update_policy(args, "service", has_other_changes=False)
-        return ExitCode.DONE
-    connection = connect(args)
-    service = connection.send(api.inspect_service(args.name))
-    changes = spec_changes(args, service["spec"])
-    if has_policy:
-        plan = ServicePlan(spec=changed_spec(service, changes))
-        connection.preview(preview_service(args.name, body=plan))
-        update_policy(args, "service", has_other_changes=True)
-    response = _send_update(connection, args, update_request(service, changes))
-    if response.get("unchanged") is True:
-        line = f"nothing to change: service {args.name} has this spec already"
-        print_result(args, response, line, name=response.get("name"))
-        return ExitCode.DONE
-    return follow(args, connection, change_of(response), _spec(response), service=args.name)
+    from strongroom.cluster.cli.service_update import update
 
-
-def _send_update(
-    connection: Connection, args: Namespace, request: ApiRequest[api.ServiceChanged]
-) -> api.ServiceChanged:
-    for _attempt in range(_UPDATE_ATTEMPTS - 1):
-        try:
-            return connection.send(request)
-        except StaleVersion:
-            # The spec changed after it was read: apply the change to the new spec.
-            service = connection.send(api.inspect_service(args.name))
-            request = update_request(service, spec_changes(args, service["spec"]))
-    return connection.send(request)
+    return update(args)
 
 
 def _roll_back(args: Namespace) -> int:
-    connection = connect(args)
-    response = connection.send(api.roll_back_service(args.name))
-    return follow(args, connection, change_of(response), _spec(response), service=args.name)
+    from strongroom.cluster.cli.service_update import roll_back
 
-
-def _spec(response: api.ServiceChanged) -> str:
-    return f"spec {response['spec_number']}"
+    return roll_back(args)
 
 
 def _list(args: Namespace) -> None:

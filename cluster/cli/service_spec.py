@@ -79,7 +79,7 @@ def add_spec_flags(parser: Parser) -> None:
         help="run as an existing account on the nodes, such as postgres, instead of a uid of its "
         "own; admins only",
     )
-    add_labels(parser)
+    add_labels(parser, help_text="a label of the service; repeatable")
     parser.add_argument(
         "--certificate",
         action=BooleanOptionalAction,
@@ -218,7 +218,7 @@ def changes_spec(args: Namespace) -> bool:
 
 def refuse_changes(args: Namespace) -> None:
     """Raise InvalidRequest if a flag changes the spec: `--rollback` restores a whole spec."""
-    if changes_spec(args) or args.signed_by or args.signed_by_rm or args.dry_run:
+    if changes_spec(args) or args.signed_by or args.signed_by_rm:
         raise InvalidRequest(
             "--rollback takes no other changes; run `strongroom service update` again for them"
         )

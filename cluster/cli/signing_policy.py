@@ -5,7 +5,7 @@ object is created, and a rollback does not change it.
 """
 
 from argparse import Namespace
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
 from strongroom.cluster.cli.signing_preview import (
@@ -60,8 +60,28 @@ def policy_for_new(args: Namespace, kind: str, preview: ApiRequest[object]) -> I
 
 def agree_to_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> bool:
     """Show the preview; return False for `--dry-run`. Raises InvalidRequest for a no."""
-    if args.dry_run and (has_other_changes or not (args.signed_by or args.signed_by_rm)):
+    if args.dry_run and has_other_changes:
         raise InvalidRequest("--dry-run goes only with --signed-by and --signed-by-rm")
+    if args.dry_run:
+        print_preview(args, *preview_policy(args, kind))
+        return False
+    _preview, impact, notes = _fetch_impact(args, kind)
+    if impact:
+        confirm(args, [*impact, *notes], "Change the signing policy?")
+    elif notes:
+        warn(notes[0])
+    return True
+
+
+def preview_policy(args: Namespace, kind: str) -> tuple[Mapping[str, object], list[str]]:
+    """Return what `--dry-run` prints of the policy: as JSON, and as lines."""
+    preview, impact, notes = _fetch_impact(args, kind)
+    lines = [*(impact or [NO_IMPACT]), *notes]
+    return preview, [f"after this change, {_describe_policy(preview)}", *lines]
+
+
+def _fetch_impact(args: Namespace, kind: str) -> tuple[api.SigningPolicy, list[str], list[str]]:
+    """Return the policy after the change, the lines on who loses files, and further notes."""
     if not set(args.signed_by).isdisjoint(args.signed_by_rm):
         raise InvalidRequest("a team is in both --signed-by and --signed-by-rm; give it once")
     connection = connect(args)
@@ -70,19 +90,10 @@ def agree_to_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> b
     # A policy outlives its object, so teams can be removed from one that is gone.
     if not preview.get("exists") and (args.signed_by or not preview.get("removed")):
         raise NotFound(f"there is no {kind} {args.name}; see `strongroom {kind} ls`")
-    impact = describe_impact(preview)
     services = name_services(preview)
     # The managers do not know whether a program on the host uses the files.
     notes = [f"programs outside containers get no files of: {services}"] if services else []
-    if args.dry_run:
-        lines = [*(impact or [NO_IMPACT]), *notes]
-        print_preview(args, preview, [f"after this change, {_describe_policy(preview)}", *lines])
-        return False
-    if impact:
-        confirm(args, [*impact, *notes], "Change the signing policy?")
-    elif notes:
-        warn(notes[0])
-    return True
+    return preview, describe_impact(preview), notes
 
 
 def update_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> ExitCode | None:

@@ -2,17 +2,25 @@
 
 from argparse import ArgumentTypeError, Namespace
 from contextlib import suppress
-from typing import Final
+from typing import Final, TypeAlias
 
+from strongroom.cluster.cli import changes
 from strongroom.cluster.cli.arguments import Parser, Verbs, set_api_handler
 from strongroom.cluster.cli.bulk import for_each, inspect_each
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import Columns, cell, print_result, print_rows, warn
 from strongroom.cluster.protocol.api import teams as api
 from strongroom.cluster.protocol.api.directory import review_directory_group
-from strongroom.cluster.protocol.errors import ClusterError
+from strongroom.cluster.protocol.errors import (
+    ClusterError,
+    IntegrityError,
+    NotFound,
+    PermissionDenied,
+)
 
 LEVELS: Final = ("none", "view", "use", "control")
+_Levels: TypeAlias = dict[str, dict[str, str]]
+"""For members, groups and grants, the level of each name."""
 _COLUMNS: Columns[api.Team] = (
     ("NAME", lambda team: team["name"]),
     ("MEMBERS", lambda team: _as_flags(team["members"], implied="control")),
@@ -114,10 +122,48 @@ def _update(args: Namespace) -> None:
         grants=dict(args.grant) | dict.fromkeys(args.no_grant, "none"),
         keep_services=args.keep_services,
     )
-    team = connect(args).send(api.update_team(args.name, body=update))
+    connection, before = connect(args), None
+    if changes.is_wanted(args):
+        with suppress(NotFound, PermissionDenied, IntegrityError):  # the update gives the reason
+            before = _named_levels(update, connection.send(api.inspect_team(args.name)))
+    team = connection.send(api.update_team(args.name, body=update))
+    after = _named_levels(update, team)
+    if before is not None:
+        lines = changes.describe(changes.compare(before, after))
+        changes.print_changes(args, lines or ["no member, group or grant has changed"])
     print_result(args, team, f"team {args.name} updated", name=team.get("name"))
     _warn_of_remaining_reach(args.name, team)
     _warn_of_groups(args, team)
+    if before is not None and before != after:
+        changes.print_undo(args, ("team", "update", args.name, *_undoing_flags(before, after)))
+
+
+def _named_levels(update: api.TeamUpdate, team: api.Team) -> _Levels:
+    """Return the entries that an update names; somebody else may change the others meanwhile."""
+    kinds = {
+        "member": (update.members, team["members"]),
+        "group": (update.groups, team["groups"]),
+        "grant": (update.grants, team["grants"]),
+    }
+    return {
+        kind: {name: level for name, level in levels.items() if name in named}
+        for kind, (named, levels) in kinds.items()
+    }
+
+
+def _undoing_flags(before: _Levels, after: _Levels) -> list[str]:
+    flags, lowers = [], False
+    for kind, levels in before.items():
+        for name in levels | after[kind]:
+            old, new = levels.get(name, "none"), after[kind].get(name, "none")
+            if old != new:
+                flag, value = (
+                    (f"--no-{kind}", name) if old == "none" else (f"--{kind}", f"{name}:{old}")
+                )
+                flags += [f"{flag}={value}"] if value.startswith("-") else [flag, value]
+                lowers = lowers or LEVELS.index(old) < LEVELS.index(new)
+    # Services that the team reached only by this update had their secrets before it too.
+    return [*flags, "--keep-services"] if lowers else flags
 
 
 def _warn_of_groups(args: Namespace, team: api.Team) -> None:

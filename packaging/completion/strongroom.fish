@@ -54,7 +54,7 @@ function __strongroom_words
         case 'strongroom service update'
             string split -- ' ' '--secret --config --constraint --placement-pref --replicas --global --uid --gid --account --label --certificate --no-certificate --logs --no-logs --on-change-signal --on-change-command --on-change-timeout --update-parallelism --update-delay --update-canary --update-monitor --update-patience --update-failure-action --secret-add --secret-rm --config-add --config-rm --constraint-add --constraint-rm --placement-pref-add --placement-pref-rm --label-add --label-rm --on-change-rm --account-rm --health-cmd --health-url --health-process --health-none --health-interval --health-timeout --health-retries --health-replace --signed-by --signed-by-rm --dry-run --yes --rollback --timeout --detach --context --format --quiet --verbose'
         case 'strongroom service rollback'
-            string split -- ' ' '--timeout --detach --context --format --quiet --verbose'
+            string split -- ' ' '--dry-run --timeout --detach --context --format --quiet --verbose'
         case 'strongroom service inspect'
             string split -- ' ' '--context --format --quiet --verbose'
         case 'strongroom service ps'

@@ -83,6 +83,8 @@ def typed_on(place: str) -> Iterator[tuple[str, str]]:
 def plain(text: str) -> str:
     """Return an answer without what differs between two runs."""
     text = re.sub(r"[0-9.]+ m?s$", "TIME", text, flags=re.MULTILINE)
+    # A terminal gets these lines in the result, a pipe on standard error.
+    text = re.sub(r"(?m)^strongroom: (?=attached|detached|removed|to undo)", "", text)
     return re.sub(r"request [a-z2-7]{26}", "request REQUEST-ID", text)
 
 

@@ -174,7 +174,6 @@ def test_policies_are_set_shown_and_removed(shell):
         (("create", "web", "--signed-by=release"), "exists already"),
         (("update", "wbe", "--signed-by=release"), "no service wbe"),
         (("update", "web", "--signed-by=absent"), "no team"),
-        (("update", "web", "--replicas=2", "--dry-run"), "--dry-run goes only with"),
         (("update", "web", "--rollback", "--signed-by=release"), "no other changes"),
     ):
         assert message in shell.refused(1, "service", *words)

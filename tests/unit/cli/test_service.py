@@ -1,6 +1,8 @@
 """`strongroom service`: from flags to a draft, and what is printed."""
 
 import json
+import re
+import sys
 import time
 from typing import Any
 
@@ -402,3 +404,42 @@ def test_ps_shows_held_containers_also_where_the_service_is_not_placed(
     rows = json.loads(run("service", "ps", "web", "--format", "json").out)
     assert [row["held"] for row in rows] == [[here], [there]]
     assert run("service", "ps", "web", "-q").out == "n1\n"
+
+
+def test_a_terminal_gets_every_difference_and_the_undo_in_the_result(
+    run: Run, manager: Canned, context: Context, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answering(manager)
+    names = [f"shop-secret-{number}" for number in range(40)]
+    spec = {**SPEC, "references": [{"source": name, "target": name} for name in names]}
+    manager.on("GET /v1/services/web", (200, {**SERVICE, "spec": spec}))
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    monkeypatch.setenv("COLUMNS", "80")
+    monkeypatch.setenv("NO_COLOR", "1")
+    done = run("service", "update", "web", "--secret", "new")
+    first, *detached, result, undo = done.out.splitlines()
+    assert (first, undo) == ("attached secret: new", "to undo: strongroom service rollback web")
+    assert (result, done.err) == ("spec 2 on 1 of 1 node in 1.2 s", "")
+    assert re.findall(r"shop-secret-\d+", " ".join(detached)) == names
+    assert max(map(len, detached)) <= 80
+
+
+def test_the_differences_are_from_the_spec_that_was_replaced(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    answering(manager)
+    newer = {**SERVICE, "spec": {**SPEC, "uid": 5}, "spec_number": 4}
+    manager.on("GET /v1/services/web", (200, SERVICE), (200, newer))
+    stale = (409, {"code": "stale_version", "message": "changed"})
+    manager.on("PUT /v1/services/web", stale, (200, CHANGED))
+    assert "changed setting: uid 5 -> 9\n" in run("service", "update", "web", "--uid", "9").err
+
+
+def test_a_dry_run_needs_no_preview_of_the_manager(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    answering(manager)
+    done = run("service", "update", "web", "--secret-rm", "db", "--dry-run")
+    assert (done.code, done.out) == (0, "detached secret: db\nnothing was changed (--dry-run)\n")
+    assert "earlier release" in done.err
+    assert [one.path for one in manager.asked] == ["/v1/services/web", "/v1/services/web/preview"]
