@@ -157,10 +157,17 @@ test-fresh: ## Run the README's commands in a minimal Debian root (needs root an
 test-install: ## Install from a wheel and a git URL in a minimal Debian root; run `dev` and `lab` as root and as a user
 	@tools/keep_ownership.sh tools/test_fresh.sh tools/test_install.sh
 
+IN_ENGINE := tools/keep_ownership.sh tools/container_engine.sh $(PY) -m pytest tests/containers
+
 .PHONY: test-containers
 test-containers: venv tools ## Build the images and test the lab in containers, in an engine of its own (needs root)
 	@tools/keep_ownership.sh tools/unpack_tools.sh --other-etcd --registry --compose
-	@tools/keep_ownership.sh tools/container_engine.sh $(PY) -m pytest tests/containers $(ARGS)
+ifeq ($(ARGS)$(ENGINE_SUITE),)
+	@$(IN_ENGINE) -m 'not new_docker'
+	@ENGINE_SUITE=forky $(IN_ENGINE) -m new_docker
+else
+	@$(IN_ENGINE) $(ARGS)
+endif
 
 .PHONY: bench
 bench: venv tools ## Measure; prints a table, writes build/bench/latest.json (ARGS="--full")

@@ -2,7 +2,8 @@
 
 Elsewhere nothing here is collected: an engine is not a thing that a test starts by the way.
 
-That target needs root and mmdebstrap. It runs Docker 20.10, or 28.5 with `ENGINE_SUITE=forky`.
+That target needs root and mmdebstrap. It runs Docker 20.10, and then 28.5 for the tests marked
+`new_docker`. With `ARGS` it runs only the first, and with `ENGINE_SUITE=forky` only the second.
 """
 
 import os
@@ -14,7 +15,7 @@ from strongroom.lab.compose.containers import Engine
 from strongroom.lab.compose.driver import ContainerLab, make_lab
 from strongroom.lab.compose.story import play
 from strongroom.lab.narrator import Narrator
-from tests.containers.machine import Machine
+from tests.containers.machine import Machine, engine_version
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 ONE_OF_EACH = ("m1", "bootstrap", "node1", "red")
@@ -54,6 +55,13 @@ def machine() -> Machine:
     made = Machine()
     made.install()
     return made
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """An older engine fails to boot with these tests' flags, which fails all later tests."""
+    if item.get_closest_marker("new_docker") and engine_version() < 26:
+        pytest.skip("needs Docker 26 or later; set ENGINE_SUITE=forky")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -31,6 +31,11 @@ rm -rf --one-file-system docker/{containers,volumes,network} host/{strongroom*,h
 Done = subprocess.CompletedProcess[str]
 
 
+def engine_version() -> int:
+    words = ["docker", "version", "--format", "{{.Server.Version}}"]
+    return int(subprocess.check_output(words, text=True).partition(".")[0])
+
+
 class Machine:
     """Type on it with `run` or `ok`: `strongroom`, `docker` and `docker-compose` are there."""
 

@@ -1,10 +1,10 @@
 """Containers that do not read their volume's files, in a real engine: `subpath`, `secrets:`."""
 
 import os
-import subprocess
 
 import pytest
 
+from tests.containers.machine import engine_version
 from tests.support.running import wait_until
 
 IMAGE = os.environ["BASE_IMAGE"]
@@ -25,11 +25,6 @@ volumes:
 secrets:
   NAME: {{file: ./on-disk}}
 """
-
-
-def engine_version() -> int:
-    words = ["docker", "version", "--format", "{{.Server.Version}}"]
-    return int(subprocess.check_output(words, text=True).partition(".")[0])
 
 
 def read(machine, container, file):
@@ -93,7 +88,6 @@ def test_file_of_composes_own_secrets_is_reported_and_causes_no_restart_loop(mac
 
 
 @pytest.mark.new_docker
-@pytest.mark.skipif("engine_version() < 26", reason="subpath needs ENGINE_SUITE=forky")
 def test_single_file_is_reported_or_restarted_and_comes_up_after_a_power_cut(machine):
     machine.ok("strongroom secret create key -", "first")
     machine.ok("strongroom service create web --secret key")
