@@ -14,6 +14,7 @@ from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import (
     ExitCode,
     complain,
+    is_for_people,
     print_json,
     print_object,
     print_result,
@@ -118,8 +119,19 @@ def inspect_each(
     for number, content in enumerate(found):
         if number and not args.quiet:
             say("")
-        print_object(args, content, name=content.get("name"))
+        print_inspected(args, request_for, content)
     return code
+
+
+def print_inspected(args: Namespace, operation: object, content: Mapping[str, object]) -> None:
+    """Print the response of an `inspect`; on a terminal, in the view of its operation."""
+    if is_for_people(args):
+        from strongroom.cluster.cli.inspect_views import VIEWS
+
+        if operation in VIEWS:
+            VIEWS[operation](content)
+            return
+    print_object(args, content, name=content.get("name"))
 
 
 def change_labels(
@@ -179,6 +191,18 @@ def usage_cell(usage: Usage) -> str:
     if former or former_others:
         text += f" (rollback only: {names_cell(former, former_others)})"
     return text.lstrip()
+
+
+def list_users(usage: Usage) -> list[str]:
+    """Return the services of a secret or config for a terminal, which may shorten the list."""
+    former = usage.get("rollback_only", [])
+    names = [f"{one} (rollback only)" if one in former else one for one in usage.get("used_by", ())]
+    return with_others(names, usage.get("used_by_others"))
+
+
+def with_others(names: Sequence[str], others: int | None) -> list[str]:
+    """Return names after the number of those hidden from the caller, which is thus never cut."""
+    return [f"{others} of others", *names] if others else list(names)
 
 
 def names_cell(names: Sequence[str] | None, others: int | None) -> str:

@@ -125,7 +125,7 @@ def _follow(connection: Connection, role: str, authority: str, *, tells: bool) -
             named = True
             warn(f"waiting for {waits_for}; {_way_on(row)}")
         if tells:
-            show_progress(f"waiting for {waits_for or 'applications to load their files'}"[:79])
+            show_progress(f"waiting for {waits_for or 'applications to load their files'}")
         time.sleep(POLL_S)
 
 

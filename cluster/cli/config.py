@@ -20,6 +20,7 @@ from strongroom.cluster.cli.bulk import (
     for_each,
     inspect_each,
     label_filters,
+    list_users,
     matches,
     remove_each,
     usage_cell,
@@ -127,7 +128,7 @@ def _list(args: Namespace) -> None:
         for one in page["configs"]
         if matches(args.filter, one.get("name"), one.get("labels"))
     ]
-    print_rows(args, configs, _COLUMNS)
+    print_rows(args, configs, _COLUMNS, for_people=[("USED BY", list_users)])
 
 
 def _inspect(args: Namespace) -> int:

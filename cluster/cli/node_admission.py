@@ -11,7 +11,7 @@ from strongroom.cluster.cli.arguments import (
 )
 from strongroom.cluster.cli.bulk import for_each
 from strongroom.cluster.client.connection import Connection, connect
-from strongroom.cluster.client.output import print_result, warn
+from strongroom.cluster.client.output import print_result, waiting_for, warn
 from strongroom.cluster.protocol.api import enrolment as api
 from strongroom.cluster.protocol.api import tokens
 from strongroom.cluster.protocol.api.nodes import inspect_node
@@ -89,7 +89,9 @@ def _admit(args: Namespace) -> int:
     code = for_each(args.names, admit)
     end_s = connection.clock.monotonic_s() + CALL_WAIT_S
     for name, response, before in admitted:
-        _report(args, name, response, _wait_for_session(connection, name, before, end_s))
+        with waiting_for(f"node {name} to connect"):
+            is_connected = _wait_for_session(connection, name, before, end_s)
+        _report(args, name, response, is_connected)
     return code
 
 

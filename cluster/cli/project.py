@@ -102,7 +102,19 @@ def _create(args: Namespace) -> None:
 
 
 def _list(args: Namespace) -> None:
-    print_rows(args, connect(args).send(api.list_projects())["projects"], _COLUMNS)
+    print_rows(
+        args,
+        connect(args).send(api.list_projects())["projects"],
+        _COLUMNS,
+        for_people=[("BYTES", _describe_bytes)],
+    )
+
+
+def _describe_bytes(project: api.Project) -> str:
+    from strongroom.cluster.client.readable import size
+
+    used, limit = size(project["bytes"]), project["max_bytes"]
+    return used if limit is None else f"{used} of {size(limit)}"
 
 
 def _usage(used: int, limit: int | None) -> str:

@@ -26,12 +26,14 @@ from strongroom.cluster.client.output import (
     ExitCode,
     clear_progress,
     complain,
+    is_for_people,
     print_json,
     print_object,
     print_result,
     print_rows,
     say,
     show_progress,
+    waiting_for,
     warn,
 )
 from strongroom.cluster.client.rollout_report import (
@@ -40,6 +42,7 @@ from strongroom.cluster.client.rollout_report import (
     describe_left_behind,
     describe_no_tasks,
     describe_reach,
+    is_rollback,
     list_missing,
     list_not_notified,
 )
@@ -47,6 +50,7 @@ from strongroom.cluster.protocol.api import rollouts as api
 from strongroom.cluster.protocol.api.secrets import SecretRotated
 from strongroom.cluster.protocol.api.services import ServiceChanged, list_tasks
 from strongroom.cluster.protocol.errors import ClusterError, Unavailable
+from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.protocol.notices import UNDER_WAY, parts_of
 
 
@@ -54,6 +58,10 @@ def _what(rollout: api.Rollout) -> str:
     if rollout.get("what") == "rotate":
         return f"version {rollout.get('version')}"
     return f"spec {rollout.get('spec_number')}"
+
+
+def _kind(rollout: api.Rollout) -> str:
+    return "rollback" if is_rollback(rollout) else rollout["what"]
 
 
 _COLUMNS: Columns[api.Rollout] = (
@@ -95,12 +103,18 @@ def add_commands(parser: Parser) -> None:
 
 
 def _list(args: Namespace) -> None:
-    print_rows(args, connect(args).send(api.list_rollouts())["rollouts"], _COLUMNS)
+    rollouts = connect(args).send(api.list_rollouts())["rollouts"]
+    print_rows(args, rollouts, _COLUMNS, for_people=[("WHAT", _kind)])
 
 
 def _inspect(args: Namespace) -> None:
     progress = connect(args).send(api.inspect_rollout(args.rollout))
-    print_object(args, progress, name=progress.get("id"))
+    if is_for_people(args):
+        from strongroom.cluster.cli.inspect_views import show_rollout
+
+        show_rollout(progress)
+    else:
+        print_object(args, progress, name=progress.get("id"))
 
 
 def _wait(args: Namespace) -> int:
@@ -197,6 +211,7 @@ EARLY_POLL_S: Final = 2.0
 POLL_MARGIN_S: Final = 10.0
 NOTIFICATION_WAIT_S: Final = 3.0
 """How long a restart or an on-change command may take before it is reported as outstanding."""
+_NAMED: Final = 10
 _WAITING: Final = frozenset({"pending", "gone"})
 
 
@@ -257,7 +272,8 @@ def warn_of_old_values(
     end_s = connection.clock.monotonic_s() + min(NOTIFICATION_WAIT_S, args.timeout)
     with suppress(ClusterError):  # the rollout's result is known
         while _is_notifying(progress) and connection.clock.monotonic_s() < end_s:
-            time.sleep(PAUSE_S)
+            with waiting_for("the programs to be restarted or notified"):
+                time.sleep(PAUSE_S)
             latest = connection.send(api.inspect_rollout(progress["id"]))
             del progress["not_notified"]
             if "not_notified" in latest:
@@ -309,7 +325,7 @@ class _Watch:
             waited_s = clock.monotonic_s() - began_s
             if waited_s >= EARLY_POLL_S and not self._has_explained:
                 self._has_explained = True
-                reason = self.shortage()
+                reason = self.shortage() or _describe_down(progress)
                 if reason:
                     warn(f"{reason}; still waiting")
             if waited_s >= self._limit_s(progress):
@@ -317,6 +333,7 @@ class _Watch:
             if progress is not None and self._draws:
                 screen = shutil.get_terminal_size()
                 heading = f"{self._what}: {describe_reach(progress)}"
+                heading += f"; {progress['waiting']}" if progress.get("waiting") else ""
                 show_progress(*bars(progress, heading, screen.columns, screen.lines))
 
     def shortage(self) -> str:
@@ -445,14 +462,22 @@ def _still_waiting(
         )
     missing = list_missing(progress)
     names = f"; missing: {', '.join(missing)}" if missing else ""
+    if down := _describe_down(progress):
+        names += f"; {down}"
     if shortage or not missing:
-        names += f"; {shortage or 'no node fits yet'}"
+        names += f"; {shortage or progress.get('waiting') or 'no node fits yet'}"
     nodes = "" if shortage else " and `strongroom node ls`"  # the shortage names the next command
     return complain(
         f"{what} on {describe_reach(progress)} after {args.timeout:g} s{names}; "
         f"{_continues(change)}{nodes}",
         ExitCode.STILL_WAITING,
     )
+
+
+def _describe_down(progress: api.RolloutProgress | None) -> str:
+    """Return which nodes lack the change because they are down, or ""."""
+    nodes = progress.get("nodes_down") if progress is not None else None
+    return f"down: {join_first(nodes, _NAMED)}" if nodes else ""
 
 
 def _continues(change: Change) -> str:

@@ -2,6 +2,7 @@
 command prints them."""
 
 from argparse import Namespace
+from collections import Counter
 from functools import partial
 
 from strongroom.cluster.cli.arguments import (
@@ -17,6 +18,7 @@ from strongroom.cluster.cli.bulk import (
     for_each,
     inspect_each,
     label_filters,
+    list_users,
     matches,
     remove_each,
     usage_cell,
@@ -26,6 +28,7 @@ from strongroom.cluster.client import cautions
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import (
     Columns,
+    is_for_people,
     print_json,
     print_rows,
     say,
@@ -40,6 +43,13 @@ def _primary(secret: api.Secret) -> api.Version | None:
         if version.get("state") == "primary":
             return version
     return None
+
+
+def _state(secret: api.Secret) -> str:
+    if secret.get("must_rotate"):
+        return "must rotate"
+    rotation = secret.get("rotation")
+    return "failing" if rotation is not None and rotation.get("failing") else ""
 
 
 _COLUMNS: Columns[api.Secret] = (
@@ -108,9 +118,14 @@ def _list(args: Namespace) -> None:
         if matches(args.filter, one.get("name"), one.get("labels"))
     ]
     has_confined = any(secret.get("confined_to") for secret in secrets)
-    print_rows(args, secrets, (*_COLUMNS, *_CONFINED) if has_confined else _COLUMNS)
+    columns = (*_COLUMNS, *_CONFINED) if has_confined else _COLUMNS
+    print_rows(args, secrets, columns, for_people=[("USED BY", list_users), ("STATE", _state)])
+    if is_summarised := is_for_people(args):
+        reasons = Counter(filter(None, (row.get("must_rotate") for row in secrets)))
+        for reason, count in reasons.items():
+            warn(f"{count} of these secrets {reason}")
     for row in secrets if args.format == "table" and not args.quiet else ():
-        if row.get("must_rotate"):
+        if row.get("must_rotate") and not is_summarised:
             warn(f"secret {row.get('name')} {row['must_rotate']}")
         rotation = row.get("rotation")
         if rotation is not None and rotation.get("failing"):

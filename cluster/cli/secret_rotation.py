@@ -139,6 +139,7 @@ def _wait(
     requested = started.get("requested_operation") or ""
     may_extend = not (args.timeout_given or started.get("urgent"))
     progress: api.RotationStatus | None = None
+    show_progress(f"waiting for the rotation of {args.name}")
     while True:
         wait_s = min(max(end_s - clock.monotonic_s(), 0.0), POLL_S)
         try:

@@ -22,7 +22,7 @@ from strongroom.cluster.cli.arguments import (
     positive,
     set_api_handler,
 )
-from strongroom.cluster.cli.bulk import names_cell
+from strongroom.cluster.cli.bulk import names_cell, with_others
 from strongroom.cluster.cli.update_flags import has_step_flags
 from strongroom.cluster.client import cautions
 from strongroom.cluster.client.connection import Connection, connect
@@ -309,6 +309,10 @@ _COLUMNS: Columns[api.VersionUse] = (
     ("NODES", _nodes_cell),
     ("REVOCATION", lambda version: version.get("revocation")),
 )
+_WHOLE_LISTS: Columns[api.VersionUse] = (
+    ("PINNED BY", lambda one: with_others(one.get("pinned_by", ()), one.get("pinned_by_others"))),
+    ("NODES", lambda version: version["nodes"]),
+)
 
 
 def add_terms(parser: Parser, *, keep: bool, never: bool = False) -> None:
@@ -430,7 +434,7 @@ def add_version_verbs(verbs: Verbs) -> None:
 def _versions(args: Namespace) -> None:
     versions = connect(args).send(api.list_versions(args.name))["versions"]
     has_hook = any(one.get("revocation") for one in versions)
-    print_rows(args, versions, _COLUMNS if has_hook else _COLUMNS[:-1])
+    print_rows(args, versions, _COLUMNS if has_hook else _COLUMNS[:-1], for_people=_WHOLE_LISTS)
 
 
 def _roll_back(args: Namespace) -> int:

@@ -3,13 +3,17 @@
 Text from a manager passes through `printable` before it reaches a terminal, so that a compromised
 node cannot send control sequences to the operator's terminal. No response contains a secret's
 value.
+
+The layouts in this module are those that programs read, and stay as released. A person at a
+terminal gets those of the modules `terminal*`, which a command in a pipe does not load.
 """
 
 import io
 import os
 import sys
 from argparse import Namespace
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from enum import IntEnum
 from typing import TypeAlias, TypeVar
 
@@ -75,14 +79,38 @@ def say(line: str) -> None:
     sys.stdout.flush()
 
 
+def tell(args: Namespace, sentence: str) -> None:
+    """Print a sentence of the result; for a person, wrapped to the screen."""
+    if is_for_people(args):
+        from strongroom.cluster.client.terminal import write_wrapped
+
+        write_wrapped(sentence, indent="  ")
+    else:
+        say(sentence)
+
+
 def show_progress(*lines: str) -> None:
-    """Draw the progress, on a terminal only. No line may be wider than the screen."""
+    """Draw the progress, on a terminal only."""
     if _draws():
-        drawn = "\n".join(printable(line) for line in lines)
+        import shutil
+
+        # One column stays free: a full line would wrap, and `clear_progress` would miss a line.
+        room = shutil.get_terminal_size().columns - 1
+        drawn = "\n".join(printable(line)[:room] for line in lines)
         # The cursor returns to the first line, so that `clear_progress` removes every line.
         up = f"\x1b[{len(lines) - 1}A\r" if len(lines) > 1 else ""
         sys.stderr.write(f"\r\x1b[J{drawn}{up}")
         sys.stderr.flush()
+
+
+@contextmanager
+def waiting_for(what: str) -> Iterator[None]:
+    """Show on a terminal what the block waits for."""
+    show_progress(f"waiting for {what}")
+    try:
+        yield
+    finally:
+        clear_progress()
 
 
 def log_progress(line: str) -> None:
@@ -124,14 +152,27 @@ def print_rows(
     rows: Sequence[Row],
     columns: Columns[Row],
     key: Callable[[Row], object] | None = None,
+    *,
+    for_people: Columns[Row] = (),
+    exact: bool = False,
 ) -> None:
-    """Print a list in the requested format; `-q` prints `key` of each row, or its first column."""
+    """Print a list in the requested format; `-q` prints `key` of each row, or its first column.
+
+    On a terminal, `for_people` replaces the columns with the same headings and adds the others.
+    `exact`: see `print_fitted`.
+    """
     if args.quiet:
         key = key or columns[0][1]
         for row in rows:
             say(cell(key(row)))
     elif args.format == "json":
         print_json(rows)
+    elif is_for_people(args):
+        from strongroom.cluster.client.terminal_table import print_fitted
+
+        readers = dict([*columns, *for_people])
+        values = [[read(row) for read in readers.values()] for row in rows]
+        print_fitted(list(readers), values, exact=exact)
     else:
         print_table(
             [heading for heading, _ in columns],
@@ -145,6 +186,10 @@ def print_object(args: Namespace, content: Mapping[str, object], *, name: object
         say(cell(name))
     elif args.format == "json":
         print_json(content)
+    elif is_for_people(args):
+        from strongroom.cluster.client.terminal_fields import print_fields
+
+        print_fields(content)
     else:
         _print_fields(content)
 

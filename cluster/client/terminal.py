@@ -44,7 +44,7 @@ _STATES: Final = {
     Tone.GOOD: "active completed done healthy ok primary ready running valid verified",
     Tone.WARN: "drain joining paused pause pending released retiring rolled_back rolling_back "
     "staged starting unknown waiting",
-    Tone.BAD: "damaged down evicted expired exposed failed failing locked refused revoked "
+    Tone.BAD: "damaged down evicted expired exposed failed failing locked must refused revoked "
     "unhealthy unreachable",
 }
 _TONES: Final = {state: tone for tone, states in _STATES.items() for state in states.split()}

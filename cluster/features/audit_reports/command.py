@@ -33,9 +33,11 @@ from strongroom.cluster.client.output import (
     ExitCode,
     cell,
     complain,
+    is_for_people,
     print_json,
     print_rows,
     say,
+    waiting_for,
     warn,
 )
 from strongroom.cluster.client.summaries import with_delivery_names
@@ -65,6 +67,7 @@ _ARCHIVES: Columns[api.Archive] = (
     ("FOLLOWS", lambda archive: archive.get("follows")),
     ("WHY", lambda archive: archive.get("why")),
 )
+_VERIFYING: Final = "the manager to verify the audit log"
 _FILTERS: Final = ("caller", "action", "resource", "request_id")
 
 
@@ -265,6 +268,7 @@ def _tail(args: Namespace) -> None:
         last += page["entries"]
         if len(last) >= args.lines:
             break
+    _print_legend(args)
     for entry in reversed(last[: args.lines]):
         _print_entry(args, entry)
     while args.follow:
@@ -279,6 +283,8 @@ def _query(args: Namespace) -> None:
     connection = connect(args)
     number = 0
     for number, entry in enumerate(_fetch_entries(args, connection), 1):
+        if number == 1:
+            _print_legend(args)
         _print_entry(args, entry)
         if number == args.limit:
             break
@@ -286,11 +292,22 @@ def _query(args: Namespace) -> None:
         warn("no entry matches; `strongroom audit tail` shows how they are written")
 
 
+def _print_legend(args: Namespace) -> None:
+    if is_for_people(args):
+        from strongroom.cluster.features.audit_reports.terminal_lines import print_legend
+
+        print_legend()
+
+
 def _print_entry(args: Namespace, entry: api.AuditLogEntry) -> None:
     if args.format == "json":
         say(json.dumps(entry))
     elif args.quiet:
         say(cell(entry.get("position")))
+    elif is_for_people(args):
+        from strongroom.cluster.features.audit_reports.terminal_lines import print_entry
+
+        print_entry(with_delivery_names(entry))
     else:
         say("  ".join(_columns(with_delivery_names(entry))))
 
@@ -320,10 +337,11 @@ def _verify(args: Namespace) -> int:
     file = None if args.checkpoint is None else _load(args.checkpoint)
     if args.offline:
         return _show_checkpoint(args, file)
-    if file is None:
-        verdict = connect(args).send(api.verify_audit(), timeout_s=TIMEOUT_S)
-    else:
-        verdict = _compare_checkpoint(args, file)
+    with waiting_for(_VERIFYING):
+        if file is None:
+            verdict = connect(args).send(api.verify_audit(), timeout_s=TIMEOUT_S)
+        else:
+            verdict = _compare_checkpoint(args, file)
     whole = verdict.get("whole") is True
     if args.format == "json":
         print_json(verdict)
@@ -379,9 +397,10 @@ def _export(args: Namespace) -> None:
 def _archives(args: Namespace) -> int:
     from strongroom.cluster.client import admin_socket
 
-    response = admin_socket.send(args.admin_socket, api.verify_archives(), ARCHIVES_TIMEOUT_S)
+    with waiting_for("the manager to verify every export file"):
+        response = admin_socket.send(args.admin_socket, api.verify_archives(), ARCHIVES_TIMEOUT_S)
     rows = response["archives"]
-    print_rows(args, rows, _ARCHIVES)
+    print_rows(args, rows, _ARCHIVES, exact=True)
     if not rows:
         warn("this manager has no export files")
     if response.get("whole") is not True:
@@ -480,7 +499,8 @@ def _compared(verdict: api.AuditVerdict) -> str:
 
 def _write_checkpoint(connection: Connection, name: str) -> None:
     """Write a new signed checkpoint to a new file; - is standard output."""
-    response = connection.send(api.sign_checkpoint(), timeout_s=TIMEOUT_S)
+    with waiting_for(_VERIFYING):
+        response = connection.send(api.sign_checkpoint(), timeout_s=TIMEOUT_S)
     content = json.dumps(response) + "\n"
     _prove(connection.context, content.encode())
     with new_file(name) as file:

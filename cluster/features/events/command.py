@@ -15,7 +15,7 @@ from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, set_api_handler
 from strongroom.cluster.client.connection import Connection, connect
-from strongroom.cluster.client.output import cell, say, warn
+from strongroom.cluster.client.output import cell, is_for_people, say, warn
 from strongroom.cluster.protocol.api.events import EventLine, follow_events
 from strongroom.cluster.protocol.errors import InvalidRequest, MalformedMessage, Unavailable
 from strongroom.cluster.protocol.parsing import duration_s, moment
@@ -74,6 +74,8 @@ def _refuse_time(since: str) -> None:
 
 def _events(args: Namespace) -> None:
     _refuse_time(args.since or "")
+    if is_for_people(args):
+        say("Times are in UTC.")
     for event in _followed(args) if args.follow else _past(args):
         _show(args, event)
 
@@ -148,6 +150,10 @@ def _show(args: Namespace, event: EventLine) -> None:
         say(json.dumps(event))
     elif args.quiet:
         say(cell(event.get("name")))
+    elif is_for_people(args):
+        from strongroom.cluster.features.events.sentences import print_event
+
+        print_event(event)
     else:
         say(_line(event))
 

@@ -4,7 +4,7 @@ from argparse import Namespace
 
 from strongroom.cluster.cli.arguments import Verbs, set_api_handler
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import Columns, cell, print_json, print_rows, say
+from strongroom.cluster.client.output import Columns, cell, print_json, print_rows, say, tell
 from strongroom.cluster.protocol.api import access as api
 
 
@@ -32,7 +32,7 @@ def _show(args: Namespace) -> None:
         print_rows(args, found["access"], _COLUMNS)
         for service in found["services"]:
             nodes = ", ".join(service["nodes"]) or "no node"
-            say(f"service {service['name']} has it, on {nodes}")
+            tell(args, f"service {service['name']} has it, on {nodes}")
         if found["other_services"]:
             say(f"services outside your labels that have it: {found['other_services']}")
 

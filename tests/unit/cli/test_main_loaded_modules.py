@@ -33,14 +33,18 @@ COLOUR_THEME: Final = 16 if sys.version_info >= (3, 14) else 0
 """Modules that argparse loads to print help in colour."""
 
 
-def loaded(package: str, *words: str) -> Counter[str]:
-    """Return how many modules a command loads in a fresh interpreter, by whose they are."""
+def list_loaded(package: str, *words: str) -> list[str]:
+    """Return the modules that a command loads in a fresh interpreter."""
     done = subprocess.run(
         [sys.executable, "-c", PROBE.format(package=package), *words],
         capture_output=True, text=True, check=True,
     )  # fmt: skip
-    found: list[str] = json.loads(done.stdout.splitlines()[-1])
-    tops = (name.partition(".")[0] for name in found)
+    return json.loads(done.stdout.splitlines()[-1])
+
+
+def loaded(package: str, *words: str) -> Counter[str]:
+    """Return how many modules a command loads, by whose they are."""
+    tops = (name.partition(".")[0] for name in list_loaded(package, *words))
     return Counter(
         "ours" if top == OURS else "standard" if top in sys.stdlib_module_names else "others"
         for top in tops
@@ -56,6 +60,13 @@ def keeps_to(found: Counter[str], *, others: int, standard: int) -> None:
 def test_a_list_of_secrets(manager: Canned, context: Context) -> None:
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
     keeps_to(loaded("cluster", "secret", "ls", "-q"), others=9, standard=57)
+
+
+def test_a_pipe_loads_nothing_for_terminals(manager: Canned, context: Context) -> None:
+    manager.on("GET /v1/secrets", (200, {"secrets": []}))
+    found = list_loaded("cluster", "secret", "ls")
+    assert "strongroom.cluster.client.output" in found
+    assert [name for name in found if "terminal" in name or "readable" in name] == []
 
 
 @pytest.mark.parametrize("package", ["cluster", "agent"])

@@ -1,0 +1,252 @@
+"""Tables that fit a terminal. A value's type, and its column's heading, decide how it reads.
+
+Empty columns go first. While the table is too wide even with its lists shortened, columns leave it,
+the least important first, for one of three places:
+
+- below the table, if every row has the same value;
+- below their rows, if they are sentences or states, or few rows use them;
+- nowhere. The last line then names them.
+
+No value is ever cut, and the columns that name a row stay, even if the line then wraps.
+"""
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+from itertools import groupby
+from typing import Final
+
+from strongroom.cluster.client import readable
+from strongroom.cluster.client.output import cell
+from strongroom.cluster.client.terminal import (
+    Span,
+    Tone,
+    fit_names,
+    screen_width,
+    text_width,
+    tone_of,
+    write_line,
+    write_wrapped,
+)
+from strongroom.cluster.system import Clock
+
+SEE_ALL: Final = "see `--format table` or `--format json`"
+TIME: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z")
+_PERSON: Final = re.compile(r"spiffe://[^/ ]+/(operator|manager|node)/")
+_GAP: Final = "  "
+_FEW: Final = 4
+"""Rows: a column may move below so many of them, or below one in so many."""
+
+_NAMING: Final = {"ID", "NAME", "NODE", "SECRET", "SERVICE"}
+_STATES: Final = {"AVAILABILITY", "HEALTH", "NODE STATE", "OUTCOME", "STATE", "STEP", "VERDICT"}
+_SENTENCES: Final = {"ERROR", "NEXT", "PROBLEM", "REASON", "THROUGH", "WAITS FOR", "WHY"}
+_MINOR: Final = (
+    "ACKNOWLEDGED",
+    "ALGORITHM",
+    "MOUNTS",
+    "SIZE",
+    "SPEC",
+    "TRUST DOMAIN",
+    "JOIN ADDRESS",
+    "CLUSTER",
+    "TARGET",
+    "RETIRES",
+    "CREATED BY",
+    "VALUE",
+)
+"""The columns that are left out first, in this order."""
+
+
+class _Place(Enum):
+    TABLE = auto()
+    BELOW_ROW = auto()
+    BELOW_TABLE = auto()
+    NOWHERE = auto()
+
+
+@dataclass(eq=False)
+class _Column:
+    heading: str
+    cells: list[list[str]]
+    """For each row the items of a list, one text, or nothing."""
+    width: int
+    place: _Place = _Place.TABLE
+
+    def texts(self, width: int | None = None) -> list[str]:
+        """Return each row's text; with `width`, lists are shortened to it where they can be."""
+        return [", ".join(one) if width is None else fit_names(one, width) for one in self.cells]
+
+    def measure(self, width: int | None = None) -> int:
+        """Return the columns of the screen that `texts` and the heading need."""
+        return max(map(text_width, [self.heading, *self.texts(width)]))
+
+
+def describe(heading: str, value: object, *, exact: bool = False) -> list[str]:
+    """Return a field for people: the items of a list, one text, or nothing if it is unset."""
+    match value:
+        case None | "" | "-":
+            return []
+        case Mapping():
+            return [f"{key}={item if item == '' else cell(item)}" for key, item in value.items()]
+        case list() | tuple():
+            return [cell(item) for item in value]
+        case _:
+            return [_describe_one(heading, value, exact=exact)]
+
+
+def _describe_one(heading: str, value: object, *, exact: bool) -> str:
+    match value:
+        case str() if TIME.fullmatch(value) and exact:
+            return readable.exact_time(value)
+        case str() if TIME.fullmatch(value):
+            return readable.relative_time(value, Clock().now_s())
+        case str():
+            return _PERSON.sub(lambda found: readable.who(found[0]), value)
+        case int() | float() if heading.endswith(" S"):
+            return readable.duration(value)
+        case int() if heading in {"SIZE", "BYTES"}:
+            return readable.size(value)
+        case _:
+            return cell(value)
+
+
+def paint(heading: str, text: str) -> Span:
+    """Return a field's text in its colour, if it is a state."""
+    return Span(text, tone_of(text) if heading in _STATES else Tone.PLAIN)
+
+
+def print_fitted(
+    headings: Sequence[str],
+    rows: Sequence[Sequence[object]],
+    *,
+    exact: bool = False,
+    indent: str = "",
+) -> None:
+    """Print rows of values, as the API gives them, within the width of the screen.
+
+    `exact`: for reports that are compared with other logs. Times are not relative, lists stay
+    whole, and only minor columns may be left out.
+    """
+    if not rows:
+        write_line(indent, Span("(none)", Tone.FAINT))
+        return
+    columns = []
+    for heading, values in zip(headings, zip(*rows, strict=True), strict=True):
+        cells = [describe(heading, value, exact=exact) for value in values]
+        if any(cells):
+            column = _Column(heading.removesuffix(" S"), cells, 0)
+            column.width = column.measure(None if exact else 0)
+            columns.append(column)
+    room = screen_width() - len(indent)
+    _place_columns(columns, room, exact=exact)
+    _widen_lists(_at(_Place.TABLE, columns), room)
+    _print_rows(columns, indent)
+    if shared := _at(_Place.BELOW_TABLE, columns):
+        write_line(indent, Span("In every row:", Tone.FAINT))
+        _print_notes([(one.heading, one.texts()[0]) for one in shared], indent + _GAP)
+    has_times = exact and any(TIME.fullmatch(str(value)) for row in rows for value in row)
+    if remarks := [*(["Times are in UTC."] if has_times else []), *_list_omissions(columns)]:
+        write_wrapped(Span(" ".join(remarks), Tone.FAINT), first=indent)
+
+
+def _at(place: _Place, columns: Sequence[_Column]) -> list[_Column]:
+    return [one for one in columns if one.place is place]
+
+
+def _spare(columns: Sequence[_Column], room: int) -> int:
+    return room + len(_GAP) - sum(one.width + len(_GAP) for one in _at(_Place.TABLE, columns))
+
+
+def _place_columns(columns: Sequence[_Column], room: int, *, exact: bool) -> None:
+    movable = [one for one in reversed(columns[1:]) if one.heading not in _NAMING]
+    moved = []
+    for column in sorted(movable, key=_rank):
+        if _spare(columns, room) < 0:
+            column.place = _choose_place(column, exact=exact)
+            moved.append(column)
+    # A wide column that left last may have made room for a narrow one that left before it.
+    for column in reversed(moved):
+        if _spare(columns, room) >= column.width + len(_GAP):
+            column.place = _Place.TABLE
+
+
+def _rank(column: _Column) -> tuple[object, ...]:
+    """Return the order in which columns leave the table; equals leave from the right."""
+    heading = column.heading
+    minor = _MINOR.index(heading) if heading in _MINOR else len(_MINOR)
+    is_cheap = _is_rare(column) or _is_shared(column)
+    return heading not in _SENTENCES, minor, heading in _STATES, not is_cheap
+
+
+def _choose_place(column: _Column, *, exact: bool) -> _Place:
+    if _is_shared(column):
+        return _Place.BELOW_TABLE
+    if column.heading in _MINOR:
+        return _Place.NOWHERE
+    is_needed = exact or column.heading in _SENTENCES | _STATES
+    is_short = _is_rare(column) or sum(map(bool, column.cells)) <= _FEW
+    return _Place.BELOW_ROW if is_needed or is_short else _Place.NOWHERE
+
+
+def _is_rare(column: _Column) -> bool:
+    return sum(map(bool, column.cells)) * _FEW <= len(column.cells)
+
+
+def _is_shared(column: _Column) -> bool:
+    return len(column.cells) >= _FEW and all(one == column.cells[0] for one in column.cells)
+
+
+def _widen_lists(columns: Sequence[_Column], room: int) -> None:
+    """Give the spare room to the shortened lists, first to those that need little."""
+    for column in sorted(columns, key=lambda one: one.measure() - one.width):
+        column.width = column.measure(column.width + max(_spare(columns, room), 0))
+
+
+def _print_rows(columns: Sequence[_Column], indent: str) -> None:
+    shown, noted = _at(_Place.TABLE, columns), _at(_Place.BELOW_ROW, columns)
+
+    def print_row(spans: Sequence[Span]) -> None:
+        parts: list[str | Span] = [indent]
+        for column, span in zip(shown, spans, strict=True):
+            parts += [span, " " * (column.width - text_width(span.text)) + _GAP]
+        write_line(*parts)
+
+    def notes_of(row: int) -> list[tuple[str, str]]:
+        return [(one.heading, ", ".join(one.cells[row])) for one in noted if one.cells[row]]
+
+    print_row([Span(one.heading, Tone.STRONG) for one in shown])
+    cells = [[paint(one.heading, text or "-") for text in one.texts(one.width)] for one in shown]
+    for notes, group in groupby(range(len(columns[0].cells)), notes_of):
+        rows = list(group)
+        for row in rows:
+            print_row([one[row] for one in cells])
+        _print_notes(notes, indent + _GAP, f" ({len(rows)} rows)" if len(rows) > 1 else "")
+
+
+def _print_notes(notes: Sequence[tuple[str, str]], indent: str, scope: str = "") -> None:
+    """Print fields with their headings, as many on a line as fit."""
+    line: list[Span] = []
+    for heading, text in notes:
+        label = Span(f"{heading.lower()}{scope}:", Tone.FAINT)
+        note = [label, Span(" "), paint(heading, text), Span(_GAP)]
+        if line and not _fits(indent, [*line, *note]):
+            write_line(indent, *line)
+            line = []
+        if _fits(indent, note):
+            line += note
+        else:
+            write_wrapped(label, paint(heading, text), first=indent, indent=indent + _GAP)
+    if line:
+        write_line(indent, *line)
+
+
+def _fits(indent: str, spans: Sequence[Span]) -> bool:
+    return text_width(indent + "".join(one.text for one in spans).rstrip()) <= screen_width()
+
+
+def _list_omissions(columns: Sequence[_Column]) -> list[str]:
+    if absent := [one.heading for one in _at(_Place.NOWHERE, columns)]:
+        return [f"No room for {', '.join(absent)}; {SEE_ALL}."]
+    is_shortened = any(one.width < one.measure() for one in _at(_Place.TABLE, columns))
+    return [f"Lists are shortened; {SEE_ALL}."] if is_shortened else []

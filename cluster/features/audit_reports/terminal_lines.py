@@ -1,0 +1,27 @@
+"""Audit entries for a terminal."""
+
+from strongroom.cluster.client import readable
+from strongroom.cluster.client.output import cell
+from strongroom.cluster.client.terminal import Span, Tone, write_wrapped
+from strongroom.cluster.protocol.api.audit import AuditLogEntry
+
+
+def print_legend() -> None:
+    """Print what the entries below do not say themselves."""
+    legend = "Times are in UTC; `--format table` adds milliseconds and request ids."
+    write_wrapped(Span(legend, Tone.FAINT))
+
+
+def print_entry(entry: AuditLogEntry) -> None:
+    """Print when who did what. Only a refusal is marked."""
+    times = entry.get("count", 1)
+    write_wrapped(
+        Span("" if entry.get("allowed") is True else "REFUSED", Tone.BAD),
+        readable.who(entry.get("caller")),
+        Span(cell(entry.get("action")), Tone.STRONG),
+        cell(entry.get("resource")),
+        f"{times} times" if times > 1 else "",
+        f"({entry['detail']})" if entry.get("detail") else "",
+        first=Span(f"{readable.exact_time(entry['at'])}  ", Tone.FAINT),
+        indent="    ",
+    )

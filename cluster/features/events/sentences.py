@@ -1,0 +1,37 @@
+"""Events as sentences, for a terminal."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from strongroom.cluster.client import readable
+from strongroom.cluster.client.output import cell
+from strongroom.cluster.client.terminal import Span, Tone, write_wrapped
+from strongroom.cluster.protocol.api.events import Attributes, EventLine
+
+_NO_TIME: Final = " " * len("2026-01-01 00:00:00")
+"""A change of state is not audited, so it has neither a time nor an author."""
+
+
+def print_event(event: EventLine) -> None:
+    """Print the time in UTC, and who did what, such as "secret db updated by operator/alice"."""
+    kind, action, cause = event.get("type"), event.get("action"), event.get("cause")
+    sentence = f"{kind} {event.get('name')} {action}d"
+    if by := event.get("by"):
+        sentence += f" by {readable.who(by)}"
+    if changes := ", ".join(_describe_changes(event.get("attributes", {}))):
+        sentence += f": {changes}"
+    how = f"({cause})" if cause and cause != f"{kind}.{action}" else ""
+    time = readable.exact_time(event.get("at") or _NO_TIME)
+    write_wrapped(sentence, Span(how, Tone.FAINT), first=Span(f"{time}  ", Tone.FAINT))
+
+
+def _describe_changes(attributes: Attributes) -> Iterator[str]:
+    for key, value in attributes.items():
+        name, _, side = key.partition(".")
+        words, old = name.replace("_", " "), attributes.get(f"{name}.old")
+        if side == "old":
+            continue
+        if value in {None, ""}:
+            yield f"no {words}"
+        else:
+            yield f"{words} from {old} to {value}" if old else f"{words} {cell(value)}"

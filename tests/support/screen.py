@@ -1,0 +1,25 @@
+"""A terminal in memory, as standard output of this process."""
+
+import contextlib
+import io
+import os
+import re
+from collections.abc import Iterator
+from unittest import mock
+
+
+class Screen(io.StringIO):
+    def isatty(self) -> bool:
+        return True
+
+    def lines(self) -> list[str]:
+        """Return the lines without their colours."""
+        return re.sub(r"\x1b\[\d+m", "", self.getvalue()).splitlines()
+
+
+@contextlib.contextmanager
+def on_screen(width: int = 80, **env: str) -> Iterator[Screen]:
+    """Give the screen that the block prints on."""
+    env = {"COLUMNS": str(width), "TERM": "xterm", "NO_COLOR": "", **env}
+    with mock.patch.dict(os.environ, env), contextlib.redirect_stdout(Screen()) as screen:
+        yield screen

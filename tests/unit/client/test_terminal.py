@@ -1,0 +1,43 @@
+"""Width, colour and wrapping on a terminal."""
+
+import pytest
+
+from strongroom.cluster.client.terminal import Span, Tone, fit_names, write_line, write_wrapped
+from tests.support.screen import on_screen
+
+
+@pytest.mark.parametrize(
+    ("env", "line"),
+    [
+        ({}, "\x1b[31mdown\x1b[0m\n"),
+        ({"NO_COLOR": "1"}, "down\n"),
+        ({"TERM": "dumb"}, "down\n"),
+    ],
+)
+def test_colour_is_used_only_where_it_is_wanted(env, line):
+    with on_screen(**env) as screen:
+        write_line(Span("down", Tone.BAD))
+    assert screen.getvalue() == line
+
+
+def test_a_command_stays_on_one_line_even_if_that_is_too_long():
+    with on_screen(20) as screen:
+        write_wrapped("one two three four: run `strongroom node admit n1`, then wait", first="> ")
+    assert screen.lines() == [
+        "> one two three",
+        "  four: run",
+        "  `strongroom node admit n1`,",
+        "  then wait",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("width", "text"),
+    [
+        (28, "alpha, beta, gamma, epsilons"),
+        (27, "alpha, beta and 2 more"),
+        (3, "alpha and 3 more"),
+    ],
+)
+def test_a_list_shows_whole_names_and_counts_the_others(width, text):
+    assert fit_names(["alpha", "beta", "gamma", "epsilons"], width) == text

@@ -1,0 +1,57 @@
+"""Which columns leave a table that is too wide, and where to."""
+
+from strongroom.cluster.client.terminal_table import print_fitted
+from tests.support.screen import on_screen
+
+
+def fitted(width, headings, rows, **how):
+    with on_screen(width) as screen:
+        print_fitted(headings, rows, **how)
+    return screen.lines()
+
+
+def test_wide_and_combining_characters_stay_aligned():
+    rows = [("数据库", "a"), ("e\u0301te\u0301", "b")]
+    assert fitted(80, ("NAME", "TO"), rows) == ["NAME    TO", "数据库  a", "e\u0301te\u0301     b"]
+
+
+def test_an_empty_column_goes_and_a_zero_stays():
+    assert fitted(80, ("NAME", "LABELS", "TASKS"), [("a", {}, 0)]) == ["NAME  TASKS", "a     0"]
+
+
+def test_a_name_is_never_cut():
+    assert fitted(20, ("NAME",), [("x" * 64,)]) == ["NAME", "x" * 64]
+
+
+def test_the_least_important_column_goes_first_and_is_named():
+    rows = [(f"s{n}", n, f"node-{n}") for n in range(9)]
+    lines = fitted(20, ("NAME", "SIZE", "USED BY"), rows)
+    assert lines[:2] == ["NAME  USED BY", "s0    node-0"]
+    assert " ".join(lines[10:]).startswith("No room for SIZE; see `--format table`")
+
+
+def test_a_sentence_moves_below_its_row_and_a_shared_value_below_the_table():
+    rows = [(f"n{n}", "a value that all rows share", "") for n in range(4)]
+    rows[1] = (*rows[1][:2], "run `strongroom node ls`")
+    assert fitted(29, ("NAME", "ZONE", "NEXT"), rows) == [
+        "NAME",
+        "n0",
+        "n1",
+        "  next: run",
+        "    `strongroom node ls`",
+        "n2",
+        "n3",
+        "In every row:",
+        "  zone: a value that all rows",
+        "    share",
+    ]
+
+
+def test_an_exact_table_omits_no_name_and_no_time():
+    names = [f"secret-{n}" for n in range(30)]
+    rows = [(f"n{n}", names[n:], f"2026-01-02T03:04:0{n}.678Z") for n in range(9)]
+    lines = fitted(24, ("NODE", "GETS", "SINCE"), rows, exact=True)
+    text = " ".join(" ".join(lines).split())
+    for node, gets, since in rows:
+        assert f"{node} gets: {', '.join(gets)} since: 2026-01-02 {since[11:19]}" in text
+    assert max(map(len, lines)) <= 24
