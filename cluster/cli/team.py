@@ -14,6 +14,7 @@ from strongroom.cluster.protocol.api.directory import review_directory_group
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     IntegrityError,
+    InvalidName,
     NotFound,
     PermissionDenied,
 )
@@ -80,11 +81,12 @@ def add_commands(parser: Parser) -> None:
 
 
 def _add_changes(parser: Parser) -> None:
-    for flag, words in (
-        ("--member", "add an operator; with :LEVEL, they get at most this level"),
-        ("--group", "add everyone in a sign-on group; with :LEVEL, they get at most this level"),
+    for flag, read, who in (
+        ("--member", _member, "an operator"),
+        ("--group", _group, "everyone in a sign-on group"),
     ):
-        parser.add_repeatable(flag, type=_member, metavar="NAME[:LEVEL]", help=words)
+        words = f"add {who}; with :LEVEL, they get at most this level"
+        parser.add_repeatable(flag, type=read, metavar="NAME[:LEVEL]", help=words)
     parser.add_repeatable(
         "--grant",
         type=_grant,
@@ -94,6 +96,13 @@ def _add_changes(parser: Parser) -> None:
 
 
 def _member(text: str) -> tuple[str, str]:
+    name, level = _group(text)
+    if ":" in name:
+        raise InvalidName("a member has the form NAME, or NAME:view, :use or :control")
+    return name, level
+
+
+def _group(text: str) -> tuple[str, str]:
     """Return name and level of `NAME` or `NAME:LEVEL`; the name may contain colons."""
     name, _, level = text.rpartition(":")
     return (name, level) if name and level in LEVELS else (text, "control")

@@ -218,6 +218,9 @@ def test_a_team_update_names_its_changes_and_the_undo_restores_the_team(shell):
     ]
     undo(shell, said)
     assert shell.json("team", "inspect", "red") == before
+    assert ":view, :use or :control" in shell.refused(
+        1, "team", "update", "red", "--member=bob:admin"
+    )
     said = notes(shell, "team update red --no-member bbo")
     assert said == ["no member, group or grant has changed"]
 
