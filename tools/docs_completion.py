@@ -1,5 +1,7 @@
 """Completion for bash, zsh and fish, from the parsers: commands, flags, and the choices of flags.
 
+In the commands of objects, the scripts ask `strongroom completion SHELL --names` for names. They
+give it the typed words on standard input, and less than a second. Its answer is never expanded.
 Where nothing of ours fits, the shell completes file names: values, tokens and keys come from files.
 Source: bash(1) "Programmable Completion", zshcompsys(1),
 fish's complete(1).
@@ -15,9 +17,10 @@ ZSH = "packaging/completion/_strongroom"
 FISH = "packaging/completion/strongroom.fish"
 
 _HEAD = "# Completion for strongroom and strongroom-agent. Written by `make docs`; do not edit."
-_BASH_TAIL = """
+_BASH_TAIL = r"""
 _strongroom() {
     local path=${COMP_WORDS[0]##*/} previous=${COMP_WORDS[COMP_CWORD-1]} word
+    local current=${COMP_WORDS[COMP_CWORD]}
     for word in "${COMP_WORDS[@]:1:COMP_CWORD-1}"; do
         [[ -n ${_strongroom_words["$path $word"]+known} ]] && path+=" $word"
     done
@@ -25,12 +28,17 @@ _strongroom() {
         word=${_strongroom_choices["$path $previous"]}
     else
         word=${_strongroom_words[$path]}
+        if [[ $path =~ ^strongroom\ (secret|config|service|node)\  && $current != -* ]]; then
+            mapfile -t COMPREPLY < <(printf '%s\0' "${COMP_WORDS[@]:1:COMP_CWORD}" |
+                timeout 0.9 "${COMP_WORDS[0]/#\~/$HOME}" completion bash --names 2>/dev/null)
+            ((${#COMPREPLY[@]})) && return
+        fi
     fi
-    COMPREPLY=($(compgen -W "$word" -- "${COMP_WORDS[COMP_CWORD]}"))
+    COMPREPLY=($(compgen -W "$word" -- "$current"))
 }
 complete -o default -F _strongroom strongroom strongroom-agent
 """
-_ZSH_TAIL = """
+_ZSH_TAIL = r"""
 local path_=${words[1]:t} word
 for word in ${words[2,CURRENT-1]}; do
     (( ${+_strongroom_words[$path_ $word]} )) && path_+=" $word"
@@ -38,18 +46,34 @@ done
 if (( ${+_strongroom_choices[$path_ ${words[CURRENT-1]}]} )); then
     compadd -- ${=_strongroom_choices[$path_ ${words[CURRENT-1]}]}
 else
-    compadd -- ${=_strongroom_words[$path_]} || _files
+    local -a names_
+    if [[ $path_ == "strongroom "(secret|config|service|node)" "* && $words[CURRENT] != -* ]]; then
+        names_=(${(f)"$(printf '%s\0' "${(@)words[2,CURRENT]}" |
+            timeout 0.9 "${words[1]/#\~/$HOME}" completion zsh --names 2>/dev/null)"})
+    fi
+    compadd -- ${names_:-${=_strongroom_words[$path_]}} || _files
 fi
 """
 
-_FISH_TAIL = """
+_FISH_TAIL = r"""
 function __strongroom_complete
     set -l words (commandline -opc)
     set -l path (string replace -r '.*/' '' -- $words[1])
     for word in $words[2..-1]
         __strongroom_words "$path $word" >/dev/null; and set path "$path $word"
     end
-    __strongroom_choices "$path $words[-1]"; or __strongroom_words $path
+    __strongroom_choices "$path $words[-1]"; and return
+    set -l current (commandline -ct)
+    if string match -qr '^strongroom (secret|config|service|node) ' -- $path
+        and not string match -q -- '-*' "$current"
+        set -l program (string replace -r '^~' $HOME -- $words[1])
+        printf '%s\0' $words[2..-1] "$current" |
+            command timeout 0.9 $program completion fish --names 2>/dev/null | string match '*'
+        # Only by their beginning: fish would make the flag --drop-rollback of the name "d".
+        or __strongroom_words $path | string match -- "$current*"
+        return
+    end
+    __strongroom_words $path
 end
 complete -c strongroom -a '(__strongroom_complete)'
 complete -c strongroom-agent -a '(__strongroom_complete)'

@@ -326,6 +326,7 @@ declare -gA _strongroom_choices=(
 )
 _strongroom() {
     local path=${COMP_WORDS[0]##*/} previous=${COMP_WORDS[COMP_CWORD-1]} word
+    local current=${COMP_WORDS[COMP_CWORD]}
     for word in "${COMP_WORDS[@]:1:COMP_CWORD-1}"; do
         [[ -n ${_strongroom_words["$path $word"]+known} ]] && path+=" $word"
     done
@@ -333,7 +334,12 @@ _strongroom() {
         word=${_strongroom_choices["$path $previous"]}
     else
         word=${_strongroom_words[$path]}
+        if [[ $path =~ ^strongroom\ (secret|config|service|node)\  && $current != -* ]]; then
+            mapfile -t COMPREPLY < <(printf '%s\0' "${COMP_WORDS[@]:1:COMP_CWORD}" |
+                timeout 0.9 "${COMP_WORDS[0]/#\~/$HOME}" completion bash --names 2>/dev/null)
+            ((${#COMPREPLY[@]})) && return
+        fi
     fi
-    COMPREPLY=($(compgen -W "$word" -- "${COMP_WORDS[COMP_CWORD]}"))
+    COMPREPLY=($(compgen -W "$word" -- "$current"))
 }
 complete -o default -F _strongroom strongroom strongroom-agent

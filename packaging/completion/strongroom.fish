@@ -659,7 +659,18 @@ function __strongroom_complete
     for word in $words[2..-1]
         __strongroom_words "$path $word" >/dev/null; and set path "$path $word"
     end
-    __strongroom_choices "$path $words[-1]"; or __strongroom_words $path
+    __strongroom_choices "$path $words[-1]"; and return
+    set -l current (commandline -ct)
+    if string match -qr '^strongroom (secret|config|service|node) ' -- $path
+        and not string match -q -- '-*' "$current"
+        set -l program (string replace -r '^~' $HOME -- $words[1])
+        printf '%s\0' $words[2..-1] "$current" |
+            command timeout 0.9 $program completion fish --names 2>/dev/null | string match '*'
+        # Only by their beginning: fish would make the flag --drop-rollback of the name "d".
+        or __strongroom_words $path | string match -- "$current*"
+        return
+    end
+    __strongroom_words $path
 end
 complete -c strongroom -a '(__strongroom_complete)'
 complete -c strongroom-agent -a '(__strongroom_complete)'

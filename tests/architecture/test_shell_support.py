@@ -22,6 +22,10 @@ _files() {{ print files }}
 complete_() {{ words=({words}); CURRENT=$#words; source {file} }}
 complete_
 """
+SHELLS = [
+    pytest.param(name, marks=pytest.mark.skipif(shutil.which(name) is None, reason=f"no {name}"))
+    for name in ("bash", "zsh", "fish")
+]
 TRIED = [
     ("strongroom sec", {"secret"}, {"events"}),
     ("strongroom secret ro", {"rotate", "rollback"}, {"create"}),
@@ -66,6 +70,46 @@ def test_fish_completes(root: Path, words: str, some: set[str], never: set[str])
     found = offered("fish", f"source {file}; complete -C'{typed}'")
     assert some <= found
     assert not never & found
+
+
+def complete(root: Path, shell: str, words: str) -> set[str]:
+    """Return what a shell offers at the end of a line."""
+    directory = root / "packaging" / "completion"
+    if shell == "fish":
+        line = words.removesuffix("''")
+        return offered(shell, f"source {directory}/strongroom.fish; complete -C'{line}'")
+    program, name = (BASH, "strongroom.bash") if shell == "bash" else (ZSH, "_strongroom")
+    return offered(shell, program.format(file=directory / name, words=words))
+
+
+@pytest.fixture
+def program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The place of a program `strongroom`, whose answers a test chooses."""
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "bin").mkdir()
+    (path := tmp_path / "bin" / "strongroom").touch(0o755)
+    return path
+
+
+@pytest.mark.parametrize("shell", SHELLS)
+def test_names_come_from_the_typed_program_and_are_never_run(
+    root: Path, program: Path, shell: str
+) -> None:
+    program.write_text("#!/bin/sh\ncat >asked; printf '%s\\n' db 'd$(>ran)' 'd`>ran`' 'd;>ran'")
+    found = complete(root, shell, f"{program} --context prod secret rm d")
+    assert found == {"db", "d$(>ran)", "d`>ran`", "d;>ran"}
+    assert Path("asked").read_text() == "--context\0prod\0secret\0rm\0d\0"
+    assert not Path("ran").exists()
+
+
+@pytest.mark.parametrize("shell", SHELLS)
+def test_completion_gives_up_silently_on_a_program_that_hangs(
+    root: Path, program: Path, shell: str
+) -> None:
+    program.write_text("#!/bin/sh\necho error >&2; sleep 5; echo db")
+    found = complete(root, shell, f"{program} secret rm d")
+    assert "db" not in found
+    assert shell == "zsh" or not found  # zsh itself leaves out the flags
 
 
 @pytest.mark.parametrize(

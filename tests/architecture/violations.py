@@ -163,6 +163,8 @@ NAMED: Final = {
     "test_what_it_starts_is_a_command": "manager planted",
     "test_workload_verb_needs_only_the_standard_library": "msgspec",
     "test_zsh_completes": "planted",
+    "test_names_come_from_the_typed_program_and_are_never_run": "planted",
+    "test_completion_gives_up_silently_on_a_program_that_hangs": "planted",
 }
 SELF_CHECKS: Final = frozenset(
     {

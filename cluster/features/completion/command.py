@@ -4,7 +4,7 @@ The scripts are data files of the package, written by `make docs` from the parse
 """
 
 import sys
-from argparse import Namespace
+from argparse import SUPPRESS, Namespace
 from importlib.resources import files
 from typing import Final
 
@@ -16,6 +16,9 @@ examples:
   bash, in ~/.bashrc:                  source <(strongroom completion bash)
   zsh, in a directory of $fpath:       strongroom completion zsh > ~/.zfunc/_strongroom
   fish:  strongroom completion fish > ~/.config/fish/completions/strongroom.fish
+
+Names of secrets, configs, services and nodes are completed if a manager answers
+within a second.
 """
 
 
@@ -25,9 +28,15 @@ def add_commands(parser: Parser) -> None:
     parser.add_argument(
         "shell", choices=tuple(_SCRIPTS), help="the shell to print the completion script for"
     )
+    parser.add_switch("--names", help=SUPPRESS)  # for the scripts
     parser.set_defaults(run=_print)
 
 
 def _print(args: Namespace) -> None:
+    if args.names:
+        from strongroom.cluster.features.completion.names import print_names
+
+        print_names(sys.stdin.read().split("\0")[:-1] or [""])
+        return
     script = files("strongroom") / "completion" / _SCRIPTS[args.shell]
     sys.stdout.write(script.read_text(encoding="utf-8"))

@@ -1,7 +1,8 @@
 """The environment inside `strongroom dev`, and how each kind of shell is started in it.
 
 A shell reads the user's own start files first. They may set PATH, a context or an alias that leads
-to a real cluster, so the environment is set again after them, and the prompt is marked.
+to a real cluster, so the environment is set again after them, and the prompt is marked. Bash,
+zsh and fish also get the completion.
 """
 
 import os
@@ -9,6 +10,7 @@ import pwd
 import shlex
 import shutil
 from collections.abc import Mapping
+from importlib.resources import files
 from pathlib import Path
 from typing import Final
 
@@ -35,6 +37,7 @@ _strongroom_prompt || true
 _BASH: Final = """\
 if [ -f ~/.bashrc ]; then . ~/.bashrc; fi
 {posix}
+if [ -r {completion}/strongroom.bash ]; then . {completion}/strongroom.bash; fi
 case "$(declare -p PROMPT_COMMAND 2>/dev/null)" in
     "declare -a"*) PROMPT_COMMAND+=(_strongroom_prompt) ;;
     *) PROMPT_COMMAND="${{PROMPT_COMMAND-}}"$'\\n'_strongroom_prompt; export -n PROMPT_COMMAND ;;
@@ -55,12 +58,18 @@ if [[ -n $_strongroom_zdotdir ]]; then ZDOTDIR=$_strongroom_zdotdir; else unset 
 if [[ -f ${{ZDOTDIR:-$HOME}}/.zshrc ]]; then . "${{ZDOTDIR:-$HOME}}/.zshrc"; fi
 {posix}
 precmd_functions+=(_strongroom_prompt)
+if [[ -r {completion}/_strongroom ]]; then
+    (( $+functions[compdef] )) || {{ autoload -Uz compinit && compinit -i -D }}
+    _strongroom() {{ . {completion}/_strongroom }}
+    compdef _strongroom {commands}
+fi
 """
 _FISH: Final = """\
 {variables}
 set -gx PATH {programs} $PATH
 if test -n "$DOCKER_CERT_PATH" -a -f "$DOCKER_CERT_PATH/env.sh"; set -e {docker}; end
 functions -e {commands}
+if test -r {completion}/strongroom.fish; source {completion}/strongroom.fish; end
 if not functions -q _strongroom_prompt
     functions -c fish_prompt _strongroom_prompt
     function _strongroom_return; return $argv[1]; end
@@ -114,12 +123,13 @@ def prepare_shell(
         "programs": shlex.quote(str(directory / dev_paths.PROGRAMS)),
         "commands": " ".join(COMMANDS),
         "docker": " ".join(_DOCKER_VARIABLES),
+        "completion": shlex.quote(str(files("strongroom") / "completion")),
         "prompt": shlex.quote(PROMPT),
     }
     posix = _POSIX.format(variables=" ".join(map("=".join, variables.items())), **fields)
     match Path(shell).name:
         case "bash":
-            rcfile = _write(start_files / "bashrc", _BASH.format(posix=posix))
+            rcfile = _write(start_files / "bashrc", _BASH.format(posix=posix, **fields))
             return [shell, "--rcfile", rcfile], dict(environment)
         case "zsh":
             own = environment.get("ZDOTDIR")
@@ -127,7 +137,7 @@ def prepare_shell(
             quoted = shlex.quote(str(start_files))
             zshenv = _ZSHENV.format(restore=restore, start_files=quoted, posix=posix)
             _write(start_files / ".zshenv", zshenv)
-            _write(start_files / ".zshrc", _ZSHRC.format(posix=posix))
+            _write(start_files / ".zshrc", _ZSHRC.format(posix=posix, **fields))
             return [shell], {**environment, "ZDOTDIR": str(start_files)}
         case "fish":
             lines = "\n".join(f"set -gx {name} {value}" for name, value in variables.items())

@@ -62,6 +62,9 @@ def test_shell_reads_the_users_start_files_and_still_uses_the_dev_cluster(shell,
         terminal.type('strongroom --version; echo "$OWN $STRONGROOM_CONTEXT $STRONGROOM_DEV."\n')
         assert "strongroom 0." in terminal.read_until(f"read strongroom-dev {directory}.")
         assert PROMPT not in terminal.read_until(f"{PROMPT}own>")
+        if shell != "sh":
+            terminal.type("strongroom --vers\t\n")
+            terminal.read_until("strongroom 0.")
         terminal.close()
 
 

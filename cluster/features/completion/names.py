@@ -1,0 +1,123 @@
+"""Prints the names of secrets, configs, services or nodes that fit at the end of a command line.
+
+The shell ends this process at any moment, and discards its errors. So it writes no file, and leaves
+the renewal of a certificate to the next command.
+"""
+
+# ruff: noqa: SLF001  # argparse has no public way to list the verbs and flags of a parser
+
+import argparse
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from strongroom.cluster.cli.arguments import Parser, add_connection
+from strongroom.cluster.cli.main import command_module
+from strongroom.cluster.client.connection import Connection
+from strongroom.cluster.client.context_files import ContextFiles, Seen, read_settings
+from strongroom.cluster.client.output import say
+from strongroom.cluster.protocol.api import configs, nodes, secrets, services
+from strongroom.cluster.protocol.errors import InvalidName
+from strongroom.cluster.protocol.ids import check_name
+from strongroom.cluster.system import Clock, Entropy
+
+_KINDS: Final = ("secret", "config", "service", "node")
+_EQUALS: Final = re.compile(r"\0?([=:])\0?")
+"""Bash makes a word of each of these signs."""
+
+
+class Wanted(NamedTuple):
+    """The names that may follow on a command line."""
+
+    kind: str
+    prefix: str
+    context: str | None
+
+
+class _ReadOnlyConnection(Connection):
+    def _renew(self) -> None:
+        """Do nothing: a renewal that is cut off could leave the operator without a certificate."""
+
+    def _remember(self, seen: Seen) -> None:
+        self._seen = seen
+
+
+def print_names(words: Sequence[str]) -> None:
+    """Print the names that complete the last of the words after `strongroom`, one on each line."""
+    if (wanted := find_wanted(words)) is None:
+        return
+    files = ContextFiles(read_settings())
+    connection = _ReadOnlyConnection(files, files.chosen(wanted.context), Clock(), Entropy())
+    for name in _fetch_names(connection, wanted):
+        # Bash puts a name on the command line unquoted, so a manager must not choose its signs.
+        with suppress(InvalidName):
+            if check_name(name).startswith(wanted.prefix):  # not every list takes a prefix
+                say(name)
+
+
+def find_wanted(words: Sequence[str]) -> Wanted | None:
+    """Return what the last word names, or None if that is no existing object."""
+    *typed, prefix = _EQUALS.sub(r"\1", "\0".join(words)).split("\0")
+    parser = Parser()
+    add_connection(parser)
+    arguments: list[str] = []
+    context, awaited = None, None  # `awaited`: the flag whose value comes next
+    for word in _split_flags(typed):
+        if word == "--admin-socket":  # may be of another cluster than the context
+            return None
+        if word.startswith("-") and word != "-":
+            flag = parser._option_string_actions.get(word)
+            awaited = flag.dest if flag is not None and flag.nargs != 0 else None
+        elif awaited is not None:
+            context = word.strip("'\"") if awaited == "context" else context
+            awaited = None
+        else:
+            arguments.append(word)
+            if len(arguments) == 2:  # noqa: PLR2004  # the noun and the verb
+                parser = _build_parser(*arguments)
+    if awaited is not None:
+        kind = awaited.removesuffix("_add").removesuffix("_rm")
+    else:
+        kind = arguments[0] if _takes_name(parser, arguments) else ""
+    return Wanted(kind, prefix, context) if kind in _KINDS and "=" not in prefix else None
+
+
+def _split_flags(words: Iterable[str]) -> Iterator[str]:
+    for word in words:
+        yield from word.split("=", 1) if word.startswith("--") else [word]
+
+
+def _build_parser(noun: str, verb: str) -> Parser:
+    """Return the parser of a verb; for an unknown one, a parser without arguments."""
+    parser = Parser()
+    parser.asked = verb
+    if noun in _KINDS:
+        command_module(noun).add_commands(parser)
+    verbs = (one for one in parser._actions if isinstance(one, argparse._SubParsersAction))
+    return next((one.choices[verb] for one in verbs if verb in one.choices), Parser())
+
+
+def _takes_name(parser: Parser, arguments: Sequence[str]) -> bool:
+    """Return whether the next argument after the noun, the verb and others is an existing name."""
+    first = next((one.dest for one in parser._actions if not one.option_strings), "")
+    return first == "names" or (
+        first == "name" and arguments[2:] == [] and "create" not in arguments
+    )
+
+
+def _fetch_names(connection: Connection, wanted: Wanted) -> Iterator[str]:
+    pages, prefix = connection.pages, wanted.prefix
+    match wanted.kind:
+        case "secret":
+            for of_secrets in pages(secrets.list_secrets(prefix=prefix)):
+                yield from (one["name"] for one in of_secrets["secrets"])
+        case "config":
+            for of_configs in pages(configs.list_configs(prefix=prefix)):
+                yield from (one["name"] for one in of_configs["configs"])
+        case "service":
+            for of_services in pages(services.list_services()):
+                yield from (one["name"] for one in of_services["services"])
+        case _:
+            for of_nodes in pages(nodes.list_nodes()):
+                yield from (one["name"] for one in of_nodes["nodes"])

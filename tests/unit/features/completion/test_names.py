@@ -1,0 +1,68 @@
+"""Completion finds out which names fit, and fetches them without changing a file."""
+
+import pytest
+
+from strongroom.cluster.features.completion.names import find_wanted
+from tests.unit.cli.conftest import context_for
+
+
+@pytest.mark.parametrize(
+    ("line", "kind", "context"),
+    [
+        ("secret rotate ", "secret", None),
+        ("secret rotate --overlap 5m d", "secret", None),
+        ("secret rm -q db ", "secret", None),
+        ("config inspect ", "config", None),
+        ("service logs ", "service", None),
+        ("service update --label a = b ", "service", None),  # as bash splits it
+        ("service update web --secret-rm ", "secret", None),
+        ("service create web --config ", "config", None),
+        ("secret import .env --service ", "service", None),
+        ("--context prod node evict ", "node", "prod"),
+        ("--format json --context=prod node drain n1 ", "node", "prod"),
+        ("node inspect --context = 'prod' ", "node", "prod"),
+    ],
+)
+def test_the_kind_and_the_context_follow_from_the_line(line, kind, context):
+    words = line.split(" ")
+    assert find_wanted(words) == (kind, words[-1], context)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "secret create ",
+        "secret rotate db ",
+        "secret rotate --overlap ",
+        "secret import ",
+        "secret ls ",
+        "secret unknown ",
+        "service update web ",
+        "service update web --secret source = d",
+        "node evict --admin-socket /a.sock ",
+        "team rm ",
+        "",
+    ],
+)
+def test_nothing_is_fetched_where_no_existing_name_fits(line):
+    assert find_wanted(line.split(" ")) is None
+
+
+def test_valid_names_of_the_named_context_are_printed_and_no_file_changes(
+    authority, files, manager, second_manager, run
+):
+    used, named = manager, second_manager
+    files.save(context_for(authority, (used.endpoint,)))
+    files.save(context_for(authority, (named.endpoint,), name="prod", renew_in_s=-1))
+    names = ["n1", "n2", "other", "n;reboot", "n$(id)", "n3\nreboot"]
+    named.on("GET /v1/nodes", (200, {"nodes": [{"name": name} for name in names]}))
+    named.revision, named.asks_to_renew = f"1.{'a' * 26}.7", True
+
+    def read_files():
+        paths = files.directory.parent.rglob("*")
+        return {path: path.read_bytes() for path in paths if path.is_file()}
+
+    before = read_files()
+    done = run("completion", "bash", "--names", stdin=b"node\0rm\0--context\0prod\0n\0")
+    assert (done.code, done.out, done.err) == (0, "n1\nn2\n", "")
+    assert (used.asked, named.only().method, read_files()) == ([], "GET", before)
