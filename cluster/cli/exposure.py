@@ -23,6 +23,7 @@ from strongroom.cluster.client.output import (
     Row,
     cell,
     complain,
+    is_for_people,
     print_json,
     print_rows,
     print_table,
@@ -220,7 +221,10 @@ def _exposure(args: Namespace) -> None:
         received = _plural(response.get("versions", 0), "version")
         say(f"received     {received}, {cell(response.get('live'))} in use")
         basis = "or more" if response.get("incomplete") else "by its own report"
-        say(f"still holds  {cell(response.get('held'))} {basis}")
+        held = cell(response.get("held"))
+        if is_for_people(args):  # several services may each have a file with the same version
+            held = _plural(response.get("held", 0), "file")
+        say(f"still holds  {held} {basis}")
         for other in response["same_name"]:
             say(f"same name    {other}")
         say("")
@@ -371,7 +375,7 @@ def _print_eviction(
     if exposure is not None:
         say(cautions.describe_wipe(exposure))
     if args.rotate:
-        _print_report(response)
+        _print_report(args, response)
     elif exposure is not None and exposure.get("live", 0):
         live = _plural(exposure["live"], "version")
         say(
@@ -380,10 +384,11 @@ def _print_eviction(
         )
 
 
-def _print_report(response: api.EvictionReport) -> None:
+def _print_report(args: Namespace, response: api.EvictionReport) -> None:
     rows = response["secrets"]
+    unit = "secrets: " if is_for_people(args) else ""
     say(
-        f"rotating {cell(response.get('rotating'))}, must be rotated "
+        f"{unit}rotating {cell(response.get('rotating'))}, must be rotated "
         f"{cell(response.get('must_rotate'))}, nothing to do {cell(response.get('settled'))} "
         f"(operation {cell(response.get('operation'))})"
     )

@@ -1,6 +1,7 @@
 """`secret where`, `node exposure`, `node evict`, as transcripts."""
 
 import json
+import sys
 from typing import Any
 
 import pytest
@@ -93,6 +94,15 @@ def test_where_says_what_the_table_does_not(run: Run, manager: Canned, context: 
     assert "7 older rows are not shown; select a version with --version N" in err
     assert "secret db was removed" in err
     assert "secret db must be rotated: node n1 was evicted" in err
+
+
+def test_a_terminal_gets_the_unit_of_each_count(
+    run: Run, manager: Canned, context: Context, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    manager.on("GET /v1/nodes/n1/exposure", (200, {**EXPOSURE, "held": 3}))
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    said = run("node", "exposure", "n1").out
+    assert "1 version, 1 in use\nstill holds  3 files by its own report\n" in said
 
 
 def test_exposure_of_a_node(run: Run, manager: Canned, context: Context) -> None:
