@@ -4,7 +4,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from strongroom.agent.features.volume_plugin.containers import Containers
+from strongroom.agent.features.volume_plugin.volumes import Volume
 from strongroom.agent.features.volume_plugin.wrappers import has_wrapper
+from strongroom.agent.programs.processes import Container
 from strongroom.cluster.features.adopt.moves import Insert, Move, Variable
 
 SECRET = (Insert("db"),)
@@ -26,3 +29,30 @@ def test_a_file_setting_or_a_health_check_is_no_wrapper(tmp_path, fields, expect
         (tmp_path / target).write_text(text)
     files = [SimpleNamespace(target=target, template=True) for target in templates]
     assert has_wrapper(SimpleNamespace(files=files), tmp_path) is expected
+
+
+@pytest.mark.parametrize(
+    ("is_used", "other_service", "expected"),
+    [(False, "web", False), (True, "web", True), (False, "job", True)],
+)
+def test_volume_that_a_restarting_one_has_replaced_is_not_fixed(
+    tmp_path, is_used, other_service, expected
+):
+    """`compose adopt --restart-on-change` leaves the earlier volume behind."""
+    (tmp_path / "with-secrets").write_text(". /run/secrets/strongroom.sh")
+    files = [SimpleNamespace(target="strongroom.sh", template=True)]
+    old, new = (
+        Volume(name="old", service="web"),
+        Volume(name="new", service=other_service, restart=True),
+    )
+    volumes = SimpleNamespace(
+        in_use=lambda: [
+            (one, SimpleNamespace(service_id=one.service, files=files)) for one in (old, new)
+        ],
+        containers=lambda _: [Container(-1, "a", 0, (), tmp_path)] if is_used else [],
+        path=lambda _: tmp_path,
+        held=lambda _: [],
+        faults={},
+    )
+    containers = Containers(volumes, None, None, lambda: 0.0, None, tmp_path / "signals")
+    assert containers.reports(1)[0].volumes[0].is_fixed is expected
