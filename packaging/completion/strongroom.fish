@@ -90,7 +90,7 @@ function __strongroom_words
         case 'strongroom compose'
             string split -- ' ' '--project-name adopt metadata up down'
         case 'strongroom compose adopt'
-            string split -- ' ' '--file --env-file --project-name --node --apply --remove-originals --restart-on-change --include --exclude --harmless --secret-name --prefix --backup --unlock-key-file --recovery-key-file --application-works --label --timeout --context --format --quiet --verbose --json'
+            string split -- ' ' '--file --env-file --project-name --node --apply --remove-originals --restart-on-change --hook-network --include --exclude --harmless --secret-name --prefix --backup --unlock-key-file --recovery-key-file --application-works --label --timeout --context --format --quiet --verbose --json'
         case 'strongroom compose metadata'
             string split -- ' ' ''
         case 'strongroom compose up'

@@ -263,6 +263,54 @@ def test_the_script_follows_a_url_that_is_changed_in_both_files(admin, agent, ru
     assert b"@db/third" in agent.read("site-feeds", "with-secrets")
 
 
+@pytest.mark.parametrize("state", ["new", "edited"])
+def test_databases_join_the_hooks_network_and_keep_their_own(run, tmp_path, monkeypatch, state):
+    monkeypatch.setattr(command, "inspect_image", lambda _: Image(("app",), (), (), has_shell=True))
+    shop = tmp_path / f"network-{state}"
+    shop.mkdir()
+    compose_file, override = shop / "compose.yaml", shop / "compose.override.yaml"
+    compose_file.write_text("networks: {back: {}}\nservices:\n")
+
+    def add_service(name, settings=""):
+        with compose_file.open("a") as file:
+            file.write(
+                f"  {name}: {{image: a, environment: {{TOKEN: c4n4ry-{name}}}, {settings}}}\n"
+            )
+
+    def apply(*services):
+        flags = (f"--hook-network={name}" for name in services)
+        return run("compose", "adopt", shop, "--apply", "--json", *flags)
+
+    def find_networks():
+        config = subprocess.check_output(["docker-compose", "config", "--format=json"], cwd=shop)
+        resolved = json.loads(config)
+        assert resolved["networks"]["strongroom-databases"]["external"] is True
+        return {name: service.get("networks") for name, service in resolved["services"].items()}
+
+    add_service("db")
+    add_service("own", "networks: {back: {aliases: [sql]}}")
+    add_service("host", "network_mode: host")
+    if state == "edited":
+        assert apply()[0] == 0
+        override.write_text(override.read_text().replace('"db":\n', '"db":\n    hostname: my\n'))
+    assert "network_mode" in apply("host")[1]
+    assert "moved credentials: db, host, own" in apply("bd")[1]
+    assert apply("db")[0] == apply("own")[0] == 0
+    assert json.loads(apply("db")[1])["result"] == "unchanged"
+    expected = {
+        "db": {"default": None, "strongroom-databases": None},
+        "own": {"back": {"aliases": ["sql"]}, "strongroom-databases": None},
+        "host": None,
+    }
+    assert find_networks() == expected
+    if state == "edited":
+        assert "hostname: my" in override.read_text()
+    else:
+        add_service("job")
+        assert apply()[0] == 0
+        assert find_networks() == expected | {"job": {"default": None}}
+
+
 @pytest.mark.parametrize("state", ["new", "adopted", "edited"])
 def test_wrappers_get_a_new_volume_that_restarts_them(run, tmp_path, monkeypatch, state):
     monkeypatch.setattr(command, "inspect_image", lambda _: Image(("app",), (), (), has_shell=True))

@@ -17,12 +17,14 @@ from strongroom.cluster.features.adopt.credentials import Resolved, resolve_proj
 from strongroom.cluster.features.adopt.engine import inspect_image, list_containers
 from strongroom.cluster.features.adopt.guard import GUARD_VOLUME
 from strongroom.cluster.features.adopt.harmless import list_doubtful_copies
+from strongroom.cluster.features.adopt.hook_network import patch_networks, with_hook_network
 from strongroom.cluster.features.adopt.merging import (
     find_merges,
     merge_secrets,
     require_same_values,
 )
 from strongroom.cluster.features.adopt.moves import (
+    HOOK_NETWORK,
     WORD_FIELDS,
     Adoption,
     Corrections,
@@ -107,6 +109,8 @@ def _check_flags(args: Namespace) -> None:
         raise InvalidRequest(
             "--restart-on-change goes with the plan and --apply; leave it out here"
         )
+    if args.remove_originals and args.hook_network:
+        raise InvalidRequest("--hook-network goes with the plan and --apply; leave it out here")
     for _, name in args.secret_name:
         check_name(name)
 
@@ -137,9 +141,11 @@ class _Run:
         )
         restarting = self._add_restarts(renewal.adoption)
         renewal.override = patch_restarts(renewal.override, renewal.adoption, restarting)
+        connected = with_hook_network(restarting, resolved.configuration, args.hook_network)
+        renewal.override = patch_networks(renewal.override, restarting, connected)
         merges, notes = find_merges(self._before.moves, corrections.names, dict(args.secret_name))
         self._notes = [*renewal.notes, *notes]
-        self._updated = merge_secrets(restarting, merges)
+        self._updated = merge_secrets(connected, merges)
         """What earlier runs moved, after the repair, the renewal and the merges."""
         self._has_updates = bool(self._repair.findings) or self._updated != self._before
         corrected = replace(self._updated, corrections=corrections)
@@ -148,7 +154,7 @@ class _Run:
         )
         if self._has_updates and self._is_edited:
             self._plan = self._plan_without_new()  # their refusal must not hold up the updates
-        self._plan.adoption = self._add_restarts(self._plan.adoption)
+        self._plan.adoption = self._add_networks(self._add_restarts(self._plan.adoption))
         self._notes += list_restart_notes(self._before, self._plan.adoption)
         self._plan.merges = merges
         self._plan.repaired = [*self._repair.wrapped, *renewal.rewritten]
@@ -246,6 +252,19 @@ class _Run:
         if not adoption.moves or not (adoption.restarts or self._args.restart_on_change):
             return adoption
         return with_restarts(adoption, mapping(self._resolved.configuration, "volumes"))
+
+    def _add_networks(self, adoption: Adoption) -> Adoption:
+        wanted = self._args.hook_network
+        adoption = with_hook_network(adoption, self._resolved.configuration, wanted)
+        if not set(wanted) <= adoption.networks.keys():
+            moved = ", ".join(move.service for move in adoption.moves) or "there is none"
+            raise InvalidRequest(f"--hook-network takes a service with moved credentials: {moved}")
+        self._notes += [
+            f"{name}: it joins the network {HOOK_NETWORK}, which `small-cluster start` creates"
+            for name in adoption.networks
+            if name not in self._before.networks
+        ]
+        return adoption
 
     def _note_additions(self, objects: Objects | None) -> bool:
         """Note what the objects of earlier runs lack; return whether there is anything."""

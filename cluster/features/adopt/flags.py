@@ -61,6 +61,12 @@ def add_adopt(verbs: Verbs) -> None:
         help="restart each container that has a wrapper when its secrets change; also for an "
         "adopted project; the agent needs --engine-socket",
     )
+    verb.add_repeatable(
+        "--hook-network",
+        metavar="SERVICE",
+        help="add this adopted database to the network on which the small cluster's hooks reach "
+        "it; repeatable",
+    )
     _add_corrections(verb)
     _add_evidence(verb)
     add_labels(verb, help_text="set a label on the new secrets, configs and services")

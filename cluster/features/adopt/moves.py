@@ -13,6 +13,8 @@ from msgspec.structs import replace
 from strongroom.cluster.protocol.lockouts import EXEC_FILE, SHELL_FILE
 
 RESTART_OPTION: Final = "on-change-restart"
+HOOK_NETWORK: Final = "strongroom-databases"
+"""packaging/small-cluster/small-cluster creates it."""
 WORD_FIELDS: Final = ("entrypoint", "command", "healthcheck")
 
 
@@ -225,6 +227,8 @@ class Adoption(Struct, frozen=True, omit_defaults=True):
     moves: tuple[Move, ...] = ()
     restarts: bool = False
     """Whether a run had `--restart-on-change`."""
+    networks: dict[str, tuple[str, ...]] = {}
+    """For each service of `--hook-network`, the networks that the override names."""
 
 
 def inserts_of(text: Text) -> Iterator[Insert]:

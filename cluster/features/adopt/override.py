@@ -8,6 +8,7 @@ import msgspec
 import yaml
 
 from strongroom.cluster.features.adopt.moves import (
+    HOOK_NETWORK,
     RESTART_OPTION,
     Adoption,
     Move,
@@ -36,6 +37,10 @@ def render_override(adoption: Adoption) -> str:
     for move in adoption.moves:
         lines.append(f"  {_yaml(move.service)}:")
         lines += (f"    {line}" for line in _service_lines(move))
+        if networks := adoption.networks.get(move.service):
+            lines.append(f"    networks: {_yaml(networks)}")
+    if adoption.networks:
+        lines += ["networks:", f"  {HOOK_NETWORK}: {{external: true}}"]
     lines.append("volumes:")
     for move in adoption.moves:
         options = {"service": move.name, **move.volume_options}

@@ -397,7 +397,11 @@ def check_result(resolved: Resolved, plan: Plan, result: Tree) -> None:
     moves = {move.service: move for move in plan.adoption.moves}
     after = services_of(result)
     for name, service in services_of(resolved.configuration).items():
-        if wrong := next(_differences(service, after.get(name, {}), moves.get(name)), None):
+        networks = dict.fromkeys(plan.adoption.networks.get(name, ()))
+        planned = service
+        if networks:
+            planned = {**service, "networks": {**networks, **mapping(service, "networks")}}
+        if wrong := next(_differences(planned, after.get(name, {}), moves.get(name)), None):
             raise InvalidRequest(
                 f"with the override, `{wrong}` of {name} would not be as planned, and may retain a "
                 f"value; update compose, or add --exclude {name}"
