@@ -130,7 +130,7 @@ services:
     volumes:
       - lab-operator:/var/lib/strongroom-operator
 
-  # The operator's web page, while somebody looks at it: docker compose up page
+  # The operator's web page, while somebody looks at it: docker compose run --rm --service-ports --use-aliases page
   page:
     <<: *closed
     image: strongroom-manager

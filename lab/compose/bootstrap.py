@@ -38,7 +38,7 @@ SAVE_KEY = (
     f"(umask 077; set -C; key=$(docker compose exec -T m1 cat {UNLOCK_KEY})"
     f' && echo "$key" > {LAB_KEY})'
 )
-START_OVER = f"docker compose down --volumes; rm -f {LAB_KEY}"
+START_OVER = f"docker compose --profile page down --volumes; rm -f {LAB_KEY}"
 SIDES = ("left", "right")
 """The label `side` of the nodes, in their order."""
 PERIOD_S = 0.5

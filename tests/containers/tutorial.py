@@ -78,6 +78,7 @@ def open_page(command: str) -> None:
 def try_suggestions(said: str) -> None:
     """Open the web page, and type the three things to try."""
     page, attack, rotate, *without_manager = list_commands(said)
+    assert [page] == commands_of("ui#in-containers")
     open_page(page)
     assert enter(attack, directory=LAB).stdout.startswith("kept out")
     assert "kill m1" in without_manager[0]
@@ -104,6 +105,7 @@ def follow_page() -> None:
     red = inside("red", "sha256sum /run/secrets/red-password")
     again = check_last_screen(follow_section("stop-everything"))
     assert (again["red"], again["blue"]) == (red, first["blue"])
+    ok("docker compose up -d --no-deps page", directory=LAB)  # it mounts the volume with the key
     follow_section("clean-up")
     assert list_keys_on_disk() == []
 
