@@ -62,7 +62,12 @@ COPY --from=packages /out/server /opt/strongroom/lib/
 
 FROM server AS manager
 COPY --from=packages /out/manager /opt/strongroom/
-RUN install -d -m 0700 -o 64010 -g 64010 /var/lib/strongroom /var/lib/strongroom-operator \
+# Debian's packages of the database clients that hooks run, with commas between them.
+ARG HOOK_CLIENTS=
+RUN set -- $(echo "$HOOK_CLIENTS" | tr , ' ') \
+    && if [ $# != 0 ] && ! dpkg --status "$@" >/dev/null 2>&1; then \
+        apt-get -qq update && apt-get -qq install -y --no-install-recommends "$@" && rm -rf /var/lib/apt/lists/*; fi \
+    && install -d -m 0700 -o 64010 -g 64010 /var/lib/strongroom /var/lib/strongroom-operator \
     && python3 -c 'import strongroom.cluster.manager.process'
 ENV XDG_CONFIG_HOME=/var/lib/strongroom-operator
 USER 64010:64010

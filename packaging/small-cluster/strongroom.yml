@@ -19,7 +19,10 @@ services:
   m1:
     <<: *closed
     image: strongroom-manager
-    build: {context: ../../.., target: manager, args: {BASE_IMAGE: "${BASE_IMAGE:-python:3.12-slim-bookworm}"}}
+    build:
+      context: ../../..
+      target: manager
+      args: {BASE_IMAGE: "${BASE_IMAGE:-python:3.12-slim-bookworm}", HOOK_CLIENTS: "${STRONGROOM_HOOK_CLIENTS:-}"}
     restart: always
     networks: [control, api]
     # For the command, and for an agent on this machine.

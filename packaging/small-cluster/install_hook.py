@@ -1,0 +1,134 @@
+"""Installs a database hook's files, for `small-cluster hook`. Runs as root in the manager's image.
+
+    check DESCRIPTION               prints the secret, the host and the client's package
+    install DESCRIPTION DIRECTORY   prints the SQL that creates the hook's role, if it needs one
+
+A PostgreSQL hook whose `password_file` does not exist gets a generated password. That stays in
+DIRECTORY: the SQL has only its hash.
+"""
+
+import os
+import sys
+import tempfile
+import tomllib
+from pathlib import Path
+from typing import Final
+
+from strongroom.cluster.features.hook_programs.postgresql_statements import make_verifier
+from strongroom.cluster.features.hook_programs.server import MANUAL, ONE_ROLE, Server, read_server
+from strongroom.cluster.hook.description import read_fields
+from strongroom.cluster.protocol.errors import ClusterError, HookFailed
+from strongroom.cluster.protocol.ids import check_name
+from strongroom.cluster.system import Entropy
+
+POSTGRESQL: Final = "postgresql-client"
+CLIENTS: Final = {"postgresql": POSTGRESQL, ONE_ROLE: POSTGRESQL, "mariadb": "mariadb-client"}
+# The comment marks the role as ours: another role's password is never changed.
+CREATE_ROLE: Final = """DO $do$ BEGIN
+  IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = '{user}'
+    AND shobj_description(oid, 'pg_authid') = 'a hook of strongroom, with {file}') THEN
+    CREATE ROLE "{user}" LOGIN CREATEROLE;
+    COMMENT ON ROLE "{user}" IS 'a hook of strongroom, with {file}';
+  END IF;
+  ALTER ROLE "{user}" PASSWORD '{verifier}';
+  IF (SELECT rolsuper FROM pg_roles WHERE rolname = '{account}') THEN
+    ALTER ROLE "{user}" SUPERUSER;
+  ELSE
+    GRANT "{account}" TO "{user}" WITH ADMIN OPTION;
+  END IF;
+END $do$;
+"""
+
+
+def read_hook(description: Path) -> tuple[Server, dict[str, bytes], str]:
+    """Return the server, the hook's files by name, and the name of a generated one or "".
+
+    The manager's own rules are applied to a private copy. Raises ClusterError and OSError.
+    """
+    if description.suffix != ".toml":
+        raise HookFailed("name a description, such as db.toml")
+    check_name(description.stem)
+    files, generated = {description.name: description.read_bytes()}, ""
+    with tempfile.TemporaryDirectory() as directory:
+        copy = Path(directory, description.name)
+        copy.write_bytes(files[description.name])
+        fields = read_fields(copy)
+        if "type" not in fields:
+            raise HookFailed(f"{description.name} lacks type; see {MANUAL}")
+        for field, name in fields.items():
+            if not field.endswith("_file") or not name:
+                continue
+            _check_file_name(field, name)
+            source = description.with_name(name)
+            may_generate = field == "password_file" and CLIENTS.get(fields["type"]) == POSTGRESQL
+            if may_generate and not os.path.lexists(source):
+                files[name], generated = Entropy().token(32).hex().encode(), name
+            else:
+                files[name] = source.read_bytes()
+            copy.with_name(name).write_bytes(files[name])
+        server = read_server(copy, fields)
+    check_name(server.secret)
+    return server, files, generated
+
+
+def _check_file_name(field: str, name: str) -> None:
+    try:
+        check_name(name)
+    except ClusterError:
+        raise HookFailed(f"{field} takes the name of a file beside the description") from None
+
+
+def install(description: Path, directory: Path) -> str:
+    """Copy the hook's files, and return the SQL for its role. Raises ClusterError and OSError."""
+    server, files, generated = read_hook(description)
+    if generated and (directory / generated).exists():
+        files[generated] = (directory / generated).read_bytes()
+    _refuse_replacing_others(directory, server.secret, files)
+    owner = directory.stat()
+    for name, content in reversed(files.items()):  # the description last
+        partial = directory / ".partial"
+        with partial.open("wb") as file:
+            file.write(content)
+            file.flush()
+            os.fsync(file.fileno())
+        os.chown(partial, owner.st_uid, owner.st_gid)
+        partial.replace(directory / name)
+    if not generated:
+        return ""
+    verifier = make_verifier(files[generated].decode().strip(), Entropy().id(), 0)
+    return CREATE_ROLE.format(
+        user=server.user, account=server.account, file=generated, verifier=verifier
+    )
+
+
+def _refuse_replacing_others(directory: Path, secret: str, files: dict[str, bytes]) -> None:
+    """All projects share the directory, and `db.toml` is a common name."""
+    for other in directory.glob("*.toml"):
+        fields = tomllib.loads(other.read_text("utf-8-sig"))
+        if fields["secret"] == secret:
+            continue
+        used = {other.name, *(name for field, name in fields.items() if field.endswith("_file"))}
+        for name in sorted(used & files.keys()):
+            if (directory / name).read_bytes() != files[name]:
+                raise HookFailed(
+                    f"the hook of secret {fields['secret']} has another {name}; rename yours"
+                )
+
+
+def main(verb: str, description: str, directory: str = "") -> None:
+    """Run one of the two verbs."""
+    os.umask(0o077)
+    try:
+        if verb == "install":
+            sys.stdout.write(install(Path(description), Path(directory)))
+        else:
+            server, _, _ = read_hook(Path(description))
+            sys.stdout.write(f"{server.secret} {server.host} {CLIENTS.get(server.type, '')}\n")
+    except ClusterError as error:
+        sys.exit(f"small-cluster: error: {error.message}")
+    except OSError as error:
+        sys.exit(f"small-cluster: error: {Path(error.filename or '').name}: {error.strerror}")
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

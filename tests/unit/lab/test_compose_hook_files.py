@@ -1,0 +1,80 @@
+"""The files that `small-cluster hook` installs. tests/containers types it against a database."""
+
+import os
+import runpy
+from pathlib import Path
+
+import pytest
+
+from strongroom.cluster.features.hook_programs.manager import read_database_hook
+from strongroom.cluster.hook.directory import HookDirectory
+
+SCRIPT = Path(__file__).resolve().parents[3] / "packaging/small-cluster/install_hook.py"
+FIELDS = {
+    "type": "postgresql-one-role",
+    "address": "shop-db-1",
+    "ca_file": "",
+    "user": "strongroom",
+    "password_file": "db.password",
+    "account": "shop",
+    "secret": "shop-password",
+}
+
+
+@pytest.fixture
+def hooks(tmp_path):
+    (tmp_path / "hooks").mkdir(mode=0o700)
+    umask = os.umask(0o022)
+    yield tmp_path / "hooks"
+    os.umask(umask)
+
+
+@pytest.fixture
+def install(hooks, capsys):
+    """Install a description with these fields changed; return the SQL."""
+    main = runpy.run_path(str(SCRIPT))["main"]
+
+    def run(name="db", **changes):
+        description = hooks.parent / f"{name}.toml"
+        description.write_text("".join(f'{k} = "{v}"\n' for k, v in (FIELDS | changes).items()))
+        main("install", str(description), str(hooks))
+        return capsys.readouterr().out
+
+    return run
+
+
+def read_files(directory):
+    return {path.name: path.read_text() for path in directory.iterdir()}
+
+
+def test_password_is_generated_once_and_is_not_in_the_statements(install, hooks):
+    statements, files = install(), read_files(hooks)
+    assert "SCRAM-SHA-256" in statements
+    assert files["db.password"] not in statements
+    assert HookDirectory(hooks, 1, read_database_hook).listed() == [("db", FIELDS["type"], "")]
+    install()
+    assert read_files(hooks) == files
+
+
+def test_own_password_file_is_copied_and_no_role_is_changed(install, hooks):
+    (hooks.parent / "db.password").write_text("mine")
+    assert install() == ""
+    assert read_files(hooks)["db.password"] == "mine"
+
+
+@pytest.mark.parametrize(
+    ("changes", "reason"),
+    [
+        ({"secret": "wiki-password"}, "secret shop-password has another db.toml"),
+        ({"user": "shop"}, "would lock itself out"),
+        ({"account": "a'b"}, "takes letters"),
+        ({"password_file": "../db.password"}, "a file beside the description"),
+        ({"type": "mariadb"}, "db.password: No such file"),
+    ],
+)
+def test_bad_description_leaves_the_installed_hook_alone(install, hooks, changes, reason):
+    install()
+    files = read_files(hooks)
+    with pytest.raises(SystemExit, match=reason):
+        install(**changes)
+    assert read_files(hooks) == files
