@@ -64,7 +64,7 @@ def commands_page() -> str:
         "",
         "On a terminal, tables are shortened to fit, times are relative, unset fields are left",
         "out, and states are coloured unless `NO_COLOR` is set. That layout may change. A pipe and",
-        "`--format table` get the stable one, which this manual shows.",
+        "`--format table` get the stable one.",
         "",
         "Each command that uses a context has the first four of these flags; the others are listed",
         "where they are accepted:",

@@ -22,12 +22,15 @@ from strongroom.cluster.client.output import (
     ExitCode,
     Row,
     cell,
+    clear_progress,
     complain,
     is_for_people,
     print_json,
     print_rows,
-    print_table,
     say,
+    show_progress,
+    tell,
+    waiting_for,
     warn,
 )
 from strongroom.cluster.protocol.api import exposure as api
@@ -134,13 +137,19 @@ def add_node_verbs(verbs: Verbs) -> None:
 
 
 def print_files(
-    args: Namespace, rows: Sequence[Row], columns: Columns[Row], place_of: Callable[[Row], Place]
+    args: Namespace,
+    rows: Sequence[Row],
+    columns: Columns[Row],
+    place_of: Callable[[Row], Place],
+    *,
+    for_people: Columns[Row] = (),
+    exact: bool = True,
 ) -> None:
     """Print a table of files on nodes, with the containers that read them if there are any."""
     # A waiting task has no volumes, nor has a response of an older manager.
     if any(place_of(row)[1] for row in rows):
         columns = (*columns, ("CONTAINERS", lambda row: _containers(place_of(row)[1] or ())))
-    print_rows(args, rows, columns)
+    print_rows(args, rows, columns, for_people=for_people, exact=exact)
     for message in dict.fromkeys(one for row in rows for one in _volume_errors(place_of(row))):
         warn(message)
 
@@ -217,6 +226,10 @@ def _exposure(args: Namespace) -> None:
     else:
         say(f"node         {cell(response.get('name'))} ({cell(response.get('id'))})")
         evicted_at = response.get("evicted_at")
+        if evicted_at and is_for_people(args):
+            from strongroom.cluster.client.readable import exact_time
+
+            evicted_at = f"{exact_time(evicted_at)} UTC"
         say(f"state        {cell(response.get('state'))}{f', {evicted_at}' if evicted_at else ''}")
         received = _plural(response.get("versions", 0), "version")
         say(f"received     {received}, {cell(response.get('live'))} in use")
@@ -278,7 +291,8 @@ def _wait_for_wipe(connection: Connection, response: api.EvictionReport) -> api.
         held = exposure is None or exposure.get("held", 0) > 0
         if not held or connection.clock.monotonic_s() >= end_s:
             return exposure
-        time.sleep(PAUSE_S)
+        with waiting_for("the node to report that it wiped its files"):
+            time.sleep(PAUSE_S)
 
 
 def _exposure_of(
@@ -317,7 +331,9 @@ def _wait_for_rotations(
         if not waiting or connection.clock.monotonic_s() >= end_s:
             break
         # With a long history, polling would take the manager's time from the rotations.
+        show_progress(f"{len(started) - len(waiting)} of {len(started)} secrets rotated")
         time.sleep(max(PAUSE_S, connection.clock.monotonic_s() - asked_s))
+    clear_progress()
     left = {name for name in started if report[name].get("outcome") == _MUST_ROTATE}
     response = {
         **response,
@@ -371,33 +387,32 @@ def _print_eviction(
     if args.quiet:
         say(name)
         return
-    say(f"node {name} is evicted: it gets no more secrets and cannot reconnect")
+    tell(args, f"node {name} is evicted: it gets no more secrets and cannot reconnect")
     if exposure is not None:
-        say(cautions.describe_wipe(exposure))
+        tell(args, cautions.describe_wipe(exposure))
     if args.rotate:
         _print_report(args, response)
     elif exposure is not None and exposure.get("live", 0):
         live = _plural(exposure["live"], "version")
-        say(
+        tell(
+            args,
             f"it may have received {live} still in use; see `strongroom "
-            f"node exposure {name}`, or rotate them with `strongroom node evict {name} --rotate`"
+            f"node exposure {name}`, or rotate them with `strongroom node evict {name} --rotate`",
         )
 
 
 def _print_report(args: Namespace, response: api.EvictionReport) -> None:
     rows = response["secrets"]
     unit = "secrets: " if is_for_people(args) else ""
-    say(
+    tell(
+        args,
         f"{unit}rotating {cell(response.get('rotating'))}, must be rotated "
         f"{cell(response.get('must_rotate'))}, nothing to do {cell(response.get('settled'))} "
-        f"(operation {cell(response.get('operation'))})"
+        f"(operation {cell(response.get('operation'))})",
     )
     if rows:
         say("")
-        print_table(
-            [heading for heading, _ in _REPORT],
-            [[cell(read(row)) for _, read in _REPORT] for row in rows],
-        )
+        print_rows(args, rows, _REPORT, exact=True)
 
 
 def _plural(number: int, what: str) -> str:

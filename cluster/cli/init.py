@@ -20,7 +20,7 @@ from strongroom.cluster.client.credentials import (
     signing_request,
 )
 from strongroom.cluster.client.enrolment import keep, new_name
-from strongroom.cluster.client.output import say, warn
+from strongroom.cluster.client.output import say, waiting_for, warn
 from strongroom.cluster.protocol.api import admin as api
 from strongroom.cluster.protocol.errors import ClusterError, Conflict, InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -179,4 +179,5 @@ def _create_cluster(
         service_ttl_s=args.service_ttl,
         service_ids=args.service_ids,
     )
-    return admin_socket.send(args.admin_socket, api.create_cluster(body=body.without_nulls()))
+    with waiting_for("the manager to create the store"):
+        return admin_socket.send(args.admin_socket, api.create_cluster(body=body.without_nulls()))

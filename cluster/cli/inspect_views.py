@@ -80,7 +80,9 @@ def _show_service(service: services.Service) -> None:
 
 
 def _with_command_line(action: Mapping[str, Any] | None) -> dict[str, object] | None:
-    return {**action, "command": shlex.join(action["command"])} if action else None
+    if not action:
+        return None
+    return {**action, "command": action["command"] and f"`{shlex.join(action['command'])}`"}
 
 
 def _file(reference: Reference, noun: str) -> dict[str, object]:

@@ -31,6 +31,7 @@ from strongroom.cluster.client.output import (
     ExitCode,
     cell,
     complain,
+    is_for_people,
     print_json,
     print_result,
     print_rows,
@@ -562,13 +563,19 @@ def _prune_one(connection: Connection, name: str, args: Namespace) -> api.Secret
     destroyed = response.get("destroyed")
     if args.format == "json":
         return response
+    listed = _list_versions if is_for_people(args) else cell
     if args.quiet:
         say(name)
     elif destroyed:
-        say(f"secret {name}: destroyed {cell(destroyed)}, kept {cell(response.get('kept'))}")
+        say(f"secret {name}: destroyed {listed(destroyed)}, kept {listed(response['kept'])}")
     elif not args.all:
-        say(f"secret {name}: nothing to destroy, kept {cell(response.get('kept'))}")
+        say(f"secret {name}: nothing to destroy, kept {listed(response['kept'])}")
     return response
+
+
+def _list_versions(numbers: Sequence[int]) -> str:
+    """Return version numbers so that they do not read as counts."""
+    return f"version{'s' * (len(numbers) > 1)} {cell(numbers)}" if numbers else "none"
 
 
 def _all_names(connection: Connection) -> Sequence[str]:

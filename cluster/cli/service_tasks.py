@@ -77,8 +77,16 @@ def show_tasks(args: Namespace) -> int:
             rows,
             _COLUMNS if has_several else _COLUMNS[1:],
             lambda row: (row.get("node"), row.get("volumes"), row.get("error")),
+            for_people=(("NODE", _describe_node), ("NODE STATE", lambda _row: None)),
+            exact=False,
         )
     return code
+
+
+def _describe_node(row: _Row) -> str | None:
+    """Return the node with its state, unless it is ready: that saves a column on a terminal."""
+    node, state = row.get("node"), row.get("node_state")
+    return node if state in {None, "ready"} else f"{node} ({state})"
 
 
 def _all_tasks(response: api.TaskList) -> list[api.Task]:

@@ -7,7 +7,7 @@ from typing import Final
 from strongroom.cluster.cli.arguments import Parser, Verbs, add_admin_socket
 from strongroom.cluster.cli.features import add_feature_verbs
 from strongroom.cluster.client import admin_socket
-from strongroom.cluster.client.output import ExitCode, cell, complain, say, warn
+from strongroom.cluster.client.output import ExitCode, cell, complain, say, waiting_for, warn
 from strongroom.cluster.protocol.api import admin as api
 from strongroom.cluster.protocol.errors import InvalidRequest
 
@@ -108,7 +108,8 @@ def add_commands(parser: Parser) -> None:
 
 
 def _recover_space(args: Namespace) -> int:
-    response = admin_socket.send(args.admin_socket, api.recover_space())
+    with waiting_for("the engine to free its space"):
+        response = admin_socket.send(args.admin_socket, api.recover_space())
     say(f"{response.get('size_bytes')} of {response.get('quota_bytes')} bytes in use")
     if response.get("alarms"):
         return complain(

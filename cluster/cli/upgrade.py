@@ -4,7 +4,7 @@ from argparse import Namespace
 
 from strongroom.cluster.cli.arguments import Parser, Verbs, set_api_handler
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import print_result
+from strongroom.cluster.client.output import print_result, waiting_for
 from strongroom.cluster.protocol.api import managers as api
 from strongroom.cluster.protocol.api.status import read_status
 from strongroom.cluster.protocol.errors import Conflict, NotFound
@@ -25,7 +25,8 @@ def add_commands(parser: Parser) -> None:
 def _finish(args: Namespace) -> None:
     connection = connect(args)
     try:
-        response = connection.send(api.finish_upgrade())
+        with waiting_for("the managers to change the store's format"):
+            response = connection.send(api.finish_upgrade())
     except NotFound:
         # A manager of 0.1.0 does not have this path.
         name = connection.send(read_status()).get("manager")

@@ -15,9 +15,11 @@ from argparse import Namespace
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from enum import IntEnum
-from typing import TypeAlias, TypeVar
+from typing import Final, TextIO, TypeAlias, TypeVar
 
 from strongroom.cluster.protocol.printable import printable
+
+_DEFAULT_WIDTH: Final = 80
 
 
 class ExitCode(IntEnum):
@@ -92,10 +94,8 @@ def tell(args: Namespace, sentence: str) -> None:
 def show_progress(*lines: str) -> None:
     """Draw the progress, on a terminal only."""
     if _draws():
-        import shutil
-
         # One column stays free: a full line would wrap, and `clear_progress` would miss a line.
-        room = shutil.get_terminal_size().columns - 1
+        room = terminal_width(sys.stderr) - 1
         drawn = "\n".join(printable(line)[:room] for line in lines)
         # The cursor returns to the first line, so that `clear_progress` removes every line.
         up = f"\x1b[{len(lines) - 1}A\r" if len(lines) > 1 else ""
@@ -124,6 +124,16 @@ def clear_progress() -> None:
     if _draws():
         sys.stderr.write("\r\x1b[J")
         sys.stderr.flush()
+
+
+def terminal_width(stream: TextIO) -> int:
+    """Return the columns of a stream's terminal: $COLUMNS, else its own answer, else 80."""
+    if (given := os.environ.get("COLUMNS", "")).isdecimal() and int(given):
+        return int(given)
+    try:
+        return os.get_terminal_size(stream.fileno()).columns or _DEFAULT_WIDTH
+    except OSError:
+        return _DEFAULT_WIDTH
 
 
 def _draws() -> bool:

@@ -13,11 +13,10 @@ from collections.abc import Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from strongroom.cluster.client.output import clear_progress
+from strongroom.cluster.client.output import clear_progress, terminal_width
 from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.protocol.printable import printable
 
-_DEFAULT_WIDTH: Final = 80
 _WORD: Final = re.compile(r"(?:`[^`]*`|[^ ])+")
 """A command in backticks is one word, so that it can be copied from one line."""
 
@@ -56,13 +55,8 @@ def tone_of(state: str) -> Tone:
 
 
 def screen_width() -> int:
-    """Return the columns of the terminal: $COLUMNS, else its own answer, else 80."""
-    if (given := os.environ.get("COLUMNS", "")).isdecimal() and int(given):
-        return int(given)
-    try:
-        return os.get_terminal_size(sys.stdout.fileno()).columns or _DEFAULT_WIDTH
-    except OSError:
-        return _DEFAULT_WIDTH
+    """Return the columns of the terminal that shows the result."""
+    return terminal_width(sys.stdout)
 
 
 def text_width(text: str) -> int:

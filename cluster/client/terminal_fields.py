@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from strongroom.cluster.client.terminal import Span, Tone, text_width, write_line, write_wrapped
-from strongroom.cluster.client.terminal_table import TIME, describe, paint, print_fitted
+from strongroom.cluster.client.terminal_table import NOTHING, TIME, describe, paint, print_fitted
 
 _INDENT: Final = "  "
 _SHOWN_WHEN_ZERO: Final = {"checked", "gid", "keep", "size", "uid", "verified"}
@@ -17,6 +17,8 @@ def print_fields(content: Mapping[str, object], indent: str = "") -> None:
     """Print the plain fields that are set, then the groups of fields and the tables."""
     id_last = sorted(content, key=lambda key: key == "id")
     shown = {key: content[key] for key in id_last if _is_set(key, content[key])}
+    if not shown:
+        write_line(indent, NOTHING)
     nested = {key: value for key, value in shown.items() if _is_nested(key, value)}
     plain = {key: value for key, value in shown.items() if key not in nested}
     widest = max((text_width(_label(key)) for key in plain), default=0)

@@ -32,6 +32,7 @@ from strongroom.cluster.client.terminal import (
 from strongroom.cluster.system import Clock
 
 SEE_ALL: Final = "see `--format table` or `--format json`"
+NOTHING: Final = Span("(none)", Tone.FAINT)
 TIME: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z")
 _PERSON: Final = re.compile(r"spiffe://[^/ ]+/(operator|manager|node)/")
 _GAP: Final = "  "
@@ -40,7 +41,7 @@ _FEW: Final = 4
 
 _NAMING: Final = {"ID", "NAME", "NODE", "SECRET", "SERVICE"}
 _STATES: Final = {"AVAILABILITY", "HEALTH", "NODE STATE", "OUTCOME", "STATE", "STEP", "VERDICT"}
-_SENTENCES: Final = {"ERROR", "NEXT", "PROBLEM", "REASON", "THROUGH", "WAITS FOR", "WHY"}
+_SENTENCES: Final = {"ERROR", "HEALTH", "NEXT", "PROBLEM", "REASON", "THROUGH", "WAITS FOR", "WHY"}
 _MINOR: Final = (
     "ACKNOWLEDGED",
     "ALGORITHM",
@@ -113,6 +114,8 @@ def _describe_one(heading: str, value: object, *, exact: bool) -> str:
 
 def paint(heading: str, text: str) -> Span:
     """Return a field's text in its colour, if it is a state."""
+    if heading == "TASKS" and "failing" in text:
+        return Span(text, Tone.BAD)
     return Span(text, tone_of(text) if heading in _STATES else Tone.PLAIN)
 
 
@@ -128,16 +131,16 @@ def print_fitted(
     `exact`: for reports that are compared with other logs. Times are not relative, lists stay
     whole, and only minor columns may be left out.
     """
-    if not rows:
-        write_line(indent, Span("(none)", Tone.FAINT))
-        return
     columns = []
-    for heading, values in zip(headings, zip(*rows, strict=True), strict=True):
-        cells = [describe(heading, value, exact=exact) for value in values]
+    for number, heading in enumerate(headings):
+        cells = [describe(heading, row[number], exact=exact) for row in rows]
         if any(cells):
             column = _Column(heading.removesuffix(" S"), cells, 0)
             column.width = column.measure(None if exact else 0)
             columns.append(column)
+    if not columns:
+        write_line(indent, NOTHING)
+        return
     room = screen_width() - len(indent)
     _place_columns(columns, room, exact=exact)
     _widen_lists(_at(_Place.TABLE, columns), room)

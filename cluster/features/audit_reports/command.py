@@ -37,6 +37,7 @@ from strongroom.cluster.client.output import (
     print_json,
     print_rows,
     say,
+    show_progress,
     waiting_for,
     warn,
 )
@@ -387,6 +388,8 @@ def _export(args: Namespace) -> None:
         for entry in entries:
             file.write(json.dumps(entry) + "\n")
             number += 1
+            if args.file != "-" and number % api.MAX_ENTRIES == 0:
+                show_progress(f"{number} entries written")
     if args.file != "-":
         warn(f"{number} entries written to {args.file}")
     if args.file != "-" and args.archive is None:

@@ -16,7 +16,7 @@ from typing import Final
 from strongroom.cluster.backup.keys import OpeningKey
 from strongroom.cluster.backup.reading import OpenBackup
 from strongroom.cluster.cli.backup_input import backup_files, check_standard_input
-from strongroom.cluster.client.output import ExitCode, complain, warn
+from strongroom.cluster.client.output import ExitCode, complain, waiting_for, warn
 from strongroom.cluster.features.backup_export.export_format import (
     INDEX,
     ExportedSecret,
@@ -49,7 +49,8 @@ def export_secrets(args: Namespace, read_key: Callable[[], OpeningKey | None]) -
         if key is None:
             raise InvalidRequest("pass --unlock-key-file or --recovery-key-file")
         paths = stack.enter_context(backup_files(args.files))
-        export = SecretExport.choose(OpenBackup.open(paths[0], key, *paths[1:]), names)
+        with waiting_for("the backup to be read"):
+            export = SecretExport.choose(OpenBackup.open(paths[0], key, *paths[1:]), names)
         secrets = (
             ExportedSecret(secret.name, secret.labels, value.reveal(), secret.confined_to)
             for secret, value in export.read_values()

@@ -19,6 +19,10 @@ def test_an_empty_column_goes_and_a_zero_stays():
     assert fitted(80, ("NAME", "LABELS", "TASKS"), [("a", {}, 0)]) == ["NAME  TASKS", "a     0"]
 
 
+def test_a_table_without_any_value_says_so():
+    assert fitted(80, ("NAME",), []) == fitted(80, ("NAME",), [(None,)]) == ["(none)"]
+
+
 def test_a_name_is_never_cut():
     assert fitted(20, ("NAME",), [("x" * 64,)]) == ["NAME", "x" * 64]
 
