@@ -54,7 +54,7 @@ _ADVICE: Final[dict[str, tuple[str, ...]]] = {
     "use `strongroom manager ls`, or for a snapshot `strongroom backup create FILE`": (
         "operator raft",
     ),
-    "use `strongroom backup restore FILE`": ("restore",),
+    "use `strongroom backup restore FILE --engine ENGINE`": ("restore",),
     "use `strongroom token rm ID`": ("token revoke",),
     "teams grant access: see `strongroom team --help`": ("policy",),
     "use `strongroom compose adopt`": ("stack",),

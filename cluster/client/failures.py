@@ -97,8 +97,8 @@ def _local_advice(admin_socket: str) -> str:
         return f"{name} on this machine is locked: run `strongroom unlock{flag}`"
     if state == "empty":
         return (
-            f"{name} on this machine has no cluster yet: run `strongroom init{flag}`, or restore a "
-            "backup"
+            f"{name} on this machine has no cluster yet: run `strongroom init --engine "
+            f"sqlite{flag}` (etcd for several managers), or restore a backup"
         )
     return f"{name} on this machine is {state}: see `strongroom status --admin-socket{named}`"
 

@@ -99,7 +99,7 @@ def test_nobody_answering_exits_5(
     ("state", "advice"),
     [
         ("locked", "m1 on this machine is locked: run `strongroom unlock --admin-socket"),
-        ("empty", "m1 on this machine has no cluster yet: run `strongroom init --admin-socket"),
+        ("empty", "has no cluster yet: run `strongroom init --engine sqlite --admin-socket"),
         ("joining", "m1 on this machine is joining: see `strongroom status --admin-socket"),
     ],
 )
