@@ -23,6 +23,7 @@ from strongroom.agent.programs.launch import (
 from strongroom.cluster.protocol.printable import printable
 
 _FIRST_SOCKET = 3
+_LONGEST_FIRST_LINE = 256
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _PASSED_ENVIRONMENT = ("TERM", "LANG", "LC_ALL", "TZ")
 
@@ -74,7 +75,8 @@ def replace_process(launch: Launch, environment: Mapping[str, str], files: Path)
                 f"a file, add --env {name}="
             )
             return FAILED_BEFORE_EXEC
-        complain(f"{argv[0]}: {error.strerror}")
+        reason = _explain_denied(argv[0], environment) if error.errno == errno.EACCES else ""
+        complain(f"{argv[0]}: {error.strerror}{reason}")
         return CANNOT_EXECUTE
 
 
@@ -86,6 +88,51 @@ def _explain_not_found(name: str, environment: Mapping[str, str]) -> str:
         return f"{name}: not found"
     searched = printable(environment["PATH"])
     return f"{name}: not found in {searched}; give its full path, or pass your PATH with --env PATH"
+
+
+def _explain_denied(name: str, environment: Mapping[str, str]) -> str:
+    """Return what keeps the service from a program or from its interpreter, or ""."""
+    places = [""] if "/" in name else os.get_exec_path(environment)
+    candidates = [Path(place, name) for place in places]
+    # A closed directory on the PATH is to blame only if no open one has the program.
+    for program in sorted(candidates, key=os.path.lexists, reverse=True):
+        for file in (program, *_read_interpreter(program)):
+            subject = "it" if file is program else f"its interpreter {printable(str(file))}"
+            if closed := _find_closed_directory(file):
+                return (
+                    f"; the service (uid {os.getuid()}) cannot enter {printable(str(closed))} to "
+                    f"reach {subject}; install it where every account may read it, or run the "
+                    "service as that directory's owner: `strongroom service update SERVICE "
+                    "--account USER`"
+                )
+            if os.access(file, os.F_OK) and not os.access(file, os.X_OK):
+                return (
+                    f"; the service (uid {os.getuid()}) may not execute {subject}; check its mode"
+                )
+    return ""
+
+
+def _find_closed_directory(file: Path) -> Path | None:
+    """Return the first directory on the way to a file that this process cannot enter."""
+    reached = Path("/")
+    for part in file.absolute().parts:
+        # The result leads as far through symbolic links as this process can read them.
+        reached = Path(os.path.realpath(reached / part))
+        for directory in reversed(reached.parents):
+            if os.access(directory, os.F_OK) and not os.access(directory, os.X_OK):
+                return directory
+    return None
+
+
+def _read_interpreter(program: Path) -> list[Path]:
+    """Return the program that a script names in its first line, if it is one."""
+    with suppress(OSError):
+        if program.is_file():
+            with program.open("rb") as file:
+                line = file.readline(_LONGEST_FIRST_LINE)
+            if line.startswith(b"#!"):
+                return [Path(os.fsdecode(word)) for word in line[2:].split()[:1]]
+    return []
 
 
 def find_program(name: str, environment: Mapping[str, str]) -> str:

@@ -203,6 +203,32 @@ async def test_program_that_is_not_found_names_the_path_and_the_flag(node: Node)
     assert (done.code, "its interpreter was not found" in done.stderr) == (127, True)
 
 
+async def test_program_in_a_private_home_names_the_directory(node: Node) -> None:
+    """Directly, by a virtual environment's link and script, and on the PATH."""
+    with reachable_directory() as directory:
+        home, link, script = (directory / name for name in ("home", "link", "script"))
+        python = home / "bin/python"
+        home.mkdir(mode=0o700)
+        python.parent.mkdir()
+        python.symlink_to("/bin/true")
+        link.symlink_to("home/bin/python")
+        script.write_text(f"#! {link} -I\n")
+        script.chmod(0o755)
+        on_path = ("--run-dir", str(node.run_directory), "--env", f"PATH={python.parent}:/none")
+        for done in (
+            *[await node.run_exec("red", str(program)) for program in (python, link, script)],
+            await finished(await start_agent_command("exec", *on_path, "--service=red", "python")),
+        ):
+            assert done.code == 126
+            assert f"Permission denied; the service (uid {node.uids['red']})" in done.stderr
+            assert f"cannot enter {home} to reach" in done.stderr
+        assert f"its interpreter {link};" in (await node.run_exec("red", str(script))).stderr
+        os.chown(home, node.uids["red"], -1)  # as if the service ran as the owner
+        assert (await node.run_exec("red", str(script))).code == 0
+        script.chmod(0o744)
+        assert "may not execute it;" in (await node.run_exec("red", str(script))).stderr
+
+
 async def test_service_ends_with_its_supervisor(node: Node) -> None:
     """kill -9 of the supervisor ends pid 1 of the namespace and so every process in it."""
     script = "import time; print('ready', flush=True); time.sleep(60)"
