@@ -113,6 +113,29 @@ async def attempts(manager: TlsPeer, data: Path, *addresses: str) -> tuple[list[
     return told, {str(one["log_level"]) for one in logged}
 
 
+async def test_an_unknown_name_does_not_hide_that_the_manager_refuses(tmp_path, monkeypatch):
+    def resolve_nothing(*_arguments):
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve_nothing)
+    directory = DataDirectory(tmp_path)
+    directory.prepare()
+    with socket.socket() as locked:
+        locked.bind(("127.0.0.1", 0))
+        addresses = ("m1:7443", f"127.0.0.1:{locked.getsockname()[1]}")
+        async with served(TlsPeer()) as manager, asyncio.TaskGroup() as group:
+            links = Links(
+                manager.identity(), directory, addresses, Clock(), Entropy(), group, print
+            )
+            failures = []
+            for _ in range(5):
+                links.open()
+                assert await links.events.get() == Closed(None)
+                failures.append(links.failure)
+    assert failures[0]
+    assert all("`strongroom unlock`" in failure for failure in failures[1:])
+
+
 async def refuse(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """Answer as a web server does that expects no TLS."""
     writer.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
