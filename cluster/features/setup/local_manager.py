@@ -27,6 +27,7 @@ from strongroom.cluster.protocol.errors import (
     InvalidRequest,
     Locked,
     PermissionDenied,
+    TokenRefused,
 )
 from strongroom.cluster.protocol.fallback_addresses import list_loopback_addresses
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -193,12 +194,11 @@ class LocalManager:
         if self._fetch_state() in {State.EMPTY, State.LOCKED}:
             try:
                 list(admin_socket.steps(self._socket, admin.join_cluster(body=body)))
-            except PermissionDenied as error:
-                if "token" in error.message:
-                    error.add_note(
-                        "if it is a worker's token, run `sudo strongroom setup --remove`, then "
-                        "join without --role and the unlock flags"
-                    )
+            except TokenRefused as error:
+                error.add_note(
+                    "if it is a worker's token, run `sudo strongroom setup --remove`, then join "
+                    "without --role and the unlock flags"
+                )
                 raise
         self.wait_until_serving()
 
