@@ -205,7 +205,10 @@ class DataDirectory:
         """Return the stored identity. Raises NotFound before a join."""
         identity = self.load_identity()
         if identity is None:
-            raise NotFound("this node has not joined; run `strongroom-agent join`")
+            raise NotFound(
+                "this node has not joined; run `strongroom-agent join --manager HOST` with a token "
+                "from `strongroom token create --role worker`"
+            )
         return identity
 
     def save_identity(self, identity: AgentIdentity) -> None:

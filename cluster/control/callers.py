@@ -113,7 +113,14 @@ def _operator(caller: Caller, view: View) -> Principal:
             "you wait for admission after a quorum recovery; ask an admin, or as root on the "
             "manager run `strongroom backup rights ls --admin-socket`"
         )
-    if stored is None or stored.record.removed_at is not None:
+    if stored is None:
+        raise Unauthenticated(
+            "the cluster has no record of you; it may have been restored from a backup or snapshot "
+            "that is older than your login: sign on again, or ask an admin for `strongroom "
+            f"operator add {caller.identity.subject} --role ROLE` and give its token to "
+            "`strongroom operator enrol --again`"
+        )
+    if stored.record.removed_at is not None:
         raise Unauthenticated
     _check_serial(caller, stored.record.serials)
     return operator_rights(view, stored.record, caller)

@@ -73,7 +73,7 @@ def open_secret_file(file: str, what: str) -> Iterator[BufferedReader]:
         reason = error.strerror if isinstance(error, OSError) else None
         raise InvalidRequest(
             f"the file with the {what} cannot be read ({(reason or 'not a path').lower()}); "
-            f"name a file, not the {what} itself"
+            f"name a file, and never give the {what} as an argument"
         ) from None
 
 

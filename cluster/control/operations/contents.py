@@ -19,6 +19,7 @@ from strongroom.cluster.control.requests import (
     Result,
 )
 from strongroom.cluster.control.rules.holders import (
+    advise_release,
     check_label_change,
     drop_rollbacks,
     is_handed_back,
@@ -210,7 +211,8 @@ class Contents(Generic[R, Metadata]):
         holds = removal_obstacle(view, principal, content_id, more)
         if holds:
             raise self._kind.in_use(
-                f"{kind.value} {name!r} is in use by {holds}; update or remove these first"
+                f"{kind.value} {name!r} is in use by {holds}; "
+                + advise_release(view, principal, stored.record)
                 + _advise_handing_back(view, principal, stored.record)
             )
         former = rollback_only_services(view, content_id)
@@ -249,10 +251,17 @@ def creation(record: VersionedRecord, value: SecretBytes) -> list[Step]:
 
 def check_name_free(view: View, kind: Kind, name: str) -> None:
     """Raise AlreadyExists if the name, in any case, is taken."""
-    if view.names.get(name_id(kind, name)) is not None:
-        raise AlreadyExists(
-            f"there is already a {kind.value} named {name!r} (case is ignored); choose another name"
-        )
+    if view.names.get(name_id(kind, name)) is None:
+        return
+    advice = "choose another name"
+    if kind is Kind.SECRET and (secret := view.secret_by_name(name)):
+        advice += f", or give it a new value with `strongroom secret rotate {secret.record.name}`"
+    elif kind is Kind.OPERATOR and view.operators.get(name):
+        advice += f", or replace their login with `strongroom operator add {name} --again`"
+    raise AlreadyExists(
+        f"there is already {'an' if kind is Kind.OPERATOR else 'a'} {kind.value} named {name!r} "
+        f"(case is ignored); {advice}"
+    )
 
 
 def check_size(value: SecretBytes) -> None:

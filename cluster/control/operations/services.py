@@ -94,7 +94,7 @@ def check_name_free(view: View, principal: Principal, name: str) -> None:
     if claim is not None and (kept is None or not in_reach(principal, kept.labels, Level.CONTROL)):
         raise AlreadyExists(
             f"the service name {name!r} is taken by a service, or reserved after its removal; "
-            "choose another"
+            f"choose another, or change that service with `strongroom service update {name}`"
         )
     counted = claim is not None and claim.record.taken_by == principal.name
     if not counted and view.count_names(principal.name) >= MAX_NAMES:

@@ -71,6 +71,14 @@ def removal_obstacle(
     return _listed([*uses, *_orphan_tasks(view, secret_id), *more], others)
 
 
+def advise_release(view: View, principal: Principal, source: VersionedRecord) -> str:
+    """Return the next step towards the removal of a secret or config that is in use."""
+    told, _ = services_in_reach(principal, holding_services(view, SecretId(source.id)))
+    if not told:
+        return "update or remove these first"
+    return _advise_removal(view, told[0], source, "detach it")
+
+
 def name_services(principal: Principal, services: Iterable[Stored[ServiceRecord]]) -> str:
     """Return services for a message; those out of reach are counted."""
     told, others = services_in_reach(principal, (stored.record for stored in services))

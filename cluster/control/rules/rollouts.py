@@ -90,7 +90,10 @@ R = TypeVar("R", bound=Record)
 
 KEPT_ROLLOUTS: Final = 20
 """The most finished rollouts kept."""
-NO_ROLLOUT: Final = "there is no such rollout; finished ones are kept for a while only"
+NO_ROLLOUT: Final = (
+    "there is no such rollout; finished ones are kept for a while only; `strongroom rollout ls` "
+    "lists their ids"
+)
 
 
 @dataclass(frozen=True, slots=True)

@@ -201,7 +201,8 @@ def check_usable(reference: SecretReference, secret: VersionedRecord | None) -> 
         kind = "config" if reference.config else "secret"
         raise InvalidReference(
             f"there is no {kind} {reference.source!r} you may use; see `strongroom {kind} ls`; if "
-            "it is listed there, your team needs the level `use`"
+            "it is listed there, your team needs the level `use`; if it is new, first run "
+            f"`strongroom {kind} create {reference.source}`"
         )
     if reference.version is not None and not any(
         version.number == reference.version and version.state in _ISSUED
