@@ -53,7 +53,7 @@ def test_a_key_open_to_others_is_refused(
 def test_no_context_says_how_to_get_one(run: Run, home: Path) -> None:
     done = run("secret", "ls")
     assert done.code == 1
-    assert "run `strongroom operator enrol` with a token from an admin" in done.err
+    assert "run `strongroom operator enrol --manager HOST` with a token" in done.err
 
 
 def test_use_environment_and_flag_choose_in_this_order(
