@@ -40,7 +40,10 @@ def exact_time(time: str, length: int = 19) -> str:
 
 def relative_time(time: str, now_s: float) -> str:
     """Return a time of the API as seen from now, such as `2 min ago` or `in 30 days`."""
-    ahead_s = datetime.fromisoformat(time).timestamp() - now_s
+    try:
+        ahead_s = datetime.fromisoformat(time).timestamp() - now_s
+    except ValueError:  # a node's report that only looks like a time
+        return time
     if -60 < ahead_s < 1:  # noqa: PLR2004  # a minute; the manager's clock may be slightly ahead
         return "just now"
     return f"in {rough_period(ahead_s)}" if ahead_s > 0 else f"{rough_period(-ahead_s)} ago"

@@ -24,6 +24,7 @@ from strongroom.agent.session.lapsed import LapsedList
 from strongroom.agent.session.lease import LeaseFile
 from strongroom.cluster.api.bodies import decode_body, validated_type
 from strongroom.cluster.api.openapi import declared_operations
+from strongroom.cluster.client.terminal_table import describe
 from strongroom.cluster.control.rules import versions
 from strongroom.cluster.engine.etcd_peer import parse_view
 from strongroom.cluster.features.audit_reports import routes as routes_audit
@@ -212,6 +213,10 @@ TARGETS: Final = (
     ),
     Target("audit-moment", text(routes_audit._moment), (b"2026-01-31T12:00:00+23:59", CANARY)),
     Target("expiry-moment", text(versions._parsed), (b"0001-01-01", b"9999-12-31", CANARY)),
+    Target(
+        "terminal-field", text(partial(describe, "ERROR")),
+        (b"2026-01-31T12:00:00.000Z", b"2026-13-31T12:00:00Z", b"spiffe://x/node/y"), declared=(),
+    ),
     Target("join-answer", _join_answer, (_PROBLEM, _REPLY)),
     Target("failure", _failure, (_PROBLEM, b"[" * 3000)),
     # A manager's own words follow, which are shown.
