@@ -12,6 +12,7 @@ from strongroom.cluster.api.openapi import Schema, declared_operations, openapi_
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role, authorize
 from strongroom.cluster.protocol.api.declaration import Operation
 from strongroom.cluster.protocol.errors import ClusterError, PermissionDenied
+from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.store.records.members import Level
 from tests.adversarial.test_authorisation import DOCKER_TABLE, TABLE
@@ -104,7 +105,7 @@ def api_page() -> str:
     ):
         lines += ["", f"## {heading}", "", *_list_operations(operations), "", note]
     lines += ["", "## Bodies", "", _FIELDS_NOTE, "", *_list_objects(map(_body_schema, own))]
-    return "\n".join([*lines, "", *_rights(), "", *_errors(), ""])
+    return "\n".join([*lines, "", *_rights(), "", *_errors(), "", *_findings(), ""])
 
 
 def _served_by(
@@ -278,6 +279,20 @@ def _errors() -> Iterator[str]:
             if "code" in vars(case)
         )
         yield _row([f"`{kind.code}`", str(kind.status), cases])
+
+
+def _findings() -> Iterator[str]:
+    """Yield the codes of the findings."""
+    yield from [
+        "## Findings",
+        "",
+        "Each finding of `GET /v1/status` has a `code`, which never changes; later releases may",
+        "add codes. Its `objects` name what it is about. Do not parse its texts.",
+        "",
+        "```text",
+        *textwrap.wrap(" ".join(sorted(Code)), 116),
+        "```",
+    ]
 
 
 def _below(cls: type[ClusterError]) -> Iterator[type[ClusterError]]:

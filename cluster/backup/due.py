@@ -13,7 +13,10 @@ from typing import Final
 
 import msgspec
 
+from strongroom.cluster.control.rules.findings import about, weak
+from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.errors import Unavailable
+from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.seal import aead
 from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records.audit import AuditEntry
@@ -21,6 +24,8 @@ from strongroom.cluster.store.records.cluster import CLUSTER_ID, ManagerState, R
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import View
+
+CREATE_ONE: Final = "create one with `strongroom backup create DIRECTORY`"
 
 POLL_S: Final = 30.0
 _DIGEST_BYTES: Final = 8
@@ -61,17 +66,18 @@ def list_changed_keys(store: SealedStore) -> list[str]:
     return [name for name, digest in present.items() if saved.get(name, digest) != digest]
 
 
-def findings(store: SealedStore) -> Iterator[str]:
+def findings(store: SealedStore) -> Iterator[Finding]:
     """Yield the finding of `status` while a backup is due."""
     changed = list_changed_keys(store)
     if not changed:
         return
-    then = "create one with `strongroom backup create DIRECTORY`"
+    then = CREATE_ONE
     for stored in store.view.managers.values():
         manager = stored.record
         if manager.state is ManagerState.ACTIVE and manager.backup and not manager.backup.error:
             then = f"manager {manager.name} creates one by its schedule, if it is running"
-    yield f"a backup is due, because these changed since the last one: {', '.join(changed)}; {then}"
+    problem = f"a backup is due, because these changed since the last one: {', '.join(changed)}"
+    yield weak(Code.BACKUP_DUE, problem, about("cluster"), step=then)
 
 
 async def record_backup(store: SealedStore, keys: str, audit: tuple[AuditEntry, ...] = ()) -> None:

@@ -12,8 +12,9 @@ from typing import Final
 
 import msgspec
 
-from strongroom.cluster.control.rules.findings import about, unhealthy
+from strongroom.cluster.control.rules.findings import about, read_agent_log, unhealthy
 from strongroom.cluster.protocol.api.status import Finding
+from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
 from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records.members import NodeState, NodeStatusRecord
@@ -127,11 +128,16 @@ def findings(view: View, watch: AckWatch) -> Iterator[Finding]:
     if overdue:
         more = f" and {len(overdue) - NAMED} more" if len(overdue) > NAMED else ""
         step = "read the agent's log there, or restart it"
+        fixes = [read_agent_log("On the node")]
         if DELIVERIES in view.suspensions.reasons:
             step = "deliveries are suspended by damaged data, see docs/how-to/audit.md#integrity"
+            fixes = []
         named = sorted(overdue)[:NAMED]
-        yield unhealthy(
+        finding = unhealthy(
+            Code.NODE_ACKNOWLEDGES_NOTHING,
             "nodes that are ready but acknowledge nothing, so their files may be outdated: "
-            f"{', '.join(overdue[name] for name in named)}{more}; {step}",
+            f"{', '.join(overdue[name] for name in named)}{more}",
             *(about("node", name) for name in named),
+            step=step,
         )
+        yield finding | {"fixes": fixes}

@@ -15,8 +15,11 @@ import structlog
 
 from strongroom.cluster.control.operations.upgrade import campaigning_managers, live_managers
 from strongroom.cluster.control.policy import Principal, Role, sees_all
+from strongroom.cluster.control.rules.findings import about, unhealthy
 from strongroom.cluster.engine.interface import Engine
+from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
+from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.store.records.kinds import Kind
@@ -72,7 +75,7 @@ def damaged_managers(holders: Mapping[str, str]) -> frozenset[ManagerId]:
 
 def damage_findings(
     view: View, principal: Principal, holders: Mapping[str, str], own_id: ManagerId
-) -> Iterator[str]:
+) -> Iterator[Finding]:
     """Yield this manager's damaged kinds, what it has suspended, and the other damaged managers."""
     # The labels of a damaged record are unknown, so no team may learn its name.
     may_see_names = sees_all(principal) or principal.role is Role.LOCAL_ROOT
@@ -82,18 +85,24 @@ def damage_findings(
     for kind in dict.fromkeys(fault.kind for fault in view.faults):
         names = sorted(_damaged_names(view, kind)) if may_see_names else []
         named = f" ({join_first(names, MAX_NAMED)})" if names else ""
-        yield (
-            f"stored data of kind {kind} failed its integrity check{named}; {step}, and see {PAGE}"
+        yield unhealthy(
+            Code.DATA_DAMAGED,
+            f"stored data of kind {kind} failed its integrity check{named}",
+            about("cluster"),
+            step=f"{step}, and see {PAGE}",
         )
     if suspended := sorted(view.suspensions.reasons):
-        yield f"work that needs damaged data is suspended: {', '.join(suspended)}; see {PAGE}"
+        problem = f"work that needs damaged data is suspended: {', '.join(suspended)}"
+        yield unhealthy(Code.WORK_SUSPENDED, problem, about("cluster"), step=f"see {PAGE}")
     others = damaged_managers(holders) - {own_id}
     if others:
         known = {stored.record.id: stored.record.name for stored in view.managers.intact()}
         listed = ", ".join(sorted(known.get(one, one) for one in others))
-        yield (
-            f"other managers report damaged data: {listed}; run `strongroom status "
-            f"--admin-socket` on them, and see {PAGE}"
+        yield unhealthy(
+            Code.DATA_DAMAGED,
+            f"other managers report damaged data: {listed}",
+            about("cluster"),
+            step=f"run `strongroom status --admin-socket` on them, and see {PAGE}",
         )
 
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from strongroom.cluster.control.rules.findings import about, weak
 from strongroom.cluster.engine.etcd_version import (
     UPGRADE_PAGE,
     Minor,
@@ -10,17 +11,24 @@ from strongroom.cluster.engine.etcd_version import (
     may_read_stale,
     parse_version,
 )
+from strongroom.cluster.protocol.api.status import Finding
+from strongroom.cluster.protocol.finding_codes import Code
 
 
-def version_findings(name: str, version: str, cluster_version: Minor | None) -> Iterator[str]:
+def version_findings(name: str, version: str, cluster_version: Minor | None) -> Iterator[Finding]:
     """Yield the weaknesses of the etcd that the manager `name` runs."""
-    runs = f"{name} runs etcd {version}"
+
+    def finding(code: Code, what: str) -> Finding:
+        problem = f"{name} runs etcd {version}, {what}"
+        return weak(code, problem, about("cluster"), step=f"see {UPGRADE_PAGE}")
+
     if may_read_stale(version):
-        yield f"{runs}, which can answer with old data after a pause; see {UPGRADE_PAGE}"
+        yield finding(Code.ETCD_STALE_READS, "which can answer with old data after a pause")
     if is_untested(version):
-        yield f"{runs}, which is not tested with this release; see {UPGRADE_PAGE}"
+        yield finding(Code.ETCD_UNTESTED, "which is not tested with this release")
     if cluster_version is not None and cluster_version < parse_version(version)[:2]:
-        yield (
-            f"{runs}, but the data stay at {format_version(cluster_version)} until every manager "
-            f"runs the new version; see {UPGRADE_PAGE}"
+        yield finding(
+            Code.ETCD_UPGRADE_UNFINISHED,
+            f"but the data stay at {format_version(cluster_version)} until every manager runs the "
+            "new version",
         )

@@ -16,6 +16,7 @@ from strongroom.cluster.control.rules.signatures import (
 )
 from strongroom.cluster.manager.object_findings import MAX_NAMED
 from strongroom.cluster.protocol.api.status import Finding
+from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.store.records.signing import SigningPolicyRecord
 from strongroom.cluster.store.signing import teams_designated_since_restore
 from strongroom.cluster.store.view import View
@@ -38,10 +39,11 @@ def signers_who_left(view: View, principal: Principal) -> Iterator[Finding]:
             left.setdefault(signature.signer, set()).update(shown)
     findings = [
         weak(
+            Code.SIGNER_LEFT,
             f"signer {signer} has left team {', '.join(sorted(left[signer]))}, and signatures of "
-            f"theirs count until they are withdrawn: {count}; see "
-            f"`strongroom image ls --signer {signer}`",
+            f"theirs count until they are withdrawn: {count}",
             *(about("team", team) for team in sorted(left[signer])),
+            see=f"image ls --signer {signer}",
         )
         for signer, count in sorted(counts.items())
     ]
@@ -71,27 +73,35 @@ def _problems(view: View, policy: SigningPolicyRecord, signing: set[str]) -> Ite
     for team in policy.teams:
         if view.teams.get(team) is None:
             yield weak(
-                f"{needs} {team}, which was removed; an admin creates it again, or runs "
-                f"`strongroom {policy.subject_kind} update {policy.name} --signed-by-rm {team}`",
+                Code.SIGNING_POLICY_ADMITS_NOTHING,
+                f"{needs} {team}, which was removed",
                 subject,
+                step="an admin creates it again, or runs "
+                f"`strongroom {policy.subject_kind} update {policy.name} --signed-by-rm {team}`",
             )
         elif team not in signing:
-            why = f"{needs} {team}, which has signed none; a member runs `strongroom image sign`"
-            yield weak(why, subject)
+            yield weak(
+                Code.SIGNING_POLICY_ADMITS_NOTHING,
+                f"{needs} {team}, which has signed none",
+                subject,
+                step="a member runs `strongroom image sign`",
+            )
 
 
 def _unconfirmed(view: View, policy: SigningPolicyRecord) -> Iterator[Finding]:
     if teams := sorted(policy.teams.keys() - teams_designated_since_restore(view, policy)):
         flags = " ".join(f"--signed-by {team}" for team in teams)
         yield weak(
+            Code.SIGNING_POLICY_UNCONFIRMED,
             f"the signing policy of {policy.subject_kind} {policy.name} is older than the restore, "
-            "which lost later signatures and withdrawals; repeat those, then confirm it with "
-            f"`strongroom {policy.subject_kind} update {policy.name} {flags}`",
+            "which lost later signatures and withdrawals",
             about(policy.subject_kind, policy.name),
+            step="repeat those, then confirm it with "
+            f"`strongroom {policy.subject_kind} update {policy.name} {flags}`",
         )
 
 
 def _limit(findings: Sequence[Finding], what: str) -> Iterator[Finding]:
     yield from findings[:MAX_NAMED]
     if len(findings) > MAX_NAMED:
-        yield weak(f"{what}: {len(findings) - MAX_NAMED} more")
+        yield weak(Code(findings[0]["code"]), f"{what}: {len(findings) - MAX_NAMED} more")

@@ -28,6 +28,11 @@ def limit_programs(programs: Mapping[str, tuple[str, ...]]) -> dict[str, tuple[s
 
 
 def describe_lockout(lockout: Lockout) -> str:
+    """Return what will happen to a service, and the remedy, in one sentence."""
+    return "; ".join(explain_lockout(lockout))
+
+
+def explain_lockout(lockout: Lockout) -> tuple[str, str]:
     """Return what will happen to a service, and the remedy."""
     # A node wrote this name, and the page offers what stands in backquotes as a command.
     program = lockout["program"].replace("`", "'")
@@ -37,11 +42,11 @@ def describe_lockout(lockout: Lockout) -> str:
     )
     if lockout["kind"] == "environment":
         return (
-            f"{outcome}: {program} on node {lockout['node']} has it as a variable; start the "
-            "program again, with --restart-on-change beside --secrets-as-env"
+            f"{outcome}: {program} on node {lockout['node']} has it as a variable",
+            "start the program again, with --restart-on-change beside --secrets-as-env",
         )
     unless = "" if lockout["certain"] else "unless its volume has on-change-restart, "
     return (
-        f"{outcome}: its wrapper on node {lockout['node']} reads it only at the start; {unless}run "
-        "`strongroom compose adopt --apply --restart-on-change` in its project"
+        f"{outcome}: its wrapper on node {lockout['node']} reads it only at the start",
+        f"{unless}run `strongroom compose adopt --apply --restart-on-change` in its project",
     )

@@ -41,7 +41,7 @@ def bring_up(lab: ContainerLab) -> None:
     lab.shell.run("docker-compose", "up", "-d", "--no-build")
     wait_for_bootstrap(lab)
     unlocking.show_all_ready(lab)
-    told = {one["level"] for one in lab.status()["findings"] if "unlocks by itself" in one["why"]}
+    told = {one["level"] for one in lab.status()["findings"] if one["code"] == "unlock_key_on_disk"}
     lab.narrator.observe("`status` rates automatic unlocking as", seen=told, expected={"weak"})
     lab.shell.run("strongroom", "node", "ls")
     nodes = {node["name"]: node["strength"] for node in lab.shell.ask("strongroom", "node", "ls")}

@@ -179,7 +179,7 @@ def _ready(lab: Lab, *words: str) -> set[str]:
 def _said_later(lab: Lab) -> str:
     """Return what the first site's status says of a later life."""
     findings: list[dict[str, Any]] = lab.status()["findings"]
-    return " ".join(one["why"] for one in findings if "later incarnation" in one["why"])
+    return " ".join(one["why"] for one in findings if one["code"] == "later_incarnation")
 
 
 def _reads(lab: Lab, file: str) -> bool:

@@ -26,11 +26,12 @@ from strongroom.cluster.control.rules.delivery import (
     is_service_frozen,
     needs_of,
 )
-from strongroom.cluster.control.rules.findings import about, weak
+from strongroom.cluster.control.rules.findings import ASK_AN_ADMIN, about, fix, weak
 from strongroom.cluster.control.rules.placement import SHORT_NAMED
 from strongroom.cluster.control.rules.restored import is_inherited
 from strongroom.cluster.control.rules.task_history import Ending, in_place_of, with_endings
 from strongroom.cluster.protocol.api.status import Finding
+from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.protocol.wire import Use
 from strongroom.cluster.store.records.deliveries import RolloutRecord
@@ -183,9 +184,9 @@ def findings(view: View, principal: Principal) -> Iterator[Finding]:
     named = sorted(visible, key=lambda claim: claim.service.name)[:SHORT_NAMED]
     yield from (_describe(view, principal, claim) for claim in named)
     if rest := len(claims) - len(named):
-        where = "see `strongroom service ps`" if visible[SHORT_NAMED:] else "an admin sees which"
-        why = f"ended tasks whose nodes keep the files: {rest}{' more' if named else ''}; {where}"
-        yield weak(why, about("service"))
+        where = "see `strongroom service ls`" if visible[SHORT_NAMED:] else ASK_AN_ADMIN
+        why = f"ended tasks whose nodes keep the files: {rest}{' more' if named else ''}"
+        yield weak(Code.FILES_WITHOUT_TASK, why, about("service"), step=where)
 
 
 def _describe(view: View, principal: Principal, claim: Claim) -> Finding:
@@ -198,8 +199,10 @@ def _describe(view: View, principal: Principal, claim: Claim) -> Finding:
     others = view.nodes.intact(frozenset(task.node_id for task in find_replacements(view, claim)))
     if others and in_reach(principal, claim.service.spec.labels, Level.CONTROL):
         other, update = others[0].record.name, f"strongroom service update {name} --constraint-add"
-        why += (
-            f"; if no program needs them on {other}, move the task back with `{update} "
+        step = (
+            f"if no program needs them on {other}, move the task back with `{update} "
             f"'node.name!={other}'`; or take them from {home} with `{update} 'node.name!={home}'`"
         )
-    return weak(why, about("service", name))
+        return weak(Code.FILES_WITHOUT_TASK, why, about("service", name), step=step)
+    fixes = [fix("See where its tasks are now", "service", "ps", name)]
+    return weak(Code.FILES_WITHOUT_TASK, why, about("service", name)) | {"fixes": fixes}

@@ -1,11 +1,19 @@
 """Builds the findings of `strongroom status`, with the objects that they are about. Pure.
 
 A finding refers by name only to objects that its text names, so it reveals nothing further.
+
+`why` joins a finding's problem, its step and the command that shows more. Released programs read
+that sentence, and `status` prints it in a pipe: give further advice as a fix, which is not in it.
 """
 
 import shlex
+from typing import Final
 
 from strongroom.cluster.protocol.api.status import Finding, FindingObject, Fix
+from strongroom.cluster.protocol.finding_codes import Code
+
+ASK_AN_ADMIN: Final = "an admin sees which"
+"""The step of a finding that counts objects which the caller may not see."""
 
 
 def about(kind: str, name: str = "") -> FindingObject:
@@ -13,16 +21,37 @@ def about(kind: str, name: str = "") -> FindingObject:
     return {"kind": kind, "name": name}
 
 
-def unhealthy(why: str, *objects: FindingObject) -> Finding:
-    """Return a finding of something that fails now."""
-    return {"level": "unhealthy", "why": why, "objects": list(objects)}
+def unhealthy(
+    code: Code, problem: str, *objects: FindingObject, step: str = "", see: str = ""
+) -> Finding:
+    """Return a finding of something that fails now. `see`: the words after `strongroom`."""
+    parts = problem, step, f"see `strongroom {see}`" if see else ""
+    finding: Finding = {
+        "level": "unhealthy",
+        "why": "; ".join(filter(None, parts)),
+        "objects": list(objects),
+        "code": code.value,
+        "problem": problem,
+    }
+    if step:
+        finding["step"] = step
+    if see:
+        finding["see"] = f"strongroom {see}"
+    return finding
 
 
-def weak(why: str, *objects: FindingObject) -> Finding:
+def weak(
+    code: Code, problem: str, *objects: FindingObject, step: str = "", see: str = ""
+) -> Finding:
     """Return a finding of something that works, but is at risk."""
-    return {"level": "weak", "why": why, "objects": list(objects)}
+    return {**unhealthy(code, problem, *objects, step=step, see=see), "level": "weak"}
 
 
 def fix(when: str, *words: str) -> Fix:
     """Return a `strongroom` command that fixes a finding, and when it is the right one."""
     return {"when": when, "command": shlex.join(("strongroom", *words))}
+
+
+def read_agent_log(when: str) -> Fix:
+    """Return the command that shows an agent's log on its node."""
+    return {"when": when, "command": "journalctl -u strongroom-agent"}

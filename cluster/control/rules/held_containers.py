@@ -9,9 +9,10 @@ from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from strongroom.cluster.control.policy import Principal, Role, in_reach, sees_all
-from strongroom.cluster.control.rules.findings import about, unhealthy, weak
+from strongroom.cluster.control.rules.findings import ASK_AN_ADMIN, about, unhealthy, weak
 from strongroom.cluster.protocol.api.services import HeldContainer
 from strongroom.cluster.protocol.api.status import Finding
+from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.store.records.members import EngineState, HeldStart, NodeRecord, NodeState
 from strongroom.cluster.store.view import View
@@ -73,13 +74,13 @@ def held_findings(view: View, principal: Principal, unstored: Unstored) -> Itera
         # A node wrote these texts, and the page offers what stands in backquotes as a command.
         text = f"{_name_containers(visible[service])} held: {first.reason}".replace("`", "'")
         yield unhealthy(
-            f"{text}; see `strongroom {command}`", about("service", service if exists else "")
+            Code.CONTAINER_HELD, text, about("service", service if exists else ""), see=command
         )
     shown = {_identify(one) for service in named for one in visible[service]}
     if rest := len({_identify(one) for one in held} - shown):
-        where = "see `strongroom service ps`" if len(visible) > MAX_NAMED else "an admin sees which"
-        why = f"containers that are held: {rest}{' more' if named else ''}; {where}"
-        yield unhealthy(why, about("service"))
+        where = "see `strongroom service ls`" if len(visible) > MAX_NAMED else ASK_AN_ADMIN
+        why = f"containers that are held: {rest}{' more' if named else ''}"
+        yield unhealthy(Code.CONTAINER_HELD, why, about("service"), step=where)
 
 
 def without_files_findings(
@@ -96,12 +97,15 @@ def without_files_findings(
         text = f"{text} {start.service}".replace("`", "'")
         name = stored.record.name if stored is not None else ""
         step = f"start it where `strongroom service ps {name}` shows a task"
-        why = f"{text}; stop it, or {step if name else 'create the service again'}"
-        visible.append(unhealthy(why, about("service", name)))
+        step = f"stop it, or {step if name else 'create the service again'}"
+        visible.append(
+            unhealthy(Code.PROGRAM_WITHOUT_FILES, text, about("service", name), step=step)
+        )
     yield from visible[:MAX_NAMED]
     if rest := len(programs) - len(visible[:MAX_NAMED]):
-        more = " more" if visible else "; an admin sees which"
-        yield unhealthy(f"programs that run without their files: {rest}{more}", about("service"))
+        why = f"programs that run without their files: {rest}{' more' if visible else ''}"
+        step = "" if visible else ASK_AN_ADMIN
+        yield unhealthy(Code.PROGRAM_WITHOUT_FILES, why, about("service"), step=step)
 
 
 def manual_start_findings(
@@ -111,17 +115,15 @@ def manual_start_findings(
     nodes = [(node, one) for node, one in _list_engines(view, unstored) if one.cannot_start]
     may_name = sees_all(principal) or principal.role is Role.LOCAL_ROOT
     named = nodes[:MAX_NAMED] if may_name else []
-    then = (
-        "held containers need `docker compose up -d` when their files arrive, as after a reboot;"
-        " see docs/how-to/compose.md#held-containers"
-    )
+    then = "held containers need `docker compose up -d` when their files arrive, as after a reboot"
+    code, step = Code.NODE_CANNOT_START_CONTAINERS, "see docs/how-to/compose.md#held-containers"
     for node, engine in named:
         reason = engine.cannot_start.replace("`", "'")
         why = f"node {node.name} cannot start containers ({reason}), so {then}"
-        yield weak(why, about("node", node.name))
+        yield weak(code, why, about("node", node.name), step=step)
     if rest := len(nodes) - len(named):
         why = f"nodes that cannot start containers: {rest}{' more' if named else ''}; {then}"
-        yield weak(why, about("node"))
+        yield weak(code, why, about("node"), step=step)
 
 
 def _list_engines(view: View, unstored: Unstored) -> list[tuple[NodeRecord, EngineState]]:

@@ -10,8 +10,9 @@ from strongroom.cluster.control.policy import Principal, hook_of, in_reach
 from strongroom.cluster.control.rules.findings import about, weak
 from strongroom.cluster.protocol.api.lockouts import Lockout, LockoutWarnings
 from strongroom.cluster.protocol.api.status import Finding
+from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import ServiceId
-from strongroom.cluster.protocol.lockouts import SHELL_FILE, describe_lockout
+from strongroom.cluster.protocol.lockouts import SHELL_FILE, describe_lockout, explain_lockout
 from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.records.services import (
     ServiceRecord,
@@ -54,9 +55,10 @@ def findings(view: View, principal: Principal) -> Iterator[Finding]:
         if hook_of(secret.record) and (lockout := _find_lockout(view, service, secret.record))
     ]
     for lockout in sorted(found, key=describe_lockout)[:MAX_NAMED]:
-        yield weak(describe_lockout(lockout), about("service", lockout["service"]))
+        problem, step = explain_lockout(lockout)
+        yield weak(Code.LOCKOUT_EXPECTED, problem, about("service", lockout["service"]), step=step)
     if more := len(found[MAX_NAMED:]):
-        yield weak(f"lockouts at the next rotation: {more} more")
+        yield weak(Code.LOCKOUT_EXPECTED, f"lockouts at the next rotation: {more} more")
 
 
 def _find_lockout(view: View, service: ServiceRecord, secret: SecretRecord) -> Lockout | None:

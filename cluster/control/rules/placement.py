@@ -27,6 +27,7 @@ from itertools import islice
 from typing import Final
 
 from strongroom.cluster.control.rules.constraints import (
+    Constraint,
     NodePool,
     best_first,
     parse_constraint,
@@ -44,6 +45,7 @@ from strongroom.cluster.control.rules.findings import about, unhealthy
 from strongroom.cluster.control.rules.restrictions import MANUAL, explain_exclusion
 from strongroom.cluster.control.rules.task_history import MAX_NODES_TRIED, Ending, in_place_of
 from strongroom.cluster.protocol.api.status import Finding
+from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.store.records.members import NodeRecord, NodeState, NodeStatusRecord
 from strongroom.cluster.store.records.services import (
@@ -156,7 +158,7 @@ def _obstacle(  # one for each condition
         return "the cluster has no node; add one with `strongroom-agent join`"
     for constraint in constraints:
         if not any(constraint.holds(node) for node in nodes):
-            return f"no node satisfies {constraint}"
+            return f"no node satisfies {constraint}{_advise_on_label(constraint)}"
     nodes = [node for node in nodes if all(one.holds(node) for one in constraints)]
     if not nodes:
         return "no node satisfies all constraints together"
@@ -169,6 +171,13 @@ def _obstacle(  # one for each condition
         return f"every {which} is {closed}; see {MANUAL}"
     obstacle = _obstacle_among(view, service, statuses, permitted, "permitted node")
     return f"{obstacle}; every other {which} is {closed}"
+
+
+def _advise_on_label(constraint: Constraint) -> str:
+    if not (constraint.key and constraint.equal):
+        return ""
+    label = f"{constraint.key}={constraint.value}"
+    return f"; an admin labels one with `strongroom node update NODE --label-add {label}`"
 
 
 def _obstacle_among(
@@ -215,14 +224,14 @@ def shortages(view: View, services: Iterable[ServiceRecord]) -> Iterable[Finding
         else:
             reason = shortage_reason(view, service)
         if reason:  # else placement is about to place them
-            see = "" if "`" in reason else f"; see `strongroom service inspect {service.name}`"
+            see = "" if "`" in reason else f"service inspect {service.name}"
             down = _count_down(view, service)  # `service ls` counts these
             placed = f" ({down} placed on nodes that are down)" if down else ""
-            why = f"service {service.name} lacks tasks{placed}: {reason}{see}"
-            yield unhealthy(why, about("service", service.name))
+            why = f"service {service.name} lacks tasks{placed}: {reason}"
+            yield unhealthy(Code.SERVICE_LACKS_TASKS, why, about("service", service.name), see=see)
     if len(short) > SHORT_NAMED:
-        why = f"{len(short) - SHORT_NAMED} more services lack tasks; see `strongroom service ls`"
-        yield unhealthy(why, about("service"))
+        why = f"{len(short) - SHORT_NAMED} more services lack tasks"
+        yield unhealthy(Code.SERVICE_LACKS_TASKS, why, about("service"), see="service ls")
 
 
 def _taken(

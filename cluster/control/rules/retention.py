@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from strongroom.cluster.control.rules.findings import about
+from strongroom.cluster.control.rules.findings import about, unhealthy, weak
 from strongroom.cluster.control.rules.revocations import owed_revocations
 from strongroom.cluster.control.rules.rotation import needed_by_rotations
 from strongroom.cluster.control.rules.versions import (
@@ -25,6 +25,7 @@ from strongroom.cluster.control.rules.versions import (
 )
 from strongroom.cluster.protocol.api.status import ExpiringVersion, Finding
 from strongroom.cluster.protocol.errors import Conflict
+from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.store.records.secrets import SecretRecord, SecretVersion, VersionState
 from strongroom.cluster.store.steps import Remove, Replace, Step
@@ -177,17 +178,13 @@ def expiring_shown(found: Iterable[Expiring]) -> list[ExpiringVersion]:
 def findings(shown: Sequence[ExpiringVersion]) -> Iterator[Finding]:
     """Yield the findings of `status` about the versions in `shown`."""
     for one in shown[:NAMED]:
-        word = "expired" if one["expired"] else "expires"
-        yield {
-            "level": "unhealthy" if one["expired"] else "weak",
-            "why": f"version {one['version']} of secret {one['secret']} {word} at "
-            f"{one['expires_at']}; run `strongroom secret rotate {one['secret']}`",
-            "objects": [about("secret", one["secret"])],
-        }
+        name, at = one["secret"], one["expires_at"]
+        version, secret = f"version {one['version']} of secret {name}", about("secret", name)
+        step = f"run `strongroom secret rotate {name}`"
+        if one["expired"]:
+            yield unhealthy(Code.VERSION_EXPIRED, f"{version} expired at {at}", secret, step=step)
+        else:
+            yield weak(Code.VERSION_EXPIRING, f"{version} expires at {at}", secret, step=step)
     if len(shown) > NAMED:
-        yield {
-            "level": "weak",
-            "why": f"{len(shown) - NAMED} more versions expire within a week or have expired; "
-            "see `strongroom secret ls`",
-            "objects": [about("secret")],
-        }
+        problem = f"{len(shown) - NAMED} more versions expire within a week or have expired"
+        yield weak(Code.VERSION_EXPIRING, problem, about("secret"), see="secret ls")

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Final, assert_never
 
 from strongroom.cluster.control.policy import Principal, Role, hook_of, in_reach
-from strongroom.cluster.control.rules.findings import about
+from strongroom.cluster.control.rules.findings import about, fix, unhealthy, weak
 from strongroom.cluster.control.rules.restored import explain_automatic_wait
 from strongroom.cluster.control.rules.revocations import (
     RevocationState,
@@ -21,6 +21,7 @@ from strongroom.cluster.control.rules.versions import find_version
 from strongroom.cluster.protocol.api import rotations as api
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.errors import IntegrityError
+from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import SecretId
 from strongroom.cluster.store.records.secrets import (
     HookCheck,
@@ -131,20 +132,19 @@ def findings(view: View, principal: Principal, now_s: float) -> Iterator[Finding
     found: list[Finding] = []
     for name in sorted(secrets):
         with suppress(IntegrityError):  # a finding of its own
-            for finding in _findings_of(view, secrets[name], now_s):
-                finding["objects"] = [about("secret", name)]
-                found.append(finding)
+            found += _findings_of(view, secrets[name], now_s)
     found.sort(key=lambda one: one["level"] != "unhealthy")
     named = 0 if principal.role is Role.LOCAL_ROOT else MAX_NAMED
     yield from found[:named]
     if rest := found[named:]:
-        yield {
-            "level": rest[0]["level"],
-            "why": f"{'further ' if named else ''}rotations that are queued or overdue, and old "
-            f"credentials that may still be accepted: {len(rest)}; see `strongroom secret rotation "
-            "NAME`",
-            "objects": [about("secret")],
-        }
+        counted = weak(
+            Code(rest[0]["code"]),
+            f"{'further ' if named else ''}rotations that are queued or overdue, and old "
+            f"credentials that may still be accepted: {len(rest)}",
+            about("secret"),
+            see="secret rotation NAME",
+        )
+        yield counted | {"level": rest[0]["level"]}
 
 
 def has_findings(view: View, secret: SecretRecord, now_s: float) -> bool:
@@ -154,37 +154,46 @@ def has_findings(view: View, secret: SecretRecord, now_s: float) -> bool:
 
 def _findings_of(view: View, secret: SecretRecord, now_s: float) -> Iterator[Finding]:
     name = secret.name
-    see = f"see `strongroom secret rotation {name}`"
+    subject, see = about("secret", name), f"secret rotation {name}"
     if (since := _overdue_since(secret, now_s)) is not None:
         why = f"the rotation of secret {name} is overdue since {iso_time(since)}"
-        yield _finding(f"{why}: {_describe_delay(view, secret)}; {see}", is_unhealthy=True)
+        why += f": {_describe_delay(view, secret)}"
+        yield unhealthy(Code.ROTATION_OVERDUE, why, subject, see=see)
     elif secret.queued is not None:
-        why = f"the rotation of secret {name} is queued: {_describe_delay(view, secret)}; {see}"
-        yield _finding(why, is_unhealthy=False)
+        why = f"the rotation of secret {name} is queued: {_describe_delay(view, secret)}"
+        yield weak(Code.ROTATION_QUEUED, why, subject, see=see)
     yield from _revocation_findings(view, secret, now_s)
     if secret.other_passwords and hook_of(secret):
-        why = (
+        finding = unhealthy(
+            Code.OTHER_PASSWORDS_ACCEPTED,
             f"the account of secret {name} accepts other passwords, as of its last revocation: "
-            f"{'; '.join(secret.other_passwords)}; the next rotation checks again"
+            f"{'; '.join(secret.other_passwords)}",
+            subject,
+            step="the next rotation checks again",
         )
-        yield _finding(why, is_unhealthy=True)
+        when = "Remove them from the account. To see them again"
+        yield finding | {"fixes": [fix(when, "secret", "rotation", name)]}
     if secret.primary.revoked is not None:
-        why = (
-            f"version {secret.primary.number} of secret {name} is primary although it was revoked; "
-            f"run `strongroom secret rotate {name} --generate`"
+        yield unhealthy(
+            Code.PRIMARY_REVOKED,
+            f"version {secret.primary.number} of secret {name} is primary although it was revoked",
+            subject,
+            step=f"run `strongroom secret rotate {name} --generate`",
         )
-        yield _finding(why, is_unhealthy=True)
 
 
 def _revocation_findings(view: View, secret: SecretRecord, now_s: float) -> Iterator[Finding]:
+    subject = about("secret", secret.name)
     running = open_rotation(view, SecretId(secret.id))
     if running is not None and facts_for(view, running.record).waits_for_first_task:
-        why = (
+        yield weak(
+            Code.REVOCATION_OWED,
             f"the rotation of secret {secret.name} revokes nothing until a task has version "
-            f"{secret.primary.number}; see `strongroom node ls`, or revoke now with `strongroom "
-            f"secret rotate {secret.name} --generate --overlap 0s`"
+            f"{secret.primary.number}",
+            subject,
+            step="see `strongroom node ls`, or revoke now with `strongroom secret rotate "
+            f"{secret.name} --generate --overlap 0s`",
         )
-        yield _finding(why, is_unhealthy=False)
     for owed in owed_revocations(view, secret):
         state = revocation_state(view, secret, owed, now_s)
         is_own = running is not None and running.record.id == owed.operation
@@ -193,11 +202,8 @@ def _revocation_findings(view: View, secret: SecretRecord, now_s: float) -> Iter
                 f"version {owed.version} of secret {secret.name} must still be revoked: "
                 f"{describe_revocation(secret, owed, state)}"
             )
-            yield _finding(why, is_unhealthy=bool(owed.error))
-
-
-def _finding(why: str, *, is_unhealthy: bool) -> Finding:
-    return {"level": "unhealthy" if is_unhealthy else "weak", "why": why}
+            finding = (unhealthy if owed.error else weak)(Code.REVOCATION_OWED, why, subject)
+            yield finding | {"fixes": [fix("Follow it", "secret", "rotation", secret.name)]}
 
 
 def _overdue_since(secret: SecretRecord, now_s: float) -> float | None:

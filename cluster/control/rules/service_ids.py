@@ -18,11 +18,12 @@ import msgspec
 
 from strongroom.cluster.control.policy import Action, Principal, in_reach
 from strongroom.cluster.control.rules.constraints import check_constraints
-from strongroom.cluster.control.rules.findings import about
+from strongroom.cluster.control.rules.findings import about, weak
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.protocol.api.service_specs import ServiceDraft
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
+from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import ServiceId
 from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.protocol.service_ids import NOBODY, IdRange, check_id
@@ -263,14 +264,14 @@ def findings(view: View, principal: Principal) -> Iterator[Finding]:
     names = join_first([service.name for service in found], _NAMED)
     with suppress(Conflict):
         number = free_id(view, ServiceId(found[0].id))
-        yield {
-            "level": "weak",
-            "why": f"services with a uid or gid outside {allowed}, whose commands do not run where "
-            f"somebody has it, nor on agents of 0.1.0: {names}; run `strongroom service "
-            f"update {found[0].name} --uid {number} --gid {number}`, or have an admin name an "
-            "account of the nodes with `--account`",
-            "objects": [about("service", service.name) for service in found[:_NAMED]],
-        }
+        yield weak(
+            Code.SERVICE_IDS_OUT_OF_RANGE,
+            f"services with a uid or gid outside {allowed}, whose commands do not run where "
+            f"somebody has it, nor on agents of 0.1.0: {names}",
+            *(about("service", service.name) for service in found[:_NAMED]),
+            step=f"run `strongroom service update {found[0].name} --uid {number} --gid {number}`, "
+            "or have an admin name an account of the nodes with `--account`",
+        )
 
 
 def _is_held_back(stored: Stored[ServiceRecord], allowed: IdRange) -> bool:

@@ -7,13 +7,13 @@ from typing import Final
 
 from markupsafe import Markup, escape
 
+from strongroom.cluster.client.finding_report import PROGRAM, add_context
 from strongroom.cluster.protocol.printable import printable
 
 _QUOTED: Final = re.compile(r"`([^`]+)`")
-_PROGRAM: Final = "strongroom "
-_ON_A_MACHINE: Final = frozenset({"doctor", "init", "join", "manager", "store", "ui", "unlock"})
-"""Commands for a manager's machine, where the operator's contexts are not."""
-_PLAIN: Final = re.compile(r"(strongroom(-agent)?|systemctl start)( [\w.,:=/@+-]+)+", re.ASCII)
+_PLAIN: Final = re.compile(
+    r"(strongroom(-agent)?|systemctl start|journalctl -u)( [\w.,:=/@+-]+)+", re.ASCII
+)
 """One command with plain words: a shell does nothing with it but run that program."""
 _HARMFUL: Final = re.compile(
     r" (secret|config|service|node|manager|team|project) (rm|remove)\b"
@@ -38,14 +38,11 @@ class Commands:
 
     def command(self, *words: object) -> str:
         """Return a command line. A word `NAME` in capitals stays for the reader to replace."""
-        return self.for_context(_PROGRAM + shlex.join(str(word) for word in words))
+        return self.for_context(PROGRAM + shlex.join(str(word) for word in words))
 
     def for_context(self, line: str) -> str:
         """Return a command line with --context, if it needs it."""
-        verb = line.removeprefix(_PROGRAM).partition(" ")[0]
-        if self.context is None or not line.startswith(_PROGRAM) or verb in _ON_A_MACHINE:
-            return line
-        return f"{_PROGRAM}--context {shlex.quote(self.context)} {line.removeprefix(_PROGRAM)}"
+        return add_context(line, self.context)
 
     def named_in(self, message: str) -> list[str]:
         """Return the commands that a message names in backquotes, and that can be offered."""

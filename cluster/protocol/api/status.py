@@ -28,6 +28,16 @@ class Finding(TypedDict):
 
     level: Literal["weak", "unhealthy"]
     why: str
+    """`problem`, `step` and `see` in one sentence."""
+    code: NotRequired[str]
+    """What kind of finding it is; the API reference lists the codes. Later releases may add
+    some."""
+    problem: NotRequired[str]
+    """What is wrong. Sent with every `code`."""
+    step: NotRequired[str]
+    """What to do, unless `problem` or `fixes` say it; commands stand in backquotes."""
+    see: NotRequired[str]
+    """A command that shows more."""
     objects: NotRequired[list[FindingObject]]
     fixes: NotRequired[list[Fix]]
     """Beyond the commands in `why`; only for a caller who may run them."""
@@ -57,6 +67,26 @@ class ExpiringVersion(TypedDict):
     expired: bool
 
 
+class ExposedSecrets(TypedDict):
+    """Secrets that must be replaced for the same reason and in the same way."""
+
+    reason: str
+    """As `must_rotate` of each."""
+    secrets: list[str]
+    fixes: list[Fix]
+    """For the first of them."""
+
+
+class Exposure(TypedDict):
+    """The secrets of the findings with the code `secret_exposed`, which name only the first."""
+
+    groups: list[ExposedSecrets]
+    more: int
+    """Secrets that the caller may see, beyond the first 1,000."""
+    hidden: int
+    """Secrets that the caller may not see."""
+
+
 class ClusterSummary(TypedDict):
     """The cluster as one manager sees it. A field that depends on a damaged record is null."""
 
@@ -83,6 +113,8 @@ class Status(ClusterSummary):
     number by state. A field that depends on a damaged record is null."""
 
     expiring: list[ExpiringVersion]
+    exposed: NotRequired[Exposure]
+    """Absent unless the caller may see a secret that is exposed."""
     advice: NotRequired[list[str]]
     """Optional settings that would make this cluster safer; nothing is wrong without them."""
 

@@ -19,7 +19,7 @@ from strongroom.cluster.protocol.errors import NotFound, PermissionDenied
 from strongroom.cluster.protocol.ids import FORMER_MANAGER, ManagerId, NodeId
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from tests.unit.control.duties.test_rotations_urgent import in_overlap
-from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER
+from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, drafted
 from tests.unit.control.operations.test_nodes_evict_rotate import FakeRotations, schedule
 from tests.unit.control.restored_lab import FORMER, admit, begin_incarnation
 from tests.unit.control.rotation_lab import EVERY_S, RotationLab
@@ -27,6 +27,23 @@ from tests.unit.dispatcher.lab import DispatchLab, FakeLink, Talk, hello_of
 from tests.unit.dispatcher.test_kept_files import move
 
 GONE = "b" * 26
+
+
+async def test_file_of_a_detached_secret_has_a_command_that_removes_it(lab):
+    """The previous spec still refers to the secret, but no rotation reaches the node."""
+    node_id = await lab.running("db")
+    await begin_incarnation(lab, is_restore=False)
+    async with connected(lab, node_id, held(lab, "db", 2)):
+        (row,) = operations(lab).list(ADMIN)["lost"]
+        assert "--discard" not in row["detail"]
+        await lab.services.update(lab.context(), "red", drafted("red"))
+        for outcome in ("must be rotated", "not assigned"):
+            (row,) = operations(lab).list(ADMIN)["lost"]
+            assert row["outcome"] == outcome
+            assert "`strongroom backup lost --discard db:2 --node node-of-red`" in row["detail"]
+            await lab.rotate("db", b"fresh")
+        await operations(lab).discard(lab.context(), Discard(secrets=["db:2"], node="node-of-red"))
+        assert outcomes(lab) == {}
 
 
 def held(
@@ -98,7 +115,7 @@ async def test_report_of_an_unadmitted_node_is_only_shown(lab: DispatchLab) -> N
     assert {row["secret"]: row["outcome"] for row in rows} == expected
     assert lab.view.revision == revision
     (finding,) = findings(lab.view, AUDITOR, lab.presence.lost)
-    assert "db 2 on node-of-red; late 1 on node-of-red; see" in finding
+    assert "db 2 on node-of-red; late 1 on node-of-red; see" in finding["why"]
     assert not list(findings(lab.view, DEPLOYER, lab.presence.lost)), "it names secrets of others"
     with pytest.raises(PermissionDenied):
         await operations(lab).discard(lab.context(AUDITOR), Discard(all=True))
@@ -159,7 +176,7 @@ async def test_released_agent_gets_no_manifest_while_it_retains_a_file(lab: Disp
     async with connected(lab, node_id, held(lab, "db", 2), is_released=True) as talk:
         assert await manifests_after_delivery(talk) == []
         *_, finding = findings(lab.view, ADMIN, lab.presence.lost)
-        assert "receive no change" in finding
+        assert "receive no change" in finding["why"]
         await operations(lab).discard(lab.context(), Discard(all=True))
         await talk.link.next(wire.Snapshot)
 
@@ -230,7 +247,7 @@ async def test_version_of_an_earlier_report_is_not_listed_as_held(lab, is_restor
         (row,) = operations(lab).list(ADMIN)["lost"]
         assert ([one["version"] for one in row["held"]], row["versions"]) == ([5], [2, 5])
         has, gone = findings(lab.view, ADMIN, lab.presence.lost)
-        assert ("db 5 on" in has, "db 2 on" in gone) == (True, True)
+        assert ("db 5 on" in has["why"], "db 2 on" in gone["why"]) == (True, True)
 
     node_id = await lab.running("db")
     await begin_incarnation(lab, is_restore=is_restore)
@@ -267,7 +284,8 @@ async def test_replaced_version_is_still_only_to_be_revoked_after_a_second_loss(
         (row,) = (await lost.rotate(lab.context()))["lost"]
         assert row["outcome"] == "not assigned"
         assert "version 2 (no longer held): must be revoked" in row["detail"]
-        assert "not revoked: db 2 on" in list(findings(lab.view, ADMIN, lab.presence.lost))[1]
+        _, unrevoked, *_ = findings(lab.view, ADMIN, lab.presence.lost)
+        assert "not revoked: db 2 on" in unrevoked["why"]
         await lost.discard(lab.context(), Discard(secrets=[f"db:{new.version}"]))
         assert outcomes(lab) == {"db": "must be revoked"}
 

@@ -151,7 +151,7 @@ async def wait_for_suspension(lab: DispatchLab) -> None:
 
 
 def status_of(lab: DispatchLab, principal: Principal = ADMIN) -> list[str]:
-    return list(damage_findings(lab.view, principal, {}, ManagerId("m1")))
+    return [one["why"] for one in damage_findings(lab.view, principal, {}, ManagerId("m1"))]
 
 
 async def test_no_rollback_makes_a_damaged_value_primary(lab: DispatchLab, node_id: NodeId) -> None:

@@ -80,11 +80,11 @@ def test_an_undecided_cluster_version_is_unknown() -> None:
 )
 def test_status_names_versions_that_may_read_old_data(last_weak: str, first_good: str) -> None:
     (finding,) = version_findings("m1", last_weak, None)
-    assert "old data after a pause" in finding
+    assert "old data after a pause" in finding["why"]
     assert list(version_findings("m1", first_good, None)) == []
 
 
 def test_status_names_an_untested_version_and_an_unfinished_upgrade() -> None:
     untested, unfinished = version_findings("m1", "3.7.1", (3, 6))
-    assert "not tested" in untested
-    assert "the data stay at 3.6" in unfinished
+    assert "not tested" in untested["why"]
+    assert "the data stay at 3.6" in unfinished["why"]

@@ -5,6 +5,7 @@ from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
+from unittest.mock import ANY
 
 import msgspec
 import pytest
@@ -256,6 +257,8 @@ async def test_a_store_that_takes_no_write_is_reported(founded: Founded) -> None
     assert shown["findings"][0] == {
         "level": "unhealthy", "why": "nothing can be changed or issued: no quorum",
         "objects": [{"kind": "cluster", "name": ""}],
+        "code": "store_unwritable", "problem": "nothing can be changed or issued: no quorum",
+        "fixes": [{"when": ANY, "command": "strongroom status --admin-socket"}],
     }  # fmt: skip
 
 

@@ -7,8 +7,10 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from strongroom.cluster.control.policy import Principal, Role, sees_all
+from strongroom.cluster.control.rules.findings import unhealthy, weak
 from strongroom.cluster.features.sign_on.ldap.groups import collect_spellings
 from strongroom.cluster.protocol.api.status import Finding
+from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.store.records.cluster import SIGN_ON_ID
 from strongroom.cluster.store.view import View
@@ -29,25 +31,26 @@ def directory_findings(view: View, principal: Principal) -> Iterator[Finding]:
         yield from _report_leavers(view)
         return
     if directory.failure:
-        yield {
-            "level": "unhealthy",
-            "why": f"{directory.failure}, so leavers retain their access until their certificates "
-            "expire; `strongroom operator rm NAME` ends it at once",
-        }
+        yield unhealthy(
+            Code.DIRECTORY_CHECK_FAILED,
+            f"{directory.failure}, so leavers retain their access until their certificates expire",
+            step="`strongroom operator rm NAME` ends it at once",
+        )
     for doubt in (one for one in directory.doubts if not one.startswith(UNREAD)):
-        yield _weak(
-            f"the directory does not show whether access should end for {doubt}; check the "
-            "reader's rights with `strongroom sign-on test NAME`, or run `strongroom operator rm "
-            "NAME`"
+        yield weak(
+            Code.DIRECTORY_UNCLEAR,
+            f"the directory does not show whether access should end for {doubt}",
+            step="check the reader's rights with `strongroom sign-on test NAME`, or run "
+            "`strongroom operator rm NAME`",
         )
     yield from _report_leavers(view)
-    yield from (
-        _weak(one.removeprefix(UNREAD)) for one in directory.doubts if one.startswith(UNREAD)
-    )
+    for warning in (one for one in directory.doubts if one.startswith(UNREAD)):
+        yield weak(Code.DIRECTORY_UNCLEAR, warning.removeprefix(UNREAD))
     if names := sorted(name for name, dn in collect_spellings(view).items() if dn is None):
-        yield _weak(
-            f"teams name groups that match nobody in a directory: {list_some(names)}; use the "
-            "distinguished names that `strongroom sign-on test NAME` shows"
+        yield weak(
+            Code.GROUP_UNMATCHED,
+            f"teams name groups that match nobody in a directory: {list_some(names)}",
+            step="use the distinguished names that `strongroom sign-on test NAME` shows",
         )
 
 
@@ -55,16 +58,14 @@ def _report_leavers(view: View) -> Iterator[Finding]:
     """What leavers made outlasts the directory, so this does not depend on the settings."""
     operators = (one.record for one in view.operators.intact() if one.record.removed_at is None)
     if ended := sorted(one.id for one in operators if one.claim and one.claim.why_ended):
-        yield _weak(
-            f"the directory ended the access of {list_some(ended)}; if they have left, run "
-            "`strongroom operator rm NAME`, which lists what they made that still gives access"
+        yield weak(
+            Code.DIRECTORY_ENDED_ACCESS,
+            f"the directory ended the access of {list_some(ended)}",
+            step="if they have left, run `strongroom operator rm NAME`, which lists what they made "
+            "that still gives access",
         )
 
 
 def list_some(names: Sequence[str]) -> str:
     """Return the first names for a finding, and the number of the others."""
     return join_first(names, _MAX_NAMED)
-
-
-def _weak(why: str) -> Finding:
-    return {"level": "weak", "why": why}

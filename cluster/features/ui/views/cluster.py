@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
+from strongroom.cluster.client.finding_report import describe_problem, is_exposure, sort_findings
 from strongroom.cluster.client.summaries import list_api_addresses
 from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.features.ui.commands import Commands
@@ -16,14 +17,6 @@ _WITH_STATE: Final = frozenset({"secret", "service", "node", "rollout"})
 """Kinds whose list can show only what needs attention."""
 _FOR_ALL: Final = frozenset({"cluster", "secret", "config", "service", "rollout", "team"})
 _RESTRICTED: Final = frozenset({"node", "operator"})
-_ORDER: Final = ("cluster", "node", "service", "rollout")
-"""Kinds whose findings come first: one of them is often the cause of many others."""
-_EXPOSED: Final = re.compile(
-    r"secret (?P<rotate>\S+) must be rotated:|secret \S+ version [\d, ]+ must be retired:"
-    r"|secrets to rotate because "
-)
-"""The starts of the findings about exposed values; findings have no code."""
-_SEE: Final = re.compile(r"[;:] see `strongroom [^`]+`$")
 
 
 class ShownFinding(NamedTuple):
@@ -46,7 +39,7 @@ def attention(
     status = client.send(read_status())
     client.remember_managers(list_api_addresses(status))
     shown: dict[str, list[ShownFinding]] = {"exposed": [], "unhealthy": [], "weak": []}
-    for finding in sorted(status["findings"], key=_rank):
+    for finding in sort_findings(status["findings"]):
         shown[_section(finding)].append(_shown(finding, client, commands))
     return {
         **shown,
@@ -57,22 +50,19 @@ def attention(
 
 
 def _section(finding: Finding) -> str:
-    if _EXPOSED.match(finding.get("why") or ""):
+    if is_exposure(finding):
         return "exposed"
     return "unhealthy" if finding.get("level") == "unhealthy" else "weak"
-
-
-def _rank(finding: Finding) -> int:
-    kind = next((one["kind"] for one in finding.get("objects") or []), "")
-    return _ORDER.index(kind) if kind in _ORDER else len(_ORDER)
 
 
 def _shown(finding: Finding, client: PageClient, commands: Commands) -> ShownFinding:
     kinds = _FOR_ALL | _RESTRICTED if client.sees_all else _FOR_ALL
     objects = [one for one in finding.get("objects") or [] if one["kind"] in kinds]
-    why = (finding.get("why") or "").replace(" lacks tasks", " lacks nodes")
-    if any(one["name"] or why.endswith(f" {one['kind']} ls`") for one in objects):
-        why = _SEE.sub("", why)  # the linked page shows the same
+    see = finding.get("see")
+    if any(one["name"] or see == f"strongroom {one['kind']} ls" for one in objects):
+        see = None  # the linked page shows the same
+    problem = describe_problem(finding).replace(" lacks tasks", " lacks nodes")
+    why = "; ".join(filter(None, (problem, finding.get("step"), see and f"see `{see}`")))
     parts = [(why, "")]
     unnamed = [one for one in objects if not _link_name(parts, one)]
     links = [(_title(one), _path(one)) for one in unnamed]
@@ -82,7 +72,7 @@ def _shown(finding: Finding, client: PageClient, commands: Commands) -> ShownFin
         if (line := commands.offered(one["command"]))
     ]
     # The managers send fixes only to those who may run them.
-    rotate = exposed["rotate"] if fixes and (exposed := _EXPOSED.match(why)) else None
+    rotate = objects[0]["name"] if fixes and objects and is_exposure(finding) else None
     named = [(line, "") for line in commands.named_in(why)]
     return ShownFinding(parts, links, [*fixes, *named], rotate)
 
@@ -93,7 +83,7 @@ def _link_name(parts: list[tuple[str, str]], named: FindingObject) -> bool:
     The name must follow its kind or stand in a list, because it may be an ordinary word as well.
     """
     kind, name = re.escape(named["kind"]), re.escape(named["name"])
-    pattern = re.compile(rf"(?:\b{kind}s? |\(|, )({name})(?=[ ,:;)]|$)")
+    pattern = re.compile(rf"(?:\b(?i:{kind})s? |\(|, )({name})(?=[ ,:;)]|$)")
     for at, (text, path) in enumerate(parts):
         found = pattern.search(text) if name and not path else None
         if found is not None and text.count("`", 0, found.start()) % 2 == 0:

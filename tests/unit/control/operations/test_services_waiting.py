@@ -40,7 +40,10 @@ async def test_a_service_that_fits_nowhere_names_the_condition_that_fails(lab: C
     await lab.service("web", replicas=2, constraints=("node.labels.zone==a", "node.name!=n1"))
     assert waiting() == "the cluster has no node; add one with `strongroom-agent join`"
     await lab.join("n1")
-    assert waiting() == "no node satisfies node.labels.zone==a"
+    assert waiting() == (
+        "no node satisfies node.labels.zone==a; an admin labels one with `strongroom node update "
+        "NODE --label-add zone=a`"
+    )
     await lab.nodes.update(lab.context(), "n1", NodeChange(add_labels={"zone": "a"}))
     assert waiting() == "no node satisfies node.name!=n1"
     await lab.join("n2")

@@ -1,0 +1,56 @@
+"""How the command and the web page order and word the findings of `status`.
+
+Managers before 0.5.0 send only `why`, which is then shown whole.
+"""
+
+import shlex
+from collections.abc import Iterable
+from typing import Final
+
+from strongroom.cluster.protocol.api.status import Finding
+from strongroom.cluster.protocol.finding_codes import MAY_BEGIN_WITH_NAME, Code
+
+PROGRAM: Final = "strongroom "
+_ON_A_MACHINE: Final = frozenset({"doctor", "init", "join", "manager", "store", "ui", "unlock"})
+"""Commands for a manager's machine, where the operator's contexts are not."""
+_ORDER: Final = ("cluster", "node", "service", "rollout")
+"""Kinds whose findings come first: one of them is often the cause of many others."""
+_BEGIN_WITH_WORD: Final = frozenset(Code) - MAY_BEGIN_WITH_NAME
+
+
+def sort_findings(findings: Iterable[Finding]) -> list[Finding]:
+    """Return exposed secrets, then what is unhealthy, then what is weak; each code in one run."""
+    ranked = sorted(findings, key=_rank)
+    runs = [(finding.get("level"), finding.get("code") or at) for at, finding in enumerate(ranked)]
+    return [ranked[at] for at in sorted(range(len(runs)), key=lambda at: runs.index(runs[at]))]
+
+
+def _rank(finding: Finding) -> tuple[bool, bool, int]:
+    kind = next((one["kind"] for one in finding.get("objects") or []), "")
+    place = _ORDER.index(kind) if kind in _ORDER else len(_ORDER)
+    return not is_exposure(finding), finding.get("level") != "unhealthy", place
+
+
+def is_exposure(finding: Finding) -> bool:
+    """Return whether a finding is about secrets that an evicted node or a thief may have."""
+    return finding.get("code") == Code.SECRET_EXPOSED
+
+
+def describe_problem(finding: Finding) -> str:
+    """Return what is wrong, with a capital letter unless it may begin with a name."""
+    problem = finding.get("problem") or finding.get("why") or ""
+    return capitalise(problem) if finding.get("code") in _BEGIN_WITH_WORD else problem
+
+
+def capitalise(text: str) -> str:
+    """Return a text with a capital first letter."""
+    return text[:1].upper() + text[1:]
+
+
+def add_context(line: str, context: str | None) -> str:
+    """Return a command line with --context, if one was given and the command needs it."""
+    verb = line.removeprefix(PROGRAM).partition(" ")[0]
+    is_local = verb in _ON_A_MACHINE or " --admin-socket" in line
+    if context is None or not line.startswith(PROGRAM) or is_local:
+        return line
+    return f"{PROGRAM}--context {shlex.quote(context)} {line.removeprefix(PROGRAM)}"

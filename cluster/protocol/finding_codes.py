@@ -1,0 +1,98 @@
+"""The codes of the findings of `strongroom status`. A released code never changes."""
+
+from enum import StrEnum, auto
+from typing import Final
+
+
+class Code(StrEnum):
+    """What a finding is about. One that counts further objects has the code of the named ones."""
+
+    # Managers and their store.
+    STORE_UNWRITABLE = auto()
+    WRITES_SLOW = auto()
+    NO_MAJORITY = auto()
+    DATA_DAMAGED = auto()
+    WORK_SUSPENDED = auto()
+    MANAGER_DOWN = auto()
+    MANAGER_MOVED = auto()
+    MANAGER_BEING_REMOVED = auto()
+    TOO_FEW_MANAGERS = auto()
+    ENGINE_ALARM = auto()
+    ENGINE_NEARLY_FULL = auto()
+    ETCD_STALE_READS = auto()
+    ETCD_UNTESTED = auto()
+    ETCD_UPGRADE_UNFINISHED = auto()
+    UPGRADE_UNFINISHED = auto()
+    # Keys and backups.
+    UNLOCK_KEY_ON_DISK = auto()
+    UNLOCK_KEY_INVALID = auto()
+    AUTHORITY_BEING_REPLACED = auto()
+    ROOT_KEY_BEING_REPLACED = auto()
+    BACKUP_FAILED = auto()
+    BACKUP_OVERDUE = auto()
+    BACKUP_DUE = auto()
+    # After a restore.
+    LATER_INCARNATION = auto()
+    NODE_AHEAD_OF_STORE = auto()
+    NODE_AWAITS_ADMISSION = auto()
+    NODE_BLOCKED_BY_LOST_VERSIONS = auto()
+    LOST_VERSION_HELD = auto()
+    LOST_VERSION_DROPPED = auto()
+    LOST_VERSION_UNREVOKED = auto()
+    ROTATIONS_PAUSED = auto()
+    RIGHTS_AWAIT_ADMISSION = auto()
+    # Nodes.
+    NODE_DOWN = auto()
+    NODE_ACKNOWLEDGES_NOTHING = auto()
+    NODE_CLONED = auto()
+    NODE_MOUNTS_WEAK = auto()
+    NODE_CANNOT_START_CONTAINERS = auto()
+    # Secrets.
+    SECRET_EXPOSED = auto()
+    VERSION_EXPIRING = auto()
+    VERSION_EXPIRED = auto()
+    ROTATION_FAILED = auto()
+    ROTATION_QUEUED = auto()
+    ROTATION_OVERDUE = auto()
+    REVOCATION_OWED = auto()
+    OTHER_PASSWORDS_ACCEPTED = auto()
+    PRIMARY_REVOKED = auto()
+    PINNED_VERSION_REVOKED = auto()
+    LOCKOUT_EXPECTED = auto()
+    # Services.
+    SERVICE_FAILING = auto()
+    SERVICE_LACKS_TASKS = auto()
+    SERVICE_IDS_OUT_OF_RANGE = auto()
+    NOTIFICATION_FAILED = auto()
+    PROGRAM_OUTDATED = auto()
+    PROGRAM_WITHOUT_FILES = auto()
+    FILES_WITHOUT_TASK = auto()
+    TMPFS_TOO_SMALL = auto()
+    CONTAINER_HELD = auto()
+    ROLLOUT_PAUSED = auto()
+    # People and signed images.
+    OPERATOR_LEFTOVER = auto()
+    DIRECTORY_CHECK_FAILED = auto()
+    DIRECTORY_UNCLEAR = auto()
+    DIRECTORY_ENDED_ACCESS = auto()
+    GROUP_UNMATCHED = auto()
+    SIGNER_LEFT = auto()
+    SIGNING_POLICY_ADMITS_NOTHING = auto()
+    SIGNING_POLICY_UNCONFIRMED = auto()
+    SIGNING_POLICY_LOST = auto()
+
+
+MAY_BEGIN_WITH_NAME: Final = frozenset(
+    {
+        Code.ETCD_STALE_READS,
+        Code.ETCD_UNTESTED,
+        Code.ETCD_UPGRADE_UNFINISHED,
+        Code.UNLOCK_KEY_ON_DISK,
+        Code.LATER_INCARNATION,
+        Code.CONTAINER_HELD,
+        Code.PROGRAM_WITHOUT_FILES,
+        Code.DIRECTORY_CHECK_FAILED,
+        Code.DIRECTORY_UNCLEAR,
+    }
+)
+"""Findings whose first letter must not be made a capital: `m1` is not `M1`."""
