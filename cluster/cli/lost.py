@@ -3,6 +3,7 @@
 from argparse import Namespace
 from collections.abc import Sequence
 from contextlib import suppress
+from operator import itemgetter
 from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, set_api_handler
@@ -13,7 +14,6 @@ from strongroom.cluster.client.output import (
     print_json,
     print_result,
     print_rows,
-    print_table,
     say,
     warn,
 )
@@ -111,7 +111,8 @@ def _run(args: Namespace) -> None:
     elif args.new:
         _list_new(args, connection)
     elif args.credentials:
-        print_rows(args, connection.send(api.list_lost_credentials())["credentials"], _CREDENTIALS)
+        credentials = connection.send(api.list_lost_credentials())["credentials"]
+        print_rows(args, credentials, _CREDENTIALS, exact=True)
     elif args.revoke is not None:
         _revoke(args, connection)
     elif args.resume:
@@ -128,12 +129,12 @@ def _list(args: Namespace, connection: Connection) -> None:
     if (found.get("restored") or found.get("ahead")) and args.format != "json" and not args.quiet:
         if found.get("new"):
             say("")
-            print_rows(args, found["new"], _NEW)
+            print_rows(args, found["new"], _NEW, exact=True)
         # Only admins may use hooks, and the route belongs to the built-in ones.
         with suppress(PermissionDenied, NotFound):
             if credentials := connection.send(api.list_lost_credentials())["credentials"]:
                 say("")
-                print_rows(args, credentials, _CREDENTIALS)
+                print_rows(args, credentials, _CREDENTIALS, exact=True)
     if silent := found.get("not_reported"):
         warn(
             f"these nodes have not reported to this manager: {cell(silent)}; they too retain their "
@@ -162,7 +163,7 @@ def _list_new(args: Namespace, connection: Connection) -> None:
     found = connection.send(api.list_lost_versions())
     if "new" not in found:
         raise Conflict("this manager cannot show what nodes would newly get; upgrade it first")
-    print_rows(args, found["new"], _NEW)
+    print_rows(args, found["new"], _NEW, exact=True)
     _explain_new(found)
     if not found["waiting"]:
         warn("no node waits for admission")
@@ -197,7 +198,8 @@ def _print_lost(args: Namespace, rows: Sequence[api.LostSecret]) -> None:
             for one in row.get("held", [])
         ] or [(row["versions"], nodes, "")]
         lines += [[name, *map(cell, one), row["outcome"], cell(row["detail"])] for one in places]
-    print_table(_HEADINGS, lines)
+    by_heading = [dict(zip(_HEADINGS, line, strict=True)) for line in lines]
+    print_rows(args, by_heading, [(one, itemgetter(one)) for one in _HEADINGS], exact=True)
 
 
 def _is_held(row: api.LostSecret) -> bool:

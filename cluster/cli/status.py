@@ -6,7 +6,14 @@ from typing import TYPE_CHECKING
 
 from strongroom.cluster.cli.arguments import Parser, set_api_handler
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
-from strongroom.cluster.client.output import ExitCode, cell, print_json, print_table, say
+from strongroom.cluster.client.output import (
+    ExitCode,
+    cell,
+    is_for_people,
+    print_json,
+    print_table,
+    say,
+)
 from strongroom.cluster.client.summaries import list_api_addresses
 from strongroom.cluster.protocol.api import status as api
 from strongroom.cluster.protocol.api.managers import Unlocking
@@ -43,6 +50,10 @@ def _status(args: Namespace) -> int:
         print_json(status)
     elif args.quiet:
         say(cell(status.get("lock")))
+    elif is_for_people(args):
+        from strongroom.cluster.cli.status_terminal import print_status
+
+        print_status(status, getattr(args, "context", None))
     else:
         _print(status)
         for advice in status.get("advice", ()):
@@ -59,6 +70,10 @@ def _show_local_status(args: Namespace) -> int:
         print_json(status)
     elif args.quiet:
         say(cell(status.get("state")))
+    elif is_for_people(args):
+        from strongroom.cluster.cli.status_terminal import print_local_status
+
+        print_local_status(status, args.admin_socket)
     else:
         _print_local(status)
     return ExitCode.DONE

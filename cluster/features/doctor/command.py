@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from strongroom.cluster.cli.arguments import Parser, add_admin_socket, add_format
 from strongroom.cluster.client.context_files import read_settings
-from strongroom.cluster.client.output import ExitCode, cell, print_json, say
+from strongroom.cluster.client.output import ExitCode, cell, is_for_people, print_json, say
 from strongroom.cluster.protocol.api import admin as api
 from strongroom.cluster.protocol.api.status import Engine
 from strongroom.cluster.protocol.checks import Check, Strength, weakest
@@ -71,10 +71,21 @@ def _doctor(args: Namespace) -> int:
     ]
     if args.format == "json":
         print_json([asdict(check) for check in checks])
+    elif is_for_people(args):
+        _print_wrapped(checks)
     else:
         for check in checks:
             say(f"{check.strength:<9} {check.name:<24} {check.detail}")
     return ExitCode.FAILED if weakest(checks) is Strength.INSECURE else ExitCode.DONE
+
+
+def _print_wrapped(checks: list[Check]) -> None:
+    from strongroom.cluster.client.terminal import Span, Tone, write_wrapped
+
+    tones = {Strength.SECURE: Tone.GOOD, Strength.WEAK: Tone.WARN}
+    for check in checks:
+        strength = Span(f"{check.strength:<10}", tones.get(check.strength, Tone.BAD))
+        write_wrapped(Span(f"{check.name}:", Tone.STRONG), check.detail, first=strength)
 
 
 def _config(args: Namespace) -> "Config":

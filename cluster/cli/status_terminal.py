@@ -1,0 +1,224 @@
+"""`strongroom status` for a person: the verdict, the problems with their steps, the cluster."""
+
+import re
+import shlex
+from collections.abc import Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
+from strongroom.cluster.client.finding_report import (
+    add_context,
+    capitalise,
+    describe_problem,
+    is_exposure,
+    sort_findings,
+)
+from strongroom.cluster.client.output import cell
+from strongroom.cluster.client.readable import counted, exact_time
+from strongroom.cluster.client.terminal import Span, Tone, tone_of, write_line, write_wrapped
+from strongroom.cluster.client.terminal_table import print_fitted
+from strongroom.cluster.protocol.api.managers import Unlocking
+from strongroom.cluster.protocol.api.status import ClusterSummary, Exposure, Finding, Fix, Status
+from strongroom.cluster.protocol.fallback_addresses import MOVED_MAJORITY_ADVICE
+from strongroom.cluster.protocol.finding_codes import Code
+
+if TYPE_CHECKING:
+    from strongroom.cluster.protocol.api.admin import LocalStatus
+
+_COMMAND: Final = re.compile(r"`([^`]+)`")
+_TIME: Final = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+Z")
+
+
+class _Steps(NamedTuple):
+    """What to do about a problem."""
+
+    see: str = ""
+    fixes: Sequence[Fix] = ()
+    step: str = ""
+
+
+class _Problem(NamedTuple):
+    """One entry of the report."""
+
+    is_unhealthy: bool
+    text: str
+    steps: _Steps = _Steps()
+    names: Sequence[str] = ()
+    """All its objects, if `text` only counts them."""
+
+
+def print_status(status: Status, context: str | None) -> None:
+    """Print the status of the cluster. `context`: what the printed commands must name."""
+    findings, exposed = status["findings"], status.get("exposed")
+    if exposed is not None:
+        findings = [finding for finding in findings if not is_exposure(finding)]
+    problems = [*(_describe_exposure(exposed) if exposed else ()), *_describe_findings(findings)]
+    _print_verdict(status, problems)
+    _print_problems(problems, context)
+    if advice := status.get("advice"):
+        _print_heading("Advice", Tone.STRONG)
+        for text in advice:
+            write_wrapped(_as_sentence(capitalise(text), context), first="- ")
+    _print_cluster(status)
+
+
+def print_local_status(status: "LocalStatus", socket: str) -> None:
+    """Print the status of the cluster as one manager sees it, or why that does not serve."""
+    name, state = cell(status.get("name")), cell(status.get("state"))
+    if (cluster := status.get("cluster")) is not None:
+        problems = _describe_findings(cluster["findings"])
+        if status.get("ready") is False:
+            reason = status.get("reason") or state
+            problems.insert(0, _Problem(True, f"Manager {name} is not ready: {reason}"))
+        _print_verdict(cluster, problems)
+        _print_problems(problems, None)
+        _print_cluster(cluster)
+        return
+    write_wrapped(f"Manager {name} is", Span(f"{state}.", tone_of(state) or Tone.WARN))
+    for term, text in (
+        ("Reason", None if state in {"locked", "empty"} else status.get("reason")),
+        ("Step", status.get("step")),
+        ("No key yet", status.get("not_unlocked_because")),
+    ):
+        if text:
+            write_wrapped(text, first=f"  {term}: ")
+    _print_steps(_list_start_steps(state, socket), None)
+    if state != "empty":
+        _print_unlocking([(name, status.get("unlocking"))])
+
+
+def _list_start_steps(state: str, socket: str) -> _Steps:
+    flag = "" if socket == DEFAULT_ADMIN_SOCKET else f" --admin-socket {shlex.quote(socket)}"
+    if state == "locked":
+        return _Steps(fixes=[{"when": "Unlock it", "command": f"strongroom unlock{flag}"}])
+    if state == "starting":
+        quorum = "if it waits for a quorum, unlock the other managers"
+        return _Steps(step=f"{quorum}; {MOVED_MAJORITY_ADVICE}")
+    if state == "empty":
+        create = "to create a cluster, see `strongroom init --help`"
+        return _Steps(step=f"{create}; to add it to one, `strongroom join --help`")
+    return _Steps()
+
+
+def _describe_findings(findings: Iterable[Finding]) -> list[_Problem]:
+    return [
+        _Problem(
+            finding.get("level") == "unhealthy",
+            describe_problem(finding),
+            _Steps(finding.get("see") or "", finding.get("fixes") or (), finding.get("step") or ""),
+        )
+        for finding in sort_findings(findings)
+    ]
+
+
+def _describe_exposure(exposed: Exposure) -> Iterator[_Problem]:
+    for group in exposed["groups"]:
+        names, reason, fixes = group["secrets"], group["reason"], group["fixes"]
+        if len(names) == 1:
+            yield _Problem(True, f"Secret {names[0]} {reason}", _Steps(fixes=fixes))
+        else:
+            steps = _Steps(fixes=fixes, step="do the same for each of the others")
+            yield _Problem(True, f"Each of these {len(names):,} secrets {reason}", steps, names)
+    if more := exposed["more"]:
+        yield _Problem(True, f"More exposed secrets: {more:,}", _Steps("strongroom secret ls"))
+    if hidden := exposed["hidden"]:
+        steps = _Steps(step="an admin sees which")
+        yield _Problem(True, f"Exposed secrets of others: {hidden:,}", steps)
+
+
+def _print_verdict(status: ClusterSummary, problems: Sequence[_Problem]) -> None:
+    unhealthy = sum(problem.is_unhealthy for problem in problems)
+    verdict = counted(unhealthy, "problem") if unhealthy else "No problem"
+    if weak := len(problems) - unhealthy:
+        verdict += f", {counted(weak, 'weak point')}"
+    managers = status["managers"]
+    ready = sum(manager.get("state") == "ready" for manager in managers)
+    members = f"{ready} of {counted(len(managers), 'manager')}"
+    is_cut_off = any(finding.get("code") == Code.NO_MAJORITY for finding in status["findings"])
+    nodes = None if is_cut_off else status.get("nodes")  # their recorded states may be outdated
+    if nodes and (total := sum(nodes.values())):
+        members += f" and {nodes.get('ready', 0):,} of {counted(total, 'node')} are ready."
+    else:
+        members += " is ready" if ready == 1 else " are ready"
+        members += "." if nodes is None else ", and there is no node."
+    write_wrapped(Span(f"{verdict}.", Tone.BAD if unhealthy else Tone.GOOD), members)
+
+
+def _print_problems(problems: Sequence[_Problem], context: str | None) -> None:
+    """Print the problems; neighbours with the same steps share them."""
+    for is_unhealthy, heading, tone in ((True, "Unhealthy", Tone.BAD), (False, "Weak", Tone.WARN)):
+        section = [problem for problem in problems if problem.is_unhealthy is is_unhealthy]
+        if section:
+            _print_heading(heading, tone)
+        for problem, following in zip(section, [*section[1:], None], strict=False):
+            text = Span(_as_sentence(problem.text, context), Tone.STRONG)
+            write_wrapped(text, first=Span("- ", tone))
+            if problem.names:
+                write_wrapped(", ".join(problem.names), first="  ")
+            if following is None or following.steps != problem.steps:
+                _print_steps(problem.steps, context)
+
+
+def _print_steps(steps: _Steps, context: str | None) -> None:
+    if steps.see:
+        write_line("  See: ", add_context(steps.see, context))
+    for fix in steps.fixes:
+        write_wrapped(f"{fix['when']}:", first="  ")
+        write_line("    ", add_context(fix["command"], context))
+    if steps.step:
+        write_wrapped(_as_sentence(capitalise(steps.step), context), first="  ")
+
+
+def _as_sentence(text: str, context: str | None) -> str:
+    text = _COMMAND.sub(lambda found: f"`{add_context(found[1], context)}`", text)
+    return _TIME.sub(lambda found: f"{exact_time(found[0])} UTC", text) + "."
+
+
+def _print_heading(heading: str, tone: Tone) -> None:
+    write_line()
+    write_line(Span(heading, tone))
+
+
+def _print_cluster(status: ClusterSummary) -> None:
+    managers = status["managers"]
+    write_line()
+    print_fitted(
+        ("MANAGER", "STATE", "LEADER", "API ADDRESS", "JOIN ADDRESS"),
+        [
+            [
+                manager.get("name"),
+                manager.get("state"),
+                manager.get("leader"),
+                manager.get("api_address"),
+                manager.get("join_address"),
+            ]
+            for manager in managers
+        ],
+        exact=True,
+    )
+    _print_unlocking([(manager.get("name"), manager.get("unlocking")) for manager in managers])
+    engine = status.get("engine")
+    counts = (status.get("secrets"), "secret"), (status.get("services"), "service")
+    stored = [counted(number, noun) for number, noun in counts if number is not None]
+    stored += [f"{engine.get('kind')} {engine.get('version')}"] if engine else []
+    write_line()
+    for term, text in (
+        ("store", ", ".join([*stored, f"key epoch {cell(status.get('key_epoch'))}"])),
+        ("cluster", f"{cell(status.get('cluster_id'))} ({cell(status.get('trust_domain'))})"),
+        ("incarnation", status.get("incarnation")),
+        ("before it", status.get("previous_incarnation")),
+    ):
+        if text:
+            write_wrapped(text, first=Span(f"{term:<13}", Tone.FAINT))
+
+
+def _print_unlocking(managers: Sequence[tuple[str | None, Unlocking | None]]) -> None:
+    rows = [
+        [name, one.get("by"), one.get("stolen_disk"), one.get("stolen_machine"), one.get("root")]
+        for name, one in managers
+        if one is not None  # a manager of 0.1.0 does not send it
+    ]
+    if rows:
+        write_line()
+        headings = "MANAGER", "UNLOCKED BY", "STOLEN DISK", "STOLEN MACHINE", "ROOT"
+        print_fitted(headings, rows, exact=True)
