@@ -209,11 +209,14 @@ def _inspect(args: Namespace) -> int:
 
 
 def _remove(args: Namespace) -> int:
+    from strongroom.cluster.client.retained_files import warn_of_retained_files
+
     connection = connect(args)
 
     def remove(name: str) -> None:
         response = connection.send(api.remove_service(name, keep_name=not args.give_up_name))
         print_result(args, response, f"service {name} removed", name=response.get("name"))
+        warn_of_retained_files(connection, name)
 
     return for_each(args.names, remove)
 

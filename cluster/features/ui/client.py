@@ -10,6 +10,7 @@ from datetime import datetime, timedelta
 from typing import Any, Final, TypeVar
 
 from strongroom.cluster.client.connection import connect
+from strongroom.cluster.client.retained_files import SEEING_ALL
 from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.errors import InvariantViolation, NotFound, PermissionDenied
 
@@ -18,8 +19,6 @@ AT_ONCE: Final = 8
 
 REFUSED_FOR: Final = timedelta(minutes=5)
 """How long an optional request is not repeated after a refusal, which the audit log records."""
-SEEING_ALL: Final = frozenset({"admin", "auditor"})
-"""The roles that see nodes, operators and the audit log."""
 
 T = TypeVar("T")
 R = TypeVar("R")

@@ -1,5 +1,6 @@
-"""Finds the files that nodes retain after a restore, until an operator decides about them."""
+"""Fetches for a page the files that nodes retain after a restore."""
 
+from strongroom.cluster.client.retained_files import find_holders
 from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.protocol.api.lost import list_lost_versions
 
@@ -7,16 +8,6 @@ from strongroom.cluster.protocol.api.lost import list_lost_versions
 def fetch_holders(
     client: PageClient, *, secret: str = "", service: str = "", node: str = ""
 ) -> dict[str, set[str]]:
-    """Return the nodes with matching files, by secret; nothing if the role may not see them.
-
-    `secret`: a name or an id.
-    """
+    """Return the result of `find_holders`; nothing if the role may not see it."""
     listed = client.send_optional(list_lost_versions()) if client.sees_all else None
-    holders: dict[str, set[str]] = {}
-    for row in listed["lost"] if listed else []:
-        if secret not in {"", row["secret"], row.get("secret_id")}:
-            continue
-        for held in row.get("held", []):
-            if node in {"", held["node"]} and service in {"", *held.get("services", [])}:
-                holders.setdefault(row["secret"], set()).add(held["node"])
-    return holders
+    return find_holders(listed, secret=secret, service=service, node=node) if listed else {}

@@ -22,8 +22,9 @@ from starlette.staticfiles import StaticFiles
 
 from strongroom.cluster.client.failures import explanation
 from strongroom.cluster.client.output import cell
+from strongroom.cluster.client.retained_files import SEEING_ALL
 from strongroom.cluster.features.ui import filters, picture
-from strongroom.cluster.features.ui.client import SEEING_ALL, PageClient
+from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.features.ui.commands import Commands
 from strongroom.cluster.features.ui.forms.offers import Offers
 from strongroom.cluster.features.ui.views import (

@@ -376,7 +376,25 @@ def test_service_is_removed_with_its_name_or_without(
     manager.on("DELETE /v1/services/web", (200, {"name": "web"}))
     for flags in ((), ("--give-up-name",)):
         assert run("service", "rm", "web", *flags).out == "service web removed\n"
-    assert [asked.path.partition("?")[2] for asked in manager.asked] == ["", "keep_name=false"]
+    removals = [asked.path for asked in manager.asked if asked.method == "DELETE"]
+    assert [path.partition("?")[2] for path in removals] == ["", "keep_name=false"]
+
+
+def test_removal_names_the_files_that_a_restore_left_on_nodes(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    lost = [
+        {"secret": secret, "held": [{"node": "n1", "services": [service]}]}
+        for secret, service in (("db", "web"), ("key", "other"))
+    ]
+    manager.on("GET /v1/lost-versions", (200, {"lost": lost}))
+    for name in ("web", "api"):
+        manager.on(f"DELETE /v1/services/{name}", (200, {"name": name}))
+    done = run("service", "rm", "web", "api")
+    assert (done.code, done.out) == (0, "service web removed\nservice api removed\n")
+    (warning,) = done.err.splitlines()
+    assert "files of service web stay on n1" in warning
+    assert "restored store: db;" in warning
 
 
 def test_ps_says_why_a_task_has_no_node(run: Run, manager: Canned, context: Context) -> None:

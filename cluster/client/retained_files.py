@@ -1,0 +1,43 @@
+"""Finds the files that nodes retain after a restore, until an operator decides about them."""
+
+from contextlib import suppress
+from typing import Final
+
+from strongroom.cluster.client.connection import Connection
+from strongroom.cluster.client.output import warn
+from strongroom.cluster.protocol.api.lost import LostList, list_lost_versions
+from strongroom.cluster.protocol.errors import ClusterError
+from strongroom.cluster.protocol.name_lists import join_first
+
+SEEING_ALL: Final = frozenset({"admin", "auditor"})
+"""The roles that see nodes, operators and the audit log."""
+_NAMED: Final = 10
+
+
+def find_holders(
+    listed: LostList, *, secret: str = "", service: str = "", node: str = ""
+) -> dict[str, set[str]]:
+    """Return the nodes with matching files, by secret. `secret`: a name or an id."""
+    holders: dict[str, set[str]] = {}
+    for row in listed["lost"]:
+        if secret not in {"", row["secret"], row.get("secret_id")}:
+            continue
+        for held in row.get("held", []):
+            if node in {"", held["node"]} and service in {"", *held.get("services", [])}:
+                holders.setdefault(row["secret"], set()).add(held["node"])
+    return holders
+
+
+def warn_of_retained_files(connection: Connection, service: str) -> None:
+    """Name the files of a removed service that stay on its nodes, if the role may see them."""
+    if connection.context.role not in SEEING_ALL:
+        return
+    with suppress(ClusterError):  # the service is removed in any case
+        holders = find_holders(connection.send(list_lost_versions()), service=service)
+        if holders:
+            nodes = join_first(sorted(set().union(*holders.values())), _NAMED)
+            warn(
+                f"files of service {service} stay on {nodes}, because they differ from the "
+                f"restored store: {join_first(sorted(holders), _NAMED)}; to discard them, see "
+                "`strongroom backup lost`"
+            )
