@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from strongroom.cluster.features.ui.listing import ROWS
 from tests.support.chromium import chromium_tab
 from tests.support.command_line import CommandLine
 from tests.support.running import RunningCluster, running_cluster, wait_until
@@ -82,6 +83,20 @@ def test_a_typed_secret_reaches_a_new_service(cluster: RunningCluster, person: P
     assert cluster.ok("GET", "/v1/services/shop")["spec"]["constraints"] == ["node.name==n1"]
 
 
+def test_the_search_finds_a_secret_beyond_the_list(cluster: RunningCluster, person: Person) -> None:
+    for name in (*(f"many-{number:02}" for number in range(ROWS)), "wanted"):
+        cluster.create_secret(name, b"x")
+    person.open("/edit/new-service")
+    assert "wanted" not in person.text(".many")
+    person.choose(secret="many-07")
+    person.tab.paste("#find", "ANT")
+    person.sees("wanted", ".many")
+    assert person.text(".many").split() == ["many-07", "wanted"]
+    person.choose(secret="wanted")
+    person.sees("--secret many-07 --secret wanted", "#same")
+    assert_usable(person)
+
+
 def test_an_upload_is_attached_detached_and_restored(
     cluster: RunningCluster, person: Person, tmp_path: Path
 ) -> None:
@@ -133,6 +148,8 @@ def test_a_rotation_is_watched_and_rolled_back(cluster: RunningCluster, person: 
     person.open("/secrets/made")
     person.follow("Rotate")
     person.choose(source="generated")
+    assert not person.tab.evaluate("document.forms[0].checkValidity()"), "no kind is chosen"
+    person.choose(kind="password")
     assert_usable(person)
     agent.pause()
     try:

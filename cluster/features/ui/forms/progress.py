@@ -55,7 +55,10 @@ def progress_of(client: PageClient, outcome: Outcome) -> dict[str, object]:
         may_retain = outcome.service and (shown["lost_on"] or not client.sees_all)
         reached = "the new settings are on" if may_retain else outcome.reached
         lines.insert(0, describe_rollout(rollout, reached))
-        if outcome.service and (waiting := client.send(list_tasks(outcome.service)).get("waiting")):
+        waiting = rollout.get("waiting")
+        if outcome.service and not waiting:  # it has finished, or the managers are older
+            waiting = client.send(list_tasks(outcome.service)).get("waiting")
+        if waiting:
             lines.append(Line("warn", waiting))
         targets = sorted(rollout["targets"], key=lambda one: (not one["error"], bool(one["at"])))
         shown |= {"rollout": rollout, "targets": targets[:ROWS]}

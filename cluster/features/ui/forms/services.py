@@ -6,8 +6,9 @@ keeps what a colleague changed meanwhile.
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, cast
 
+from strongroom.cluster.cli.service_settings import list_settings, restored_spec
 from strongroom.cluster.client.service_changes import references_of, update_request
 from strongroom.cluster.features.ui import lost_files
 from strongroom.cluster.features.ui.client import PageClient
@@ -21,8 +22,9 @@ from strongroom.cluster.features.ui.forms.form import (
     require_offer,
 )
 from strongroom.cluster.features.ui.forms.offers import Offers
+from strongroom.cluster.features.ui.listing import Searchable
 from strongroom.cluster.protocol.api import services as api
-from strongroom.cluster.protocol.api.secrets import list_secrets
+from strongroom.cluster.protocol.api.secrets import Secret, list_secrets
 from strongroom.cluster.protocol.api.service_specs import Reference, ReferenceDraft, ServiceDraft
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
@@ -35,22 +37,21 @@ from strongroom.cluster.protocol.ids import check_name, check_service_name, chec
 
 CHOICES: Final = 500
 """The most names that a field suggests; others can be typed."""
-CHECKBOXES: Final = 40
+_SECRETS: Final = Searchable[Secret]("name", {})
 
 
-def _usable_secrets(client: PageClient, offers: Offers, most: int) -> tuple[list[str], bool]:
-    """Return the first names, and whether there are more."""
-    page = client.send(list_secrets(limit=most))
-    names = [one["name"] for one in page["secrets"] if offers.may("use", one["labels"])]
-    return names, page.get("next") is not None
+def _list_usable(offers: Offers, secrets: Sequence[Secret]) -> list[str]:
+    return [secret["name"] for secret in secrets if offers.may("use", secret["labels"])]
 
 
 def _new_view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
     require_offer(offers.may_create())
-    names, has_more = _usable_secrets(client, offers, CHECKBOXES)
+    listing = _SECRETS.search(client, "secret", {"name": entries.text("find")}, list_secrets)
+    names = _list_usable(offers, listing.rows)
     return {
         "secrets": list(dict.fromkeys((*entries.lines("secret"), *names))),
-        "has_more": has_more,
+        "found": listing.found,
+        "has_more": listing.found > len(listing.rows),
         "defaults": {"labels": offers.suggested_label(), "replicas": "1"},
     }
 
@@ -135,7 +136,7 @@ def _attach_view(client: PageClient, offers: Offers, entries: Entries) -> dict[s
     with suppress(InvalidName, ServiceNotFound, PermissionDenied):  # `_attach` reports these
         service = client.send(api.inspect_service(check_service_name(entries.text("service"))))
     return {
-        "secrets": _usable_secrets(client, offers, CHOICES)[0],
+        "secrets": _list_usable(offers, client.send(list_secrets(limit=CHOICES))["secrets"]),
         "services": [one["name"] for one in listed if offers.may("control", one["spec"]["labels"])],
         "occupant": _occupant(service, entries) if service else None,
         "seen": _state(service) if service else "",
@@ -211,6 +212,16 @@ def _detach(submission: Submission) -> Outcome:
     )
 
 
+def _roll_back_view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
+    shown = _service_view(client, offers, entries)
+    service = cast("api.Service", shown["service"])
+    previous = service.get("previous_spec")
+    return {
+        **shown,
+        "restored": previous and restored_spec(list_settings(service["spec"]), previous),
+    }
+
+
 def _roll_back_words(entries: Entries) -> list[str]:
     return ["service", "rollback", entries.text("service")]
 
@@ -246,6 +257,6 @@ FORMS: Final = (
     Form("new-service", "/services", _new_view, _new_words, _create),
     Form("attach", "/services", _attach_view, _attach_words, _attach),
     Form("detach", "/services", _service_view, _detach_words, _detach),
-    Form("roll-back-service", "/services", _service_view, _roll_back_words, _roll_back),
+    Form("roll-back-service", "/services", _roll_back_view, _roll_back_words, _roll_back),
     Form("remove-service", "/services", _remove_view, _remove_words, _remove),
 )

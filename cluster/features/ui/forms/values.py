@@ -30,8 +30,8 @@ def is_generated(entries: Entries) -> bool:
 
 
 def kind_of(entries: Entries) -> str:
-    """Return the kind of value to generate."""
-    return entries.text("kind") or "password"
+    """Return the kind of value to generate. Raises FieldError."""
+    return entries.required("kind", "choose the kind of value")
 
 
 def length_of(entries: Entries) -> int | None:
@@ -46,7 +46,7 @@ def value_words(entries: Entries) -> list[str]:
     """Return the words of a command that say where the value comes from."""
     if not is_generated(entries):
         return ["FILE"]
-    kind = kind_of(entries)
+    kind = entries.text("kind") or "KIND"
     length = entries.flags("--length", "length") if kind in _WITH_LENGTH else []
     return ["--generate", *([] if kind == SCHEDULE else [kind]), *length]
 

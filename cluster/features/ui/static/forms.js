@@ -1,5 +1,6 @@
 // Comforts for a form, which also works without them: the command follows the entries, a file that
-// is too large is refused before it is sent, and leaving the page empties the value.
+// is too large is refused before it is sent, secrets can be searched, and leaving the page empties
+// the value.
 "use strict";
 
 {
@@ -7,6 +8,7 @@
   const UNSENT = ["value", "file", "token", "request_id", "seen"];
   const form = document.querySelector(".editing form");
   const command = document.querySelector("#same code");
+  const find = form.querySelector("#find");
   let newest = 0;
 
   const showCommand = async () => {
@@ -22,7 +24,8 @@
   };
 
   const checkValue = () => {
-    const { source, value, file } = form.elements;
+    const { source, value, file, kind } = form.elements;
+    if (kind) kind.required = source.value === "generated" || !value;
     if (!value) return;
     const size = file.files[0]?.size ?? 0;
     const fits = source.value !== "file" || size <= VALUE_LIMIT;
@@ -32,6 +35,25 @@
     file.setCustomValidity(fits ? "" : "A value has at most 511,999 bytes.");
   };
 
+  // The managers search; what is ticked stays in the list.
+  const showFound = async () => {
+    const text = find.value;
+    const response = await fetch(`${form.getAttribute("action")}?${new URLSearchParams({ find: text })}`);
+    const page = new DOMParser().parseFromString(await response.text(), "text/html");
+    if (!response.ok || text !== find.value) return;
+    const list = form.querySelector(".many");
+    const ticked = [...list.querySelectorAll("label:has(:checked)")];
+    const names = new Set(ticked.map((label) => label.control.value));
+    const found = [...page.querySelectorAll(".many label")].filter((one) => !names.has(one.control.value));
+    list.replaceChildren(...ticked, ...found);
+    form.querySelector("#found").textContent = page.querySelector("#found").textContent;
+  };
+
+  if (find) {
+    find.hidden = false;
+    find.addEventListener("input", () => showFound().catch(() => {}));
+    find.addEventListener("keydown", (event) => event.key === "Enter" && event.preventDefault());
+  }
   form.addEventListener("input", (event) => {
     checkValue();
     if (!UNSENT.includes(event.target.name)) showCommand().catch(() => {});

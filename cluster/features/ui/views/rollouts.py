@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Final
 
+from strongroom.cluster.client.rollout_report import is_rollback
 from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.features.ui.commands import Commands
 from strongroom.cluster.features.ui.listing import ROWS, Searchable, first_row
@@ -19,16 +20,22 @@ def index(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> 
     """Return a page of the rollouts that match: by default paused, running, then the newest."""
     listed = client.send(list_rollouts())["rollouts"]
     listed.sort(key=lambda one: bool(one.get("finished_at")))
-    return {"listing": _ROLLOUTS.select(listed, query)}
+    return {"listing": _ROLLOUTS.select(listed, query), "is_rollback": is_rollback}
 
 
 def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
     """Return one rollout with a page of its tasks, those that failed or wait first."""
     progress = client.send(inspect_rollout(query["id"]))
-    targets = sorted(progress["targets"], key=lambda one: not one.get("error"))
+    down = frozenset(progress.get("nodes_down") or ())
+    targets = sorted(
+        progress["targets"], key=lambda one: not (one.get("error") or one.get("node") in down)
+    )
     first = first_row(query)
     return {
         "rollout": progress,
+        "waiting": progress.get("waiting") or "",
+        "nodes_down": down,
+        "is_rollback": is_rollback,
         "targets": targets[first : first + ROWS],
         "found": len(targets),
         "first": first,

@@ -85,6 +85,32 @@ def test_rollout_has_the_commands_of_its_state(
     assert text.index("disk full") < text.index("/nodes/n1")
 
 
+def test_a_waiting_rollout_says_why_and_has_no_full_bar(page: Browser, manager: Canned) -> None:
+    def get(**fields: object) -> str:
+        shown = {**ROLLOUT, "what": "service", "state": "running", "reason": "", **fields}
+        manager.on("GET /v1/rollouts/r", (200, shown))
+        return page.get("/rollouts/r").text
+
+    targets = [{**TARGET, "state": "released", "node": node} for node in ("n1", "n2")]
+    text = get(targets=targets, waiting="node n2 is down", nodes_down=["n2"])
+    assert "It waits: node n2 is down" in text
+    assert re.findall(r'/nodes/(\w+)".*?"badge \w+">(.*?)<', text) == [
+        ("n2", "node down"),
+        ("n1", "released"),
+    ]
+    assert "rollout pause" not in text, "without a policy, the managers refuse it"
+    text = get(targets=[{**TARGET, "state": "done"}], total=1, waiting="1 of 2 replicas wait")
+    assert "<progress" not in text
+    assert ">running<" not in text
+
+
+def test_a_rollback_is_listed_as_one(page: Browser, manager: Canned) -> None:
+    rollouts = [{**ROLLOUT, "before": 1}, {**ROLLOUT, "version": 1, "before": 2}]
+    manager.on("GET /v1/rollouts", (200, {"rollouts": rollouts}))
+    listed = re.findall("db, (.*?)<", page.get("/rollouts").text)
+    assert listed == ["version 2", "back to version 1"]
+
+
 @pytest.mark.parametrize(
     ("keys", "shown"),
     [

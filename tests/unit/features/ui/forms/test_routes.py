@@ -173,7 +173,13 @@ def test_the_shown_command_sends_the_same_request(
         ("new-secret", {"name": "db", "source": "file", "value": VALUE}, "file", "not empty"),
         ("new-secret", {"name": "db", "value": VALUE * 64_000}, "value", "511,999"),
         ("new-secret", {"name": "db", "file": bytes(2 * BODY_LIMIT)}, "file", "511,999"),
-        ("rotate?secret=db", {"source": "generated", "length": "\u00b2"}, "length", "whole number"),
+        ("rotate?secret=db", {"source": "generated", "kind": ""}, "kind", "choose the kind"),
+        (
+            "rotate?secret=db",
+            {"source": "generated", "kind": "hex", "length": "\u00b2"},
+            "length",
+            "whole number",
+        ),
         ("roll-back?secret=db", {}, "version", "choose a version"),
         ("new-service", {"name": "Web"}, "name", "lower-case"),
         ("new-service", {"name": "web", "replicas": "-1"}, "replicas", "whole number"),
@@ -450,3 +456,18 @@ def test_versions_in_an_eviction_do_not_look_like_a_count(page, manager) -> None
     node = {"id": "i1", "name": "n1", "receipts": [], "eviction": eviction, "held": 0}
     manager.on("GET /v1/nodes/n1/exposure", (200, node))
     assert ">v3, v4<" in page.get("/edit/evict?node=n1").text
+
+
+def test_a_file_that_a_node_retains_is_not_called_missing(page: Browser, manager: Canned) -> None:
+    file = {"source": "db", "target": "pw", "version_desired": 1, "version_mounted": None}
+    task = {"node_state": "ready", "desired_state": "running", "references": [file]}
+    tasks = [{**task, "node": node} for node in ("n1", "n2")]
+    counts = {"tasks_desired": 2, "tasks_running": 2}
+    lost = {"secret": "db", "held": [{"node": "n1", "services": ["web"]}]}
+    manager.on("GET /v1/services/web", (200, service() | counts))
+    manager.on("GET /v1/services/web/tasks", (200, {"tasks": tasks}))
+    manager.on("GET /v1/lost-versions", (200, {"lost": [lost]}))
+    assert re.findall("pw <span.*?>(.*?)<", page.get("/services/web").text) == [
+        "retained",
+        "missing",
+    ]
