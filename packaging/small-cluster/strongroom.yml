@@ -85,6 +85,8 @@ services:
     networks: [control]
     depends_on: [m1]
     deploy: {replicas: "${STRONGROOM_AGENTS:-1}"}
+    # When Docker stops, the agent serves the other containers for 6 s. If it is killed, its socket delays the next start.
+    stop_grace_period: 10s
     user: "0:0"
     pid: host
     cap_add: [SYS_ADMIN, CHOWN, FOWNER, DAC_OVERRIDE, KILL, SYS_PTRACE, IPC_LOCK]

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from strongroom.agent.config import AgentConfig
-from strongroom.agent.features.volume_plugin import held
+from strongroom.agent.features.volume_plugin import held, plugin
 from strongroom.agent.features.volume_plugin.admission import Admission
 from strongroom.cluster.system import Clock
 from tests.support.clock import ManualClock
@@ -217,3 +217,24 @@ async def test_container_is_held_until_the_file_of_its_subpath_arrives(
         assert container.starts == 0
         await assign(manager, {"id-red": service("red", ("a", 1), ("c", 1), uid=61001)})
         await until(lambda: container.status == "running")
+
+
+async def test_agent_that_stops_with_its_engine_still_answers_an_unmount(
+    config, manager, engine, monkeypatch
+) -> None:
+    monkeypatch.setattr(plugin, "ENGINE_STOP_S", 600.0)
+
+    async def unmount_late():
+        await asyncio.sleep(1.0)  # an agent that does not wait has gone by then
+        response = await call(config.docker_plugin, "VolumeDriver.Unmount", Name="shop_red")
+        engine.responds.set()  # the agent of an engine that responds stops at once
+        return response
+
+    async with running(config):
+        await create(config)
+        await assign(manager, RED)
+        assert await refusal(config) == ""
+        engine.responds.clear()
+        unmounting = asyncio.create_task(unmount_late())
+    assert await unmounting == {"Err": ""}
+    assert not config.docker_plugin.exists()
