@@ -38,7 +38,7 @@ async def test_a_rotation_that_has_failed_is_repeated(
     await failing.carry_out(step_s=600)
     failing.party.refuses.clear()
     if not has_schedule:
-        await failing.scheduled.remove_schedule(failing.control.context(), "db")
+        await failing.scheduled.remove_schedule(failing.control.context(), "db", hook=True)
     (command,) = last_commands(failing)
     assert command.startswith("strongroom secret rotate db --generate")
     kind = command.partition("--generate")[2].split()[:1]
