@@ -1,5 +1,6 @@
 """Failover, resending under one id, revisions, impostors, and renewal on use."""
 
+import contextlib
 import socket
 import ssl
 import stat
@@ -12,12 +13,14 @@ from strongroom.cluster.client.context_files import Context, ContextFiles
 from strongroom.cluster.client.failures import explain
 from strongroom.cluster.pki.tls import server_context
 from strongroom.cluster.protocol.api.secrets import create_secret
+from strongroom.cluster.protocol.api.status import read_status
 from strongroom.cluster.protocol.errors import OutcomeUnknown, Unavailable
 from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.system import Clock, Entropy
 from tests.support.authority import ClusterAuthority
+from tests.support.screen import on_screen
 from tests.unit.cli.canned import Asked, Canned, tls_manager
 from tests.unit.cli.conftest import Run, context_for, reply_to
 
@@ -93,6 +96,16 @@ def test_nobody_answering_exits_5(
     assert (done.code, done.out) == (5, "")
     assert done.err.startswith(f"strongroom: error: no manager answers ({dead_endpoint}: ")
     assert "a manager is locked after every start until you run `strongroom unlock`" in done.err
+
+
+def test_a_terminal_shows_the_wait_for_a_manager(
+    files: ContextFiles, authority: ClusterAuthority, dead_endpoint: str
+) -> None:
+    context = context_for(authority, (dead_endpoint,))
+    files.save(context)
+    with on_screen() as screen, contextlib.redirect_stderr(screen), pytest.raises(Unavailable):
+        Connection(files, context, Clock(), Entropy()).send(read_status())
+    assert screen.getvalue().endswith("waiting for a manager to respond\r\x1b[J")
 
 
 @pytest.mark.parametrize(
