@@ -131,7 +131,7 @@ def print_inspected(args: Namespace, operation: object, content: Mapping[str, ob
         if operation in VIEWS:
             VIEWS[operation](content)
             return
-    print_object(args, content, name=content.get("name"))
+    print_object(args, content, name=content.get("name"), newer={"imported"})
 
 
 def change_labels(

@@ -114,7 +114,8 @@ def _inspect(args: Namespace) -> None:
 
         show_rollout(progress)
     else:
-        print_object(args, progress, name=progress.get("id"))
+        newer = {"nodes_down", "rollback_version", "taking_up", "waiting"}
+        print_object(args, progress, name=progress.get("id"), newer=newer)
 
 
 def _wait(args: Namespace) -> int:

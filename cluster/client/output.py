@@ -12,7 +12,7 @@ import io
 import os
 import sys
 from argparse import Namespace
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from enum import IntEnum
 from typing import Final, TextIO, TypeAlias, TypeVar
@@ -190,8 +190,13 @@ def print_rows(
         )
 
 
-def print_object(args: Namespace, content: Mapping[str, object], *, name: object) -> None:
-    """Print one object: as JSON, `name` with `-q`, or each field on a line and lists as tables."""
+def print_object(
+    args: Namespace, content: Mapping[str, object], *, name: object, newer: Container[str] = ()
+) -> None:
+    """Print one object: as JSON, `name` with `-q`, or each field on a line and lists as tables.
+
+    `newer`: fields and columns that the released layout lacks. A pipe does not get them.
+    """
     if args.quiet:
         say(cell(name))
     elif args.format == "json":
@@ -201,7 +206,7 @@ def print_object(args: Namespace, content: Mapping[str, object], *, name: object
 
         print_fields(content)
     else:
-        _print_fields(content)
+        _print_fields({key: content[key] for key in content if key not in newer}, newer=newer)
 
 
 def print_result(
@@ -248,12 +253,15 @@ def cell(value: object) -> str:
             return str(value)
 
 
-def _print_fields(content: Mapping[str, object], indent: str = "") -> None:
+def _print_fields(
+    content: Mapping[str, object], indent: str = "", newer: Container[str] = ()
+) -> None:
     for key, value in content.items():
         heading = f"{indent}{printable(key.replace('_', ' '))}:"
         if isinstance(value, list) and value and all(isinstance(row, dict) for row in value):
             sys.stdout.write(f"{heading}\n")
             columns = list(dict.fromkeys(name for row in value for name in row))
+            columns = [name for name in columns if name not in newer]
             print_table(
                 [name.replace("_", " ").upper() for name in columns],
                 [[cell(row.get(name)) for name in columns] for row in value],

@@ -174,6 +174,18 @@ def test_a_pipe_gets_the_released_layout(shell: Shell) -> None:
     assert shell.screen("service ls", "-q") == ["shop", "web"]
 
 
+def test_a_pipe_gets_no_field_that_the_release_lacked(shell: Shell) -> None:
+    assert "imported" in shell.json("secret", "inspect", "db")["versions"][0]
+    assert re.search(r"^  NUMBER .* EXPOSED BY$", shell.ok("secret", "inspect", "db"), re.MULTILINE)
+    create = "service create lonely --constraint node.labels.a==b --detach"
+    created = shell.json(*create.split())
+    try:
+        assert shell.json("rollout", "inspect", created["rollout"])["waiting"]
+        assert "\nwaiting:" not in shell.ok("rollout", "inspect", created["rollout"])
+    finally:
+        shell.ok("service", "rm", "lonely")
+
+
 def test_a_wait_is_shown_within_the_screen_and_removed(shell: Shell) -> None:
     with on_screen(30, **shell.env) as screen, contextlib.redirect_stderr(screen):
         assert main(["audit", "verify"]) == 0
