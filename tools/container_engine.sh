@@ -18,6 +18,8 @@
 # they share processes, network, /run, /tmp, /srv and /dev/shm. It writes to /var/lib, which is /var/lib/host in the
 # engine's root, and reads the rest of this machine. /etc/on-boot in the engine's root runs before each start of it.
 # While /etc/containerd-store exists there, a new engine starts with containerd's image store, which has its own images.
+# An engine that ends while /run/stop-docker exists renames it to /run/docker-stopped, and starts again, without a
+# boot, when that is removed.
 set -euo pipefail
 
 suite=${SUITE:-bookworm}
@@ -198,20 +200,29 @@ fetch_wheels() { # for the image's Python, whatever this machine's is
 
 write_start() { # what process 1 of the engine does: after a power cut it starts again, with empty memory
     cat >"$root/engine.sh" <<'PROGRAM'
-while :; do
+boot() {
     mount --rbind /run /host/run
     [[ ! -x /etc/on-boot ]] || /etc/on-boot >>/var/log/on-boot.log 2>&1
+}
+boot
+while :; do
     status=0 places=() store=(--storage-driver overlay2)
     [[ ! -e /etc/containerd-store ]] || store=(--storage-driver overlayfs --feature containerd-snapshotter)
     # By default an engine has addresses for only 31 networks, and each compose project of a test takes one.
     dockerd --host unix:///run/docker.sock --cgroup-parent "/$1" "${store[@]}" \
         --default-address-pool base=172.16.0.0/12,size=24 --userland-proxy=false --log-level warn >>/var/log/dockerd.log 2>&1 || status=$?
+    if [[ -e /run/stop-docker ]]; then
+        mv /run/stop-docker /run/docker-stopped
+        while [[ -e /run/docker-stopped ]]; do sleep 0.1; done
+        continue
+    fi
     [[ -e /run/power-cut ]] || exit "$status"
     while read -r _ _ _ _ place _; do
         [[ $place != /run* && $place != /host/run* && $place != /var/lib/docker* ]] || places=("$place" "${places[@]}")
     done </proc/self/mountinfo
     umount --lazy "${places[@]}"
     mount -t tmpfs -o mode=0755,nosuid,nodev tmpfs /run
+    boot
 done
 PROGRAM
 }
@@ -313,7 +324,8 @@ wait_for_engine() {
 programs=bash,coreutils,mount,docker.io,docker-compose,iptables,iproute2
 [[ $engine_suite == bookworm ]] || programs+=,docker-cli,docker-buildx # parts of docker.io until then
 debian engine "$engine_suite" extract "$programs"
-debian base "$suite" minbase python3,python3-venv,ca-certificates,git,nano,procps
+# With psql, which the manager's image for a hook would otherwise fetch.
+debian base "$suite" minbase python3,python3-venv,ca-certificates,git,nano,procps,postgresql-client
 debian database "$suite" minbase postgresql
 keep_roots
 say "unpacking the engine"

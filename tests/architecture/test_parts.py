@@ -23,6 +23,7 @@ ALWAYS_IN_CI = (
     "tests/faults/test_seeded.py",
     "tests/containers/test_your_own_compose.py",
     "tests/containers/test_adopt.py",
+    "tests/containers/test_year.py",
     "tests/containers/test_upgrade.py",
     "tests/release/test_commands.py",
 )

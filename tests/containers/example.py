@@ -14,6 +14,7 @@ from pathlib import Path
 
 from tests.containers.machine import Machine
 from tests.e2e.how_to_pages import commands_of
+from tests.support.etcd_cluster import TOOLS
 
 EXAMPLE = "docs/examples/compose"
 """The application, the reader's settings, and the small cluster's released paths."""
@@ -28,12 +29,14 @@ PATIENCE_S = 180
 READER = 1234
 HOME = "/srv/reader"
 """The reader's home, as programs on the machine see it. /mnt of the page is `mnt` in it."""
-KEY = ROOT / HOME.lstrip("/") / "mnt/usb/unlock.key"
+HERE = ROOT / HOME.lstrip("/")
+KEY = HERE / "mnt/usb/unlock.key"
 # The engine's clients enter its root directory, which takes root: the reader's way to them stands
 # for the group `docker`.
 CLIENT = """#!/bin/sh
 exec setpriv --reuid 0 --regid 0 --clear-groups /srv/bin/{name} "$@"
 """
+COMPOSE_2 = CLIENT.replace("/srv/bin/{name}", f"{TOOLS.resolve()}/compose/usr/bin/docker-compose")
 AS_READER = (
     *("setpriv", f"--reuid={READER}", f"--regid={READER}", "--clear-groups"),
     *("--inh-caps=+setuid,+setgid", "--ambient-caps=+setuid,+setgid"),
@@ -107,6 +110,10 @@ def inside(service: str, command: str) -> str:
     return enter(f"docker exec {container(service) or 'none'} {command}\n").stdout
 
 
+def owner_and_mode(path: Path) -> tuple[int, int]:
+    return path.stat().st_uid, path.stat().st_mode & 0o777
+
+
 def wait_until(check: Callable[[], object], what: str) -> None:
     end = time.monotonic() + PATIENCE_S
     while not check():
@@ -138,12 +145,11 @@ def connected() -> bool:
 
 def prepare() -> None:
     """Give the reader a home, a checkout, and settings for this engine."""
-    home = ROOT / HOME.lstrip("/")
     for directory in ("bin", "mnt/usb", "mnt/backups", "app"):
-        (home / directory).mkdir(parents=True, exist_ok=True)
+        (HERE / directory).mkdir(parents=True, exist_ok=True)
     for name in ("docker", "docker-compose"):
-        (home / "bin" / name).write_text(CLIENT.format(name=name))
-        (home / "bin" / name).chmod(0o755)
+        (HERE / "bin" / name).write_text(CLIENT.format(name=name))
+        (HERE / "bin" / name).chmod(0o755)
     settings = (f"DB_IMAGE={IMAGE}", f"WEB_IMAGE={IMAGE}", *engine_settings())
     (LAB / EXAMPLE / ".env").write_text("\n".join(settings) + "\n")
     # Programs on the machine have a /var/lib of their own, on the same disk as the engine's.
@@ -170,4 +176,4 @@ def end() -> None:
     """Take everything away."""
     remove_cluster()
     (ROOT / "etc/docker/plugins/strongroom.spec").unlink(missing_ok=True)
-    shutil.rmtree(ROOT / HOME.lstrip("/"))
+    shutil.rmtree(HERE)

@@ -9,7 +9,8 @@ import os
 import shlex
 import shutil
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -41,7 +42,6 @@ class Machine:
 
     def __init__(self, agent_flags: Sequence[str] = ENGINE_SOCKET) -> None:
         self.agent_flags = tuple(agent_flags)
-        self.manager_flags: Sequence[str] = ()
         self.directory = ROOT / HOME.lstrip("/")
         """The directory in which commands are typed, as the tests see it."""
         self.unlock_key = Path(os.environ["STRONGROOM_MEMORY"]) / "machine.key"
@@ -141,9 +141,19 @@ class Machine:
         wait_until(lambda: self.run("cat /run/docker.pid").stdout not in {"", before}, "a boot")
         wait_until(lambda: self.run("docker info").returncode == 0, "the engine", TIMEOUT_S)
 
+    @contextmanager
+    def docker_stopped(self) -> Iterator[None]:
+        """Stop the engine as systemd does, and start it after the block. The memory stays."""
+        self.ok("touch /run/stop-docker; kill -TERM $(</run/docker.pid)")
+        wait_until(lambda: self.run("ls /run/docker-stopped").stdout, "no engine", TIMEOUT_S)
+        try:
+            yield
+        finally:
+            self.ok("rm /run/docker-stopped")
+            wait_until(lambda: self.run("docker info").returncode == 0, "the engine", TIMEOUT_S)
+
     def _manager(self) -> str:
-        program = "strongroom manager run --name m1 --advertise 127.0.0.1 "
-        program += shlex.join(self.manager_flags)
+        program = "strongroom manager run --name m1 --advertise 127.0.0.1"
         return f"setsid -f {_daemon('manager', program)}"
 
     def _agent(self) -> str:

@@ -224,12 +224,11 @@ def test_a_running_stack_is_adopted_and_loses_its_originals(shop):
 
 
 LASTING = """\
-x-all: &all {stop_signal: SIGKILL, user: postgres, restart: always}
+x-all: &all {stop_signal: SIGKILL, user: postgres}
 services:
   db:
     <<: *all
     image: postgres:wiki
-    ports: ["127.0.0.1:5439:5432"]
     environment: {POSTGRES_PASSWORD: first-password}
   web:
     <<: *all
@@ -242,32 +241,10 @@ services:
     image: wiki-web
     environment: {DATABASE_URL: "postgres://postgres:first-password@db/postgres"}
 """
-HOOK = """\
-type = "postgresql-one-role"
-address = "127.0.0.1:5439"
-ca_file = ""
-user = "strongroom"
-password_file = "db.password"
-account = "postgres"
-secret = "wiki-postgres-password"
-"""
-
-
-def _install_hook(wiki):
-    machine, directory = wiki.machine, "/var/lib/strongroom-hooks"
-    role = "create role strongroom login superuser password 'of-the-hook'"
-    wiki.ok(f'docker-compose exec -T web {QUERY} "{role}"')
-    files = "cat >db.toml; printf of-the-hook >db.password"
-    machine.ok(f"umask 077; mkdir {directory}; cd {directory}; {files}", HOOK)
-    machine.stop_manager()
-    machine.manager_flags = ("--hook-directory", directory)
-    machine.start_manager()
-    machine.unlock()
-    machine.ok("strongroom secret update wiki-postgres-password --generate password --hook db")
 
 
 @pytest.mark.extended
-def test_an_adopted_stack_logs_in_after_a_rotation_an_image_update_and_a_reboot(machine):
+def test_an_adopted_stack_logs_in_after_a_merge_and_an_image_update(machine):
     def await_logins(name, count):
         def have_logged_in():
             logs = (machine.ok(f"docker logs wiki-{service}-1") for service in ("web", "job"))
@@ -289,12 +266,11 @@ def test_an_adopted_stack_logs_in_after_a_rotation_an_image_update_and_a_reboot(
     wiki.ok(merged["next_steps"][-1].split("`")[1])
     assert "split" not in wiki.ok("strongroom secret ls -q")
 
-    _install_hook(wiki)
-    rotated = wiki.ok(
-        "strongroom secret rotate wiki-postgres-password --generate --timeout 3m 2>&1"
+    wiki.ok(
+        f"docker-compose exec -T web {QUERY} \"alter user postgres password 'changed'\"\n"
+        "printf changed | strongroom secret rotate wiki-postgres-password -\n"
+        "docker-compose restart web job"
     )
-    assert "only once" not in rotated
-    wiki.ok("docker-compose restart web job")
     await_logins("web", 2)
 
     _make_image(machine, "wiki-web", LOG_IN, "updated")
@@ -302,14 +278,8 @@ def test_an_adopted_stack_logs_in_after_a_rotation_an_image_update_and_a_reboot(
     assert "stale wrapper" in wiki.ok(ADOPT)
     wiki.ok(f"{ADOPT} --apply; docker-compose up -d")
     await_logins("updated", 1)
-
-    machine.power_cut()
-    machine.unlock()
-    await_logins("updated", 2)
     assert wiki.ok("docker-compose exec -T web cat /etc/hostname") == "mine\n"
     assert wiki.ok(f"docker-compose exec -T web {QUERY} 'select 42'") == "42\n"
-    old = wiki.run("docker-compose exec -T web psql postgres://postgres:first-password@db -wl")
-    assert "password authentication failed" in old.stderr
 
 
 @pytest.mark.parametrize("compose", ["docker-compose", "compose/usr/bin/docker-compose"])

@@ -20,9 +20,10 @@ import pytest
 
 from tests.containers import tutorial
 from tests.containers.example import (
-    CLIENT,
     CLUSTER,
+    COMPOSE_2,
     EXAMPLE,
+    HERE,
     HOME,
     IMAGE,
     KEY,
@@ -40,6 +41,7 @@ from tests.containers.example import (
     follow,
     inside,
     ok,
+    owner_and_mode,
     prepare,
     remove_cluster,
     strongroom,
@@ -49,7 +51,6 @@ from tests.containers.example import (
 from tests.containers.machine import PLUGIN_SOCKET, Machine
 from tests.containers.releases import unpack_release
 from tests.e2e.how_to_pages import PAGES, commands_of
-from tests.support.etcd_cluster import TOOLS
 from tests.support.pages import section
 
 pytestmark = pytest.mark.usefixtures("without_lab")
@@ -57,17 +58,12 @@ pytestmark = pytest.mark.usefixtures("without_lab")
 START = "./small-cluster start --key"
 SHARED = "strongroom"
 """The project of the lab, and of the small clusters of releases up to 0.3.0."""
-HERE = ROOT / HOME.lstrip("/")
 
 
 def refused(script: str) -> str:
     done = enter(script)
     assert done.returncode != 0, f"{script}\n{done.stdout}{done.stderr}"
     return done.stderr
-
-
-def owner_and_mode(path: Path) -> tuple[int, int]:
-    return path.stat().st_uid, path.stat().st_mode & 0o777
 
 
 @pytest.mark.threat("T-127")
@@ -204,24 +200,6 @@ def test_stopped_cluster_delays_nobody_after_the_restart_that_it_advises() -> No
         assert "small-cluster start --key FILE" in done.stderr.splitlines()[-1]
     follow("after-a-restart")
     wait_until(connected, "the application has started by itself, and logs in")
-
-
-@pytest.mark.usefixtures("example")
-def test_everything_comes_back_after_a_power_cut() -> None:
-    """The engine and all containers end at once; the volumes' memory is new."""
-    wait_until(connected, "the database is initialised")
-    old = inside("web", f"cat {SECRET}")
-    assert old != ""
-    subprocess.run(["power-cut"], timeout=30, check=False)
-    wait_until(lambda: container("m1", CLUSTER), "the engine is back")
-    assert (container("db"), container("web")) == ("", "")
-    error = "docker inspect --format '{{.State.Error}}' $(docker compose ps -aq db)"
-    wait_until(lambda: "`strongroom unlock`" in enter(error).stdout, "the engine has the reason")
-    assert container("db") == ""
-    follow("after-a-restart")
-    assert "unlocks by itself" not in enter("strongroom status").stdout != ""
-    wait_until(connected, "the application has started by itself, and logs in")
-    assert inside("web", f"cat {SECRET}") == old
 
 
 @pytest.mark.usefixtures("example")
@@ -391,12 +369,9 @@ services:
 @pytest.mark.usefixtures("example")
 @pytest.mark.threat("T-76")
 def test_script_adopts_a_project_with_the_shells_variables_and_files_elsewhere() -> None:
-    compose_2 = CLIENT.replace(
-        "/srv/bin/{name}", f"{TOOLS.resolve()}/compose/usr/bin/docker-compose"
-    )
     ok(
         f"""cd; mkdir adopted newer; echo QUEUE_PASSWORD=from-outside >outside.env
-        echo {shlex.quote(compose_2)} >newer/docker-compose; chmod +x newer/docker-compose
+        echo {shlex.quote(COMPOSE_2)} >newer/docker-compose; chmod +x newer/docker-compose
         ln -s "$OLDPWD/strongroom" newer/
         echo {shlex.quote(ADOPTED)} >adopted/compose.yaml; echo 'exit(9)' >adopted/json.py"""
     )
@@ -457,27 +432,6 @@ def test_page_and_manager_are_published_on_loopback_only() -> None:
 
 
 @pytest.mark.usefixtures("example")
-def test_upgrade_replaces_the_manager_only_with_a_key_that_unlocks_it() -> None:
-    manager, web = container("m1", CLUSTER), container("web")
-    dockerfile = LAB / "Dockerfile"
-    released = dockerfile.read_text()
-    dockerfile.write_text(re.sub(r"(?m)^CMD \[.strongroom", r"LABEL release=next\n\g<0>", released))
-    try:
-        ok("umask 077; : >~/emptied.key")
-        for wrong in ("~/emptied.key", "~/absent.key"):
-            assert "Nothing was changed" in refused(f"{START} {wrong}")
-        assert container("m1", CLUSTER) == manager
-        commands = commands_of("upgrade#upgrade-the-small-cluster")
-        ok("\n".join(commands), directory=LAB / SMALL_CLUSTER)
-    finally:
-        dockerfile.write_text(released)
-    assert container("m1", CLUSTER) not in {manager, ""}
-    admin = "cat /run/secrets/admin-password"
-    ok("printf upgraded | strongroom secret rotate admin-password")
-    assert (container("web"), inside("web", admin)) == (web, "upgraded")
-
-
-@pytest.mark.usefixtures("example")
 def test_backup_brings_the_applications_files_to_a_new_machine() -> None:
     old = inside("web", f"cat {SECRET}")
     strongroom("node update node1 --label-add room=cellar")
@@ -501,21 +455,6 @@ def test_backup_brings_the_applications_files_to_a_new_machine() -> None:
     assert "has a cluster already" in refused(typed("restore")[0])
 
 
-@pytest.mark.usefixtures("example")
-def test_recovery_key_restores_a_lost_store_and_the_node_keeps_newer_files() -> None:
-    admin = "cat /run/secrets/admin-password"
-    ok("rm /mnt/backups/*; strongroom backup create /mnt/backups")  # with the new machine's node
-    ok("printf newer | strongroom secret rotate admin-password")
-    ok(f"docker rm -f {container('m1', CLUSTER)}; docker volume rm {CLUSTER}_m1-data")
-    assert "strongroom node admit node1" in ok(typed("restore")[1])
-    assert owner_and_mode(KEY.with_name("new.key")) == (READER, 0o600)
-    assert inside("web", admin) == "newer"
-    wait_until(lambda: enter("strongroom node admit node1").returncode == 0, "the node has called")
-    assert inside("web", admin) == "newer"
-    ok("strongroom backup lost --discard admin-password")
-    wait_until(lambda: inside("web", admin) == "upgraded", "the node has the backup's value")
-
-
 @pytest.fixture(scope="module")
 def cluster_of_0_3_0(example: None) -> None:
     """Replace the cluster by one with the lab's project name; the container `kept` reads a file."""
@@ -536,6 +475,7 @@ def assert_start_repairs(value: str) -> None:
     assert f"{CLUSTER}_" not in ok("docker volume ls -q")
 
 
+@pytest.mark.extended
 @pytest.mark.usefixtures("cluster_of_0_3_0")
 def test_start_repairs_the_manager_that_the_lab_of_0_3_0_replaced() -> None:
     manager = container("m1", SHARED)
@@ -545,6 +485,7 @@ def test_start_repairs_the_manager_that_the_lab_of_0_3_0_replaced() -> None:
     assert strongroom("status --admin-socket --quiet") == "serving\n"
 
 
+@pytest.mark.extended
 @pytest.mark.usefixtures("cluster_of_0_3_0")
 def test_start_repairs_the_manager_that_the_lab_replaced() -> None:
     tutorial.follow_section("start-without-the-demo")
@@ -552,6 +493,7 @@ def test_start_repairs_the_manager_that_the_lab_replaced() -> None:
     assert_start_repairs("repaired")
 
 
+@pytest.mark.extended
 @pytest.mark.usefixtures("cluster_of_0_3_0")
 def test_store_with_the_labs_project_name_outlives_its_clean_up() -> None:
     # While the agent uses their network, docker-compose 1.29 stops before it deletes volumes.

@@ -43,6 +43,8 @@ ELSEWHERE: Final = {
     ("teams#give-a-team-access", ""): "tests/e2e/test_command_line.py",
     ("teams#set-quotas-with-projects", ""): "tests/e2e/test_command_line.py",
     ("services#logs", "strongroom"): "tests/e2e/test_service_logs.py",
+    ("compose#hooks", ""): "tests/containers/test_year.py",
+    ("compose#restore-in-place", ""): "tests/containers/test_year.py",
     ("compose", ""): "tests/containers/test_your_own_compose.py",
     ("teach-a-class", ""): "tests/containers/test_lab_image.py",
     ("signed-images#sign-with-cosign", ""): "tests/e2e/test_image_commands.py",
@@ -66,7 +68,7 @@ ELSEWHERE: Final = {
     ("ui#make-changes-in-the-browser", "strongroom ui"): "tests/e2e/test_ui_edit.py",
     ("ui#in-containers", "docker"): "tests/containers/test_page.py",
     ("upgrade#upgrade-a-cluster", "strongroom upgrade finish"): "tests/release",
-    ("upgrade#upgrade-the-small-cluster", ""): "tests/containers/test_your_own_compose.py",
+    ("upgrade#upgrade-the-small-cluster", ""): "tests/containers/test_year.py",
     ("upgrade#upgrade-the-lab-in-containers", ""): "tests/containers/test_upgrade.py",
 }
 """Commands (page or section, how they begin) that need a state of their own, and the test that
