@@ -554,7 +554,7 @@ class _Run:
             rotations=self._list_rotations(),
             scripts=find_readers(self._project, resolved, moves),
         )
-        print_report(report, as_json=self._args.format == "json", quiet=self._args.quiet)
+        print_report(self._args, report)
         if self._args.quiet:
             self.warn_of_findings()
         return ExitCode.DONE

@@ -1,10 +1,12 @@
 """The result of a run, as JSON and as text. It has names and places, never a value."""
 
+from argparse import Namespace
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from typing import NamedTuple
+from operator import itemgetter
+from typing import Final, NamedTuple
 
-from strongroom.cluster.client.output import print_json, print_table, say
+from strongroom.cluster.client.output import Columns, print_json, print_rows, say
 from strongroom.cluster.features.adopt.credentials import Credential, Resolved
 from strongroom.cluster.features.adopt.moves import (
     WORD_FIELDS,
@@ -20,6 +22,13 @@ from strongroom.cluster.features.adopt.readers import Reader, list_reader_lines
 from strongroom.cluster.features.adopt.rotation import Rotation
 from strongroom.cluster.features.imports.patterns import is_credential_name
 from strongroom.cluster.protocol.lockouts import EXEC_FILE
+
+_COLUMNS: Final[Columns[Mapping[str, object]]] = (
+    ("SERVICE", itemgetter("service")),
+    ("CREDENTIAL", itemgetter("name")),
+    ("SECRET", itemgetter("secrets")),
+    ("DELIVERED AS", itemgetter("detail")),
+)
 
 
 class Row(NamedTuple):
@@ -180,12 +189,12 @@ def _group_by_value(originals: Sequence[Original]) -> dict[str, set[str]]:
     return secrets
 
 
-def print_report(report: Report, *, as_json: bool, quiet: bool) -> None:
-    """Print the report; `quiet` prints the names of the secrets."""
-    if quiet:
+def print_report(args: Namespace, report: Report) -> None:
+    """Print the report; `-q` prints the names of the secrets."""
+    if args.quiet:
         for name in sorted({name for row in report.moved for name in row.secrets}):
             say(name)
-    elif as_json:
+    elif args.format == "json":
         objects = {
             "moved": [one._asdict() for one in report.moved],
             "left": [one._asdict() for one in report.left],
@@ -195,17 +204,14 @@ def print_report(report: Report, *, as_json: bool, quiet: bool) -> None:
         }
         print_json(report._asdict() | objects)
     else:
-        _print_text(report)
+        _print_text(args, report)
 
 
-def _print_text(report: Report) -> None:
+def _print_text(args: Namespace, report: Report) -> None:
     say(f"project {report.project} on node {report.node}: {report.result}")
     if report.moved:
         say("")
-        print_table(
-            ("SERVICE", "CREDENTIAL", "SECRET", "DELIVERED AS"),
-            [(row.service, row.name, ",".join(row.secrets), row.detail) for row in report.moved],
-        )
+        print_rows(args, [row._asdict() for row in report.moved], _COLUMNS, exact=True)
     sections = {
         "to rotate": [f"{one.secret}: {one.advice}" for one in report.rotations],
         "left as it is": [
