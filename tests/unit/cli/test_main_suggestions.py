@@ -94,7 +94,7 @@ def test_no_verb_is_suggested_for_its_opposite(commands):
         ("lab --nopage", "; did you mean `--no-page`?"),
         ("setup --remote", "--remote; see"),
         ("secret create db --gen", "; did you mean `--generate`?"),
-        ("key unlock add k --out x", "`--output`?; see `strongroom key unlock add --help`"),
+        ("key unlock add k --out x", "`--output`? See `strongroom key unlock add --help`"),
         ("node deactivate n1", "unknown command; see"),
         ("lock", "unknown command; see"),
         ("login", "`strongroom operator login`"),
