@@ -123,7 +123,8 @@ class Shop:
         yield
         self.wait_for_logins()
         logins = _read_logins()[first:]
-        assert [login for login in logins if login.status != "0"] == []
+        failures = [login for login in logins if login.status != "0"]
+        assert not failures, (len(failures), failures[:3])
         assert len({login.run for login in logins}) == 1, "the client was restarted"
 
     def _script(self, commands: tuple[str, ...]) -> str:
