@@ -475,7 +475,6 @@ def assert_start_repairs(value: str) -> None:
     assert f"{CLUSTER}_" not in ok("docker volume ls -q")
 
 
-@pytest.mark.extended
 @pytest.mark.usefixtures("cluster_of_0_3_0")
 def test_start_repairs_the_manager_that_the_lab_of_0_3_0_replaced() -> None:
     manager = container("m1", SHARED)
@@ -485,7 +484,6 @@ def test_start_repairs_the_manager_that_the_lab_of_0_3_0_replaced() -> None:
     assert strongroom("status --admin-socket --quiet") == "serving\n"
 
 
-@pytest.mark.extended
 @pytest.mark.usefixtures("cluster_of_0_3_0")
 def test_start_repairs_the_manager_that_the_lab_replaced() -> None:
     tutorial.follow_section("start-without-the-demo")
@@ -493,7 +491,6 @@ def test_start_repairs_the_manager_that_the_lab_replaced() -> None:
     assert_start_repairs("repaired")
 
 
-@pytest.mark.extended
 @pytest.mark.usefixtures("cluster_of_0_3_0")
 def test_store_with_the_labs_project_name_outlives_its_clean_up() -> None:
     # While the agent uses their network, docker-compose 1.29 stops before it deletes volumes.
