@@ -79,7 +79,7 @@ def rollout_routes(edge: Edge, requests: Requests) -> Router:
                 wait,
                 _rest_s,
             )
-        rollouts.add_wait(progress)
+        rollouts.add_wait(principal, progress)
         return progress
 
     router.write(rollouts_api.pause_rollout)(actions.pause)

@@ -7,6 +7,7 @@ import msgspec
 import pytest
 
 from strongroom.cluster.backup.lost import LostVersions, findings
+from strongroom.cluster.control.operations.rollouts import RolloutStatus
 from strongroom.cluster.control.rules.restored import is_paused
 from strongroom.cluster.dispatcher import lost_reports
 from strongroom.cluster.dispatcher.lost_reports import LostReports
@@ -15,6 +16,7 @@ from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.lost import Discard
+from strongroom.cluster.protocol.api.service_specs import HealthDraft, UpdateDraft
 from strongroom.cluster.protocol.errors import NotFound, PermissionDenied
 from strongroom.cluster.protocol.ids import FORMER_MANAGER, ManagerId, NodeId
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
@@ -168,6 +170,35 @@ async def test_each_file_is_retained_until_it_is_replaced_or_discarded(
         (service,) = (await talk.link.next(wire.Delta)).changed
         assert (len(service.files), service.retained) == (3, ())
         assert outcomes(lab) == {}
+
+
+async def test_rollout_names_the_retained_files_that_keep_it_waiting(lab: DispatchLab) -> None:
+    node_id = await lab.running("db")
+    await begin_incarnation(lab)
+    status, duty = RolloutStatus(lab.requests), lab.duty()
+    health = HealthDraft(command=("/bin/true",))
+    spec = drafted("red", "db", health=health, update=UpdateDraft(parallelism=1))
+    async with connected(lab, node_id, held(lab, "db", 1), held(lab, "api-key", 1, GONE)) as talk:
+        rollout = str((await lab.services.update(lab.context(), "red", spec)).body["rollout"])
+        await lab.settle(duty)
+        await lab.mounted("red", node_id, {"db": 1})
+
+        def explain(principal=ADMIN) -> tuple[str, str]:
+            progress = status.inspect(ADMIN, rollout)
+            status.add_wait(principal, progress)
+            return progress["state"], progress.get("retained", "")
+
+        for expected in ("running", "paused"):
+            await lab.settle(duty)
+            state, cause = explain()
+            assert state == expected
+            assert all(one in cause for one in ("node-of-red", "api-key", "strongroom backup lost"))
+            assert explain(DEPLOYER)[1] == cause.replace(" (api-key)", "")
+            lab.clock.advance(lab.view.rollouts[rollout].record.policy.patience_s + 1)
+        await operations(lab).discard(lab.context(), Discard(secrets=["api-key:1"]))
+        await manifests_after_delivery(talk)
+        await lab.presence.lost.record(talk.session.assignments.lost, talk.session.session_id)
+        assert explain() == ("paused", "")
 
 
 async def test_released_agent_gets_no_manifest_while_it_retains_a_file(lab: DispatchLab) -> None:

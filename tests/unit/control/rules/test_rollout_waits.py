@@ -12,7 +12,7 @@ from tests.unit.control.rollout_lab import Fleet
 def inspect(lab: ControlLab, rollout: str):
     status = RolloutStatus(lab.requests)
     progress = status.inspect(ADMIN, rollout)
-    status.add_wait(progress)
+    status.add_wait(ADMIN, progress)
     return progress
 
 
