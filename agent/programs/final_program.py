@@ -5,6 +5,7 @@ Standard library only.
 
 import errno
 import os
+import pwd
 import signal
 import stat
 from collections.abc import Mapping, Sequence
@@ -24,6 +25,9 @@ from strongroom.cluster.protocol.printable import printable
 
 _FIRST_SOCKET = 3
 _LONGEST_FIRST_LINE = 256
+_NO_ACCOUNT_TO_USE = (0, 65534)
+"""Root, as which no service runs, and the uid that stands for owners outside a user namespace."""
+_INSTALL = "install it where every account may read it, such as in /opt"
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _PASSED_ENVIRONMENT = ("TERM", "LANG", "LC_ALL", "TZ")
 
@@ -31,10 +35,12 @@ _PASSED_ENVIRONMENT = ("TERM", "LANG", "LC_ALL", "TZ")
 def run_program(launch: Launch, cwd: str, mask: set[int | signal.Signals]) -> int:
     """Become the program, with its directory and signal mask; return a code if that fails."""
     # By path, through the new mounts: the inherited directory could be below a covered one.
+    refused_cwd = ""
     try:
         os.chdir(cwd)
     except OSError as error:
         os.chdir("/")
+        refused_cwd = cwd
         complain(
             f"the service cannot enter the current directory, {printable(cwd)} ({error.strerror}), "
             "so the program starts in /"
@@ -46,12 +52,17 @@ def run_program(launch: Launch, cwd: str, mask: set[int | signal.Signals]) -> in
     environment = dict(launch.environment or default_environment(os.environ))
     if launch.sockets:
         environment |= {"LISTEN_FDS": str(launch.sockets), "LISTEN_PID": str(os.getpid())}
-    return replace_process(launch, environment, Path(SECRETS_DIRECTORY))
+    return replace_process(launch, environment, Path(SECRETS_DIRECTORY), refused_cwd)
 
 
-def replace_process(launch: Launch, environment: Mapping[str, str], files: Path) -> int:
-    """Become the program; return an exit code only if that fails. `files`: its secrets."""
-    argv = launch.argv
+def replace_process(
+    launch: Launch, environment: Mapping[str, str], files: Path, refused_cwd: str = ""
+) -> int:
+    """Become the program; return an exit code only if that fails.
+
+    `files`: its secrets. `refused_cwd`: the caller's directory, if the service cannot enter it.
+    """
+    argv, service = launch.argv, launch.mount_path.name
     try:
         secrets = launch.read_variables(files)
     except ValueError as error:
@@ -65,7 +76,7 @@ def replace_process(launch: Launch, environment: Mapping[str, str], files: Path)
         program = find_program(argv[0], environment) if b"PATH" in secrets else argv[0]
         os.execvpe(program, argv, {**settings, **secrets})  # noqa: S606  # the very purpose
     except FileNotFoundError:
-        complain(_explain_not_found(argv[0], environment))
+        complain(_explain_not_found(argv[0], environment, service, refused_cwd))
         return PROGRAM_NOT_FOUND
     except OSError as error:
         if secrets and error.errno == errno.E2BIG:
@@ -75,22 +86,29 @@ def replace_process(launch: Launch, environment: Mapping[str, str], files: Path)
                 f"a file, add --env {name}="
             )
             return FAILED_BEFORE_EXEC
-        reason = _explain_denied(argv[0], environment) if error.errno == errno.EACCES else ""
+        is_denied = error.errno == errno.EACCES
+        reason = _explain_denied(argv[0], environment, service) if is_denied else ""
         complain(f"{argv[0]}: {error.strerror}{reason}")
         return CANNOT_EXECUTE
 
 
-def _explain_not_found(name: str, environment: Mapping[str, str]) -> str:
+def _explain_not_found(
+    name: str, environment: Mapping[str, str], service: str, refused_cwd: str
+) -> str:
     with suppress(OSError):
         if Path(find_program(name, environment)).exists():
             return f"{name}: its interpreter was not found; check the file's first line"
+    if refused_cwd and "/" in name and not name.startswith("/"):
+        closed = _find_closed_directory(Path(refused_cwd, name))
+        remedy = _explain_closed(closed, "it", service) if closed else "give its full path"
+        return f"{name}: not found in /; {remedy}"
     if "/" in name:
         return f"{name}: not found"
     searched = printable(environment["PATH"])
     return f"{name}: not found in {searched}; give its full path, or pass your PATH with --env PATH"
 
 
-def _explain_denied(name: str, environment: Mapping[str, str]) -> str:
+def _explain_denied(name: str, environment: Mapping[str, str], service: str) -> str:
     """Return what keeps the service from a program or from its interpreter, or ""."""
     places = [""] if "/" in name else os.get_exec_path(environment)
     candidates = [Path(place, name) for place in places]
@@ -99,17 +117,29 @@ def _explain_denied(name: str, environment: Mapping[str, str]) -> str:
         for file in (program, *_read_interpreter(program)):
             subject = "it" if file is program else f"its interpreter {printable(str(file))}"
             if closed := _find_closed_directory(file):
-                return (
-                    f"; the service (uid {os.getuid()}) cannot enter {printable(str(closed))} to "
-                    f"reach {subject}; install it where every account may read it, or run the "
-                    "service as that directory's owner: `strongroom service update SERVICE "
-                    "--account USER`"
-                )
+                return f"; {_explain_closed(closed, subject, service)}"
             if os.access(file, os.F_OK) and not os.access(file, os.X_OK):
                 return (
                     f"; the service (uid {os.getuid()}) may not execute {subject}; check its mode"
                 )
     return ""
+
+
+def _explain_closed(directory: Path, subject: str, service: str) -> str:
+    """Return that a directory keeps the service from `subject`, and the remedies."""
+    text = (
+        f"the service (uid {os.getuid()}) cannot enter {printable(str(directory))} to reach "
+        f"{subject}; {_INSTALL}"
+    )
+    with suppress(OSError, KeyError):  # the owner may have no account
+        found = directory.stat()
+        if found.st_uid not in _NO_ACCOUNT_TO_USE and found.st_mode & stat.S_IXUSR:
+            owner = printable(pwd.getpwuid(found.st_uid).pw_name)
+            text += (
+                ", or have an admin run the service as that directory's owner: "
+                f"`strongroom service update {service} --account {owner}`"
+            )
+    return text
 
 
 def _find_closed_directory(file: Path) -> Path | None:

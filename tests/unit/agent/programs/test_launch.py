@@ -229,6 +229,26 @@ async def test_program_in_a_private_home_names_the_directory(node: Node) -> None
         assert "may not execute it;" in (await node.run_exec("red", str(script))).stderr
 
 
+async def test_closed_directory_gets_only_advice_that_works(node: Node) -> None:
+    """No service runs as root. A relative path from inside the directory gets the same advice."""
+    words = ("exec", "--run-dir", str(node.run_directory), "--service", "red", "./app")
+    with reachable_directory() as directory:
+        home = directory / "home"
+        home.mkdir(mode=0o700)
+        (home / "app").symlink_to("/bin/true")
+        for uid, ending in (
+            (0, "in /opt"),
+            (1, "`strongroom service update red --account daemon`"),
+        ):
+            os.chown(home, uid, -1)
+            absolute = await node.run_exec("red", str(home / "app"))
+            relative = await finished(await start_agent_command(*words, cwd=home))
+            assert (absolute.code, relative.code) == (126, 127)
+            for done in (absolute, relative):
+                assert f"cannot enter {home} to reach it;" in done.stderr
+                assert done.stderr.endswith(f"{ending}\n")
+
+
 async def test_service_ends_with_its_supervisor(node: Node) -> None:
     """kill -9 of the supervisor ends pid 1 of the namespace and so every process in it."""
     script = "import time; print('ready', flush=True); time.sleep(60)"
