@@ -128,20 +128,27 @@ def _describe_exposure(exposed: Exposure) -> Iterator[_Problem]:
 
 def _print_verdict(status: ClusterSummary, problems: Sequence[_Problem]) -> None:
     unhealthy = sum(problem.is_unhealthy for problem in problems)
-    verdict = counted(unhealthy, "problem") if unhealthy else "No problem"
-    if weak := len(problems) - unhealthy:
-        verdict += f", {counted(weak, 'weak point')}"
     managers = status["managers"]
     ready = sum(manager.get("state") == "ready" for manager in managers)
     members = f"{ready} of {counted(len(managers), 'manager')}"
     is_cut_off = any(finding.get("code") == Code.NO_MAJORITY for finding in status["findings"])
     nodes = None if is_cut_off else status.get("nodes")  # their recorded states may be outdated
+    awaited = {"manager": len(managers) - ready}
     if nodes and (total := sum(nodes.values())):
+        awaited["node"] = total - nodes.get("ready", 0)
         members += f" and {nodes.get('ready', 0):,} of {counted(total, 'node')} are ready."
     else:
         members += " is ready" if ready == 1 else " are ready"
         members += "." if nodes is None else ", and there is no node."
-    write_wrapped(Span(f"{verdict}.", Tone.BAD if unhealthy else Tone.GOOD), members)
+    verdict, tone = "No problem", Tone.GOOD
+    if unhealthy:
+        verdict, tone = counted(unhealthy, "problem"), Tone.BAD
+    elif counts := [counted(number, noun) for noun, number in awaited.items() if number]:
+        # A node that has just joined or started is not ready, and not yet a finding.
+        verdict, tone = f"Waiting for {' and '.join(counts)}", Tone.WARN
+    if weak := len(problems) - unhealthy:
+        verdict += f", {counted(weak, 'weak point')}"
+    write_wrapped(Span(f"{verdict}.", tone), members)
 
 
 def _print_problems(problems: Sequence[_Problem], context: str | None) -> None:

@@ -41,10 +41,10 @@ from strongroom.cluster.control.rules.delivery import (
     needs_of,
     select_nodes,
 )
-from strongroom.cluster.control.rules.findings import about, unhealthy
+from strongroom.cluster.control.rules.findings import about, fix, unhealthy
 from strongroom.cluster.control.rules.restrictions import MANUAL, explain_exclusion
 from strongroom.cluster.control.rules.task_history import MAX_NODES_TRIED, Ending, in_place_of
-from strongroom.cluster.protocol.api.status import Finding
+from strongroom.cluster.protocol.api.status import Finding, Fix
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.store.records.members import NodeRecord, NodeState, NodeStatusRecord
@@ -228,10 +228,35 @@ def shortages(view: View, services: Iterable[ServiceRecord]) -> Iterable[Finding
             down = _count_down(view, service)  # `service ls` counts these
             placed = f" ({down} placed on nodes that are down)" if down else ""
             why = f"service {service.name} lacks tasks{placed}: {reason}"
-            yield unhealthy(Code.SERVICE_LACKS_TASKS, why, about("service", service.name), see=see)
+            subject = about("service", service.name)
+            finding = unhealthy(Code.SERVICE_LACKS_TASKS, why, subject, see=see)
+            if remedy := _fit_to_nodes(view, service):
+                finding["fixes"] = [remedy]
+            yield finding
     if len(short) > SHORT_NAMED:
         why = f"{len(short) - SHORT_NAMED} more services lack tasks"
         yield unhealthy(Code.SERVICE_LACKS_TASKS, why, about("service"), see="service ls")
+
+
+def _fit_to_nodes(view: View, service: ServiceRecord) -> Fix | None:
+    """Return the update that a service needs even if all nodes are ready, if there is one."""
+    nodes = [s.record for s in view.nodes.values() if s.record.revoked_at is None]
+    if not nodes:
+        return None
+    update = "service", "update", service.name
+    removals: list[str] = []
+    for text in service.spec.constraints:
+        if fitting := list(filter(parse_constraint(text).holds, nodes)):
+            nodes = fitting
+        else:
+            removals += ["--constraint-rm", text]
+    if removals:
+        return fix("If other nodes may have its secrets, let it run there", *update, *removals)
+    room = len(_permitted(view, service, nodes))
+    if 0 < room < (service.spec.replicas or 0):
+        when = "Each task needs its own node; add nodes, or run fewer tasks"
+        return fix(when, *update, "--replicas", str(room))
+    return None
 
 
 def _taken(

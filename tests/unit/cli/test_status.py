@@ -129,6 +129,15 @@ async def test_a_manager_without_a_majority_calls_no_node_ready(ailing: Founded,
     assert look(status).splitlines()[0].endswith(". 0 of 2 managers are ready.")
 
 
+async def test_the_verdict_agrees_with_the_count_of_nodes(ailing: Founded, look) -> None:
+    status = {**await read(ailing), "findings": []}
+    del status["exposed"]
+    status["managers"] = [{**status["managers"][0], "state": "ready"}]
+    starting = look({**status, "nodes": {"unknown": 3}})
+    assert starting.startswith("Waiting for 3 nodes. 1 of 1 manager and 0 of 3 nodes are ready.")
+    assert look({**status, "nodes": {"ready": 3}}).startswith("No problem. ")
+
+
 def test_a_locked_manager_gives_the_command_for_its_socket(
     look, admin: Canned, tmp_path: Path
 ) -> None:
