@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 from strongroom.cluster.cli.arguments import Verbs, set_api_handler
 from strongroom.cluster.cli.bulk import for_each
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import print_json, print_result, say, warn
+from strongroom.cluster.client.output import is_for_people, print_json, print_result, say, warn
 from strongroom.cluster.protocol.errors import NotFound
 
 if TYPE_CHECKING:
@@ -57,7 +57,7 @@ def print_rights(
     if args.format == "json" and not args.quiet:
         print_json(rights)
         return
-    commands = PrintedCommands(args.context, admin_socket)
+    commands = PrintedCommands(args.context, admin_socket, for_people=is_for_people(args))
     for right in rights:
         if args.quiet:
             say(right["id"])

@@ -154,6 +154,17 @@ def print_files(
         warn(message)
 
 
+def _describe_held(args: Namespace, node: api.NodeExposure) -> str:
+    basis = "or more" if node.get("incomplete") else "by its own report"
+    if not is_for_people(args):
+        return f"{cell(node.get('held'))} {basis}"
+    # Files, because several services may each have one with the same version.
+    files = _plural(node.get("held", 0), "file")
+    if not node.get("incomplete"):
+        return f"{files} {basis}"
+    return f"at least {files}" if node.get("held") else "unknown: records may have been lost"
+
+
 def _place_of(receipt: api.Receipt) -> Place:
     return receipt.get("node"), receipt.get("volumes"), None
 
@@ -233,11 +244,7 @@ def _exposure(args: Namespace) -> None:
         say(f"state        {cell(response.get('state'))}{f', {evicted_at}' if evicted_at else ''}")
         received = _plural(response.get("versions", 0), "version")
         say(f"received     {received}, {cell(response.get('live'))} in use")
-        basis = "or more" if response.get("incomplete") else "by its own report"
-        held = cell(response.get("held"))
-        if is_for_people(args):  # several services may each have a file with the same version
-            held = _plural(response.get("held", 0), "file")
-        say(f"still holds  {held} {basis}")
+        say(f"still holds  {_describe_held(args, response)}")
         for other in response["same_name"]:
             say(f"same name    {other}")
         say("")

@@ -8,7 +8,7 @@ from strongroom.cluster.cli.arguments import (
     set_api_handler,
 )
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import print_result, say, warn
+from strongroom.cluster.client.output import is_for_people, print_result, say, warn
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -62,7 +62,8 @@ def _print_root_rotation(args: Namespace, leftovers: "Sequence[Leftover]") -> No
 
     if any(one["kind"] in {"recovery-key", "unlock-key", "manager"} for one in leftovers):
         comment = "then, because a removed key still opens the root key in an earlier backup"
-        PrintedCommands(args.context).show(["key", "rotate", "--root"], comment)
+        commands = PrintedCommands(args.context, for_people=is_for_people(args))
+        commands.show(["key", "rotate", "--root"], comment)
 
 
 def warn_of_unknown_origins(name: str, operators: "Sequence[str]") -> None:

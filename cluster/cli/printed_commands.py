@@ -15,9 +15,16 @@ if TYPE_CHECKING:
 class PrintedCommands:
     """The commands of one report."""
 
-    def __init__(self, context: str | None = None, admin_socket: str | None = None) -> None:
+    def __init__(
+        self,
+        context: str | None = None,
+        admin_socket: str | None = None,
+        *,
+        for_people: bool = False,
+    ) -> None:
         """`context`: the context that each command must name, because it is not the one in use.
-        `admin_socket`: the socket that they use instead."""
+        `admin_socket`: the socket that they use instead. `for_people`: wrap the comments."""
+        self._for_people = for_people
         self._flags = ("--context", context) if context else ()
         if admin_socket:
             self._flags = ("--admin-socket", admin_socket)
@@ -25,7 +32,11 @@ class PrintedCommands:
 
     def show(self, words: Sequence[str], comment: str = "") -> None:
         """Print the command with these words after `strongroom`, below a comment."""
-        if comment:
+        if comment and self._for_people:
+            from strongroom.cluster.client.terminal import write_wrapped
+
+            write_wrapped(comment, first="  # ", indent="  # ")
+        elif comment:
             say(f"  # {comment}")
         say(f"  {self.format(words)}")
 

@@ -4,6 +4,7 @@ Each line that begins with `strongroom` works as it is printed, in the order of 
 """
 
 import shlex
+import sys
 from argparse import Namespace
 
 from strongroom.cluster.cli.printed_commands import PrintedCommands, choose_free_name
@@ -56,7 +57,9 @@ def print_recovery_report(review: api.Review, admin_socket: str) -> None:
     say("all join tokens are removed")
     # Also without --await-admission, every admin may still wait from an earlier recovery.
     as_root = not operators or any(right["kind"] == "operator" for right in rights)
-    commands = PrintedCommands(admin_socket=admin_socket if as_root else None)
+    commands = PrintedCommands(
+        None, admin_socket if as_root else None, for_people=sys.stdout.isatty()
+    )
     if rights:
         who = "root on this machine" if as_root else "an admin"
         say(f"as {who}, admit the rights that were not removed on the lost managers:")
@@ -75,10 +78,11 @@ def print_recovery_report(review: api.Review, admin_socket: str) -> None:
 
 def _select_context(context: str) -> PrintedCommands:
     """Make sure that the commands that follow go to the restored cluster."""
-    settings = read_settings()
+    settings, for_people = read_settings(), sys.stdout.isatty()
     if settings.context not in {None, context}:
-        return PrintedCommands(context)  # the variable would override `context use`
-    commands = PrintedCommands()
+        # The variable would override `context use`.
+        return PrintedCommands(context, for_people=for_people)
+    commands = PrintedCommands(for_people=for_people)
     if not ContextFiles(settings).is_default(context):
         commands.show(["context", "use", context])
     return commands

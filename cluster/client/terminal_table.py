@@ -4,7 +4,7 @@ Empty columns go first. While the table is too wide even with its lists shortene
 the least important first, for one of three places:
 
 - below the table, if every row has the same value;
-- below their rows, if they are sentences or states, or few rows use them;
+- below their rows, if they are sentences, states or versions, or few rows use them;
 - nowhere. The last line then names them.
 
 No value is ever cut, and the columns that name a row stay, even if the line then wraps.
@@ -42,6 +42,10 @@ _FEW: Final = 4
 _NAMING: Final = {"ID", "NAME", "NODE", "SECRET", "SERVICE"}
 _STATES: Final = {"AVAILABILITY", "HEALTH", "NODE STATE", "OUTCOME", "STATE", "STEP", "VERDICT"}
 _SENTENCES: Final = {"ERROR", "HEALTH", "NEXT", "PROBLEM", "REASON", "THROUGH", "WAITS FOR", "WHY"}
+_VERSIONS: Final = {"MOUNTED", "VERSION"}
+"""The columns that leave last, unless that costs few lines."""
+_NEEDED: Final = {"DESIRED", *_SENTENCES, *_STATES, *_VERSIONS}
+"""The columns that are never left out."""
 _MINOR: Final = (
     "ACKNOWLEDGED",
     "ALGORITHM",
@@ -179,7 +183,8 @@ def _rank(column: _Column) -> tuple[object, ...]:
     heading = column.heading
     minor = _MINOR.index(heading) if heading in _MINOR else len(_MINOR)
     is_cheap = _is_rare(column) or _is_shared(column)
-    return heading not in _SENTENCES, minor, heading in _STATES, not is_cheap
+    is_last = heading in _VERSIONS and not is_cheap
+    return heading not in _SENTENCES, minor, is_last, heading in _STATES, not is_cheap
 
 
 def _choose_place(column: _Column, *, exact: bool) -> _Place:
@@ -187,7 +192,7 @@ def _choose_place(column: _Column, *, exact: bool) -> _Place:
         return _Place.BELOW_TABLE
     if column.heading in _MINOR:
         return _Place.NOWHERE
-    is_needed = exact or column.heading in _SENTENCES | _STATES
+    is_needed = exact or column.heading in _NEEDED
     is_short = _is_rare(column) or sum(map(bool, column.cells)) <= _FEW
     return _Place.BELOW_ROW if is_needed or is_short else _Place.NOWHERE
 
@@ -224,14 +229,26 @@ def _print_rows(columns: Sequence[_Column], indent: str) -> None:
         rows = list(group)
         for row in rows:
             print_row([one[row] for one in cells])
-        _print_notes(notes, indent + _GAP, f" ({len(rows)} rows)" if len(rows) > 1 else "")
+        if notes and len(rows) > 1:
+            _print_common_notes(notes, len(rows), indent + _GAP)
+        else:
+            _print_notes(notes, indent + _GAP)
 
 
-def _print_notes(notes: Sequence[tuple[str, str]], indent: str, scope: str = "") -> None:
+def _print_common_notes(notes: Sequence[tuple[str, str]], rows: int, indent: str) -> None:
+    """Print the fields that several rows have in common, as a sentence."""
+    parts: list[Span] = []
+    for heading, text in notes:
+        opening = "and" if parts else f"in the {rows} rows above,"
+        parts += [Span(f"{opening} {heading} is", Tone.FAINT), paint(heading, text)]
+    write_wrapped(*parts, first=indent, indent=indent + _GAP)
+
+
+def _print_notes(notes: Sequence[tuple[str, str]], indent: str) -> None:
     """Print fields with their headings, as many on a line as fit."""
     line: list[Span] = []
     for heading, text in notes:
-        label = Span(f"{heading.lower()}{scope}:", Tone.FAINT)
+        label = Span(f"{heading.lower()}:", Tone.FAINT)
         note = [label, Span(" "), paint(heading, text), Span(_GAP)]
         if line and not _fits(indent, [*line, *note]):
             write_line(indent, *line)

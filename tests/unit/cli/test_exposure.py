@@ -103,6 +103,10 @@ def test_a_terminal_gets_the_unit_of_each_count(
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     said = run("node", "exposure", "n1").out
     assert "1 version, 1 in use\nstill holds  3 files by its own report\n" in said
+    for held, text in ((3, "at least 3 files\n"), (0, "unknown: ")):
+        restored = {**EXPOSURE, "held": held, "incomplete": True}
+        manager.on("GET /v1/nodes/n1/exposure", (200, restored))
+        assert f"still holds  {text}" in run("node", "exposure", "n1").out
 
 
 def test_exposure_of_a_node(run: Run, manager: Canned, context: Context) -> None:

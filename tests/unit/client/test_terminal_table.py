@@ -51,6 +51,15 @@ def test_a_sentence_moves_below_its_row_and_a_shared_value_below_the_table():
     ]
 
 
+def test_an_ended_task_with_a_long_node_name_costs_no_version():
+    headings = "NODE", "DESIRED", "SECRET", "VERSION", "MOUNTED", "SINCE"
+    rows = [("n1", "running", f"shop-api-password-{n}", n, n, f"{n} min ago") for n in range(7)]
+    lines = fitted(80, headings, [*rows, ("n" * 37, "shutdown", None, None, None, None)])
+    assert lines[0].split() == ["NODE", "SECRET", "VERSION", "MOUNTED"]
+    assert lines[8] == "  in the 7 rows above, DESIRED is running"
+    assert lines[10] == "  desired: shutdown"
+
+
 def test_an_exact_table_omits_no_name_and_no_time():
     names = [f"secret-{n}" for n in range(30)]
     rows = [(f"n{n}", names[n:], f"2026-01-02T03:04:0{n}.678Z") for n in range(9)]
