@@ -6,14 +6,17 @@ any depth: each of them may be the same person. Accepting an operator accepts wh
 Source: docs/how-to/teams.md#remove-somebody-who-left.
 """
 
+import math
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from strongroom.cluster.control.rules.trust_tokens import trusted_node_id
 from strongroom.cluster.protocol.api.rights import Leftover
 from strongroom.cluster.seal.kept_key import key_id
-from strongroom.cluster.seal.keyring import FORMAT_3
+from strongroom.cluster.seal.keyring import FORMAT_3, FORMAT_5
 from strongroom.cluster.store.records.cluster import (
     CLUSTER_ID,
     SIGN_ON_ID,
@@ -52,11 +55,13 @@ def get_operator_name(caller: str) -> str:
     return caller.partition("/operator/")[2]
 
 
-def describe_origin(view: View, created_by: str) -> str:
+def describe_origin(view: View, created_by: str, created_at: float = 0.0) -> str:
     """Return who created a right, as the end of a description; "" if no operator is known."""
     if not (name := get_operator_name(created_by)):
         return ""
-    return f", created by {name}" + (", who was removed" if get_departure(view, name) else "")
+    departure = get_departure(view, name)
+    is_removed = departure is not None and created_at < _find_name_reuse(view, departure)
+    return f", created by {name}" + (", who was removed" if is_removed else "")
 
 
 def choose_creator(view: View, created_by: str, through: str = "") -> str:
@@ -89,11 +94,13 @@ def write_departure(view: View, departure: DepartureRecord) -> list[Step]:
 
 
 def retain_departure(view: View, name: str, now_s: float) -> list[Step]:
-    """Return the step that keeps leftovers listed when a removed operator's record goes."""
+    """Return the step that keeps the same leftovers listed when an operator's record goes."""
     departure = get_departure(view, name)
-    if departure is None or not find_leftovers(view, departure, now_s):
+    if departure is None:
         return []
-    return write_departure(view, departure)
+    if view.format >= FORMAT_5 and (reused_at := _find_name_reuse(view, departure)) < math.inf:
+        return write_departure(view, replace(departure, name_reused_at=reused_at))
+    return write_departure(view, departure) if find_leftovers(view, departure, now_s) else []
 
 
 def list_leftovers(view: View, now_s: float, caller: str = "") -> list[Leftover]:
@@ -193,10 +200,17 @@ def _is_from_before(view: View, made: _Made, departure: DepartureRecord) -> bool
         return True
     if made.id.startswith("unlock-key/"):
         return False
+    return made.created_at < _find_name_reuse(view, departure)
+
+
+def _find_name_reuse(view: View, departure: DepartureRecord) -> float:
+    """Return when the name of a removed operator was given again; infinity if it was not."""
+    if departure.name_reused_at is not None:
+        return departure.name_reused_at
     stored = view.operators.get_intact(departure.id)
     if stored is None or not (stored.record.removed_at is None or stored.record.waits):
-        return True
-    return made.created_at < stored.record.created_at
+        return math.inf
+    return stored.record.created_at
 
 
 def _group_by_operator(

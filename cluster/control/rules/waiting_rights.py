@@ -201,7 +201,7 @@ def _show_operator(view: View, operator: OperatorRecord) -> Right:
     if operator.person is not None:
         text += f", who signs on at {operator.person.issuer}"
         return _right(f"operator/{name}", text, "operator", "admit", name)
-    text += describe_origin(view, operator.created_by)
+    text += describe_origin(view, operator.created_by, operator.created_at)
     if operator.serials:
         return _right(f"operator/{name}", f"{text}; their certificate becomes valid again")
     labels = (word for pair in operator.labels.items() for word in ("--label", "=".join(pair)))
@@ -236,13 +236,14 @@ def _describe_grants(grants: Mapping[str, Level], highest: Level) -> str:
 
 
 def _show_recovery_key(view: View, key: RecoveryKeyRecord) -> Right:
-    text = f"recovery key {key.id}{describe_origin(view, key.created_by)}"
+    text = f"recovery key {key.id}{describe_origin(view, key.created_by, key.created_at)}"
     return _right(f"recovery-key/{key.id}", text)
 
 
 def _show_unlock_key(view: View, key: UnlockKeyEntry) -> Right:
     text = f"unlock key {key.name} ({key_id(key.public_key)})"
-    return _right(f"unlock-key/{key.name}", text + describe_origin(view, key.created_by))
+    text += describe_origin(view, key.created_by, key.created_at)
+    return _right(f"unlock-key/{key.name}", text)
 
 
 def _show_signing_key(key: SigningKeyRecord) -> Right:

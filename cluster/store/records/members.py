@@ -206,7 +206,7 @@ class OperatorRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
         return self.removed_at == NOT_ADMITTED
 
 
-class DepartureRecord(Record, frozen=True, kw_only=True):
+class DepartureRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """The removal of an operator who left something behind that gives access; id is the name.
 
     It outlives the operator's record, which is replaced when the name is used again.
@@ -216,6 +216,9 @@ class DepartureRecord(Record, frozen=True, kw_only=True):
     removed_at: float
     accepted: tuple[str, ...]
     """Ids of what an admin has decided to retain, as `control.rules.leftovers` forms them."""
+    name_reused_at: float | None = None
+    """When the next operator of this name was added. Set once their own record, which says so too,
+    is replaced after a restore. Format 5."""
 
 
 class TokenRole(StrEnum):

@@ -8,6 +8,8 @@ import pytest
 from strongroom.cluster.control.operations import operators
 from strongroom.cluster.control.operations.leftovers import Leftovers
 from strongroom.cluster.control.policy import Role
+from strongroom.cluster.control.rules.leftovers import describe_origin
+from strongroom.cluster.control.rules.waiting_rights import suspend_members
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.api.enrolment import EnrolRequest
 from strongroom.cluster.protocol.api.operators import OperatorDraft
@@ -16,6 +18,7 @@ from strongroom.cluster.protocol.api.tokens import TokenDraft
 from strongroom.cluster.protocol.errors import ClusterError, NotFound, PermissionDenied
 from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole, TokenRole
+from strongroom.cluster.store.steps import Write
 from tests.support.stores import node, sqlite_lab
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, operator
 
@@ -89,6 +92,27 @@ async def test_a_namesake_inherits_no_leftover_and_adds_none(lab):
     await lab.operators.remove(lab.context(), "bob")
     await add_admin(lab, "new", await add_admin(lab, "bob"))
     assert set(listed(lab)) == {"operator/old"}
+
+
+async def test_a_namesake_adds_no_leftover_when_restores_have_them_added_again(lab):
+    await add_admin(lab, "old", await add_admin(lab, "bob"))
+    await lab.operators.remove(lab.context(), "bob")
+    await add_admin(lab, "new", await add_admin(lab, "bob"))
+
+    for _ in range(2):
+        await lab.store.commit(Write(tuple(suspend_members(lab.view, retains_serials=False))))
+        for name in set(lab.view.operators) - {"bob"}:
+            record = lab.view.operators[name].record
+            await lab.write(msgspec.structs.replace(record, removed_at=None))
+        await add_admin(lab, "bob")
+        assert set(listed(lab)) == {"operator/old"}
+    origins = [
+        describe_origin(lab.view, BOB.name, lab.view.operators[name].record.created_at)
+        for name in ("old", "new")
+    ]
+    assert origins == [", created by bob, who was removed", ", created by bob"]
+    await lab.operators.remove(lab.context(), "bob")
+    assert set(listed(lab)) == {"operator/old", "operator/new"}
 
 
 async def test_operators_of_an_earlier_release_are_found_in_the_audit(lab):
