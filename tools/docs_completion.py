@@ -21,6 +21,7 @@ _BASH_TAIL = r"""
 _strongroom() {
     local path=${COMP_WORDS[0]##*/} previous=${COMP_WORDS[COMP_CWORD-1]} word
     local current=${COMP_WORDS[COMP_CWORD]}
+    [[ $previous == = ]] && previous=${COMP_WORDS[COMP_CWORD-2]}
     for word in "${COMP_WORDS[@]:1:COMP_CWORD-1}"; do
         [[ -n ${_strongroom_words["$path $word"]+known} ]] && path+=" $word"
     done
@@ -28,7 +29,9 @@ _strongroom() {
         word=${_strongroom_choices["$path $previous"]}
     else
         word=${_strongroom_words[$path]}
-        if [[ $path =~ ^strongroom\ (secret|config|service|node)\  && $current != -* ]]; then
+        [[ $previous == --context ]] && word=
+        if [[ $previous == --context ||
+            $path =~ ^strongroom\ (secret|config|service|node)\  && $current != -* ]]; then
             mapfile -t COMPREPLY < <(printf '%s\0' "${COMP_WORDS[@]:1:COMP_CWORD}" |
                 timeout 0.9 "${COMP_WORDS[0]/#\~/$HOME}" completion bash --names 2>/dev/null)
             ((${#COMPREPLY[@]})) && return
@@ -47,7 +50,10 @@ if (( ${+_strongroom_choices[$path_ ${words[CURRENT-1]}]} )); then
     compadd -- ${=_strongroom_choices[$path_ ${words[CURRENT-1]}]}
 else
     local -a names_
-    if [[ $path_ == "strongroom "(secret|config|service|node)" "* && $words[CURRENT] != -* ]]; then
+    [[ $words[CURRENT-1] == --context ]] && _strongroom_words[$path_]=
+    if [[ $words[CURRENT-1] == --context ||
+        $path_ == "strongroom "(secret|config|service|node)" "* &&
+        ( $words[CURRENT] != -* || $words[CURRENT] == *=* ) ]]; then
         names_=(${(f)"$(printf '%s\0' "${(@)words[2,CURRENT]}" |
             timeout 0.9 "${words[1]/#\~/$HOME}" completion zsh --names 2>/dev/null)"})
     fi
@@ -65,11 +71,13 @@ function __strongroom_complete
     __strongroom_choices "$path $words[-1]"; and return
     set -l current (commandline -ct)
     if string match -qr '^strongroom (secret|config|service|node) ' -- $path
-        and not string match -q -- '-*' "$current"
+        and not string match -qr -- '^-[^=]*$' "$current"
+        or string match -q -- --context $words[-1]
         set -l program (string replace -r '^~' $HOME -- $words[1])
         printf '%s\0' $words[2..-1] "$current" |
             command timeout 0.9 $program completion fish --names 2>/dev/null | string match '*'
         # Only by their beginning: fish would make the flag --drop-rollback of the name "d".
+        or string match -q -- --context $words[-1]
         or __strongroom_words $path | string match -- "$current*"
         return
     end

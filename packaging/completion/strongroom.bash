@@ -327,6 +327,7 @@ declare -gA _strongroom_choices=(
 _strongroom() {
     local path=${COMP_WORDS[0]##*/} previous=${COMP_WORDS[COMP_CWORD-1]} word
     local current=${COMP_WORDS[COMP_CWORD]}
+    [[ $previous == = ]] && previous=${COMP_WORDS[COMP_CWORD-2]}
     for word in "${COMP_WORDS[@]:1:COMP_CWORD-1}"; do
         [[ -n ${_strongroom_words["$path $word"]+known} ]] && path+=" $word"
     done
@@ -334,7 +335,9 @@ _strongroom() {
         word=${_strongroom_choices["$path $previous"]}
     else
         word=${_strongroom_words[$path]}
-        if [[ $path =~ ^strongroom\ (secret|config|service|node)\  && $current != -* ]]; then
+        [[ $previous == --context ]] && word=
+        if [[ $previous == --context ||
+            $path =~ ^strongroom\ (secret|config|service|node)\  && $current != -* ]]; then
             mapfile -t COMPREPLY < <(printf '%s\0' "${COMP_WORDS[@]:1:COMP_CWORD}" |
                 timeout 0.9 "${COMP_WORDS[0]/#\~/$HOME}" completion bash --names 2>/dev/null)
             ((${#COMPREPLY[@]})) && return

@@ -662,11 +662,13 @@ function __strongroom_complete
     __strongroom_choices "$path $words[-1]"; and return
     set -l current (commandline -ct)
     if string match -qr '^strongroom (secret|config|service|node) ' -- $path
-        and not string match -q -- '-*' "$current"
+        and not string match -qr -- '^-[^=]*$' "$current"
+        or string match -q -- --context $words[-1]
         set -l program (string replace -r '^~' $HOME -- $words[1])
         printf '%s\0' $words[2..-1] "$current" |
             command timeout 0.9 $program completion fish --names 2>/dev/null | string match '*'
         # Only by their beginning: fish would make the flag --drop-rollback of the name "d".
+        or string match -q -- --context $words[-1]
         or __strongroom_words $path | string match -- "$current*"
         return
     end

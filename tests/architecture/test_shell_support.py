@@ -103,6 +103,16 @@ def test_names_come_from_the_typed_program_and_are_never_run(
 
 
 @pytest.mark.parametrize("shell", SHELLS)
+def test_a_context_is_completed_by_its_name_and_never_by_a_command(
+    root: Path, program: Path, shell: str
+) -> None:
+    program.write_text("#!/bin/sh\necho prod")
+    assert complete(root, shell, f"{program} --context p") == {"prod"}
+    program.write_text("#!/bin/sh\n")
+    assert "secret" not in complete(root, shell, f"{program} --context ''")
+
+
+@pytest.mark.parametrize("shell", SHELLS)
 def test_completion_gives_up_silently_on_a_program_that_hangs(
     root: Path, program: Path, shell: str
 ) -> None:

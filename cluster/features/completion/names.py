@@ -1,4 +1,4 @@
-"""Prints the names of secrets, configs, services or nodes that fit at the end of a command line.
+"""Prints the names of objects or contexts that fit at the end of a command line.
 
 The shell ends this process at any moment, and discards its errors. So it writes no file, and leaves
 the renewal of a certificate to the next command.
@@ -25,6 +25,7 @@ from strongroom.cluster.system import Clock, Entropy
 _KINDS: Final = ("secret", "config", "service", "node")
 _EQUALS: Final = re.compile(r"\0?([=:])\0?")
 """Bash makes a word of each of these signs."""
+_SOURCE: Final = re.compile(r"(?:.*,)?(?:source|src)=")
 
 
 class Wanted(NamedTuple):
@@ -48,17 +49,22 @@ def print_names(words: Sequence[str]) -> None:
     if (wanted := find_wanted(words)) is None:
         return
     files = ContextFiles(read_settings())
-    connection = _ReadOnlyConnection(files, files.chosen(wanted.context), Clock(), Entropy())
-    for name in _fetch_names(connection, wanted):
+    # The shell replaces its last word. Except in bash, that includes `source=` or `--secret=`.
+    lead = words[-1].removesuffix(wanted.prefix) if words[-1] != "=" else ""
+    for name in files.names() if wanted.kind == "context" else _fetch_names(files, wanted):
         # Bash puts a name on the command line unquoted, so a manager must not choose its signs.
         with suppress(InvalidName):
             if check_name(name).startswith(wanted.prefix):  # not every list takes a prefix
-                say(name)
+                say(lead + name)
 
 
 def find_wanted(words: Sequence[str]) -> Wanted | None:
     """Return what the last word names, or None if that is no existing object."""
     *typed, prefix = _EQUALS.sub(r"\1", "\0".join(words)).split("\0")
+    if prefix.startswith("--") and "=" in prefix:
+        *typed, prefix = [*typed, *prefix.split("=", 1)]
+    if typed[-1:] == ["--context"]:
+        return Wanted("context", prefix, None)
     parser = Parser()
     add_connection(parser)
     arguments: list[str] = []
@@ -78,6 +84,8 @@ def find_wanted(words: Sequence[str]) -> Wanted | None:
                 parser = _build_parser(*arguments)
     if awaited is not None:
         kind = awaited.removesuffix("_add").removesuffix("_rm")
+        if kind in {"secret", "config"} and (source := _SOURCE.match(prefix)):
+            prefix = prefix[source.end() :]
     else:
         kind = arguments[0] if _takes_name(parser, arguments) else ""
     return Wanted(kind, prefix, context) if kind in _KINDS and "=" not in prefix else None
@@ -106,7 +114,8 @@ def _takes_name(parser: Parser, arguments: Sequence[str]) -> bool:
     )
 
 
-def _fetch_names(connection: Connection, wanted: Wanted) -> Iterator[str]:
+def _fetch_names(files: ContextFiles, wanted: Wanted) -> Iterator[str]:
+    connection = _ReadOnlyConnection(files, files.chosen(wanted.context), Clock(), Entropy())
     pages, prefix = connection.pages, wanted.prefix
     match wanted.kind:
         case "secret":

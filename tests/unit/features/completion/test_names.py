@@ -38,7 +38,7 @@ def test_the_kind_and_the_context_follow_from_the_line(line, kind, context):
         "secret ls ",
         "secret unknown ",
         "service update web ",
-        "service update web --secret source = d",
+        "service update web --secret source = db,target = d",
         "node evict --admin-socket /a.sock ",
         "team rm ",
         "",
@@ -46,6 +46,29 @@ def test_the_kind_and_the_context_follow_from_the_line(line, kind, context):
 )
 def test_nothing_is_fetched_where_no_existing_name_fits(line):
     assert find_wanted(line.split(" ")) is None
+
+
+@pytest.mark.parametrize(
+    ("words", "printed"),
+    [
+        ("service create web --secret = ap", "api"),
+        ("service create web --secret =", "api"),
+        ("service update web --secret-add source = ap", "api"),
+        ("service create web --secret = target = key,source = ap", "api"),
+        ("service create web --secret=ap", "--secret=api"),
+        ("service create web --secret source=ap", "source=api"),
+        ("--context p", "prod"),
+        ("team ls --context = p", "prod"),
+    ],
+)
+def test_a_name_replaces_the_last_word_as_the_shell_has_split_it(
+    authority, files, manager, run, words, printed
+):
+    files.save(context_for(authority, (manager.endpoint,), name="prod"))
+    manager.on("GET /v1/secrets", (200, {"secrets": [{"name": "api"}]}))
+    typed = "".join(f"{word}\0" for word in words.split()).encode()
+    done = run("completion", "bash", "--names", stdin=typed)
+    assert (done.out, done.err) == (f"{printed}\n", "")
 
 
 def test_valid_names_of_the_named_context_are_printed_and_no_file_changes(
