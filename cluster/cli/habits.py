@@ -48,6 +48,14 @@ _ADVICE: Final[dict[str, tuple[str, ...]]] = {
         "operator init",
     ),
     "use `strongroom node rm NAME`": ("swarm leave",),
+    "use `strongroom node drain NAME`, which also moves the node's tasks away": ("node cordon",),
+    "a node cannot become a manager: use `strongroom token create --role manager`, then see "
+    "`strongroom join --help`": ("node promote",),
+    "a manager cannot become a node: to remove one, use `strongroom manager rm NAME`": (
+        "node demote",
+    ),
+    "use `strongroom rollout pause ROLLOUT` to stop it, or `strongroom rollout rollback ROLLOUT` "
+    "to undo it": ("rollout abort", "rollout cancel", "rollout stop"),
     "use `strongroom status`": ("info", "health"),
     "use `strongroom key rotate`": ("operator rotate",),
     "use `strongroom key unlock rotate NAME`": ("operator rekey", "swarm unlock-key"),
@@ -68,6 +76,12 @@ _ADVICE: Final[dict[str, tuple[str, ...]]] = {
     ),
     "variables belong to the program: use `strongroom-agent exec --service NAME --env KEY=VALUE "
     "-- CMD`": ("service create -e", "service create --env", "service update --env-add"),
+    "use `strongroom secret label NAME KEY=VALUE`": (
+        "secret update --label",
+        "secret update --label-add",
+    ),
+    "use `strongroom secret label NAME --label-rm KEY`": ("secret update --label-rm",),
+    "use --no-grant KEY=VALUE, --no-member NAME or --no-group NAME": ("team update --revoke",),
     "use --global or --replicas N": ("service create --mode", "service update --mode"),
     "use --account NAME or --uid N": ("service create --user", "service update --user"),
     "use --filter label=KEY=VALUE": tuple(

@@ -49,14 +49,18 @@ _SAME: Final = {
     "show": ("inspect",),
     "start": ("run",),
     "tasks": ("ps",),
+    "uncordon": ("activate",),
     "undo": ("rollback",),
     "undrain": ("activate",),
     "unpause": ("resume",),
+    "--json": ("--format",),
     "--no-healthcheck": ("--health-none",),
     "--no-wait": ("--detach",),
+    "--output": ("--format",),
     "--uninstall": ("--remove",),
     "-d": ("--detach",),
     "-e": ("--env",),
+    "-o": ("--output", "--format"),
     "-y": ("--yes",),
 }
 """Words of other tools, with ours; the first that the command has is suggested."""

@@ -66,9 +66,11 @@ def _refuse_time(since: str) -> None:
             read(since)
         except InvalidRequest:
             continue
+        period = "1h" if since.isdigit() else since  # a bare number was hardly meant as seconds
         raise InvalidRequest(
-            "--since takes the revision of an event; to search by time, use "
-            f"`strongroom audit query --since {shlex.quote(since)}`"
+            "--since takes the revision of an event, such as 1.mfrggzdfmztwq2lknnwg23tpoa.42, as "
+            "`strongroom events --format json` shows it; to search by time, use "
+            f"`strongroom audit query --since {shlex.quote(period)}`"
         )
 
 

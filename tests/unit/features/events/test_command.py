@@ -64,6 +64,13 @@ def test_lost_history_is_told_beside_the_events(
     assert "events up to revision 1.first.6 can no longer be read" in done.err
 
 
+def test_a_bare_number_is_neither_a_revision_nor_a_period(run: Run) -> None:
+    told = run("events", "--since", "1").err
+    assert "`strongroom events --format json`" in told
+    assert "`strongroom audit query --since 1h`" in told
+    assert "`strongroom audit query --since 5m`" in run("events", "--since", "5m").err
+
+
 def test_terms_reach_the_manager(run: Run, manager: Canned, context: Context) -> None:
     manager.on("GET /v1/events", (200, body(reached(9))))
     assert (
