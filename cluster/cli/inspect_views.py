@@ -6,7 +6,12 @@ from typing import Any, Final
 
 from strongroom.cluster.cli.bulk import list_users
 from strongroom.cluster.client import readable
-from strongroom.cluster.client.rollout_report import HIDDEN_SERVICE, describe_reach, is_rollback
+from strongroom.cluster.client.rollout_report import (
+    HIDDEN_SERVICE,
+    describe_exposed_before,
+    describe_reach,
+    is_rollback,
+)
 from strongroom.cluster.client.terminal import Span, Tone, tone_of, write_line, write_wrapped
 from strongroom.cluster.client.terminal_fields import print_fields
 from strongroom.cluster.client.terminal_table import SEE_ALL, describe
@@ -127,6 +132,9 @@ def show_rollout(rollout: rollouts.RolloutProgress) -> None:
         write_wrapped(f"To continue: `strongroom rollout resume {rollout['id']}`")
         if rollout.get("can_go_back") and not rollout.get("before_exposed"):
             write_wrapped(f"To go back: `strongroom rollout rollback {rollout['id']}`")
+    is_over = state in {"finished", "superseded"}
+    if not is_over and (exposed := describe_exposed_before(rollout)):
+        write_wrapped(Span(f"Warning: {exposed}.", Tone.BAD))
     tasks = [
         {
             "node": one["node"],
@@ -142,7 +150,8 @@ def show_rollout(rollout: rollouts.RolloutProgress) -> None:
     told = ("what", "version", "spec_number", "state", "reason", "before", "can_go_back", "targets")
     counts = ("reached", "total", "nodes_reached", "nodes", "nodes_down", "waiting")
     for_polling = ("step", "done", "elapsed_s")
-    _print_rest({"replaces": before, **rollout, "tasks": tasks}, *told, *counts, *for_polling)
+    fields = {"replaces": before, **rollout, "tasks": tasks}
+    _print_rest(fields, *told, "before_exposed", *counts, *for_polling)
 
 
 def _show_team(team: teams.TeamDetails) -> None:

@@ -38,6 +38,7 @@ from strongroom.cluster.client.output import (
 )
 from strongroom.cluster.client.rollout_report import (
     HIDDEN_SERVICE,
+    describe_exposed_before,
     describe_failed_program,
     describe_left_behind,
     describe_no_tasks,
@@ -140,8 +141,10 @@ def _resume(args: Namespace) -> int:
 def _roll_back(args: Namespace) -> int:
     connection = connect(args)
     response = connection.send(api.roll_back_rollout(args.rollout))
-    what = _named(connection, args.rollout)
-    return follow(args, connection, change_of(response), what, wanted="rolled_back")
+    progress = connection.send(api.inspect_rollout(args.rollout))
+    if exposed := describe_exposed_before(progress):
+        warn(exposed)
+    return follow(args, connection, change_of(response), _what(progress), wanted="rolled_back")
 
 
 def _named(connection: Connection, rollout: str) -> str:
@@ -416,6 +419,10 @@ def _stopped(
 ) -> ExitCode:
     """Print how a rollout ended if not as `wanted`, and the next commands."""
     reason, rollout = progress.get("reason"), change.rollout
+    if reason and is_for_people(args):
+        from strongroom.cluster.client.terminal_table import describe
+
+        reason = ", ".join(describe("", reason))
     if progress.get("state") == "rolled_back" == wanted:
         return _report(args, change, progress, f"{what} is rolled back; {reason}")
     if args.format == "json":

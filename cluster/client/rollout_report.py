@@ -64,6 +64,16 @@ def describe_failed_program(progress: RolloutProgress) -> str:
     return f"{progress['reason']}; fix the program, or {way_back}"
 
 
+def describe_exposed_before(progress: RolloutProgress) -> str:
+    """Return a warning if a rollback of the rollout returns to an exposed version, or ""."""
+    if not progress.get("before_exposed"):
+        return ""
+    return (
+        f"a rollback makes version {progress.get('before')} primary again, whose value an evicted "
+        f"node or a former manager had; secret {progress['name']} must then be rotated again"
+    )
+
+
 def describe_left_behind(progress: RolloutProgress) -> str:
     """Return a warning of the nodes whose programs may go on with an old value, or ""."""
     if not (nodes := progress.get("left_behind")):

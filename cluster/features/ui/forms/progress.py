@@ -77,7 +77,7 @@ def describe_rollout(rollout: RolloutProgress, reached: str = "arrived on") -> L
     if state == "paused":
         resume = f"continue it with `strongroom rollout resume {rollout['id']}`"
         back = f", or roll it back with `strongroom rollout rollback {rollout['id']}`"
-        back = back if rollout.get("can_go_back") else ""
+        back = back if rollout.get("can_go_back") and not rollout.get("before_exposed") else ""
         why = describe_failed_program(rollout) or f"{reason}; {resume}{back}"
         return Line("bad", f"the rollout is paused on {nodes}: {why}")
     if state != "finished":
