@@ -143,7 +143,8 @@ def change_labels(
         change = LabelChange(keep_services=True).over(change)
     request = request_for(change)
     response = connect(args).send(request)
-    warn_of_absent(f"{noun} {args.name}", response.get("absent_labels"))
+    if absent := response.get("absent_labels"):
+        warn_of_absent(f"{noun} {args.name}", absent, response["labels"])
     print_result(args, response, f"{noun} {args.name} labelled", name=response.get("name"))
     return ExitCode.DONE
 

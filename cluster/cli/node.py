@@ -147,7 +147,8 @@ def _update(args: Namespace) -> None:
     response = connection.send(api.update_node(args.name, body=body))
     for line in () if preview is None else restrictions.describe_impact(preview):
         warn(line)
-    warn_of_absent(f"node {args.name}", response.get("absent_labels"))
+    if absent := response.get("absent_labels"):
+        warn_of_absent(f"node {args.name}", absent, response["labels"])
     print_result(args, response, f"node {args.name} updated", name=response.get("name"))
 
 

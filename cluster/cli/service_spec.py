@@ -12,6 +12,7 @@ from strongroom.cluster.cli.arguments import (
     Parser,
     add_labels,
     count,
+    describe_absent,
     duration,
     user_id,
     warn_of_absent,
@@ -170,19 +171,19 @@ def spec_changes(args: Namespace, spec: ServiceSpec) -> ServiceDraft:
         given.references if replaces_references else references_of(spec), args
     )
     constraints = _without(
-        args.constraint or spec["constraints"], args.constraint_rm, f"{name} has no constraint"
+        args.constraint or spec["constraints"], args.constraint_rm, name, "constraint"
     )
     changes = ServiceDraft(
         references=references, constraints=[*dict.fromkeys((*constraints, *args.constraint_add))]
     ).over(given)
     if args.placement_pref_add or args.placement_pref_rm:
         present = args.placement_pref or spec.get("placement_prefs", [])
-        staying = _without(present, args.placement_pref_rm, f"{name} has no placement preference")
+        staying = _without(present, args.placement_pref_rm, name, "placement preference")
         preferences = [*dict.fromkeys((*staying, *args.placement_pref_add))]
         changes = ServiceDraft(placement_prefs=preferences).over(changes)
     labels, absent = without_labels(given.labels or spec["labels"], args.label_rm)
     changes = ServiceDraft(labels={**labels, **dict(args.label_add)}).over(changes)
-    warn_of_absent(f"service {name}", absent)
+    warn_of_absent(f"service {name}", absent, labels)
     if args.on_change_rm:
         changes = ServiceDraft(on_change=None).over(changes)
     if args.health_none:
@@ -192,12 +193,12 @@ def spec_changes(args: Namespace, spec: ServiceSpec) -> ServiceDraft:
     return changes
 
 
-def _without(present: Sequence[str], removed: Sequence[str], missing: str) -> list[str]:
+def _without(present: Sequence[str], removed: Sequence[str], service: str, noun: str) -> list[str]:
     """Return the expressions that stay; blanks do not matter. Warns of those that are not there."""
     wanted = {"".join(text.split()): text for text in removed}
     for bare, text in wanted.items():
         if bare not in present:
-            warn(f"service {missing} {text}")
+            warn(describe_absent(f"service {service}", noun, text, present))
     return [text for text in present if text not in wanted]
 
 
@@ -388,8 +389,8 @@ def changed_references(
 ) -> list[ReferenceDraft]:
     """Return the references after the changes of the `-add` and `-rm` flags."""
     return [
-        *_changed(_of_kind(references, config=False), args.secret_add, args.secret_rm),
-        *_changed(_of_kind(references, config=True), args.config_add, args.config_rm),
+        *_changed(_of_kind(references, config=False), args.secret_add, args.secret_rm, "secret"),
+        *_changed(_of_kind(references, config=True), args.config_add, args.config_rm, "config"),
     ]
 
 
@@ -398,15 +399,18 @@ def _of_kind(references: Sequence[ReferenceDraft], *, config: bool) -> list[Refe
 
 
 def _changed(
-    references: Sequence[ReferenceDraft], added: Sequence[ReferenceDraft], removed: Sequence[str]
+    references: Sequence[ReferenceDraft],
+    added: Sequence[ReferenceDraft],
+    removed: Sequence[str],
+    kind: str,
 ) -> list[ReferenceDraft]:
     by_target = {_target(one): one for one in references}
     for name in removed:
         gone = [target for target, one in by_target.items() if name in {target, one.source}]
         if not gone:
-            raise InvalidRequest(
-                f"the service has no reference to {name}; see `strongroom service inspect NAME`"
-            )
+            present = dict.fromkeys(one.source for one in by_target.values())
+            absent = describe_absent("the service", f"reference to {kind}", name, present)
+            raise InvalidRequest(f"{absent}; see `strongroom service inspect NAME`")
         for target in gone:
             del by_target[target]
     return [*({**by_target, **{_target(one): one for one in added}}).values()]

@@ -101,7 +101,8 @@ def update_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> Exi
     change = api.SigningPolicyUpdate(add=args.signed_by, remove=args.signed_by_rm)
     policy = connect(args).send(api.update_signing_policy(kind, args.name, body=change))
     for team in sorted(set(args.signed_by_rm) - set(policy["removed"])):
-        warn(f"the signing policy of {kind} {args.name} did not name team {team}")
+        named = ", ".join(policy["teams"]) or "none"
+        warn(f"the signing policy of {kind} {args.name} did not name team {team}; it names {named}")
     if has_other_changes:
         warn(_describe_policy(policy))
         return None

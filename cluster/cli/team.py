@@ -5,7 +5,7 @@ from contextlib import suppress
 from typing import Final, TypeAlias
 
 from strongroom.cluster.cli import changes
-from strongroom.cluster.cli.arguments import Parser, Verbs, set_api_handler
+from strongroom.cluster.cli.arguments import Parser, Verbs, describe_absent, set_api_handler
 from strongroom.cluster.cli.bulk import for_each, inspect_each
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import Columns, cell, print_result, print_rows, warn
@@ -22,6 +22,7 @@ from strongroom.cluster.protocol.errors import (
 LEVELS: Final = ("none", "view", "use", "control")
 _Levels: TypeAlias = dict[str, dict[str, str]]
 """For members, groups and grants, the level of each name."""
+_Wanted: TypeAlias = dict[str, dict[str, api.LevelName]]
 _COLUMNS: Columns[api.Team] = (
     ("NAME", lambda team: team["name"]),
     ("MEMBERS", lambda team: _as_flags(team["members"], implied="control")),
@@ -58,8 +59,9 @@ def add_commands(parser: Parser) -> None:
         ("--no-group", "remove a sign-on group"),
         ("--no-grant", "remove the grant for a label"),
     ):
-        metavar = "KEY=VALUE" if flag == "--no-grant" else "NAME"
-        update.add_repeatable(flag, metavar=metavar, help=words)
+        metavar = "KEY=VALUE[:LEVEL]" if flag == "--no-grant" else "NAME[:LEVEL]"
+        words_on_level = f"{words}; with :LEVEL, only if it has this level"
+        update.add_repeatable(flag, metavar=metavar, help=words_on_level)
 
     ls = verbs.add_parser(
         "ls", help="list teams; only admins and auditors see teams that they are not in"
@@ -125,18 +127,22 @@ def _create(args: Namespace) -> None:
 
 
 def _update(args: Namespace) -> None:
+    connection, present = connect(args), None
+    if changes.is_wanted(args) or args.no_member or args.no_group or args.no_grant:
+        with suppress(NotFound, PermissionDenied, IntegrityError):  # the update gives the reason
+            present = _get_levels(connection.send(api.inspect_team(args.name)))
+    wanted, unmatched = _read_changes(args, present)
     update = api.TeamUpdate(
-        members=dict(args.member) | dict.fromkeys(args.no_member, "none"),
-        groups=dict(args.group) | dict.fromkeys(args.no_group, "none"),
-        grants=dict(args.grant) | dict.fromkeys(args.no_grant, "none"),
+        members=wanted["member"],
+        groups=wanted["group"],
+        grants=wanted["grant"],
         keep_services=args.keep_services,
     )
-    connection, before = connect(args), None
-    if changes.is_wanted(args):
-        with suppress(NotFound, PermissionDenied, IntegrityError):  # the update gives the reason
-            before = _named_levels(update, connection.send(api.inspect_team(args.name)))
     team = connection.send(api.update_team(args.name, body=update))
-    after = _named_levels(update, team)
+    for line in unmatched:
+        warn(line)
+    before = None if present is None else _named_levels(wanted, present)
+    after = _named_levels(wanted, _get_levels(team))
     if before is not None:
         lines = changes.describe(changes.compare(before, after))
         changes.print_changes(args, lines or ["no member, group or grant has changed"])
@@ -147,16 +153,41 @@ def _update(args: Namespace) -> None:
         changes.print_undo(args, ("team", "update", args.name, *_undoing_flags(before, after)))
 
 
-def _named_levels(update: api.TeamUpdate, team: api.Team) -> _Levels:
+def _get_levels(team: api.Team) -> _Levels:
+    return {"member": team["members"], "group": team["groups"], "grant": team["grants"]}
+
+
+def _read_changes(args: Namespace, present: _Levels | None) -> tuple[_Wanted, list[str]]:
+    """Return the levels to set, and a warning for each removal that matches nothing.
+
+    Groups and labels may contain colons, so `:LEVEL` is a level only if the whole text is no name.
+    """
+    wanted: _Wanted = {}
+    unmatched = []
+    for kind in ("member", "group", "grant"):
+        wanted[kind] = dict(getattr(args, kind))
+        levels = {} if present is None else present[kind]
+        with_level = {f"{name}:{level}": name for name, level in levels.items()}
+        for text in getattr(args, f"no_{kind}"):
+            if text in with_level and text not in levels:
+                wanted[kind].setdefault(
+                    with_level[text], "none"
+                )  # another flag may set a new level
+                continue
+            wanted[kind][text] = "none"  # also ends a membership that waits after a restore
+            if present is not None and text not in levels:
+                absent = describe_absent(f"team {args.name}", kind, text, with_level)
+                if kind == "member" and ":" in text:  # the manager refuses such a name
+                    raise InvalidName(absent)
+                unmatched.append(absent)
+    return wanted, unmatched
+
+
+def _named_levels(wanted: _Wanted, team: _Levels) -> _Levels:
     """Return the entries that an update names; somebody else may change the others meanwhile."""
-    kinds = {
-        "member": (update.members, team["members"]),
-        "group": (update.groups, team["groups"]),
-        "grant": (update.grants, team["grants"]),
-    }
     return {
-        kind: {name: level for name, level in levels.items() if name in named}
-        for kind, (named, levels) in kinds.items()
+        kind: {name: level for name, level in levels.items() if name in wanted[kind]}
+        for kind, levels in team.items()
     }
 
 

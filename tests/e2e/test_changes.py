@@ -222,7 +222,10 @@ def test_a_team_update_names_its_changes_and_the_undo_restores_the_team(shell):
         1, "team", "update", "red", "--member=bob:admin"
     )
     said = notes(shell, "team update red --no-member bbo")
-    assert said == ["no member, group or grant has changed"]
+    assert said == [
+        "team red has no member bbo; it has alice:view, bob:control",
+        "no member, group or grant has changed",
+    ]
 
 
 def test_the_last_admin_is_told_the_way_back_and_it_works():

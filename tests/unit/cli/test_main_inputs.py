@@ -97,11 +97,15 @@ def test_a_label_has_one_value(run: Run, context: Context) -> None:
 
 
 def test_labels_that_are_not_there_are_named(run: Run, manager: Canned, context: Context) -> None:
-    answer = {"name": "n1", "labels": {}, "absent_labels": ["zone=b"]}
+    answer = {"name": "n1", "labels": {"zone": "a"}, "absent_labels": ["zone=b"]}
     manager.on("PATCH /v1/nodes/n1", (200, answer))
     manager.on("PATCH /v1/secrets/n1/labels", (200, answer))
-    assert "has no label zone=b" in run("node", "update", "n1", "--label-rm", "zone=b").err
-    assert "has no label zone=b" in run("secret", "label", "n1", "--remove", "zone=b").err
+    assert (
+        "no label zone=b; it has zone=a" in run("node", "update", "n1", "--label-rm", "zone=b").err
+    )
+    assert (
+        "no label zone=b; it has zone=a" in run("secret", "label", "n1", "--remove", "zone=b").err
+    )
 
 
 def test_removals_from_a_service_match_as_the_spec_is_shown(
@@ -121,8 +125,8 @@ def test_removals_from_a_service_match_as_the_spec_is_shown(
     sent = next(asked for asked in manager.asked if asked.method == "PUT").json["spec"]
     assert sent["constraints"] == ["node.name!=n1"]
     assert sent["labels"] == {"env": "prod"}
-    assert "has no constraint node.id==x" in done.err
-    assert "has no label env=test" in done.err
+    assert "has no constraint node.id==x; it has node.labels.zone==a, node.name!=n1" in done.err
+    assert "has no label env=test; it has env=prod" in done.err
 
 
 @pytest.mark.parametrize("flag", ["--on-change-command", "--health-cmd"])

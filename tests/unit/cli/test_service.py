@@ -254,7 +254,7 @@ def test_removing_a_reference_that_is_not_there(
 ) -> None:
     answering(manager)
     done = run("service", "update", "web", "--secret-rm", "nope")
-    assert (done.code, "no reference to nope" in done.err) == (1, True)
+    assert (done.code, "no reference to secret nope; it has " in done.err) == (1, True)
 
 
 def test_rollback(run: Run, manager: Canned, context: Context) -> None:
