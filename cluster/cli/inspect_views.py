@@ -128,6 +128,8 @@ def show_rollout(rollout: rollouts.RolloutProgress) -> None:
         write_wrapped("Reason:", _said(reason))
     if reason := rollout.get("waiting"):
         write_wrapped("It waits:", Span(reason, Tone.WARN))
+    if reason := rollout.get("retained"):
+        write_wrapped("Cause:", Span(reason, Tone.WARN))
     if state == "paused" and rollout.get("policy"):
         write_wrapped(f"To continue: `strongroom rollout resume {rollout['id']}`")
         if rollout.get("can_go_back") and not rollout.get("before_exposed"):
@@ -148,7 +150,7 @@ def show_rollout(rollout: rollouts.RolloutProgress) -> None:
     ]
     before = f"{noun} {rollout['before']}" if rollout.get("before") else ""
     told = ("what", "version", "spec_number", "state", "reason", "before", "can_go_back", "targets")
-    counts = ("reached", "total", "nodes_reached", "nodes", "nodes_down", "waiting")
+    counts = ("reached", "total", "nodes_reached", "nodes", "nodes_down", "retained", "waiting")
     for_polling = ("step", "done", "elapsed_s")
     fields = {"replaces": before, **rollout, "tasks": tasks}
     _print_rest(fields, *told, "before_exposed", *counts, *for_polling)

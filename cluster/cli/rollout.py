@@ -115,7 +115,7 @@ def _inspect(args: Namespace) -> None:
 
         show_rollout(progress)
     else:
-        newer = {"nodes_down", "rollback_version", "taking_up", "waiting"}
+        newer = {"nodes_down", "retained", "rollback_version", "taking_up", "waiting"}
         print_object(args, progress, name=progress.get("id"), newer=newer)
 
 
@@ -329,7 +329,8 @@ class _Watch:
             waited_s = clock.monotonic_s() - began_s
             if waited_s >= EARLY_POLL_S and not self._has_explained:
                 self._has_explained = True
-                reason = self.shortage() or _describe_down(progress)
+                retained = progress.get("retained") if progress is not None else None
+                reason = self.shortage() or _describe_down(progress) or retained
                 if reason:
                     warn(f"{reason}; still waiting")
             if waited_s >= self._limit_s(progress):
@@ -433,8 +434,9 @@ def _stopped(
     is_back_safe = progress.get("can_go_back") and not progress.get("before_exposed")
     match progress.get("state"):
         case "paused":
+            then = f"{progress['retained']}; then " if progress.get("retained") else ""
             return complain(
-                f"{what} is paused on {describe_reach(progress)}: {reason}; continue it with "
+                f"{what} is paused on {describe_reach(progress)}: {reason}; {then}continue it with "
                 f"`strongroom rollout resume {rollout}`"
                 f"{back if is_back_safe else ''}",
                 ExitCode.STOPPED,
@@ -472,9 +474,15 @@ def _still_waiting(
     names = f"; missing: {', '.join(missing)}" if missing else ""
     if down := _describe_down(progress):
         names += f"; {down}"
+    if retained := progress.get("retained"):
+        names += f"; {retained}"
     if shortage or not missing:
         names += f"; {shortage or progress.get('waiting') or 'no node fits yet'}"
-    nodes = "" if shortage else " and `strongroom node ls`"  # the shortage names the next command
+    elif progress.get("waiting") and not (down or retained):
+        names += f"; {progress['waiting']}"
+    # A shortage names the next command. Managers before 0.5.0 do not say which nodes are down.
+    are_nodes_ready = "waiting" in progress and not down
+    nodes = "" if shortage or are_nodes_ready else " and `strongroom node ls`"
     return complain(
         f"{what} on {describe_reach(progress)} after {args.timeout:g} s{names}; "
         f"{_continues(change)}{nodes}",

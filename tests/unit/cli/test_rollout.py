@@ -69,6 +69,17 @@ def test_each_task_is_told_as_its_state_changes(
     assert asked == ["0", "1&changes=true", "2&changes=true", "3&changes=true"]
 
 
+@pytest.mark.parametrize(("state", "code"), [("running", 4), ("paused", 6)])
+def test_retained_files_are_given_as_the_cause(
+    run: Run, manager: Canned, context: Context, state: str, code: int
+) -> None:
+    follow(manager, shown(state, "released", waiting="for health", retained="n1 retains a file"))
+    done = run("secret", "rotate", "db", "--timeout", "50ms", stdin=b"value")
+    assert (done.code, done.out) == (code, "n1 (service web): released\n")
+    assert "; n1 retains a file; " in done.err
+    assert "node ls" not in done.err
+
+
 def test_a_response_with_only_the_changed_tasks_is_completed_from_the_one_before(
     run: Run, manager: Canned, context: Context
 ) -> None:
