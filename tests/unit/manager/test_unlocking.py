@@ -101,6 +101,19 @@ async def test_an_operator_may_be_first(config: Config, tmp_path: Path) -> None:
         assert await reported_source(life) == ("file", "file", True)
 
 
+async def test_a_repeated_failure_is_logged_once(config: Config, tmp_path: Path) -> None:
+    await founded(config)
+    runs = tmp_path / "runs"
+    command = script(tmp_path / "ask", f"echo >>{runs}", "exit 1")
+    with capture_logs() as logs:
+        async with starting(replace(config, unlock_command=command)) as life:
+            await failure(life)
+            async with asyncio.timeout(60):
+                while len(runs.read_text()) < 3:  # noqa: ASYNC110  # another process writes it
+                    await asyncio.sleep(0.05)
+    assert [one["event"] for one in logs].count("unlock.provider_failed") == 1
+
+
 @pytest.mark.threat("T-95")
 async def test_what_the_command_prints_is_told_to_nobody(config: Config, tmp_path: Path) -> None:
     canary = "SRUNLK-1-canary"

@@ -42,10 +42,11 @@ def contexts_made() -> Iterator[list[FrameType]]:
         sys.setprofile(before)
 
 
-async def test_each_manager_has_its_turn_and_successors_differ(tmp_path: Path) -> None:
+async def test_each_manager_has_its_turn_and_successors_differ(tmp_path, monkeypatch):
     """Else the agents of a lost manager would all go to the same one."""
     addresses = tuple(f"127.0.0.1:{port}" for port in free_ports(3))
     identity = TlsPeer().identity()
+    monkeypatch.setattr("strongroom.agent.session.client.REPEAT_WARNING_S", 0.0)
     with capture_logs() as logged:
         async with asyncio.TaskGroup() as group:
             data = DataDirectory(tmp_path)
@@ -96,7 +97,7 @@ async def test_links_share_a_tls_context_until_certificate_or_trust_change(tmp_p
                 assert len(made) == 3
 
 
-async def attempts(manager: TlsPeer, data: Path, *addresses: str) -> tuple[list[str], set[str]]:
+async def attempts(manager: TlsPeer, data: Path, *addresses: str) -> tuple[list[str], list[str]]:
     """Try each address three times; return what the operator is told, and the log's levels."""
     told: list[str] = []
     directory = DataDirectory(data)
@@ -109,8 +110,8 @@ async def attempts(manager: TlsPeer, data: Path, *addresses: str) -> tuple[list[
                 links.open()
                 assert await links.events.get() == Closed(None)
                 assert links.failure == f"{logged[-1]['manager']}: {logged[-1]['reason']}"
-    assert [one["event"] for one in logged] == ["link.not_opened"] * 3 * len(addresses)
-    return told, {str(one["log_level"]) for one in logged}
+    assert {one["event"] for one in logged} == {"link.not_opened"}
+    return told, [str(one["log_level"]) for one in logged]
 
 
 async def test_an_unknown_name_does_not_hide_that_the_manager_refuses(tmp_path, monkeypatch):
@@ -163,7 +164,7 @@ async def test_what_only_an_operator_can_mend_is_told_once_with_the_next_command
             node.address: "this is no manager of",
         }
         told, levels = await attempts(manager, tmp_path / "data", *causes)
-        assert levels == {"error"}
+        assert levels == ["error"] * 3 * len(causes)
         assert len(told) == len(causes)
         for line in told:
             address, _, reason = line.partition(": ")
@@ -171,10 +172,10 @@ async def test_what_only_an_operator_can_mend_is_told_once_with_the_next_command
             assert f"--manager {manager.address}" in reason
 
 
-async def test_what_waiting_heals_is_only_logged_with_its_cause(tmp_path: Path) -> None:
+async def test_what_waiting_heals_is_only_logged_once_with_its_cause(tmp_path: Path) -> None:
     async with served(TlsPeer()) as manager:
         address = f"127.0.0.1:{free_ports(1)[0]}"
-        assert await attempts(manager, tmp_path / "data", address) == ([], {"warning"})
+        assert await attempts(manager, tmp_path / "data", address) == ([], ["warning"])
         unknown = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
         failure = failure_of(unknown, "m1.lab:7443", manager.identity())
     assert not failure.lasts
