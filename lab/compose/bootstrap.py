@@ -273,7 +273,7 @@ def admit_nodes(cluster: Cluster) -> None:
         before = known.get(node, {})
         if before.get("waits_for_admission"):
             if has_identity(cluster, node):
-                say(f"{node} keeps its files; it gets those of the backup when you run:")
+                say(f"{node} keeps its files; check `strongroom backup lost`, then admit it:")
                 say(f"  {cluster.compose} exec operator strongroom node admit {node}")
                 continue
             cluster.change("strongroom", "node", "rm", "--force", node)

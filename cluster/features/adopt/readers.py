@@ -70,8 +70,9 @@ def list_reader_lines(readers: Sequence[Reader]) -> list[str]:
     if more := readers[_READERS_SHOWN:]:
         lines.append(f"{len(more)} more files; --json lists them")
     advice = (
-        "these get no value by `exec` after the move, or from your files after --remove-originals; "
-        "see docs/how-to/adopt.md#run-a-command-with-the-variables"
+        "check each: a script gets no value by `exec` after the move, or from your files after "
+        "--remove-originals; one that a container's own command starts, or that uses with-secrets, "
+        "needs no change; see docs/how-to/adopt.md#run-a-command-with-the-variables"
     )
     return [*lines, advice] if readers else []
 
