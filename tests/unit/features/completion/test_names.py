@@ -89,3 +89,18 @@ def test_valid_names_of_the_named_context_are_printed_and_no_file_changes(
     done = run("completion", "bash", "--names", stdin=b"node\0rm\0--context\0prod\0n\0")
     assert (done.code, done.out, done.err) == (0, "n1\nn2\n", "")
     assert (used.asked, named.only().method, read_files()) == ([], "GET", before)
+
+
+@pytest.mark.threat("T-202")
+@pytest.mark.control("T-202", without="cluster/protocol/ids.py::check_name")
+def test_a_manager_puts_no_command_on_the_line(authority, files, manager, run, monkeypatch):
+    """Without the check, Tab types a name that the shell runs when the operator presses Enter."""
+    files.save(context_for(authority, (manager.endpoint,)))
+
+    def offered():
+        manager.on("GET /v1/nodes", (200, {"nodes": [{"name": "n1;reboot"}]}))
+        return run("completion", "bash", "--names", stdin=b"node\0rm\0n\0").out
+
+    assert offered() == ""
+    monkeypatch.setattr("strongroom.cluster.features.completion.names.check_name", str)
+    assert offered() == "n1;reboot\n"
