@@ -165,6 +165,7 @@ NAMED: Final = {
     "test_zsh_completes": "planted",
     "test_names_come_from_the_typed_program_and_are_never_run": "planted",
     "test_completion_gives_up_silently_on_a_program_that_hangs": "planted",
+    "test_a_context_is_completed_by_its_name_and_never_by_a_command": "planted",
 }
 SELF_CHECKS: Final = frozenset(
     {
