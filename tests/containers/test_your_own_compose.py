@@ -553,6 +553,7 @@ def test_cluster_that_compose_alone_founded_gets_its_key_saved_and_an_agent_on_t
         {join} >&2
         strongroom-agent run --docker-plugin --manager 127.0.0.1:7443 >&2 &
         trap 'kill $!; wait; rm -rf /var/lib/strongroom-agent' EXIT
+        timeout 60 sh -c 'until [ -S {PLUGIN_SOCKET} ]; do sleep 0.1; done'
         docker volume create -d strongroom old >&2; {read}; docker volume rm old >&2
     """
     assert ok(on_the_host, as_root=True) == "old"
