@@ -2,7 +2,7 @@
 
 The kernel counts the pages of a tmpfs towards the control group of the process that writes them, so
 files and the agent's own memory share that limit. RLIMIT_DATA and RLIMIT_AS limit only the process.
-Source: docs/explanation/architecture.md#memory.
+Source: docs/design/mounts.md#the-memory-budget.
 """
 
 import resource

@@ -9,7 +9,7 @@ new one before it opens the keyring.
 again with the same content, in batches that can be interrupted and resumed. When nothing uses an
 old epoch any more, `drop_epoch` destroys its key.
 
-Source: docs/explanation/architecture.md#keys-and-encryption, ADR 0004, ADR 0021.
+Source: docs/design/keys.md, ADR 0004, ADR 0021.
 """
 
 import asyncio

@@ -1,14 +1,16 @@
-"""docs/design/internals.md matches the tree: its layers and features, and named code."""
+"""The pages on the architecture match the tree: layers, features, code and the tour's steps."""
 
 import re
 import tomllib
 from pathlib import Path
 
+from strongroom.lab.scenarios import TOUR
 from tests.architecture.threat_rows import list_places
 from tests.features.deletion import list_features, load_needs
 from tests.support.pages import section
 
 PAGE = "docs/design/internals.md"
+HOW_IT_WORKS = "docs/explanation/architecture.md"
 
 
 def test_layers_on_the_page_are_those_of_the_contracts(root: Path) -> None:
@@ -28,7 +30,15 @@ def test_features_on_the_page_are_those_of_the_tree(root: Path) -> None:
 
 
 def test_code_that_guides_name_exists(root: Path) -> None:
-    text = "".join((root / page).read_text() for page in (PAGE, "SECURITY.md", "CONTRIBUTING.md"))
+    pages = (PAGE, HOW_IT_WORKS, "SECURITY.md", "CONTRIBUTING.md")
+    text = "".join((root / page).read_text() for page in pages)
     places = [one for one in list_places(text) if one.path.startswith(("agent/", "cluster/"))]
     assert places
     assert [one for one in places if not one.exists(root)] == []
+
+
+def test_steps_that_the_five_ideas_name_are_those_of_the_tour(root: Path) -> None:
+    named = set(re.findall(r'step (\d+),\s+"([^"]+)"', (root / HOW_IT_WORKS).read_text()))
+    steps = {(str(number), step.title) for number, step in enumerate(TOUR.steps, start=1)}
+    assert len(named) >= 5
+    assert named - steps == set()

@@ -1,6 +1,6 @@
 """Starts the rotation of a certificate authority, and shows the authorities.
 
-`duties.authorities` carries the rotation out. Source: docs/explanation/architecture.md#authorities.
+`duties.authorities` carries the rotation out. Source: docs/design/keys.md#authorities.
 """
 
 from collections import defaultdict

@@ -9,7 +9,7 @@
   cluster record: two concurrent removals cannot leave it empty. Each manager then changes its own
   seal file (`cluster.manager.unlocking`) and reports the keys that open it.
 
-Source: docs/explanation/architecture.md#keys-and-encryption, ADR 0019, ADR 0021.
+Source: docs/design/keys.md, ADR 0019, ADR 0021.
 """
 
 import asyncio

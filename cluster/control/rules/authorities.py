@@ -14,7 +14,7 @@ also waits for the nodes that await admission: the backup does not know what the
 
 Each step writes the record of the authority that signs. An issue requires that record to be
 unchanged, so a manager whose view is behind issues nothing. Source:
-docs/explanation/architecture.md#authorities.
+docs/design/keys.md#authorities.
 """
 
 from collections.abc import Collection, Sequence
