@@ -7,7 +7,7 @@ and a certificate's life counts from the sending of its request, so a changed da
 except that a certificate that begins in the future, because a clock was ahead, is replaced early.
 
 Nothing here reads a clock, and only `read_certificate` does IO. Source:
-docs/how-to/certificates.md#how-a-certificate-is-issued.
+docs/design/adr/0007-ca-and-join-tokens.md#how-a-certificate-is-issued.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping

@@ -7,7 +7,7 @@ A file with `wipe_on_lease_loss` may stay until
 A file without its own lease uses the node's, which comes with each grant. The time counts from
 sending, on CLOCK_BOOTTIME, so a slow network, a suspended machine or a changed date cannot extend
 it. `Lease` must not read a clock or do any IO. Source:
-docs/how-to/nodes.md#how-a-lease-is-counted.
+docs/design/adr/0006-session-protocol.md#how-a-lease-is-counted.
 """
 
 from dataclasses import dataclass

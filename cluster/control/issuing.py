@@ -1,8 +1,7 @@
 """Issues certificates for managers, nodes, operators and services.
 
 Chooses the signing authority and the lifetime, and builds the reply to a new member. The callers
-decide who may have a certificate: `enrolment`, `operators` and `managers`. Source: ADR 0007,
-docs/how-to/certificates.md#how-a-certificate-is-issued.
+decide who may have a certificate: `enrolment`, `operators` and `managers`. Source: ADR 0007.
 """
 
 import base64

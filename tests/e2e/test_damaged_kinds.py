@@ -40,7 +40,7 @@ from tests.support.running import TRUST_DOMAIN, Credential, running_cluster
 
 KINDS = [*(kind.value for kind in Kind), "audit", "keyring"]
 PRESENT_CHAIN = "the audit chain that the manager still writes"
-MANUAL = Path(__file__).parents[2] / "docs" / "how-to" / "audit.md"
+PAGE = Path(__file__).parents[2] / "docs" / "design" / "recovery.md"
 TASKS = {
     "placement", "authorities", "rotation", "orphans", "audit", "root-key", "presence", "refusals",
     "root-key-shares", "member-removal", "writability", "archives", "backups", "damage",
@@ -253,8 +253,8 @@ async def try_damage(trial: Trial, kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_manual_says_what_stops(kind: str) -> None:
-    rows = MANUAL.read_text().partition("### What a damaged record stops")[2].splitlines()
+def test_page_says_what_stops(kind: str) -> None:
+    rows = PAGE.read_text().partition("## What a damaged record stops")[2].splitlines()
     assert any(f"`{kind}`" in row.split("|")[1] for row in rows if row.startswith("|"))
 
 

@@ -2,7 +2,7 @@
 
 Signed checkpoints and audit exports of their time must remain verifiable, but a thief can make new
 ones with the same keys. So they count only for the history that the restored backup had.
-Source: docs/how-to/backup.md#the-old-audit-log.
+Source: docs/design/recovery.md#the-audit-log-after-a-theft.
 """
 
 from collections.abc import Mapping, Sequence
