@@ -41,7 +41,7 @@ def add_arguments(parser: Parser) -> None:
     )
     parser.add_argument("--auto", "--once", action="store_true", help="do not wait for Enter")
     parser.add_argument(
-        "--verbose", action="store_true", help="in the tour: print every command and its output"
+        "--verbose", action="store_true", help="in the tour: print every command, output and check"
     )
     parser.add_argument(
         "--stay-up", action="store_true", help="with --auto: keep the lab running until Ctrl-C"

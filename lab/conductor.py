@@ -154,11 +154,14 @@ def _tell(lab: Lab, scenario: Scenario, options: StoryOptions) -> None:
         except KeyboardInterrupt:  # the steps are over, so their result is the exit code
             return
     lab.narrator.summary(repeats_not_shown=not condensed)
-    if condensed:
-        lab.narrator.say("These counts include checks that are printed only if they fail.")
     predictions.show_score()
     if any(one.seen == NEEDS_THREE_MANAGERS for one in lab.narrator.observations):
         lab.narrator.say(f"To see what needs three managers, {lab.storage.why_sqlite}.")
+    if scenario.next_task:
+        lab.narrator.say(
+            f"""Next, solve the first exercise. When this lab has ended, run
+            `strongroom lab task {scenario.next_task}`."""
+        )
     if options.stays:
         _stay_up(lab)
 
@@ -168,7 +171,7 @@ def _tell_steps(
 ) -> None:
     for number, step in enumerate(scenario.steps, 1):
         on_sqlite = step.text_on_sqlite if lab.storage.engine == "sqlite" else ""
-        lab.narrator.step(f"{number}  {step.title}", on_sqlite or step.text)
+        lab.narrator.step(f"{number:<2} {step.title}", on_sqlite or step.text)
         try:
             _run_step(lab, step, predictions, condensed=condensed)
             if shows:
@@ -199,9 +202,9 @@ def _introduce_tour(lab: Lab, scenario: Scenario) -> None:
     )
     lab.narrator.output(f"{_PICTURE} ")
     lab.narrator.say(
-        f"""Guess the result of each step, then see it. OK marks what the lab observed. $LAB is the
-        lab's directory. `strongroom lab --verbose` prints every command. Logs are in
-        {lab.layout.logs}, and the manual is {find_manual_page(scenario.tutorial)}"""
+        f"""Guess the result of each step, then see its main commands and their output. $LAB and
+        $LAB_STATE are the lab's directories. `strongroom lab --verbose` prints every command and
+        check. The manual is {find_manual_page(scenario.tutorial)}"""
     )
     _tell_limits(lab, scenario)
     lab.narrator.pause()

@@ -2,8 +2,9 @@
 
 Prints and counts; runs nothing. A claim is OK, DIFFERS, or NOT SHOWN with a reason.
 
-A step is told in full, `briefly` (only what is wrong), or `condensed` to one screen (its claims,
-and what it marks with `highlight`). The same commands and checks run in full and condensed.
+A step is told in full, `briefly` (only what is wrong), or `condensed` to one screen (what it
+marks with `highlight`, and one line for all claims that hold). The same commands and checks run in
+full and condensed.
 """
 
 import os
@@ -27,6 +28,9 @@ _NO_BREAK = "\N{NO-BREAK SPACE}"
 _SHOWN_LINES = 24
 _INDENT = 12
 """Of a claim, behind its verdict."""
+_OUTPUT_INDENT = "    "
+_CONTROL = "control: "
+"""Begins the claim of a control."""
 
 
 class Verdict(StrEnum):
@@ -88,17 +92,24 @@ class Narrator:
 
     @contextmanager
     def condensed(self, directories: Mapping[str, Path]) -> Iterator[None]:
-        """Print only claims and highlights. `directories`: by the variables that stand for them."""
+        """Print only highlights and claims that are not OK; then count those that are.
+
+        `directories`: by the variables that stand for them in commands.
+        """
+        earlier = len(self.observations)
         self._condensed, self._directories = True, directories
         try:
             yield
         finally:
             self._condensed, self._directories = False, {}
+        held = [one.claim for one in self.observations[earlier:] if one.verdict is Verdict.OK]
+        if held:
+            self._line(self._format_verdict(Verdict.OK, _count_checks(held)))
 
     @contextmanager
-    def highlight(self) -> Iterator[None]:
+    def highlight(self, *, when: bool = True) -> Iterator[None]:
         """Print the block's texts and commands even if the step is condensed."""
-        before, self._highlighted = self._highlighted, True
+        before, self._highlighted = self._highlighted, when
         try:
             yield
         finally:
@@ -141,10 +152,13 @@ class Narrator:
         """Show what a person would type."""
         if self._brief:
             return
-        if not self._condensed:
+        quoted = [self._quote(word) for word in words]
+        if self._condensed:
+            typed = _break_command(quoted, note, self._width)
+        else:
             self._line()
-        typed = " ".join(self._quote(word) for word in words)
-        self._detail(self._painted(f"$ {typed}{note}", "36"))
+            typed = f"$ {' '.join(quoted)}{note}"
+        self._detail(self._painted(typed, "36"))
 
     def output(self, text: str) -> None:
         """Show what a command printed, shortened in the middle when it is long."""
@@ -152,8 +166,15 @@ class Narrator:
         if len(lines) > _SHOWN_LINES:
             left_out = f"... {len(lines) - _SHOWN_LINES} lines left out ..."
             lines = [*lines[: _SHOWN_LINES // 2], left_out, *lines[-_SHOWN_LINES // 2 :]]
+        if self._condensed:
+            width = self._width - len(_OUTPUT_INDENT)
+            lines = [
+                part
+                for line in lines
+                for part in textwrap.wrap(line, width, break_on_hyphens=False) or [""]
+            ]
         for line in lines:
-            self._detail(f"    {line}")
+            self._detail(_OUTPUT_INDENT + line)
 
     def look_at(self, text: str) -> None:
         """Point at what matters in the output."""
@@ -162,8 +183,7 @@ class Narrator:
     def observe(self, claim: str, *, seen: object, expected: object = True) -> bool:
         """Record a claim: what was seen must equal what was expected."""
         agrees = seen == expected
-        value = _in_words(seen) if self._condensed else repr(seen)
-        told = "" if expected is True else value
+        told = "" if expected is True else repr(seen)
         if not agrees:
             told = f"expected {expected!r}, observed {seen!r}"
         self._record(claim, Verdict.OK if agrees else Verdict.DIFFERS, told)
@@ -193,7 +213,7 @@ class Narrator:
             if one.verdict is Verdict.DIFFERS or (
                 repeats_not_shown and one.verdict is Verdict.NOT_SHOWN
             ):
-                self._show(one)
+                self._line(self._format_observation(one))
 
     @property
     def steps(self) -> list[str]:
@@ -214,15 +234,21 @@ class Narrator:
         if verdict is Verdict.DIFFERS and self._withheld:
             self._line("\n".join(self._withheld))
             self._withheld.clear()
-        if not self._brief or verdict is not Verdict.OK:
-            self._show(observation)
+        if verdict is Verdict.OK and self._brief:
+            return
+        if verdict is Verdict.OK and self._condensed:
+            self._withheld.append(self._format_observation(observation))
+        else:
+            self._line(self._format_observation(observation))
 
-    def _show(self, one: Observation) -> None:
-        word = self._painted(f"{one.verdict:<9}", _COLOURS[one.verdict])
-        told = one.claim + (f": {one.seen}" if one.seen else "")
+    def _format_observation(self, one: Observation) -> str:
+        return self._format_verdict(one.verdict, one.claim + (f": {one.seen}" if one.seen else ""))
+
+    def _format_verdict(self, verdict: Verdict, told: str) -> str:
+        word = self._painted(f"{verdict:<9}", _COLOURS[verdict])
         if self._is_terminal:  # programs that read a claim want it on one line
             told = f"\n{'':{_INDENT}}".join(_wrapped(told, self._width - _INDENT))
-        self._line(f"  {word} {told}")
+        return f"  {word} {told}"
 
     @property
     def _width(self) -> int:
@@ -246,14 +272,39 @@ class Narrator:
     def _quote(self, word: str) -> str:
         for variable, directory in self._directories.items():
             if Path(word).is_relative_to(directory):
-                return f"${variable}/{shlex.quote(str(Path(word).relative_to(directory)))}"
+                below = str(Path(word).relative_to(directory))
+                return f"${variable}" if below == "." else f"${variable}/{shlex.quote(below)}"
         return shlex.quote(word)
 
 
-def _in_words(value: object) -> str:
-    if isinstance(value, list):
-        return ", ".join(map(str, value)) or "none"
-    return str(value)
+def _count_checks(claims: Sequence[str]) -> str:
+    controls = sum(claim.startswith(_CONTROL) for claim in claims)
+    counts = {"check": len(claims) - controls, "control": controls}
+    told = [f"{count} {noun}{'s' * (count > 1)}" for noun, count in counts.items() if count]
+    return f"{' and '.join(told)} held"
+
+
+def _break_command(words: Sequence[str], note: str, width: int) -> str:
+    """Return a command on lines that a shell joins again.
+
+    A flag stays with its value, and the command behind `--` stays whole.
+    """
+    pieces = [f"$ {words[0]}"]
+    for at, word in enumerate(words[1:], 1):
+        is_value = words[at - 1].startswith("-") and not word.startswith("-")
+        if words[at - 1] != "--" and (is_value or "--" in words[:at]):
+            pieces[-1] += f" {word}"
+        else:
+            pieces.append(word)
+    pieces[-1] += note
+    lines = [pieces[0]]
+    for number, piece in enumerate(pieces[1:], 2):
+        room = width if number == len(pieces) else width - len(" \\")
+        if len(f"{lines[-1]} {piece}") > room:
+            lines.append(f"  {piece}")
+        else:
+            lines[-1] += f" {piece}"
+    return " \\\n".join(lines)
 
 
 def _wrapped(text: str, width: int) -> list[str]:

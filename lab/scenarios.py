@@ -17,6 +17,7 @@ from strongroom.lab.steps import (
     founding,
     isolation,
     leader_loss,
+    majority,
     placing,
     power_cut,
     raftos,
@@ -29,6 +30,7 @@ from strongroom.lab.steps import (
     unlocking,
     walls,
 )
+from strongroom.lab.tasks.registry import TASKS
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +53,8 @@ class Scenario:
     """Whether nothing of it can be shown on SQLite."""
     condensed: bool = False
     """Whether each step is told on one screen, unless the reader asks for every command."""
+    next_task: str = ""
+    """The exercise that its end suggests."""
 
 
 TOUR = Scenario(
@@ -66,9 +70,11 @@ TOUR = Scenario(
         disk.STEP,
         rotation.STEP,
         failover.STEP,
+        majority.STEP,
         unlocking.STEP,
     ),
     condensed=True,
+    next_task=TASKS[0].name,
     tutorial="docs/tutorial/lab.md#take-the-tour",
 )
 

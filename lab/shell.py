@@ -6,6 +6,7 @@ ever a word of a command: values come from files or standard input.
 
 import json
 import os
+import shlex
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -86,6 +87,20 @@ class Shell:
         done = self._finished(words, stdin)
         self._narrator.output(done.said)
         return done
+
+    def grep(self, pattern: str, *words: str) -> None:
+        """Show a command that is piped into grep, and what the two print."""
+        self._narrator.command(words, f" | grep {shlex.quote(pattern)}")
+        done = self._finished(words)
+        found = subprocess.run(
+            ["grep", pattern],
+            input=done.stdout,
+            stdout=subprocess.PIPE,
+            env=self._environment,
+            text=True,
+            check=False,
+        )
+        self._narrator.output(found.stdout + done.stderr)
 
     @contextmanager
     def beside(self, *words: str) -> Iterator[Running]:

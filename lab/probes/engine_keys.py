@@ -50,12 +50,25 @@ def read_sqlite(file: Path) -> Stored:
         ]
 
 
+def read_engine(source: Path) -> Stored:
+    """Return everything in a SQLite file, or behind an etcd socket."""
+    return read_sqlite(source) if source.is_file() else asyncio.run(everything(source))
+
+
+def list_records(stored: Stored) -> Stored:
+    """Return the encrypted records but the keyring, without the engine's prefix."""
+    return [
+        (key.removeprefix(DATA), value)
+        for key, value in stored
+        if key.startswith(DATA) and key != DATA + _FIXED
+    ]
+
+
 def show(stored: Stored) -> None:
     """Print what a reader of the engine can count: groups, records, sizes."""
     groups: dict[bytes, Counter[int]] = defaultdict(Counter)
-    for key, value in stored:
-        if key.startswith(DATA) and key != DATA + _FIXED:
-            groups[key[1 : 1 + _GROUP]][len(value)] += 1
+    for key, value in list_records(stored):
+        groups[key[:_GROUP]][len(value)] += 1
     sys.stdout.write("KEY BEGINS WITH   RECORDS  SIZES (BYTES x RECORDS)\n")
     for prefix, sizes in sorted(groups.items(), key=lambda item: -item[1].total())[:_SHOWN_GROUPS]:
         told = ", ".join(f"{size} x {count}" for size, count in sorted(sizes.items()))
@@ -74,8 +87,7 @@ def places(stored: Stored, needle: bytes) -> str:
 
 def main(engine: str, *files: str) -> int:
     """Read, show, and search."""
-    source = Path(engine)
-    stored = read_sqlite(source) if source.is_file() else asyncio.run(everything(source))
+    stored = read_engine(Path(engine))
     show(stored)
     found = {file: places(stored, Path(file).read_bytes().strip()) for file in files}
     for file, where in found.items():

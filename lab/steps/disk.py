@@ -1,72 +1,80 @@
 """No file of the managers and nodes holds a value."""
 
 import base64
-import re
 import secrets
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 from strongroom.lab.layout import LAB_PYTHON, MANAGERS
-from strongroom.lab.probes.disk_search import FORMS
-from strongroom.lab.stage import SERVICES, Lab, Question, Step
+from strongroom.lab.stage import RED, SERVICES, Lab, Question, Step
 
 _ONLY_PLANTED = "the search finds the planted value and no secret"
 
 
 def _run(lab: Lab) -> None:
-    values = [lab.value_file(service.secret) for service in SERVICES]
-    report = search_disks(lab, values, lab.layout.state)
     with lab.narrator.highlight():
-        lab.narrator.output(_tabulate(report))
+        probe = [LAB_PYTHON, "-m", "strongroom.lab.probes.store_record"]
+        lab.shell.run(*probe, str(lab.find_engine()))
+    _grep_disks(lab)
+    search_disks(lab, [lab.value_file(service.secret) for service in SERVICES], lab.layout.state)
 
 
-def _tabulate(report: str) -> str:
-    """Return the search's report with one row for each value, and without the files' paths."""
-    rows = {"SEARCHED FOR": [form.upper() for form in FORMS]}
-    for name, places in re.findall(rf"^(\S+) +(?:{'|'.join(FORMS)}) +(.+)$", report, re.MULTILINE):
-        rows.setdefault(name, []).append("not found" if places == "nowhere" else "found")
-    return "\n".join(
-        f"{name:<20}" + "".join(f"{cell:<11}" for cell in cells) for name, cells in rows.items()
-    )
+def _grep_disks(lab: Lab) -> None:
+    """Search as a learner would. With `-l`, grep prints names of files and never a value."""
+    state = lab.layout.state
+    with _plant_value(lab, state) as planted, lab.narrator.highlight():
+        real = lab.shell.attempt("grep", "-rlFf", str(lab.value_file(RED.secret)), str(state))
+        lab.narrator.say("That searched for red's password. Now the planted value (the control):")
+        control = lab.shell.attempt("grep", "-rlFf", str(planted), str(state))
+    lab.narrator.observe("grep finds red's password in no file", seen=not real.stdout)
+    lab.narrator.observe("control: grep finds the planted value", seen=bool(control.stdout))
 
 
-def search_disks(
-    lab: Lab, needles: Sequence[Path], directory: Path, *, control: bool = True
-) -> str:
-    """Search a directory of the lab's state for needles, and show that the search finds things.
-
-    `control`: search once more for a planted value that is not there. Returns the search's report.
-    """
-    scratch = directory / "scratch"
-    scratch.mkdir(mode=0o700, exist_ok=True)
+@contextmanager
+def _plant_value(lab: Lab, directory: Path) -> Iterator[Path]:
+    """Keep a new value below a directory, in every encoding; yield the private file with it."""
     planted = lab.value_file("planted")
     value = secrets.token_urlsafe(24).encode()
     planted.touch(0o600)
     planted.write_bytes(value)
-    encoded = base64.b64encode(b"a" + value)
-    (scratch / "planted.txt").write_bytes(b"\n".join((value, value.hex().encode(), encoded)))
-    words = [LAB_PYTHON, "-m", "strongroom.lab.probes.disk_search", "--planted", str(planted)]
-    for needle in needles:
-        words += ["--value", str(needle)]
-    done = lab.shell.attempt(*words, str(directory))
+    copy = directory / "scratch" / "planted.txt"
+    copy.parent.mkdir(mode=0o700, exist_ok=True)
+    copy.write_bytes(b"\n".join((value, value.hex().encode(), base64.b64encode(b"a" + value))))
+    try:
+        yield planted
+    finally:
+        copy.unlink()
+
+
+def search_disks(
+    lab: Lab, needles: Sequence[Path], directory: Path, *, control: bool = True
+) -> None:
+    """Search a directory of the lab's state for needles, and show that the search finds things.
+
+    `control`: search once more for a planted value that is not there.
+    """
+    with _plant_value(lab, directory) as planted:
+        words = [LAB_PYTHON, "-m", "strongroom.lab.probes.disk_search", "--planted", str(planted)]
+        for needle in needles:
+            words += ["--value", str(needle)]
+        done = lab.shell.attempt(*words, str(directory))
     lab.narrator.look_at(
         "`planted` is found in all three encodings, and the real secrets are not found."
     )
     lab.narrator.observe(_ONLY_PLANTED, seen=done.code == 0)
-    (scratch / "planted.txt").unlink()
     if not control:
-        return done.stdout
+        return
     blind = lab.shell.look(*words, str(directory))
     proves_nothing = blind.code == 1 and "proves nothing" in blind.stdout
     claim = "control: without the planted value, the search reports that it proves nothing"
     lab.narrator.observe(claim, seen=proves_nothing)
-    return done.stdout
 
 
 STEP = Step(
     "Steal the disks",
-    """A thief searches all that the managers and nodes have on disk, databases and logs included,
-    for the three secrets. To prove that the search works, the lab first plants a value there.""",
+    """A thief searches the disks of all managers and nodes for secrets, as text, hex and base64. To
+    prove that the search works, the lab plants a value there.""",
     _run,
     MANAGERS,
     question=Question(

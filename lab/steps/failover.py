@@ -14,7 +14,7 @@ from strongroom.lab.steps.placing import make_value
 from strongroom.lab.storage import NEEDS_THREE_MANAGERS
 
 _PERIOD_S = 0.01
-_STILL_READS = "red reads its secret as before"
+STILL_READS = "red reads its secret as before"
 _STILL_ROTATES = "a rotation reached blue without the old leader"
 
 
@@ -62,14 +62,11 @@ def _run(lab: Lab) -> None:
     new = f"{BLUE.secret}.2"
     make_value(lab, new)
     members = [(child, identity_of(child)) for child in children_of(pid)]
-    lab.narrator.say(
-        f"The leader is {leader}. Its manager is killed, which also kills its etcd member."
-    )
-    with lab.narrator.highlight():
-        lab.narrator.command(["kill", "-9", str(pid)])
+    _show_leader(lab)
+    lab.narrator.say(f"Killing the manager {leader} also kills its etcd member.")
     killed_at = time.monotonic()
-    lab.processes.kill(leader)
-    _show_reads(lab)
+    kill_manager(lab, leader)
+    show_red_reads(lab)
     _rotate(lab, new, killed_at)
     gone = all(_is_gone(child, identity) for child, identity in members)
     lab.narrator.observe(
@@ -80,25 +77,40 @@ def _run(lab: Lab) -> None:
         return leader in lab.managers_in_state("down or locked")
 
     lab.wait_until("the other managers notice that the leader is down", noticed)
+    _show_leader(lab)
     lab.shell.run("strongroom", "status")
     down = lab.managers_in_state("down or locked")
     lab.narrator.observe("managers that are down", seen=down, expected=[leader])
     lab.narrator.observe("another manager is the leader", seen=lab.status()["leader"] != leader)
 
 
-def _show_reads(lab: Lab) -> None:
+def _show_leader(lab: Lab) -> None:
+    with lab.narrator.highlight():
+        lab.shell.grep("^leader", "strongroom", "status")
+
+
+def kill_manager(lab: Lab, name: str) -> None:
+    """Kill a manager as a power cut would, and show the command."""
+    with lab.narrator.highlight():
+        lab.narrator.command(["kill", "-9", str(lab.processes[name].popen.pid)], f"  # {name}")
+    lab.processes.kill(name)
+
+
+def show_red_reads(lab: Lab) -> None:
+    """Show that red's file still holds its first value."""
     if lab.capabilities.delivery:
         lab.narrator.not_shown("secrets stay readable", lab.capabilities.delivery)
         return
-    lab.shell.run(*lab.exec_words(RED, "wc", "-c", lab.secret_path(RED)))
+    with lab.narrator.highlight():
+        lab.shell.run(*lab.exec_words(RED, "wc", "-c", lab.secret_path(RED)))
     stored = lab.digest_of(lab.value_file(RED.secret))
     readable = lab.digest_in_place(RED) == stored
-    lab.narrator.observe(_STILL_READS, seen=readable)
+    lab.narrator.observe(STILL_READS, seen=readable)
 
 
 def _rotate(lab: Lab, new: str, killed_at: float) -> None:
     watch = FileWatch(lab, BLUE, lab.value_file(new).read_bytes())
-    with watch:
+    with watch, lab.narrator.highlight():
         lab.shell.run("strongroom", "secret", "rotate", BLUE.secret, str(lab.value_file(new)))
     took_s = time.monotonic() - killed_at
     with lab.narrator.highlight():
@@ -142,7 +154,7 @@ STEP = Step(
         "What still works without it?",
         choices=("nothing", "only reading secrets", "reading and rotating"),
         answer="reading and rotating",
-        evidence=(_STILL_READS, _STILL_ROTATES),
+        evidence=(STILL_READS, _STILL_ROTATES),
         explanation="""Services read files on their own node, without a manager. Two of three
         managers are a majority, so they elect a new leader and accept changes.""",
         can_be_shown=lambda lab: len(lab.managers) > 1 and not lab.capabilities.delivery,

@@ -25,10 +25,10 @@ def _run(lab: Lab) -> None:
 
 
 def _show_shared_directory(lab: Lab) -> None:
-    done = lab.shell.run("findmnt", "-o", "FSTYPE", "--target", lab.secret_path(RED))
-    lab.narrator.observe("the file system is", seen=done.stdout.split()[-1], expected="tmpfs")
     with lab.narrator.highlight():
+        done = lab.shell.run("findmnt", "-o", "FSTYPE", "--target", lab.secret_path(RED))
         lab.narrator.say("This tmpfs is shared, and the kernel may swap it to a disk.")
+    lab.narrator.observe("the file system is", seen=done.stdout.split()[-1], expected="tmpfs")
     lab.narrator.not_shown(
         "a mount of its own, with protecting options", lab.capabilities.isolation
     )
@@ -36,7 +36,8 @@ def _show_shared_directory(lab: Lab) -> None:
 
 def _show_mount(lab: Lab) -> None:
     place = lab.secret_path(RED).rpartition("/")[0]
-    done = lab.shell.run(*lab.exec_words(RED, "findmnt", "-o", "FSTYPE,OPTIONS", place))
+    with lab.narrator.highlight():
+        done = lab.shell.run(*lab.exec_words(RED, "findmnt", "-o", "FSTYPE,OPTIONS", place))
     kind, _, options = done.stdout.splitlines()[-1].partition(" ")
     found = set(options.strip().split(","))
     lab.narrator.look_at(
@@ -62,7 +63,7 @@ def _show_mount(lab: Lab) -> None:
 def _show_file(lab: Lab) -> None:
     path = lab.secret_path(RED)
     with lab.narrator.highlight():
-        lab.shell.run(*lab.exec_words(RED, "ls", "/run/secrets"))
+        lab.shell.run(*lab.exec_words(RED, "ls", "-lL", "/run/secrets"))
     words = lab.exec_words(RED, "stat", "-L", "-c", "%a %u %g", path)
     seen = lab.shell.run(*words).stdout.strip()
     lab.narrator.observe(

@@ -43,7 +43,8 @@ def _join_managers(lab: Lab) -> None:
         token = str(lab.layout.private / f"{name}.token")
         lab.shell.run("strongroom", "token", "create", "--role", "manager", "--output", token)
         if spent and not lab.narrator.is_brief:
-            refused = lab.shell.attempt(*_join_words(lab, name, spent))
+            with lab.narrator.highlight():
+                refused = lab.shell.attempt(*_join_words(lab, name, spent))
             lab.narrator.observe(_COPY_IS_REFUSED, seen=refused.code != 0)
         lab.shell.run(*_join_words(lab, name, token))
         spent = token
@@ -73,7 +74,9 @@ def _join_agent(lab: Lab, node: str) -> None:
     lab.shell.run("strongroom", "token", "create", *worker)
     data = ["--data-dir", str(lab.layout.node_data(node))]
     where = ["--manager", lab.join_addresses(), "--name", node, "--token-file", token]
-    lab.shell.run("strongroom-agent", "join", *where, *data)
+    # With three managers, the refused join fills the screen.
+    with lab.narrator.highlight(when=len(lab.managers) == 1 and node == NODES[0]):
+        lab.shell.run("strongroom-agent", "join", *where, *data)
     lab.narrator.command(lab.agent_command(node), " &")
     lab.processes.start(node, lab.agent_command(node))
     lab.wait_until(f"{node} is ready", lambda: node in _ready_nodes(lab), node)
@@ -96,15 +99,14 @@ def _ready_nodes(lab: Lab) -> list[str]:
 
 STEP = Step(
     "Create the cluster",
-    """Three managers, m1 to m3, each keep a copy of the secrets and elect a leader. On each of two
-    nodes, an agent fetches secrets from them. A machine needs a token from you, the operator, to
-    join.""",
+    """Managers m1 to m3 each keep a copy of the secrets. On each of two nodes, an agent fetches
+    secrets from them. To join, a machine needs a token from you.""",
     _run,
     (*MANAGERS, *NODES),
     text_on_sqlite="""One manager, m1, keeps the secrets. On each of two nodes, an agent fetches
-    secrets from it. A machine needs a token from you, the operator, to join.""",
+    secrets from it. To join, a machine needs a token from you.""",
     question=Question(
-        "A manager joins with its token. Can another join with a copy of it?",
+        "Manager m2 joins with its token. Can m3 join with a copy of it?",
         choices=("yes", "no"),
         answer="no",
         evidence=(_COPY_IS_REFUSED,),

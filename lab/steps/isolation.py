@@ -19,6 +19,7 @@ class Control:
 
 
 ROOT = Control("root", ())
+_USER_IS_REFUSED = "outside the sandbox, blue's user cannot read red's file"
 _GETS_OWN = "node2's certificate gets twitter's secret"
 _GETS_NO_OTHER = "node2's certificate does not get red's secret (403)"
 
@@ -30,9 +31,23 @@ def _attack_neighbours(lab: Lab) -> None:
             with lab.narrator.highlight():
                 lab.narrator.say("Isolation needs root. In this run, all services run as you.")
         return
+    _show_both_walls(lab)
     try_neighbour(lab, BLUE, RED)
     with lab.narrator.briefly():
         try_neighbour(lab, RED, BLUE)
+
+
+def _show_both_walls(lab: Lab) -> None:
+    """Let blue read red's file from its sandbox and from outside; `wc` never prints a value."""
+    read = ("wc", "-c", str(lab.mount_of(RED) / RED.target))
+    with lab.narrator.highlight():
+        inside = lab.shell.attempt(*lab.exec_words(BLUE, *read))
+        lab.narrator.say("Outside the sandbox, as blue's user, and then as red's (the control):")
+        outside = lab.shell.attempt(*as_uid_of(BLUE), "--", *read)
+        owner = lab.shell.attempt(*as_uid_of(RED), "--", *read)
+    lab.narrator.observe("blue's sandbox hides red's file", seen=inside.code == 1)
+    lab.narrator.observe(_USER_IS_REFUSED, seen=outside.code == 1)
+    lab.narrator.observe("control: red's user reads red's file", seen=owner.code == 0)
 
 
 def try_neighbour(lab: Lab, attacker: Service, victim: Service) -> None:
@@ -82,10 +97,11 @@ def _try_with_stolen_certificate(lab: Lab) -> None:
         return
     probe = [LAB_PYTHON, "-m", "strongroom.lab.probes.stolen_certificate"]
     stolen = str(lab.layout.node_data("node2"))
-    own = lab.shell.attempt(*probe, stolen, "issue", TWITTER.name, TWITTER.secret)
-    lab.narrator.observe(_GETS_OWN, seen=own.code == 0)
     ask = ["issue", RED.name, RED.secret]
-    thief = lab.shell.attempt(*probe, stolen, *ask)
+    with lab.narrator.highlight():
+        own = lab.shell.attempt(*probe, stolen, "issue", TWITTER.name, TWITTER.secret)
+        thief = lab.shell.attempt(*probe, stolen, *ask)
+    lab.narrator.observe(_GETS_OWN, seen=own.code == 0)
     refused = thief.code == 1 and ": 403 " in thief.stdout
     lab.narrator.observe(_GETS_NO_OTHER, seen=refused)
     owner = lab.shell.attempt(*probe, str(lab.layout.node_data("node1")), *ask)
@@ -94,15 +110,19 @@ def _try_with_stolen_certificate(lab: Lab) -> None:
 
 NEIGHBOUR = Step(
     "Two services share a node",
-    """An attacker runs code as blue, and tries four ways to red's secret. As a control, somebody
-    who has the right repeats each attempt.""",
+    """An attacker runs code in blue's sandbox, and tries four ways to red's secret. As a control,
+    somebody who has the right repeats each attempt.""",
     _attack_neighbours,
     (*MANAGERS, *NODES, "red", "blue"),
     question=Question(
         "Can blue read red's file?",
         choices=("yes", "only with a debugger", "no"),
         answer="no",
-        evidence=("blue is kept out by file", "blue is kept out with a debugger (ptrace)"),
+        evidence=(
+            _USER_IS_REFUSED,
+            "blue is kept out by file",
+            "blue is kept out with a debugger (ptrace)",
+        ),
         explanation="""Each service runs as its own user and sees only its own secrets. But root on
         a node can read every secret that is on that node.""",
         can_be_shown=lambda lab: not lab.capabilities.isolation,

@@ -1,7 +1,6 @@
 """Secrets are created, services are placed, and only the nodes in question get a value."""
 
 import secrets
-from contextlib import nullcontext
 
 from strongroom.lab.layout import MANAGERS, NODES
 from strongroom.lab.stage import BLUE, RED, SERVICES, TWITTER, Lab, Question, Service, Step
@@ -31,7 +30,7 @@ def _run(lab: Lab) -> None:
 
 def _show_deliveries(lab: Lab) -> None:
     for node in NODES:
-        with lab.narrator.highlight() if node == TWITTER.node else nullcontext():
+        with lab.narrator.highlight():
             done = lab.shell.run("strongroom", "node", "exposure", node, "-q")
         needed = sorted(service.secret for service in SERVICES if service.node == node)
         lab.narrator.observe(
@@ -60,7 +59,8 @@ def _create_secrets(lab: Lab) -> None:
         make_value(lab, service.secret)
     for service in SERVICES:
         file = str(lab.value_file(service.secret))
-        lab.shell.run("strongroom", "secret", "create", service.secret, file)
+        with lab.narrator.highlight(when=service is TWITTER):
+            lab.shell.run("strongroom", "secret", "create", service.secret, file)
     lab.shell.show("strongroom", "secret", "ls")
     lab.narrator.look_at(
         "the list shows names, sizes and versions. No operator command prints a value."
@@ -84,7 +84,8 @@ def _create_service(lab: Lab, service: Service) -> None:
     words += ["--uid", str(service.uid), "--gid", str(service.uid)]
     if service is BLUE and not lab.capabilities.isolation:
         words += ["--on-change-signal", "HUP"]
-    lab.shell.run(*words)
+    with lab.narrator.highlight(when=service is TWITTER):
+        lab.shell.run(*words)
     lab.shell.show("strongroom", "service", "ps", service.name)
     tasks = lab.shell.ask("strongroom", "service", "ps", service.name)
     placed = [task["node"] for task in tasks]
@@ -105,7 +106,7 @@ def _start_service(lab: Lab, service: Service) -> None:
 STEP = Step(
     "Create secrets, place services",
     """You store three secrets in the managers, one for each service. You place red and blue on
-    node1, and twitter on node2.""",
+    node1 (labelled side=left), and twitter on node2 (side=right).""",
     _run,
     (*MANAGERS, *NODES, "third-party", "red", "blue", "twitter"),
     question=Question(

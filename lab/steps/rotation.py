@@ -25,7 +25,7 @@ def _run(lab: Lab) -> None:
     in_place = lab.digest_in_place(TWITTER) == lab.digest_of(new)
     lab.narrator.observe("twitter's file holds the new credential", seen=in_place)
     lab.wait_until("twitter uses the new one", lambda: lab.usage()["accepted"][1] > 0, "twitter")
-    lab.narrator.say("The old credential is revoked at the third party.")
+    lab.narrator.say("Twitter uses the new credential, so the third party can revoke the old one.")
     lab.shell.run(*lab.third_party("revoke", socket, "1"))
     _compare(lab, old, new)
     _show_undisturbed(lab, before)
@@ -33,10 +33,12 @@ def _run(lab: Lab) -> None:
 
 def _compare(lab: Lab, old: object, new: object) -> None:
     app = [LAB_PYTHON, lab.app("twitter.py")]
-    taken = lab.shell.attempt(*app, str(new), lab.third_party_url, "--once")
+    with lab.narrator.highlight():
+        lab.narrator.say("The old one is revoked. One call with the new one, and one with the old:")
+        taken = lab.shell.attempt(*app, str(new), lab.third_party_url, "--once")
+        refused_before = lab.usage()["refused"]
+        refused = lab.shell.attempt(*app, str(old), lab.third_party_url, "--once")
     lab.narrator.observe("the API accepts the new credential", seen=taken.code == 0)
-    refused_before = lab.usage()["refused"]
-    refused = lab.shell.attempt(*app, str(old), lab.third_party_url, "--once")
     lab.narrator.observe("the API refuses the old credential (401)", seen="401" in refused.stdout)
     lab.narrator.observe(_NEVER_REFUSED, seen=refused_before == 0)
     accepted = lab.usage()["accepted"][1]

@@ -6,22 +6,25 @@ from pathlib import Path
 from strongroom.lab.layout import MANAGERS
 from strongroom.lab.shell import LabError
 from strongroom.lab.stage import Lab, Question, Step
+from strongroom.lab.steps.failover import kill_manager
+from strongroom.lab.steps.majority import rotate_red
 
 
 def _run(lab: Lab) -> None:
-    is_alone = len(lab.managers) == 1
-    if is_alone:
-        lab.narrator.command(["kill", "-9", str(lab.processes[lab.managers[0]].popen.pid)])
-        lab.processes.kill(lab.managers[0])
-    (name,) = missing(lab)
-    start_locked(lab, [name])
-    if not is_alone:
-        ready = lab.managers_in_state("ready")
-        claim = "other managers that are ready"
-        lab.narrator.observe(claim, seen=len(ready), expected=len(lab.managers) - 1)
-    lab.shell.run(*unlock_words(lab, name), "--unlock-key-file", str(lab.layout.unlock_key))
+    if len(lab.managers) == 1:
+        kill_manager(lab, lab.managers[0])
+    names = missing(lab)
+    start_locked(lab, names)
     with lab.narrator.highlight():
-        lab.narrator.say(f"The lab gave {name} the unlock key, with `strongroom unlock`.")
+        lab.shell.run("strongroom", "status", "--admin-socket", str(_socket(lab, names[0])), "-q")
+    for name in names:
+        with lab.narrator.highlight(when=name == names[0]):
+            lab.shell.run(*unlock_words(lab, name), "--unlock-key-file", str(lab.layout.unlock_key))
+    with lab.narrator.highlight():
+        lab.narrator.say(f"Unlocked: {' and '.join(names)}. The cluster accepts changes again:")
+    done = rotate_red(lab)
+    is_second = done.code == 0 and "version 2" in done.stdout
+    lab.narrator.observe("a rotation makes version 2: none was stored meanwhile", seen=is_second)
     show_all_ready(lab)
 
 
@@ -71,18 +74,18 @@ def show_all_ready(lab: Lab) -> None:
 
 
 STEP = Step(
-    "Restart a manager",
-    "A manager that was killed starts again, with everything that is on its disk.",
+    "Restart the managers",
+    "Both killed managers start again, with everything that is on their disks.",
     _run,
     MANAGERS,
+    text_on_sqlite="The manager is killed, and starts again with everything that is on its disk.",
     question=Question(
-        "When can it serve secrets again?",
+        "When can a restarted manager serve secrets?",
         choices=("at once", "when you give it a key", "never"),
         answer="when you give it a key",
         evidence=("managers that are ready",),
-        explanation="""The key to a manager's data is itself encrypted, with the unlock key that
-        you got when you created the cluster. Keep that key away from the managers, and their disks
-        are useless to a thief.""",
+        explanation="""A manager's data opens only with the unlock key, which you got when you
+        created the cluster. Keep it elsewhere, and a stolen disk is useless.""",
         can_be_shown=lambda _lab: True,
     ),
 )

@@ -22,12 +22,26 @@ from strongroom.lab.narrator import Narrator
 from strongroom.lab.probes.disk_search import needles, search
 from strongroom.lab.processes import identity_of
 from strongroom.lab.scenarios import SCENARIOS, TOUR
+from strongroom.lab.stage import SERVICES
 from tests.support.lab_place import PATIENCE_S, REPOSITORY, Place, finished, lab_place
 from tests.support.pages import section
-from tests.support.tour import find_screen_faults, take_tour
+from tests.support.tour import find_screen_faults, list_commands, split_steps, take_tour
 
 ALL_SHOWN, DIFFERS, UNUSABLE, NOT_SHOWN = 0, 1, 2, 3
 SHORT = ("--scenario", "hostile-app")
+EVIDENCE = (
+    r"strongroom join .*m2.token .*=> .*the join token is not accepted",
+    r"secret create .* created.* service create .* on 1 of 1 .* node2 -q => twitter-credential$",
+    r"findmnt .*=> FSTYPE OPTIONS tmpfs ro,.* ls .*=> .* -r--r----- .* red-password$",
+    r"--service blue .*No such file.* --reuid=24102 .*Permission denied .*--reuid=24101 .*=> 32 ",
+    r"twitter-credential => node2: 200 .* red-password => node2: 403 ",
+    r"store_record .* value \.{3}[0-9a-f]{60} .*red-password \S+ => \$ grep .*=> \S+planted.txt$",
+    r"secret rotate .*=> version 2 on .*answers 200 .*answers 401$",
+    r"=> leader (m\d) \$ kill -9 \d+ # \1 .* rotate .*=> version 2 on .*=> leader (?!\1)m\d$",
+    r"kill -9 .* secret rotate .*=> strongroom: error: no majority .* wc .*=> 32 ",
+    r"=> locked \$ strongroom unlock .* unlocked .* secret rotate .*=> version 2 on ",
+)
+"""What each step of the tour shows, as `$ command => output` on one line."""
 
 
 @pytest.fixture
@@ -126,6 +140,10 @@ def page_answers(seen: str) -> int:
         return connection.getresponse().status
 
 
+def join_lines(text: str) -> str:
+    return " ".join(text.replace("\\\n", "").split())
+
+
 @pytest.mark.slow
 @pytest.mark.needs_root
 def test_guided_tour_shows_everything_and_stays_up(place: Place) -> None:
@@ -133,8 +151,20 @@ def test_guided_tour_shows_everything_and_stays_up(place: Place) -> None:
     with take_tour(place.command(), guess="b") as (lab, seen):
         assert page_answers(seen) == 200
         told = [follow_tutorial(place, command) for command, _output in tutorial()]
+        for command, output in list_commands(split_steps(seen)[3]):
+            assert follow_tutorial(place, f"{command} 2>&1").split() == output.split()
+        private = place.layout.private
+        files = [file for service in SERVICES for file in private.glob(f"{service.secret}*")]
+        files += [place.layout.unlock_key, *private.glob("*.token")]
+        unwrapped = "".join(seen.split())
+        assert [file.name for file in files if file.read_text().strip() in unwrapped] == []
     assert lab.returncode == ALL_SHOWN, seen
     assert find_screen_faults(seen) == [], seen
+    for screen, evidence in zip(split_steps(seen), EVIDENCE, strict=True):
+        shown = [f"$ {command} => {output}" for command, output in list_commands(screen)]
+        assert re.search(evidence, join_lines(" ".join(shown))), screen
+        assert re.search(r"^  OK +\d+ checks( and \d+ controls?)? held$", screen, re.MULTILINE)
+    assert "`strongroom lab task leaked-password`" in seen.rpartition("── ")[2]
     # The values do not end with a line end, and so the page has one more.
     assert [without_numbers(text).rstrip() for text in told] == [
         without_numbers(output).rstrip() for _command, output in tutorial()
@@ -143,7 +173,7 @@ def test_guided_tour_shows_everything_and_stays_up(place: Place) -> None:
         "Your guess",
         "Answer",
     ] * len(TOUR.steps)
-    assert "Right guesses: 4 of 9." in seen
+    assert "Right guesses: 5 of 10." in seen
     assert "DIFFERS" not in seen
     assert "NOT SHOWN" not in seen
     with pytest.raises(ConnectionRefusedError):

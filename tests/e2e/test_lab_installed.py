@@ -117,11 +117,13 @@ def test_tour_runs_for_an_ordinary_account_whose_etcd_is_refused(account: Accoun
     assert not_shown(done.stdout) == {
         "two more managers join",
         "another manager takes over from the leader",
+        "one manager of three accepts no change",
         "a mount of its own, with protecting options",
         "files under uids of their own",
         "isolation between blue and red",
     }
-    assert "OK        red reads exactly what was stored" in done.stdout
+    assert re.search(r"\$ findmnt .* FSTYPE tmpfs .* OK 4 checks held", told)
+    assert re.search(r"store\.db one of the store's \d+ records", told)
     assert "make " not in " ".join(re.findall(r"`[^`]*`", told))
     (page,) = re.findall(r"(\S+lab\.md)#take-the-tour", told)
     assert Path(page).is_file()
@@ -141,7 +143,7 @@ def test_tour_fits_the_screen_and_answers_only_what_it_showed(account: Account) 
     ) as (lab, seen):
         assert find_screen_faults(seen) == [], seen
     assert lab.returncode == NOT_SHOWN, seen
-    assert [seen.count(f"\n{word}") for word in ("Your guess", "Answer", "No answer")] == [6, 6, 3]
+    assert [seen.count(f"\n{word}") for word in ("Your guess", "Answer", "No answer")] == [6, 6, 4]
     assert account.left_behind() == []
 
 

@@ -14,6 +14,7 @@ from tests.support.lab_place import PATIENCE_S
 
 ROWS, COLUMNS = 24, 80
 PROMPT = "Press Enter to continue, or Ctrl-C to quit "
+_COMMAND = r"(?m)^\$ ((?:.*\\\n)*.*)\n((?:    .*\n)*)"
 _CLUTTER = {
     "raw data": r"""[{\[]["'\d\]}]""",
     "a long path": r"(?<![\w/])(/[\w.-]+){3}|(/[\w.-]+){4}",
@@ -48,18 +49,31 @@ def take_tour(command, guess: str, **options) -> Iterator[tuple[subprocess.Popen
             lab.wait(PATIENCE_S)
 
 
+def split_steps(seen: str) -> list[str]:
+    """Return the screen of each step."""
+    return [screen for screen in re.split(r"\n(?=── )", seen) if re.match(r"── \d", screen)]
+
+
+def list_commands(screen: str) -> list[tuple[str, str]]:
+    """Return each command of a screen as it is printed, and its output."""
+    return re.findall(_COMMAND, screen)
+
+
 def find_screen_faults(seen: str) -> list[str]:
-    """Return the screens that scroll, and what a step shows that a learner cannot read."""
+    """Return the screens that scroll, and what a step tells that a learner cannot read."""
     faults = []
     for screen in re.split(r"\n(?=── )", seen):
         lines = screen.strip("\n").splitlines()
         rows = sum(math.ceil(len(line) / COLUMNS) or 1 for line in lines)
         if rows > ROWS:
             faults.append(f"{rows} rows: {lines[0]}")
-        # The first and last screens name real files, and the page's address must stay whole.
-        if re.match(r"── \d", screen):
-            text = re.sub(r"http://\w+\.localhost\S+", "", screen)
-            faults += [f"too wide: {line}" for line in text.splitlines() if len(line) > COLUMNS]
-            for kind, pattern in _CLUTTER.items():
-                faults += [f"{kind}: {found[0]}" for found in re.finditer(pattern, text)]
+    # The first and last screens name real files, and the page's address must stay whole.
+    for screen in split_steps(re.sub(r"http://\w+\.localhost\S+", "", seen)):
+        faults += [f"too wide: {line}" for line in screen.splitlines() if len(line) > COLUMNS]
+        if screen.count("\n  OK ") > 1:
+            faults.append(f"more than one line of checks: {screen.splitlines()[0]}")
+        # Commands and their output are evidence, and stay as they are.
+        text = re.sub(_COMMAND, "", screen)
+        for kind, pattern in _CLUTTER.items():
+            faults += [f"{kind}: {found[0]}" for found in re.finditer(pattern, text)]
     return faults

@@ -3,6 +3,8 @@
 import io
 import os
 import pty
+import shlex
+import subprocess
 import termios
 from contextlib import suppress
 from pathlib import Path
@@ -51,9 +53,39 @@ def test_condensed_step_shows_its_details_only_when_a_claim_differs() -> None:
         with narrator.highlight():
             narrator.command(["ls", "/run/lab/a b", "/run/label"])
         narrator.observe("ready", seen=["m1", "m2"], expected=["m1", "m2"])
-        assert out.getvalue() == "$ ls $LAB/'a b' /run/label\n  OK        ready: m1, m2\n"
+        assert out.getvalue() == "$ ls $LAB/'a b' /run/label\n"
         narrator.observe("a claim", seen=False)
-    assert "a detail\n  DIFFERS   a claim" in out.getvalue()
+    assert "a detail\n  OK        ready: ['m1', 'm2']\n  DIFFERS   a claim" in out.getvalue()
+
+
+def test_condensed_step_counts_what_held_on_one_line() -> None:
+    out = io.StringIO()
+    narrator = Narrator(out)
+    with narrator.briefly():
+        narrator.observe("of an earlier step", seen=True)
+    with narrator.condensed({}), narrator.highlight():
+        for claim in ("kept out by file", "control: root gets in", "kept out by socket"):
+            narrator.observe(claim, seen=True)
+        narrator.not_shown("a debugger", "no root")
+    assert out.getvalue().splitlines() == [
+        "  NOT SHOWN a debugger: no root",
+        "  OK        2 checks and 1 control held",
+    ]
+
+
+@pytest.mark.parametrize("last", [["--", "wc", "-c", "a b"], ["--flag", "value"]])
+def test_long_command_fits_and_a_shell_reads_the_same_words(last: list[str]) -> None:
+    for count in range(10, 40):
+        out = io.StringIO()
+        narrator = Narrator(out)
+        with narrator.condensed({"LAB": Path("/run/lab")}), narrator.highlight():
+            narrator.command(["printf", "%s,", "/run/lab", *WORDS[:count], *last])
+        lines = out.getvalue().splitlines()
+        assert max(map(len, lines)) <= WIDTH
+        assert shlex.join(last[-3:]) in lines[-1]
+        typed = f"LAB=/run/lab; {out.getvalue().removeprefix('$ ')}"
+        read = subprocess.check_output(["sh", "-c", typed], text=True)
+        assert read.split(",")[:-1] == ["/run/lab", *WORDS[:count], *last]
 
 
 @pytest.mark.parametrize(
@@ -61,7 +93,10 @@ def test_condensed_step_shows_its_details_only_when_a_claim_differs() -> None:
     [
         ("line\n" * 24, "25 rows"),
         ("word " * 17, "too wide"),
+        ("$ ls\n    " + "word " * 16, "too wide"),
+        ("  OK        one\n  OK        another", "more than one line of checks"),
         ('{"refused": 0}', "raw data"),
+        ("$ ls /a/b/c\n    /a/b/c\nin /a/b/c", "a long path"),
         ("ready: ['m1']", "raw data"),
         ("in /run/strongroom-lab/m1", "a long path"),
         ("cluster bsw4pqgnr4xssd7azd3isvxixu", "an id"),

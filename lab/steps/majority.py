@@ -1,0 +1,56 @@
+"""A second manager is killed: the files stay, and a write is refused."""
+
+from strongroom.lab.layout import MANAGERS, NODES
+from strongroom.lab.shell import Done
+from strongroom.lab.stage import RED, Lab, Question, Step, output_of
+from strongroom.lab.steps.failover import STILL_READS, kill_manager, show_red_reads
+from strongroom.lab.steps.placing import make_value
+from strongroom.lab.storage import NEEDS_THREE_MANAGERS
+
+_IS_REFUSED = "without a majority, a rotation is refused"
+
+
+def _run(lab: Lab) -> None:
+    if lab.storage.engine == "sqlite":
+        lab.narrator.not_shown("one manager of three accepts no change", NEEDS_THREE_MANAGERS)
+        return
+    second, last = (name for name in lab.managers if name in lab.processes)
+    earlier = len(output_of(lab, last))
+    kill_manager(lab, second)
+    with lab.narrator.highlight():
+        lab.narrator.say(f"Waiting about ten seconds, until {last} knows that it is alone ...")
+
+    def knows() -> bool:
+        return any("store.majority_lost" in line for line in output_of(lab, last)[earlier:])
+
+    # A write that is sent earlier takes half a minute, and ends with an unknown outcome.
+    lab.wait_until(f"{last} has lost the majority", knows, last)
+    lab.narrator.observe(_IS_REFUSED, seen="no majority" in rotate_red(lab).stderr)
+    show_red_reads(lab)
+
+
+def rotate_red(lab: Lab) -> Done:
+    """Show an attempt to give red's secret a new value."""
+    new = f"{RED.secret}.2"
+    make_value(lab, new)
+    with lab.narrator.highlight():
+        return lab.shell.attempt(
+            "strongroom", "secret", "rotate", RED.secret, str(lab.value_file(new))
+        )
+
+
+STEP = Step(
+    "Lose the majority",
+    "A second manager dies. One of three is left, with a full copy of the secrets.",
+    _run,
+    (*MANAGERS, *NODES, "red"),
+    question=Question(
+        "What still works?",
+        choices=("nothing", "only reading secrets", "reading and rotating"),
+        answer="only reading secrets",
+        evidence=(_IS_REFUSED, STILL_READS),
+        explanation="""A lone manager cannot tell whether the others are dead, or cut off and still
+        making changes. So it accepts none. The nodes keep their files.""",
+        can_be_shown=lambda lab: len(lab.managers) > 1 and not lab.capabilities.delivery,
+    ),
+)
