@@ -25,7 +25,10 @@ WIDTH = 98
 """Of a line at most, and where the output is no terminal."""
 _QUOTED = re.compile(r"`[^`]*`")
 _NO_BREAK = "\N{NO-BREAK SPACE}"
-_SHOWN_LINES = 24
+_KEPT_LINES = 24
+"""Of a long output."""
+_KEPT_ON_ONE_SCREEN = 2
+"""Of a highlighted output: a slow machine prints more lines of progress."""
 _INDENT = 12
 """Of a claim, behind its verdict."""
 _OUTPUT_INDENT = "    "
@@ -163,9 +166,10 @@ class Narrator:
     def output(self, text: str) -> None:
         """Show what a command printed, shortened in the middle when it is long."""
         lines = [] if self._brief else text.rstrip("\n").splitlines()
-        if len(lines) > _SHOWN_LINES:
-            left_out = f"... {len(lines) - _SHOWN_LINES} lines left out ..."
-            lines = [*lines[: _SHOWN_LINES // 2], left_out, *lines[-_SHOWN_LINES // 2 :]]
+        kept = _KEPT_ON_ONE_SCREEN if self._condensed and self._highlighted else _KEPT_LINES
+        if len(lines) > kept + 1:
+            left_out = f"... {len(lines) - kept} lines left out ..."
+            lines = [*lines[: kept // 2], left_out, *lines[-kept // 2 :]]
         if self._condensed:
             width = self._width - len(_OUTPUT_INDENT)
             lines = [

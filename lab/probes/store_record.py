@@ -14,10 +14,10 @@ _SHOWN_BYTES = 30
 
 
 def main(engine: str) -> None:
-    """Print the record with the lowest key, which is as good as any: keys are digests."""
+    """Print the largest record: the smallest are markers without content."""
     records = list_records(read_engine(Path(engine)))
-    key, value = min(records)
-    sys.stdout.write(f"one of the store's {len(records)} records, in hex:\n")
+    key, value = max(records, key=lambda record: len(record[1]))
+    sys.stdout.write(f"the largest of the store's {len(records)} records, in hex:\n")
     sys.stdout.write(f"name   {key[:_SHOWN_BYTES].hex()}...\n")
     sys.stdout.write(f"value  ...{value[-_SHOWN_BYTES:].hex()}\n")
 

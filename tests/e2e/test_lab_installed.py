@@ -123,7 +123,7 @@ def test_tour_runs_for_an_ordinary_account_whose_etcd_is_refused(account: Accoun
         "isolation between blue and red",
     }
     assert re.search(r"\$ findmnt .* FSTYPE tmpfs .* OK 4 checks held", told)
-    assert re.search(r"store\.db one of the store's \d+ records", told)
+    assert re.search(r"store_record .*store\.db .* value \.{3}[0-9a-f]{60} ", told)
     assert "make " not in " ".join(re.findall(r"`[^`]*`", told))
     (page,) = re.findall(r"(\S+lab\.md)#take-the-tour", told)
     assert Path(page).is_file()

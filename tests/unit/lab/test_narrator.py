@@ -73,6 +73,14 @@ def test_condensed_step_counts_what_held_on_one_line() -> None:
     ]
 
 
+def test_many_lines_of_progress_do_not_push_a_step_off_the_screen() -> None:
+    out = io.StringIO()
+    narrator = Narrator(out)
+    with narrator.condensed({}), narrator.highlight():
+        narrator.output("starting\n" + "waiting\n" * 4 + "done\n")
+    assert out.getvalue() == "    starting\n    ... 4 lines left out ...\n    done\n"
+
+
 @pytest.mark.parametrize("last", [["--", "wc", "-c", "a b"], ["--flag", "value"]])
 def test_long_command_fits_and_a_shell_reads_the_same_words(last: list[str]) -> None:
     for count in range(10, 40):
