@@ -40,6 +40,10 @@ class ContainerShell(Shell):
         placed, source = self._placed(words)
         return super().attempt(*placed, stdin=source or stdin)
 
+    def grep(self, pattern: str, *words: str) -> None:
+        """Show a command as one types it here, piped into grep, and what the two print."""
+        super().grep(pattern, *self._placed(words)[0])
+
     def _finished(self, words: Sequence[str], stdin: Path | None = None) -> Done:
         placed, source = self._placed(words)
         if tuple(placed[:3]) != EXEC:
