@@ -229,7 +229,7 @@ services:
 
   # `strongroom lab` and `strongroom dev` for those without Linux: docker compose run --rm --service-ports lab
   # Its agents mount and give each service namespaces and a uid of its own, so it is root.
-  # docs/tutorial/lab.md#run-the-lab-in-docker says what each capability is needed for.
+  # docs/design/lab.md#the-containers-capabilities says what each capability is needed for.
   lab:
     <<: *lab
     image: strongroom-lab

@@ -123,7 +123,7 @@ def tutorial() -> list[tuple[str, str]]:
 
 
 def follow_tutorial(place: Place, command: str) -> str:
-    return finished(["sh", "-c", f". {place.layout.state}/env; {command}"]).stdout
+    return finished(["sh", "-c", f". {place.layout.state}/env; {command} 2>&1"]).stdout
 
 
 def without_numbers(text: str) -> str:
@@ -152,7 +152,7 @@ def test_guided_tour_shows_everything_and_stays_up(place: Place) -> None:
         assert page_answers(seen) == 200
         told = [follow_tutorial(place, command) for command, _output in tutorial()]
         for command, output in list_commands(split_steps(seen)[3]):
-            assert follow_tutorial(place, f"{command} 2>&1").split() == output.split()
+            assert follow_tutorial(place, command).split() == output.split()
         private = place.layout.private
         files = [file for service in SERVICES for file in private.glob(f"{service.secret}*")]
         files += [place.layout.unlock_key, *private.glob("*.token")]
