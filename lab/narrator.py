@@ -161,7 +161,8 @@ class Narrator:
         else:
             self._line()
             typed = f"$ {' '.join(quoted)}{note}"
-        self._detail(self._painted(typed, "36"))
+        for line in typed.split("\n"):
+            self._detail(self._painted(line, "36"))
 
     def output(self, text: str) -> None:
         """Show what a command printed, shortened in the middle when it is long."""

@@ -123,7 +123,9 @@ def tutorial() -> list[tuple[str, str]]:
 
 
 def follow_tutorial(place: Place, command: str) -> str:
-    return finished(["sh", "-c", f". {place.layout.state}/env; {command} 2>&1"]).stdout
+    """Return what a terminal shows: notes too, which only in a pipe start with the program."""
+    done = finished(["sh", "-c", f". {place.layout.state}/env; {command} 2>&1"])
+    return re.sub(r"(?m)^strongroom: ", "", done.stdout)
 
 
 def without_numbers(text: str) -> str:

@@ -25,8 +25,13 @@ _CLUTTER = {
 
 
 @contextmanager
-def take_tour(command, guess: str, **options) -> Iterator[tuple[subprocess.Popen, str]]:
-    """Type `guess` at each question; yield the lab, still up, and all that the terminal showed."""
+def take_tour(
+    command, guess: str, *, plain: bool = True, **options
+) -> Iterator[tuple[subprocess.Popen, str]]:
+    """Type `guess` at each question; yield the lab, still up, and all that the terminal showed.
+
+    `plain`: without the codes for colours.
+    """
     terminal, inside = pty.openpty()
     termios.tcsetwinsize(inside, (ROWS, COLUMNS))
     with (
@@ -43,7 +48,8 @@ def take_tour(command, guess: str, **options) -> Iterator[tuple[subprocess.Popen
                 if seen.endswith(PROMPT.encode()):
                     is_question = seen.splitlines()[-1].startswith(b"Your guess")
                     person.write(f"{guess if is_question else ''}\n".encode())
-            yield lab, re.sub(r"\x1b\[[\d;]*m|\r", "", seen.decode())
+            text = seen.decode().replace("\r", "")
+            yield lab, re.sub(r"\x1b\[[\d;]*m", "", text) if plain else text
         finally:
             lab.send_signal(signal.SIGINT)
             lab.wait(PATIENCE_S)
