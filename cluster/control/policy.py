@@ -429,9 +429,19 @@ def _denial(principal: Principal, action: Action) -> str:  # one for each case
         case (
             Role.ADMIN | Role.AUDITOR | Role.BACKUP | Role.LOCAL_ROOT | Role.DEPLOYER | Role.MEMBER
         ):
-            return f"a caller of role {principal.role.value} may not do {action.value}"
+            denial = f"a caller of role {principal.role.value} may not do {action.value}"
+            return denial + _advise_on_role(principal, action)
         case Role.NODE | Role.MANAGER | Role.JOINING_MANAGER | Role.ANONYMOUS:
             return PermissionDenied.default_message
+
+
+def _advise_on_role(principal: Principal, action: Action) -> str:
+    """Return the end of a denial, which says who may do the action; "" if no operator may."""
+    if ADMIN not in action.allowed_for:
+        return "; run the command as root on a manager" if ROOT in action.allowed_for else ""
+    if principal.role is Role.LOCAL_ROOT:
+        return "; run the command as an admin, without --admin-socket"
+    return "; ask an admin, or choose a context with another role from `strongroom context ls`"
 
 
 def _entry(

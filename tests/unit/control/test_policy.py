@@ -173,6 +173,22 @@ def test_nodes_learn_nothing_from_a_denial() -> None:
 
 
 @pytest.mark.parametrize(
+    ("role", "action", "step"),
+    [
+        (Role.MEMBER, Action.NODE_LIST, "; ask an admin"),
+        (Role.AUDITOR, Action.SECRET_ROTATE, "; ask an admin"),
+        (Role.BACKUP, Action.STATUS_READ, "; ask an admin"),
+        (Role.LOCAL_ROOT, Action.NODE_UPDATE, "as an admin, without --admin-socket"),
+        (Role.ADMIN, Action.STORE_MIGRATE, "as root on a manager"),
+        (Role.MEMBER, Action.STORE_MIGRATE, "as root on a manager"),
+    ],
+)
+def test_denial_for_a_role_names_who_may(role: Role, action: Action, step: str) -> None:
+    with pytest.raises(PermissionDenied, match=step):
+        authorize(EVERYONE[role], action, BEST_CASE, NOW)
+
+
+@pytest.mark.parametrize(
     ("action", "said"),
     [
         (Action.SECRET_CREATE, "add --label team=red"),
