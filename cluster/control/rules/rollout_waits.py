@@ -7,12 +7,13 @@ from collections.abc import Iterator
 from typing import Final
 
 from strongroom.cluster.control.rules.placement import shortage_reason
+from strongroom.cluster.control.rules.restored import list_retained
 from strongroom.cluster.control.rules.rollout_steps import NO_FILES, NO_HEALTH
 from strongroom.cluster.control.rules.uptake import is_taking_up
 from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.protocol.notices import RESTARTING
 from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutTarget, TargetState
-from strongroom.cluster.store.records.members import LostVersion, NodeState
+from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.view import View
 
 _NAMED: Final = 5
@@ -36,7 +37,8 @@ def explain_retained(view: View, rollout: RolloutRecord, *, names_files: bool) -
     A task's status lists only versions that the store has issued, and a report on other versions
     does not count (`dispatcher.assignments.is_about`). So such a task has no health.
     """
-    held = {one: _list_retained(view, one) for one in rollout.targets if _is_silent(one)}
+    silent = filter(_is_silent, rollout.targets)
+    held = {one: list_retained(view, one.node_id, one.service_id) for one in silent}
     nodes = _names(view, [target for target, lost in held.items() if lost])
     if not nodes:
         return ""
@@ -53,18 +55,6 @@ def _is_silent(target: RolloutTarget) -> bool:
     if target.state is TargetState.FAILED:
         return target.error in {NO_FILES, NO_HEALTH, RESTARTING}
     return target.state is TargetState.RELEASED and not is_taking_up(target)
-
-
-def _list_retained(view: View, target: RolloutTarget) -> list[LostVersion]:
-    status = view.node_statuses.get_intact(target.node_id)
-    service = view.services.get_intact(target.service_id)
-    if status is None or service is None:
-        return []
-    return [
-        lost
-        for lost in status.record.lost
-        if not lost.is_dropped and (not lost.services or service.record.name in lost.services)
-    ]
 
 
 def _find_reasons(view: View, rollout: RolloutRecord) -> Iterator[str]:

@@ -8,6 +8,7 @@ import pytest
 
 from strongroom.cluster.backup.lost import LostVersions, findings
 from strongroom.cluster.control.operations.rollouts import RolloutStatus
+from strongroom.cluster.control.rules.responses import tasks_response
 from strongroom.cluster.control.rules.restored import is_paused
 from strongroom.cluster.dispatcher import lost_reports
 from strongroom.cluster.dispatcher.lost_reports import LostReports
@@ -199,6 +200,26 @@ async def test_rollout_names_the_retained_files_that_keep_it_waiting(lab: Dispat
         await manifests_after_delivery(talk)
         await lab.presence.lost.record(talk.session.assignments.lost, talk.session.session_id)
         assert explain() == ("paused", "")
+
+
+async def test_task_says_that_retained_files_keep_its_health_unknown(lab: DispatchLab) -> None:
+    node_id = await lab.running("db")
+    spec = drafted("red", "db", health=HealthDraft(command=("/bin/true",)))
+    await lab.services.update(lab.context(), "red", spec)
+    await begin_incarnation(lab)
+
+    def health() -> tuple[str, str]:
+        (task,) = tasks_response(lab.view, lab.view.service_by_name("red").record)
+        return task["health"], task["health_detail"]
+
+    async with connected(lab, node_id, held(lab, "db", 2)) as talk:
+        state, reason = health()
+        assert state == "unknown"
+        assert "`strongroom backup lost`" in reason
+        await operations(lab).discard(lab.context(), Discard(all=True))
+        await manifests_after_delivery(talk)
+        await lab.presence.lost.record(talk.session.assignments.lost, talk.session.session_id)
+        assert health() == ("unknown", "")
 
 
 async def test_released_agent_gets_no_manifest_while_it_retains_a_file(lab: DispatchLab) -> None:
