@@ -1,6 +1,8 @@
 """The first tutorial, typed into a terminal with and without root."""
 
+import os
 import re
+import subprocess
 import tempfile
 from pathlib import Path
 
@@ -9,7 +11,7 @@ import pytest
 from tests.e2e.how_to_pages import ROOT
 from tests.support.dev import NO_NAMESPACES, ORDINARY, STRONGROOM, TIMEOUT_S, Terminal, new_user
 from tests.support.ports import free_ports
-from tests.support.running import wait_until
+from tests.support.running import SCRIPTS, wait_until
 
 PAGE = ROOT / "docs" / "tutorial" / "first-application.md"
 PROMPT = "(strongroom dev) $ "
@@ -44,6 +46,21 @@ def follow_step(terminal, command, quoted):
     assert without_times(quoted) in without_times(output), command
 
 
+def is_installed_for_every_account():
+    try:
+        done = subprocess.run(
+            [SCRIPTS / "strongroom-agent", "--version"],
+            user=65534,
+            group=65534,
+            extra_groups=(),
+            capture_output=True,
+            check=False,
+        )
+    except PermissionError:
+        return False
+    return done.returncode == 0
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "rights",
@@ -64,7 +81,12 @@ def test_program_logs_in_to_redis_before_and_after_the_rotation(tmp_path, rights
         terminal = Terminal(user, *rights, STRONGROOM, "dev")
         terminal.read_until(PROMPT)
         for command, quoted in steps:
-            follow_step(terminal, command, quoted)
+            asks_as_service = "-- strongroom-agent" in command and os.geteuid() == 0 and not rights
+            if asks_as_service and not is_installed_for_every_account():
+                # The page's condition does not hold, as with a checkout in root's home.
+                assert not type_command(terminal, command)[1]
+            else:
+                follow_step(terminal, command, quoted)
         # The hook owns the password now, and a second import still adds what is new.
         rerun = "printf 'DB_PASSWORD=first\\nB=1' | strongroom secret import - --service shop"
         follow_step(terminal, rerun, "shop-b created\nline 1: shop-db-password not replaced\n")
