@@ -63,6 +63,7 @@ ELSEWHERE: Final = {
     ("sign-on#connect-a-provider", "strongroom"): "tests/e2e/test_sign_on.py",
     ("sign-on#active-directory", ""): "tests/unit/features/sign_on/ldap/test_presets.py",
     ("sign-on#connect-ldap-or-active-directory", "strongroom"): "tests/e2e/test_ldap.py",
+    ("troubleshoot", ""): "tests/e2e/test_troubleshoot.py",
     ("ui", "strongroom ui"): "tests/e2e/test_ui.py",
     ("ui", "ssh"): "tests/e2e/test_ui.py",
     ("ui#make-changes-in-the-browser", "strongroom ui"): "tests/e2e/test_ui_edit.py",
