@@ -222,6 +222,10 @@ docs-check: venv ## Check that the docs match the code
 screenshots: venv tools ## Take the README's pictures of `strongroom ui` (needs chromium)
 	@tools/keep_ownership.sh $(PY) -m tests.screenshots
 
+.PHONY: tour-picture
+tour-picture: venv tools ## Take the tour on a terminal, and save one screen as the README's picture (needs root)
+	@tools/keep_ownership.sh $(PY) -m tests.tour_picture
+
 .PHONY: wheel
 wheel: venv ## Build the wheel and the source archive into dist/
 	@tools/keep_ownership.sh $(PY) -m hatchling build --directory dist

@@ -16,7 +16,9 @@ from tests.support.running import wait_until
 from tests.year import packages
 from tests.year.application import Application
 
-INSTALL, SETUP = re.findall(r"```sh\n(.*?)\n```", section(ROOT, "README#a-program"), re.DOTALL)
+INSTALL, SETUP = re.findall(
+    r"```sh\n(.*?)\n```", section(ROOT, "README#a-program-that-asks-the-agent"), re.DOTALL
+)
 DATABASE = "10.0.0.250"
 SECRETS = "--secret db-password --config source=db-url,target=DATABASE_URL"
 HOOK = """
