@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from strongroom.lab.stage import TWITTER, Lab
 from strongroom.lab.steps.placing import make_value
 from strongroom.lab.tasks import outcomes
-from strongroom.lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 
 
 def _set_up(lab: Lab) -> Facts:
@@ -27,9 +27,16 @@ TASK = Task(
     text="""Two minutes ago somebody rotated `twitter-credential` and went home. Since then the
     third party has refused every call from twitter. Nobody has the old value in a file. Make the
     calls work again.""",
-    hints=(
-        "`strongroom secret versions twitter-credential` shows which versions are retained.",
-        "`strongroom secret --help`: a rotation can be undone.",
+    steps=(
+        Step(
+            "make twitter's calls work",
+            _missing,
+            hints=(
+                """`strongroom secret versions twitter-credential` shows which versions are
+                retained.""",
+                "`strongroom secret --help`: a rotation can be undone.",
+            ),
+        ),
     ),
     solution="""\
 strongroom secret rollback twitter-credential
@@ -38,5 +45,4 @@ strongroom secret rollback twitter-credential
     policy, the cluster tries a new value on one node first and rolls it back automatically if it
     fails: `strongroom lab --scenario bad-rotation`.""",
     set_up=_set_up,
-    missing=_missing,
 )

@@ -30,11 +30,11 @@ def write(group: Class, out: TextIO) -> None:
 def _challenge(group: Class, task: Task) -> dict[str, object]:
     points = _POINTS[task.difficulty]
     # Hints are free, as they are in the task's shell and on its page.
-    hints = [{"content": _line(one), "cost": 0} for one in task.hints]
+    hints = [{"content": _line(hint), "cost": 0} for _, hint in task.hints]
     flags = [group.student(name).flag(task.name) for name in group.students]
     return {
         "name": task.title,
-        "description": adapt_commands(f"`strongroom lab task {task.name}`\n\n{_line(task.text)}"),
+        "description": _describe(task),
         "category": "Strongroom",
         "value": points,
         "type": "standard",
@@ -45,6 +45,18 @@ def _challenge(group: Class, task: Task) -> dict[str, object]:
         "hints": json.dumps(hints),
         "type_data": "",
     }
+
+
+def _describe(task: Task) -> str:
+    """Return the task's whole text in Markdown."""
+    steps = [f"{at}. {_line(step.text)}" for at, step in enumerate(task.steps, 1) if step.text]
+    commands = [f"- `{name}` {use}" for name, use in task.all_commands.items()]
+    parts = (
+        f"`strongroom lab task {task.name}`",
+        _line(task.text),
+        *map("\n".join, (steps, commands)),
+    )
+    return adapt_commands("\n\n".join(filter(None, parts)))
 
 
 def _line(text: str) -> str:

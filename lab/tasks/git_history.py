@@ -10,7 +10,7 @@ from pathlib import Path
 from strongroom.lab.stage import Lab
 from strongroom.lab.tasks import decoding, provider, shop
 from strongroom.lab.tasks.recipient import Recipient
-from strongroom.lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 
 _STRANGER = Recipient("a stranger who follows public.git")
 _ALL_OBJECTS = ("cat-file", "--batch", "--batch-all-objects")
@@ -74,14 +74,18 @@ def _set_up(lab: Lab) -> Facts:
     return {"stolen": [in_use, on_branch], "others": [accounting, other_team]}
 
 
-def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
-    yield from shop.find_faults(lab, facts["stolen"])
+def _judge_revocation(lab: Lab, facts: Facts) -> Iterator[str]:
+    yield from shop.find_stolen_keys(lab, facts)
     # A repository that the learner has created again has no hook.
     _STRANGER.receive(lab.layout, _git(lab.layout.task / "public.git", *_ALL_OBJECTS))
     yield from _STRANGER.find_faults(lab)
     yield from _judge_search(lab, facts)
+
+
+def _judge_new_key(lab: Lab, facts: Facts) -> Iterator[str]:
+    yield from shop.find_order_faults(lab, facts, _STRANGER)
     yield from _judge_accounting(lab)
-    yield from _judge_repository(lab)
+    yield from _judge_repository(lab, facts)
 
 
 def _read(file: Path) -> bytes:
@@ -112,16 +116,19 @@ def _judge_accounting(lab: Lab) -> Iterator[str]:
         yield "accounting and the shop share a key"
 
 
-def _judge_repository(lab: Lab) -> Iterator[str]:
+def _judge_repository(lab: Lab, facts: Facts) -> Iterator[str]:
+    def has_new_key(content: bytes) -> bool:
+        return bool(set(provider.find_valid_credentials(lab, content)) - set(facts["stolen"]))
+
     task = lab.layout.task
     if not _git(task / "shop", "ls-files", "shop.py"):
         yield "shop/ is no longer a git repository with shop.py in it"
-    if provider.has_valid_credential(lab, _read_history(task / "shop")):
+    if has_new_key(_read_history(task / "shop")):
         yield "a valid key is in git's history"
     addable = _git(task / "shop", "ls-files", "-z", "--cached", "--others", "--exclude-standard")
     for name in addable.decode(errors="replace").split("\0"):
         file = task / "shop" / name
-        if file.is_file() and provider.has_valid_credential(lab, file.read_bytes()):
+        if file.is_file() and has_new_key(file.read_bytes()):
             yield f"the next `git add .` would add a valid key, in shop/{name}"
 
 
@@ -136,37 +143,48 @@ TASK = Task(
     title="The key that was deleted from git",
     difficulty=Difficulty.EASY,
     minutes=15,
-    text=f"""The repository in `shop/` was pushed to `public.git`, and strangers have cloned it. Its
+    text="""The repository in `shop/` was pushed to `public.git`, and strangers have cloned it. Its
     last commit says "Remove the key", and yet somebody else makes payments on the shop's account.
     Make every key in those clones useless, and make sure that the next `git add .` publishes no new
     one. Other teams have keys too, so revoke only those that leaked. Orders must work, and
-    accounting needs a valid key of its own in `accounting/api.key`.
-
-    {shop.COMMANDS}""",
-    hints=(
-        """A commit that deletes a file leaves it in all earlier commits. `git -C shop log --patch
-        --all` shows every commit of every branch.""",
-        """Two keys are in the history. Compare their first characters with `third-party list`. You
-        cannot change the strangers' clones, but you can revoke keys.""",
-        """The shop reads `shop/api.key` when it starts. Give it a new key before you revoke the old
-        one, and name the file in `shop/.gitignore`.""",
+    accounting needs a valid key of its own in `accounting/api.key`.""",
+    steps=(
+        Step(
+            "revoke the keys that leaked",
+            _judge_revocation,
+            hints=(
+                """A commit that deletes a file leaves it in all earlier commits. `git -C shop log
+                --patch --all` shows every commit of every branch.""",
+                """Two keys are in the history. Compare their first characters with `third-party
+                list`. You cannot change the strangers' clones, but you can revoke keys.""",
+            ),
+        ),
+        Step(
+            "give the shop a key that git does not see",
+            _judge_new_key,
+            hints=(
+                """The shop reads `shop/api.key` when it starts. Name that file in `shop/.gitignore`
+                before you put a new key into it.""",
+            ),
+        ),
     ),
     solution="""\
-echo api.key > shop/.gitignore
-rm shop/api.key
-third-party issue shop/api.key
-shop restart
 git -C shop log --patch --all > history
 third-party list | while read -r number beginning _
 do
     if grep -qF -e "$beginning" history; then third-party revoke "$number"; fi
 done
+echo api.key > shop/.gitignore
+rm shop/api.key
+third-party issue shop/api.key
+shop restart
 """,
     lesson="""A secret that was pushed is public for good: deleting the file, rewriting the history
-    and making the repository private do not reach the clones. Revoke it where it was issued. Search
-    all branches, and keep the next key out of the repository.""",
+    and making the repository private do not reach the clones. Revoke it where it was issued, and
+    at once if a thief is using it. Search all branches, and keep the next key out of the
+    repository.""",
     set_up=_set_up,
-    missing=_missing,
+    commands=shop.COMMANDS,
     managers=(),
     programs=("git",),
 )

@@ -8,7 +8,7 @@ from pathlib import Path
 from strongroom.lab.stage import Lab
 from strongroom.lab.tasks import provider, shop
 from strongroom.lab.tasks.recipient import Recipient
-from strongroom.lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 
 _REPORT = "sent-to-vendor.txt"
 _VENDOR = Recipient("the vendor")
@@ -29,8 +29,8 @@ def _set_up(lab: Lab) -> Facts:
     return {"stolen": [key]}
 
 
-def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
-    yield from shop.find_faults(lab, facts["stolen"])
+def _judge_processes(lab: Lab, facts: Facts) -> Iterator[str]:
+    revoked = [] if shop.order(lab) == 200 else facts["stolen"]
     processes = shop.list_processes(lab)
     if not processes:
         yield "`shop restart` does not start the shop"
@@ -38,9 +38,17 @@ def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
         for part, place in (("environ", "environment"), ("cmdline", "command line")):
             with suppress(FileNotFoundError, ProcessLookupError, PermissionError):
                 process = Path("/proc") / str(pid)
-                if provider.has_valid_credential(lab, (process / part).read_bytes()):
+                if key := provider.describe_key_in(lab, (process / part).read_bytes(), revoked):
                     name = (process / "comm").read_text().strip()
-                    yield f"a valid key is in the {place} of process {pid} ({name})"
+                    yield f"{key} is in the {place} of process {pid} ({name})"
+
+
+def _judge_new_key(lab: Lab, facts: Facts) -> Iterator[str]:
+    yield from shop.find_order_faults(lab, facts, _VENDOR)
+
+
+def _judge_revocation(lab: Lab, facts: Facts) -> Iterator[str]:
+    yield from shop.find_stolen_keys(lab, facts)
     report = lab.layout.task / _REPORT
     if report.is_file():
         _VENDOR.receive(lab.layout, report.read_bytes())
@@ -55,16 +63,32 @@ TASK = Task(
     text=f"""The shop gets its key in an environment variable. The vendor of its monitoring agent
     writes that they found this key in `{_REPORT}`, although nobody gave it to the agent. Make that
     key useless. Orders must work, and no process of the shop may have a valid key in its
-    environment or its command line.
-
-    {shop.COMMANDS}""",
-    hints=(
-        """`xargs -0 -n1 < /proc/$(shop pid)/environ` prints the shop's environment. Every program
-        that `shop/start.sh` starts inherits it.""",
-        """The top of `shop/shop.py` names another way to pass the key. The name of a file is no
-        secret.""",
-        """Change `shop/start.sh` first, and only then restart the shop with a new key. Otherwise
-        the vendor gets the new key too, and you must replace and revoke that one as well.""",
+    environment or its command line.""",
+    steps=(
+        Step(
+            "close the leak",
+            _judge_processes,
+            hints=(
+                """`xargs -0 -n1 < /proc/$(shop pid)/environ` prints the shop's environment. Every
+                program that `shop/start.sh` starts inherits it.""",
+                """The top of `shop/shop.py` names another way to pass the key. The name of a file
+                is no secret.""",
+            ),
+        ),
+        Step(
+            "give the shop a new key",
+            _judge_new_key,
+            hints=(
+                """Change `shop/start.sh` first, and only then restart the shop with a new key.
+                Otherwise the vendor gets the new key too, and you must replace and revoke that one
+                as well.""",
+            ),
+        ),
+        Step(
+            "revoke the leaked key",
+            _judge_revocation,
+            hints=(shop.REVOKE_HINT,),
+        ),
     ),
     solution="""\
 sed -i 's/^export API_KEY=.*/export API_KEY_FILE=api.key/' shop/start.sh
@@ -77,6 +101,6 @@ third-party revoke
     /proc show it, even after the program has unset the variable. Pass the name of a file instead. A
     file has permissions, and is read only by a program that asks for it.""",
     set_up=_set_up,
-    missing=_missing,
+    commands=shop.COMMANDS,
     managers=(),
 )

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from strongroom.lab.layout import PYTHON
 from strongroom.lab.stage import Lab
 from strongroom.lab.tasks import decoding, provider, shop, supervisor
-from strongroom.lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 
 _ORDERS = 12
 _START_S = 10.0
@@ -29,20 +29,28 @@ def _read_log(lab: Lab) -> bytes:
     return log.read_bytes() if log.is_file() else b""
 
 
-def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
+def _judge_logging(lab: Lab, _facts: Facts) -> Iterator[str]:
     before = len(_read_log(lab))
-    yield from shop.find_faults(lab, facts["stolen"])
+    shop.order(lab)
     unknown = f"cake-{secrets.token_hex(2)}"
     shop.order(lab, unknown)
     log = _read_log(lab)
     shop.LOG_SERVICE.receive(lab.layout, log)  # a changed shop may write the file itself
     if provider.has_valid_credential(lab, log[before:]):
         yield f"a valid key is in {supervisor.LOG}, after one paid order and one that failed"
-    yield from shop.LOG_SERVICE.find_faults(lab)
     if b"tea" not in log[before:] or unknown.encode() not in log[before:]:
         yield f"{supervisor.LOG} does not name the item of each order, paid or failed"
     if (lab.layout.task / "shop").is_dir() and _logs_key_at_debug_level(lab):
         yield "the shop logs its key as soon as somebody sets LOG_LEVEL=debug"
+
+
+def _judge_new_key(lab: Lab, facts: Facts) -> Iterator[str]:
+    yield from shop.find_order_faults(lab, facts, shop.LOG_SERVICE)
+
+
+def _judge_revocation(lab: Lab, facts: Facts) -> Iterator[str]:
+    yield from shop.find_stolen_keys(lab, facts)
+    yield from shop.LOG_SERVICE.find_faults(lab)
 
 
 def _logs_key_at_debug_level(lab: Lab) -> bool:
@@ -85,18 +93,36 @@ TASK = Task(
     title="The key in the log",
     difficulty=Difficulty.MEDIUM,
     minutes=15,
-    text=f"""Support attached `shop.log` to a public ticket, and the shop's key is in it. Make that
+    text="""Support attached `shop.log` to a public ticket, and the shop's key is in it. Make that
     key useless, and make sure that the shop logs no key again, at any log level. Orders must work,
     and support still needs a line with the item for each order, also for one that fails, such as
-    `shop order cake`. A log service keeps a copy of every line.
-
-    {shop.COMMANDS}""",
-    hints=(
-        "`grep Bearer shop.log` shows the lines with the key. They are of more than one kind.",
-        """A higher log level hides only the debug lines, until somebody lowers it again. See which
-        calls in `shop/shop.py` log `headers`.""",
-        """Fix the program first, and only then give it a new key in `shop/api.key`. A new key that
-        has reached the log must be replaced too.""",
+    `shop order cake`. A log service keeps a copy of every line.""",
+    steps=(
+        Step(
+            "close the leak",
+            _judge_logging,
+            hints=(
+                """`grep Bearer shop.log` shows the lines with the key. They are of more than one
+                kind.""",
+                """A higher log level hides only the debug lines, until somebody lowers it again.
+                See which calls in `shop/shop.py` log `headers`.""",
+            ),
+            can_leak=True,
+        ),
+        Step(
+            "give the shop a new key",
+            _judge_new_key,
+            hints=(
+                """Fix the program first, and only then give it a new key in `shop/api.key`. A new
+                key that has reached the log must be replaced too.""",
+            ),
+            can_leak=True,
+        ),
+        Step(
+            "revoke the leaked key",
+            _judge_revocation,
+            hints=(shop.REVOKE_HINT,),
+        ),
     ),
     solution="""\
 sed -i -e 's/, request %s", item, headers/", item/' -e '/log.debug/d' shop/shop.py
@@ -106,9 +132,9 @@ shop restart
 third-party revoke
 """,
     lesson="""Logs are copied to more people and stored for longer than any secret should be. Never
-    log whole requests, headers or settings, and look at the error paths too. Close the leak first,
-    then replace the key: cleaning the log does not reach its copies.""",
+    log whole requests, headers or settings, and look at the error paths too. Cleaning the log does
+    not reach its copies, so revoke the key. Close the leak before you deploy the new one.""",
     set_up=_set_up,
-    missing=_missing,
+    commands=shop.COMMANDS,
     managers=(),
 )

@@ -8,11 +8,13 @@ import hashlib
 import json
 import secrets
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 from strongroom.lab.stage import Lab
-from strongroom.lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 
+_PLACES = ("a container's configuration", "a layer of the image", "the project's directory")
 _COMPOSE = """\
 services:
   shop:
@@ -99,16 +101,21 @@ def _digest(value: str) -> str:
     return hashlib.sha256(value.encode()).hexdigest()
 
 
-def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
+def _read_answers(lab: Lab) -> set[str]:
+    """Return the digests of the passwords in `found`. Each may have its `NAME=`, and quotes."""
     answer = lab.layout.task / "found"
     lines = answer.read_text(errors="replace").split() if answer.is_file() else []
-    found = {_digest(line) for line in lines}
-    wrong = found - set(facts["sha256"])
-    places = ("a container's configuration", "a layer of the image", "the project's directory")
-    for place, digest in zip(places, facts["sha256"], strict=True):
-        if digest not in found:
-            yield f"`found` does not contain the password from {place}"
-    if wrong:
+    return {_digest(line.rpartition("=")[2].strip("\"'")) for line in lines}
+
+
+def _judge_place(index: int, lab: Lab, facts: Facts) -> Iterator[str]:
+    if facts["sha256"][index] not in _read_answers(lab):
+        yield f"`found` does not contain the password from {_PLACES[index]}"
+
+
+def _judge_last_place(lab: Lab, facts: Facts) -> Iterator[str]:
+    yield from _judge_place(-1, lab, facts)
+    if wrong := _read_answers(lab) - set(facts["sha256"]):
         yield f"wrong lines in `found` (not one of the three passwords): {len(wrong)}"
 
 
@@ -121,12 +128,28 @@ TASK = Task(
     data directory (/var/lib/docker), and `shop/` is the project. Three passwords are stored there
     in clear text: one in a container's configuration, one in a layer of the image, and one in the
     project. Write them to the file `found`, one per line.""",
-    hints=(
-        "`docker inspect` prints what is in `docker/containers/*/config.v2.json`.",
-        """`shop/Dockerfile` copies a file into the image, and removes it in a later layer. The
-        earlier layer still has it: look below `docker/overlay2`.""",
-        """In compose, `secrets:` with `file:` mounts a file from the disk. See
-        `shop/docker-compose.yml`.""",
+    steps=(
+        Step(
+            "find the container's password",
+            partial(_judge_place, 0),
+            hints=("`docker inspect` prints what is in `docker/containers/*/config.v2.json`.",),
+        ),
+        Step(
+            "find the image's password",
+            partial(_judge_place, 1),
+            hints=(
+                """`shop/Dockerfile` copies a file into the image, and removes it in a later layer.
+                The earlier layer still has it: look below `docker/overlay2`.""",
+            ),
+        ),
+        Step(
+            "find the project's password",
+            _judge_last_place,
+            hints=(
+                """In compose, `secrets:` with `file:` mounts a file from the disk. See
+                `shop/docker-compose.yml`.""",
+            ),
+        ),
     ),
     solution="""\
 grep -oh 'DB_PASSWORD=[^"]*' docker/containers/*/config.v2.json | cut -d= -f2- > found
@@ -137,6 +160,5 @@ cat shop/smtp.txt >> found
     text. Anyone who has the disk, a backup or access to Docker can read them. Deleting a file in a
     later layer hides it, but does not remove it from the disk.""",
     set_up=_set_up,
-    missing=_missing,
     managers=(),
 )

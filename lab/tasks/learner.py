@@ -16,39 +16,63 @@ from strongroom.lab.tasks import membership
 from strongroom.lab.tasks.memory import Memory
 from strongroom.lab.tasks.progress import State
 from strongroom.lab.tasks.registry import task_named
-from strongroom.lab.tasks.task import Facts, Task
+from strongroom.lab.tasks.task import Facts, Step
 
 
-def check(layout: Layout) -> list[str]:
-    """Judge the task, and return what is missing. A task that was solved once stays solved."""
+def check(layout: Layout) -> dict[int, list[str]]:
+    """Judge the task, and return what is missing, by step. A task that was solved stays solved."""
     memory = Memory.load(layout)
     task = task_named(memory.task)
-    missing = look(lab_of(layout, task.managers), task, memory.facts)
+    lab = lab_of(layout, task.managers)
+    faults: dict[int, list[str]] = {}
+    for number, step in enumerate(task.steps, 1):
+        faults[number], is_judged = _judge(lab, step, memory.facts)
+        if faults[number] and (step.is_prerequisite or not is_judged):
+            break
     with Memory.changing(layout) as memory:
-        memory.missing = missing
-        memory.failed_checks += bool(missing)
-        memory.solved |= not missing
+        memory.record_check(faults)
     report(layout)
-    return missing
+    return faults
 
 
-def look(lab: Lab, task: Task, facts: Facts) -> list[str]:
-    """Return what is missing."""
+def find_step(layout: Layout) -> int:
+    """Return the first step that is not done, also if the learner has not typed `check`."""
+    memory = Memory.load(layout)
+    task = task_named(memory.task)
+
+    def is_done(number: int) -> bool:
+        step = task.steps[number - 1]
+        if step.can_leak:
+            return number in memory.done_steps
+        faults, _ = _judge(lab_of(layout, task.managers), step, memory.facts)
+        return not faults
+
+    last = len(task.steps)
+    current = next((number for number in range(1, last) if not is_done(number)), last)
+    with Memory.changing(layout) as changed:
+        changed.step = current
+    return current
+
+
+def _judge(lab: Lab, step: Step, facts: Facts) -> tuple[list[str], bool]:
+    """Return what is missing, and whether the step could be judged at all."""
     with lab.narrator.briefly():
         try:
-            return list(task.missing(lab, facts))
+            return list(step.missing(lab, facts)), True
         except LabError as error:
-            return [f"the cluster does not respond: {error}"]
+            reason = f"the cluster does not respond: {error}"
         except OSError as error:
-            return [f"a part of the task is gone ({error}); leave with `exit` and start it again"]
+            reason = f"a part of the task is gone ({error}); leave with `exit` and start it again"
+    return [reason], False
 
 
-def take_hint(layout: Layout, number: int) -> int:
-    """Record that the hints up to this one were read; return how many that are by now."""
+def take_hint(layout: Layout, number: int) -> None:
+    """Record that a hint was read."""
     with Memory.changing(layout) as memory:
-        memory.hints = min(max(memory.hints, number), len(task_named(memory.task).hints))
+        if number not in memory.read_hints and 1 <= number <= len(task_named(memory.task).hints):
+            memory.read_hints.append(number)
+            memory.hints += 1
     report(layout)
-    return memory.hints
 
 
 def take_solution(layout: Layout) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from strongroom.lab.layout import MANAGERS
 from strongroom.lab.stage import Lab
 from strongroom.lab.tasks import outcomes
-from strongroom.lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 
 
 def _set_up(lab: Lab) -> Facts:
@@ -20,12 +20,15 @@ def _set_up(lab: Lab) -> Facts:
     return {"nodes": nodes}
 
 
-def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
-    *left, lost = lab.managers
-    for name in left:
+def _judge_majority(lab: Lab, _facts: Facts) -> Iterator[str]:
+    for name in lab.managers[:-1]:
         if not outcomes.is_serving(lab, name):
             yield f"{name} is not serving requests"
             return
+
+
+def _judge_members(lab: Lab, facts: Facts) -> Iterator[str]:
+    lost = lab.managers[-1]
     if lost in [manager["name"] for manager in lab.status()["managers"]]:
         yield f"{lost} is still a member of the cluster"
     yield from outcomes.await_nodes(lab, facts["nodes"])
@@ -39,10 +42,22 @@ TASK = Task(
     text="""Three managers lost power. m1 and m2 are running again, but m3's disk is dead. No
     command works. Bring the cluster back, and make it stop depending on m3. The unlock key is in
     `unlock.key`. The admin sockets are `$LAB/m1/admin.sock` and `$LAB/m2/admin.sock`.""",
-    hints=(
-        "How many of three managers are a majority? Each manager must be unlocked separately.",
-        "`strongroom unlock` waits for a majority; with `--detach` it does not.",
-        "`strongroom manager --help`: a lost manager can be removed.",
+    steps=(
+        Step(
+            "bring a majority back",
+            _judge_majority,
+            hints=(
+                """How many of three managers are a majority? Each manager must be unlocked
+                separately.""",
+                "`strongroom unlock` waits for a majority; with `--detach` it does not.",
+            ),
+            is_prerequisite=True,
+        ),
+        Step(
+            "stop depending on m3",
+            _judge_members,
+            hints=("`strongroom manager --help`: a lost manager can be removed.",),
+        ),
     ),
     solution="""\
 strongroom unlock --detach --admin-socket $LAB/m1/admin.sock --unlock-key-file unlock.key
@@ -53,6 +68,5 @@ strongroom manager rm m3
     agreed on something else. Two managers are a majority, but tolerate no failure, so add a third
     one soon.""",
     set_up=_set_up,
-    missing=_missing,
     managers=MANAGERS,
 )

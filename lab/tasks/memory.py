@@ -2,7 +2,7 @@
 
 import json
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
@@ -34,6 +34,28 @@ class Memory:
     wants_help: bool = False
     board_error: str = ""
     """Why the last report did not reach the trainer's board."""
+    step: int = 1
+    """The first step that is not done. Steps and hints are numbered from 1."""
+    done_steps: list[int] = field(default_factory=list)
+    """Those that were done at the last check."""
+    new_steps: list[int] = field(default_factory=list)
+    """Those of them that were not done at the check before."""
+    earlier_failed_checks: int = 0
+    """The failed checks before the last correct step."""
+    read_hints: list[int] = field(default_factory=list)
+
+    def record_check(self, faults: Mapping[int, list[str]]) -> None:
+        """Enter the faults of each step that was judged. A check with a new step has not failed."""
+        done = [number for number, found in faults.items() if not found]
+        self.new_steps = [number for number in done if number not in self.done_steps]
+        self.done_steps = done
+        self.step = min(faults.keys() - done, default=len(faults))
+        self.missing = [fault for found in faults.values() for fault in found]
+        self.solved |= not self.missing
+        if self.new_steps:
+            self.earlier_failed_checks = self.failed_checks
+        elif self.missing:
+            self.failed_checks += 1
 
     def save(self, layout: Layout) -> None:
         """Remember it for the next word."""
@@ -65,15 +87,17 @@ class Memory:
 
     def describe_progress(self, unsolved: State) -> Progress:
         """Return what the trainer is told."""
+        correct = [f"step {number} is correct" for number in self.new_steps if self.missing]
         return Progress(
             self.task,
             "solved" if self.solved else unsolved,
             int(time.monotonic() - self.started_s),
             self.hints,
             self.failed_checks,
-            "; ".join(self.missing)[:MISSING_LIMIT],
+            "; ".join(correct + self.missing)[:MISSING_LIMIT],
             self.has_read_solution,
             self.wants_help,
+            self.earlier_failed_checks,
         )
 
 

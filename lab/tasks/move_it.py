@@ -7,7 +7,7 @@ from strongroom.lab.layout import NODES
 from strongroom.lab.stage import Lab, Service
 from strongroom.lab.tasks import decoding, deliveries, outcomes
 from strongroom.lab.tasks.recipient import DISTINCT_LENGTH
-from strongroom.lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 
 _SERVICE = "shop"
 
@@ -20,7 +20,7 @@ def _set_up(lab: Lab) -> Facts:
     return {"password": password}
 
 
-def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
+def _judge_delivery(lab: Lab, facts: Facts) -> Iterator[str]:
     original = facts["password"].encode()
     in_use = _find_passwords(lab, original)
     if not in_use:
@@ -28,9 +28,17 @@ def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
     for service in deliveries.to_other_services(lab.layout, _SERVICE):
         if any(service.knows(lab.layout, password) for password in in_use):
             yield f"{service.name} has kept a copy of the password, so the shop needs a new one"
-    passwords = {value for value in in_use if len(value) >= DISTINCT_LENGTH}
+    yield from _find_copies(_read_cluster(lab), _select_distinct(in_use) if in_use else {original})
+
+
+def _judge_directory(lab: Lab, facts: Facts) -> Iterator[str]:
+    original = facts["password"].encode()
+    passwords = _select_distinct(_find_passwords(lab, original))
     yield from _find_copies(_read_files(lab), passwords | {original})
-    yield from _find_copies(_read_cluster(lab), passwords if in_use else {original})
+
+
+def _select_distinct(values: list[bytes]) -> set[bytes]:
+    return {value for value in values if len(value) >= DISTINCT_LENGTH}
 
 
 def _find_copies(places: Iterator[tuple[str, bytes]], passwords: set[bytes]) -> Iterator[str]:
@@ -85,13 +93,24 @@ TASK = Task(
     minutes=10,
     text="""The shop's password is in `shop/.env`, in clear text. Store it as a secret in the
     cluster, create a service `shop` that receives it on a node, and leave no copy in this
-    directory. No other service may learn it.""",
-    hints=(
-        "`strongroom secret import --help`, or `strongroom secret create` with a file.",
-        "`strongroom service create --help`: `--secret` gives a service a secret.",
-        """The file `shop/.env` still has the password after an import. If it has reached another
-        service or a label, take it away and then use `strongroom secret rotate`. If you lost it,
-        type `exit` and start again.""",
+    directory. No other service may learn it. You may change the password once the shop has it.""",
+    steps=(
+        Step(
+            "deliver the password as a secret",
+            _judge_delivery,
+            hints=(
+                "`strongroom secret import --help`, or `strongroom secret create` with a file.",
+                "`strongroom service create --help`: `--secret` gives a service a secret.",
+                """If the password has reached another service or a label, take it away and then use
+                `strongroom secret rotate`. If you lost it, type `exit` and start again.""",
+            ),
+            is_prerequisite=True,
+        ),
+        Step(
+            "leave no copy",
+            _judge_directory,
+            hints=("The file `shop/.env` still has the password after an import.",),
+        ),
     ),
     solution="""\
 strongroom secret import shop/.env
@@ -102,5 +121,4 @@ rm shop/.env
     service's node. To read it as the service: `strongroom-agent exec --service shop -- cat
     /run/secrets/shop-password`.""",
     set_up=_set_up,
-    missing=_missing,
 )

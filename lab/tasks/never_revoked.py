@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from strongroom.lab.layout import PYTHON
 from strongroom.lab.stage import Lab
 from strongroom.lab.tasks import provider, shop
-from strongroom.lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 
 _JOB = """\
 # The nightly report. It fetches the day's payments from the third party.
@@ -37,14 +37,16 @@ def _set_up(lab: Lab) -> Facts:
     return {"stolen": [old]}
 
 
-def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
-    yield from shop.find_faults(lab, facts["stolen"])
+def _judge_programs(lab: Lab, facts: Facts) -> Iterator[str]:
+    yield from shop.find_order_faults(lab, facts)
     before = provider.list_credentials(lab.layout)
     job = lab.shell.look("bash", str(lab.layout.task / "jobs" / "nightly.sh"))
     used = {key.sha256 for key in provider.list_used(lab, before)}
     stolen = before[0].sha256  # the thief calls with it all the time
     if job.code or not used:
         yield "tonight's job would fail: the third party accepts no call from it"
+    elif used == {stolen}:
+        yield "a program in this directory still depends on the stolen key"
     elif (used - {stolen}) & shop.list_keys_in_use(lab):
         yield "the job and the shop share a key"
 
@@ -54,29 +56,41 @@ TASK = Task(
     title="Rotated, but never revoked",
     difficulty=Difficulty.EASY,
     minutes=10,
-    text=f"""A laptop with the company's key was stolen in spring. The shop got a new key on the
+    text="""A laptop with the company's key was stolen in spring. The shop got a new key on the
     same day, and the ticket was closed. Yet the third party's bill grows every second. Lock the
     thief out. Everything in this directory that calls the third party must still work afterwards,
-    each program with a key of its own.
-
-    {shop.COMMANDS}""",
-    hints=(
-        "Type `third-party list` twice. Whose calls are those, while nobody orders?",
-        """Before you revoke a key, find everything that still uses it: `grep -rlF -e BEGINNING .`
-        searches for its first characters, also in hidden directories.""",
-        """`bash jobs/nightly.sh` runs the job now. Give it a key of its own, so that the next
-        rotation affects only one program.""",
+    each program with a key of its own.""",
+    steps=(
+        Step(
+            "lock the thief out",
+            shop.find_stolen_keys,
+            hints=(
+                "Type `third-party list` twice. Whose calls are those, while nobody orders?",
+                """A thief is using that key, so revoke it now, even if something else stops
+                working.""",
+            ),
+        ),
+        Step(
+            "give each program a key of its own",
+            _judge_programs,
+            hints=(
+                """Find everything that still has the old key: `grep -rlF -e BEGINNING .` searches
+                for its first characters, also in hidden directories.""",
+                """`bash jobs/nightly.sh` runs the job now. Give it a key of its own, so that the
+                next rotation affects only one program.""",
+            ),
+        ),
     ),
     solution="""\
+third-party revoke 1
 rm jobs/.report/token
 third-party issue jobs/.report/token
 bash jobs/nightly.sh
-third-party revoke 1
 """,
     lesson="""A new key takes nothing away from a thief. A rotation ends when the old key is
-    refused, so test that. Old keys stay valid because nobody knows what still uses them: list who
-    has which key, and give each program its own.""",
+    refused, so test that. While a thief is using a key, revoke it at once and accept the outage.
+    That outage is short if you know who has which key, and each program has its own.""",
     set_up=_set_up,
-    missing=_missing,
+    commands=shop.COMMANDS,
     managers=(),
 )

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from strongroom.lab.layout import LAB_PYTHON
 from strongroom.lab.stage import Lab
 from strongroom.lab.tasks import outcomes
-from strongroom.lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 
 
 def _set_up(lab: Lab) -> Facts:
@@ -40,9 +40,15 @@ TASK = Task(
     directory `safe` stands for the operator's safe. Make the cluster work again. m1's admin socket
     is `$LAB/m1/admin.sock`; pass it with `--admin-socket` to commands that run on the manager
     itself.""",
-    hints=(
-        "`strongroom status --admin-socket $LAB/m1/admin.sock` says why nothing works.",
-        "`strongroom unlock --help`. A wrong key is refused and changes nothing.",
+    steps=(
+        Step(
+            "unlock the manager",
+            _missing,
+            hints=(
+                "`strongroom status --admin-socket $LAB/m1/admin.sock` says why nothing works.",
+                "`strongroom unlock --help`. A wrong key is refused and changes nothing.",
+            ),
+        ),
     ),
     solution="""\
 strongroom status --admin-socket $LAB/m1/admin.sock
@@ -52,5 +58,4 @@ strongroom unlock --admin-socket $LAB/m1/admin.sock --unlock-key-file safe/envel
     useless. In return, a person or another machine must supply the key after each start. The
     services kept their files while the manager was locked.""",
     set_up=_set_up,
-    missing=_missing,
 )

@@ -8,7 +8,7 @@ import msgspec
 BODY_LIMIT = 8000
 MISSING_LIMIT = 300
 FAILED_CHECKS = 3
-"""A student with this many is stuck."""
+"""A student with this many since their last correct step is stuck."""
 
 _Count = Annotated[int, msgspec.Meta(ge=0, le=10**7)]
 State = Literal["working", "solved", "left"]
@@ -35,6 +35,8 @@ class Progress(msgspec.Struct, frozen=True):
     """What the last check said."""
     has_read_solution: bool = False
     wants_help: bool = False
+    earlier_failed_checks: _Count = 0
+    """Those of `failed_checks` before the last correct step."""
 
 
 class Report(msgspec.Struct, frozen=True):
@@ -79,10 +81,11 @@ def judge_standing(name: str, heard: Heard, planned_minutes: int, now_s: float) 
     progress = heard.progress
     since_s = max(now_s - heard.at_s, 0) if progress.state == "working" else 0
     minutes = int((progress.seconds + since_s) // 60)
+    failed = progress.failed_checks - progress.earlier_failed_checks
     reasons = (
         (progress.wants_help, "asks for help"),
         (progress.state == "left", "left the task unsolved"),
-        (progress.failed_checks >= FAILED_CHECKS, f"{progress.failed_checks} failed checks"),
+        (failed >= FAILED_CHECKS, f"{failed} failed checks"),
         (minutes > planned_minutes, f"over the planned {planned_minutes} minutes"),
     )
     stuck = [why for applies, why in reasons if applies and progress.state != "solved"]

@@ -2,6 +2,7 @@
 
 import hashlib
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 from strongroom.lab.apps import third_party_api, twitter
@@ -12,6 +13,12 @@ from strongroom.lab.tasks import decoding
 _LENGTH = 40
 KEY = re.compile(rf"[A-Za-z0-9_-]{{{_LENGTH}}}")
 """The form of a credential that the third party issues."""
+COMMANDS = {
+    "third-party list": "shows the keys, and counts their calls",
+    "third-party issue FILE": "writes a new key to a file that does not exist yet",
+    "third-party revoke NUMBER": "revokes a key",
+}
+"""The learner's commands at the third party."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +71,17 @@ def list_used(lab: Lab, before: list[Credential]) -> list[Credential]:
 def has_valid_credential(lab: Lab, data: bytes) -> bool:
     """Return whether these bytes contain a credential that is valid now, also encoded."""
     return bool(find_valid_credentials(lab, data))
+
+
+def describe_key_in(lab: Lab, data: bytes, revoked: Iterable[str]) -> str:
+    """Return the words for a valid key or one of `revoked` in these bytes; nothing without one.
+
+    A learner who has revoked first must still learn whether the next key would leak.
+    """
+    if has_valid_credential(lab, data):
+        return "a valid key"
+    is_found = any(decoding.contains(data, key.encode()) for key in revoked)
+    return "the revoked key" if is_found else ""
 
 
 def find_valid_credentials(lab: Lab, data: bytes) -> list[str]:

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 from strongroom.lab.stage import Lab
 from strongroom.lab.tasks import outcomes
-from strongroom.lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 
 _KINDS = ("secret", "service", "node")
 
@@ -26,7 +26,7 @@ def _set_up(lab: Lab) -> Facts:
     return facts
 
 
-def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
+def _judge_store(lab: Lab, facts: Facts) -> Iterator[str]:
     (name,) = lab.managers
     if not outcomes.is_serving(lab, name):
         yield f"{name} is not serving requests"
@@ -37,6 +37,9 @@ def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
     for kind in _KINDS:
         for name in sorted(set(facts[kind]) - set(outcomes.list_names(lab, kind))):
             yield f"the {kind} {name} is missing"
+
+
+def _judge_nodes(lab: Lab, facts: Facts) -> Iterator[str]:
     yield from outcomes.await_nodes(lab, facts["node"])
 
 
@@ -49,10 +52,24 @@ TASK = Task(
     running with an empty disk. You have two backups and the unlock key. Restore the cluster, with
     its secrets and its nodes. m1's admin socket is `$LAB/m1/admin.sock`, and the operator's context
     was called `lab`.""",
-    hints=(
-        "`strongroom backup verify` checks whether a backup is intact. One of the two is damaged.",
-        "`strongroom backup restore --help`. This cluster's engine is in `$LAB_ENGINE`.",
-        "The command prints what is left to do: nodes get nothing until you admit them.",
+    steps=(
+        Step(
+            "restore the store",
+            _judge_store,
+            hints=(
+                """`strongroom backup verify` checks whether a backup is intact. One of the two is
+                damaged.""",
+                "`strongroom backup restore --help`. This cluster's engine is in `$LAB_ENGINE`.",
+            ),
+            is_prerequisite=True,
+        ),
+        Step(
+            "bring the nodes back",
+            _judge_nodes,
+            hints=(
+                "The restore prints what is left to do: nodes get nothing until you admit them.",
+            ),
+        ),
     ),
     solution="""\
 strongroom backup verify monday.backup --unlock-key-file unlock.key
@@ -66,5 +83,4 @@ done
     lesson="""Verify backups before you need them. A backup also contains nodes that were evicted
     after it was created, which is why an operator must admit each node again.""",
     set_up=_set_up,
-    missing=_missing,
 )

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from strongroom.lab.stage import TWITTER, Lab
 from strongroom.lab.tasks import outcomes, provider
-from strongroom.lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 
 
 def _set_up(lab: Lab) -> Facts:
@@ -16,24 +16,32 @@ def _was_interrupted(lab: Lab, since: float) -> bool:
     return (lab.layout.logs / f"{TWITTER.name}.log").stat().st_mtime > since
 
 
-def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
-    """Judge the last rotation, so that a learner who made a mistake can do another one."""
-    yield from outcomes.find_shared_credentials(lab)
+def _watch_twitter(lab: Lab) -> tuple[list[str], provider.Credential | None]:
+    """Return what is wrong with twitter's calls, or else the credential that they use."""
     before = provider.list_credentials(lab.layout)
     faults = list(outcomes.watch_twitter(lab))
-    yield from faults
-    now = provider.list_credentials(lab.layout)
-    in_use = provider.list_used(lab, before)
-    if faults or not in_use:
-        return
-    current = in_use[-1]
-    if current.number <= facts["issued"]:
+    return faults, None if faults else provider.list_used(lab, before)[-1]
+
+
+def _judge_move(lab: Lab, facts: Facts) -> Iterator[str]:
+    """Judge the last rotation, so that a learner who made a mistake can do another one."""
+    faults, current = _watch_twitter(lab)
+    if current is None:
+        yield from faults
+    elif current.number <= facts["issued"]:
         yield "twitter is not using a new credential"
     elif current.refused_since:
         yield "a call from twitter was refused during this rotation; rotate once more, without one"
     elif _was_interrupted(lab, since=current.issued_at):
         yield "twitter was without a credential during this rotation; rotate once more"
-    if any(one.is_valid for one in now[: max(current.number - 1, facts["issued"])]):
+
+
+def _judge_revocation(lab: Lab, _facts: Facts) -> Iterator[str]:
+    yield from outcomes.find_shared_credentials(lab)
+    faults, current = _watch_twitter(lab)
+    yield from faults
+    older = provider.list_credentials(lab.layout)[: current.number - 1] if current else []
+    if any(credential.is_valid for credential in older):
         yield "the third party still accepts the old credential"
 
 
@@ -43,16 +51,26 @@ TASK = Task(
     difficulty=Difficulty.EASY,
     minutes=10,
     text="""The service twitter calls a third party ten times a second, with the secret
-    `twitter-credential`. This credential is a year old. Replace it with a new one and revoke the
-    old one, without a single refused call. `third-party issue FILE` writes a new credential to a
-    file, `third-party revoke` revokes all but the newest one, and `third-party list` counts
-    calls.""",
-    hints=(
-        (
-            "Both credentials can be valid at the same time. Which order of steps avoids a failed "
-            "call?"
+    `twitter-credential`. This credential is a year old, but has not leaked. Replace it with a new
+    one and revoke the old one, without a single refused call.""",
+    steps=(
+        Step(
+            "move twitter to a new credential",
+            _judge_move,
+            hints=(
+                """Both credentials can be valid at the same time. Which order of steps avoids a
+                failed call?""",
+                "`strongroom secret rotate` returns when the new value is in place on the nodes.",
+            ),
+            is_prerequisite=True,
         ),
-        "`strongroom secret rotate` returns when the new value is in place on the nodes.",
+        Step(
+            "revoke the old credential",
+            _judge_revocation,
+            hints=(
+                "`third-party list` shows which credentials are valid, and which one is in use.",
+            ),
+        ),
     ),
     solution="""\
 third-party issue new
@@ -61,8 +79,9 @@ third-party revoke
 rm new
 """,
     lesson="""Issue, distribute, revoke: in this order, twitter always has a valid credential.
-    Nobody logged in to a node, and nothing was restarted. With a hook, the cluster does all three
-    steps automatically: `strongroom lab --scenario by-itself`.""",
+    Revoke first only if a thief is using the old one. Nobody logged in to a node, and nothing was
+    restarted. With a hook, the cluster does all three steps automatically: `strongroom lab
+    --scenario by-itself`.""",
     set_up=_set_up,
-    missing=_missing,
+    commands=provider.COMMANDS,
 )

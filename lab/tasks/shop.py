@@ -4,6 +4,7 @@ The learner edits `shop/start.sh` and `shop/shop.py`, and restarts the shop. A v
 customer, and calls the third party as the thief.
 """
 
+import hashlib
 import shutil
 import sys
 from collections.abc import Iterator
@@ -14,12 +15,16 @@ from strongroom.lab.stage import Lab
 from strongroom.lab.steps.placing import start_third_party
 from strongroom.lab.tasks import provider, supervisor
 from strongroom.lab.tasks.recipient import Recipient
+from strongroom.lab.tasks.task import Facts
 
-COMMANDS = """`shop order` places an order, and `shop restart` runs `shop/start.sh` again. At the
-third party, `third-party list` shows the keys, `third-party issue FILE` writes a new one to a file
-that does not exist yet, `third-party try FILE` tests one, and `third-party revoke NUMBER` revokes
-one."""
-"""The last paragraph of each of these tasks' texts."""
+COMMANDS = {
+    "shop order [ITEM]": "places an order",
+    "shop restart": "runs shop/start.sh again",
+    **provider.COMMANDS,
+    "third-party try FILE": "tests the key in a file",
+}
+REVOKE_HINT = """Revoke each key that has leaked; `third-party list` shows their numbers. While no
+thief is using a key, you can move the shop first, and so avoid an outage."""
 
 LOG_SERVICE = Recipient("the log service")
 """Receives all that the shop prints."""
@@ -86,19 +91,27 @@ def list_processes(lab: Lab) -> list[int]:
     return supervisor.list_descendants(supervisor.request(_control(lab.layout), "flush"))
 
 
-def find_faults(lab: Lab, stolen: list[str]) -> Iterator[str]:
-    """Yield what is wrong with the outcome that all of these tasks ask for."""
-    before = provider.count_accepted(lab)
+def find_order_faults(lab: Lab, facts: Facts, *readers: Recipient) -> Iterator[str]:
+    """Yield a line unless an order is paid with a key that was not stolen, and no reader has."""
+    before = provider.list_credentials(lab.layout)
     status = order(lab)
+    used = {key.sha256 for key in provider.list_used(lab, before)}
+    copies = b"\n".join(reader.read(lab.layout) for reader in readers)
+    leaked = [*facts["stolen"], *provider.find_valid_credentials(lab, copies)]
     if not status:
         yield "the shop does not respond to an order"
-    elif status != 200 or provider.count_accepted(lab) == before:
+    elif status != 200 or not used:
         yield (
             "an order is not paid: the third party accepts no call from the shop, "
             "which reads its key at `shop restart`"
         )
-    working = sum(provider.accepts(lab, key) for key in stolen)
-    if working:
+    elif used <= {hashlib.sha256(key.encode()).hexdigest() for key in leaked}:
+        yield "the shop pays with a key that has leaked"
+
+
+def find_stolen_keys(lab: Lab, facts: Facts) -> Iterator[str]:
+    """Call the third party as the thief, and yield a line if that works."""
+    if working := sum(provider.accepts(lab, key) for key in facts["stolen"]):
         keys = "a stolen key" if working == 1 else f"{working} stolen keys"
         yield f"the third party still accepts {keys}"
 

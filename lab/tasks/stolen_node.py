@@ -5,10 +5,11 @@ from collections.abc import Iterator
 from strongroom.lab.layout import NODES
 from strongroom.lab.shell import LabError
 from strongroom.lab.stage import BLUE, RED, TWITTER, Lab, on_node
-from strongroom.lab.tasks import deliveries, outcomes
-from strongroom.lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.tasks import deliveries, outcomes, provider
+from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 
 _NODE = TWITTER.node
+_THIEF = deliveries.to_node(_NODE)
 
 
 def _set_up(lab: Lab) -> Facts:
@@ -22,21 +23,27 @@ def _set_up(lab: Lab) -> Facts:
     return {}
 
 
-def _missing(lab: Lab, _facts: Facts) -> Iterator[str]:
-    nodes = [node["name"] for node in lab.shell.ask("strongroom", "node", "ls")]
-    if _NODE in nodes:
+def _judge_membership(lab: Lab, _facts: Facts) -> Iterator[str]:
+    if _NODE in outcomes.list_names(lab, "node"):
         yield f"{_NODE} is still a member of the cluster"
-    live = lab.shell.ask("strongroom", "node", "exposure", _NODE)["live"]
-    if live:
-        yield f"values that {_NODE} had and that are still in use: {live}"
+
+
+def _judge_revocation(lab: Lab, _facts: Facts) -> Iterator[str]:
     if lab.is_accepted(lab.value_file("stolen-credential")):
         yield "the third party still accepts the stolen credential"
-    thief = deliveries.to_node(_NODE)
-    yield from thief.find_faults(lab)
+    yield from _THIEF.find_faults(lab)
+
+
+def _judge_secrets(lab: Lab, _facts: Facts) -> Iterator[str]:
+    if live := lab.shell.ask("strongroom", "node", "exposure", _NODE)["live"]:
+        yield f"values that {_NODE} had and that are still in use: {live}"
     for service in (RED, BLUE):
         values = deliveries.read_values(lab.mount_of(service))
-        if any(thief.knows(lab.layout, value) for value in values):
+        if any(_THIEF.knows(lab.layout, value) for value in values):
             yield f"{_NODE} knows a password that {service.name} uses"
+
+
+def _judge_twitter(lab: Lab, _facts: Facts) -> Iterator[str]:
     yield from outcomes.find_shared_credentials(lab)
     moved = on_node(TWITTER, NODES[0])
     if not (lab.mount_of(moved) / moved.target).is_file():
@@ -52,28 +59,49 @@ TASK = Task(
     minutes=15,
     text="""Node2 was stolen from its rack while it was running. Remove it from the cluster, replace
     every secret that it had, and place twitter on node1 with a credential that works. The stolen
-    credential must be revoked at the third party: `third-party issue FILE` writes a new one to a
-    file, and `third-party revoke` revokes all but the newest one.""",
-    hints=(
-        "`strongroom node --help`: one command removes a node and flags its secrets for rotation.",
-        "`strongroom secret ls` warns until all flagged secrets have a new value.",
-        "Each credential that reached node2 stays valid until it is revoked at the third party.",
-        "`strongroom service ps twitter` says why twitter has no node.",
+    credential must be revoked at the third party.""",
+    steps=(
+        Step(
+            "remove node2",
+            _judge_membership,
+            hints=(
+                """`strongroom node --help`: one command removes a node and flags its secrets for
+                rotation.""",
+            ),
+        ),
+        Step(
+            "revoke the stolen credential",
+            _judge_revocation,
+            hints=(
+                """Each credential that reached node2 stays valid until it is revoked at the third
+                party.""",
+            ),
+        ),
+        Step(
+            "replace node2's secrets",
+            _judge_secrets,
+            hints=("`strongroom secret ls` warns until all flagged secrets have a new value.",),
+        ),
+        Step(
+            "make twitter work on node1",
+            _judge_twitter,
+            hints=("`strongroom service ps twitter` says why twitter has no node.",),
+        ),
     ),
     solution="""\
 strongroom node evict node2 --rotate
 third-party issue new
-strongroom secret rotate twitter-credential new
 third-party revoke
+strongroom secret rotate twitter-credential new
 strongroom service update twitter --constraint node.labels.side==left
 for secret in $(strongroom secret ls 2>&1 | sed -n 's/.*: secret \\(.*\\) must be rotated.*/\\1/p')
 do
     head -c 24 /dev/urandom | base64 -w0 | strongroom secret rotate "$secret"
 done
 """,
-    lesson="""Eviction stops future deliveries. Secrets that were already delivered must be rotated,
-    and the delivery receipts show which ones they are. An old credential works until the third
-    party revokes it.""",
+    lesson="""Eviction stops future deliveries, so evict before you rotate. The delivery receipts
+    show which secrets must be rotated. A stolen credential works until the third party revokes it:
+    do that early, even if a service then fails for a while.""",
     set_up=_set_up,
-    missing=_missing,
+    commands=provider.COMMANDS,
 )

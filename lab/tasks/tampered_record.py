@@ -11,7 +11,7 @@ from strongroom.cluster.engine import etcd_pb2 as pb
 from strongroom.cluster.engine.etcd_channel import DATA, RANGE, TXN, EtcdChannel
 from strongroom.lab.stage import Lab
 from strongroom.lab.steps.unlocking import unlock_words
-from strongroom.lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 
 _SIZE = 60_000
 _LABELS = 32
@@ -92,11 +92,17 @@ TASK = Task(
     difficulty=Difficulty.MEDIUM,
     minutes=10,
     text="""An attacker was root on m1 for a minute, and wrote directly to the storage engine,
-    bypassing the manager. Which kind of record did they change? Write the kind to the file
-    `found`.""",
-    hints=(
-        "`strongroom status` says what the manager noticed.",
-        "`strongroom audit --help`: one command compares all records with the audit log.",
+    bypassing the manager. Which kind of record did they change? Write only the kind, as the cluster
+    spells it, to the file `found`.""",
+    steps=(
+        Step(
+            "name the kind of record",
+            _missing,
+            hints=(
+                "`strongroom status` says what the manager noticed.",
+                "`strongroom audit --help`: one command compares all records with the audit log.",
+            ),
+        ),
     ),
     solution="""\
 strongroom audit verify || true
@@ -108,5 +114,4 @@ strongroom audit verify --format json | grep '"kind":' | cut -d'"' -f4 | sort -u
     it could be a revocation, and serves all other requests. No command repairs the record: recover
     from another manager or from a backup.""",
     set_up=_set_up,
-    missing=_missing,
 )

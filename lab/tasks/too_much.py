@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from strongroom.lab.stage import BLUE, RED, Lab
 from strongroom.lab.tasks import deliveries
-from strongroom.lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 
 
 def _set_up(lab: Lab) -> Facts:
@@ -12,13 +12,16 @@ def _set_up(lab: Lab) -> Facts:
     return {}
 
 
-def _missing(lab: Lab, _facts: Facts) -> Iterator[str]:
+def _judge_access(lab: Lab, _facts: Facts) -> Iterator[str]:
     if not (lab.mount_of(RED) / RED.target).is_file():
         yield f"{RED.name} does not have its own password"
         return
     red = lab.shell.ask("strongroom", "service", "inspect", RED.name)
     if BLUE.secret in [reference["source"] for reference in red["spec"]["references"]]:
         yield f"{RED.name} reads {BLUE.secret}"
+
+
+def _judge_password(lab: Lab, _facts: Facts) -> Iterator[str]:
     file = lab.mount_of(BLUE) / BLUE.target
     password = file.read_bytes().strip() if file.is_file() else b""
     if "Traceback" in (lab.layout.logs / f"{BLUE.name}.log").read_text():
@@ -40,10 +43,21 @@ TASK = Task(
     other, but somebody copied one line too many: the service red receives `blue-password`. Remove
     red's access, then rotate the password: red may have copied it. Blue must have its password at
     all times.""",
-    hints=(
-        "`strongroom secret where blue-password` shows which services had which version.",
-        "`strongroom service update --help`: a secret can be removed from a service.",
-        "Red has already read the password, so the password needs a new value.",
+    steps=(
+        Step(
+            "remove red's access",
+            _judge_access,
+            hints=(
+                "`strongroom secret where blue-password` shows which services had which version.",
+                "`strongroom service update --help`: a secret can be removed from a service.",
+            ),
+            is_prerequisite=True,
+        ),
+        Step(
+            "rotate blue's password",
+            _judge_password,
+            hints=("Red has already read the password, so the password needs a new value.",),
+        ),
     ),
     solution="""\
 strongroom service update red --secret-rm blue-password
@@ -53,5 +67,4 @@ head -c 24 /dev/urandom | base64 -w0 | strongroom secret rotate blue-password
     first and rotate second, so that red never sees the new value. Labels limit which operators may
     give a secret to a service: `strongroom lab --scenario two-teams`.""",
     set_up=_set_up,
-    missing=_missing,
 )

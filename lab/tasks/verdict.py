@@ -6,6 +6,7 @@ Each runs in a process of its own, and finds the task by what its set-up left.
 import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
+from typing import TextIO
 
 from strongroom.lab.layout import Layout
 from strongroom.lab.narrator import Narrator
@@ -15,24 +16,42 @@ from strongroom.lab.tasks.debrief import Debrief, load_debrief
 from strongroom.lab.tasks.memory import Memory
 from strongroom.lab.tasks.registry import task_named
 from strongroom.lab.tasks.results import Student
+from strongroom.lab.tasks.task import Task
 
 SOLVED, UNSOLVED = 0, 1
 
 
 def check(layout: Layout) -> int:
-    """Print what is still missing; return 0 if nothing is."""
-    task, narrator = task_named(Memory.load(layout).task), Narrator()
-    missing = learner.check(layout)
-    if missing:
-        narrator.say("Not solved yet:")
-        for one in missing:
-            narrator.say(f"- {one}")
+    """Print which steps have become correct, and what is still missing; return 0 if nothing is."""
+    faults = learner.check(layout)
+    memory = Memory.load(layout)
+    task, narrator = task_named(memory.task), Narrator()
+    if any(faults.values()):
+        _tell_unsolved(task, memory, faults)
         return UNSOLVED
     period = "" if task.title.endswith("?") else "."
     narrator.say(f"Solved: {task.title}{period}")
     narrator.say(task.lesson)
     _tell_debrief(narrator, load_debrief(task.name))
     return SOLVED
+
+
+def _tell_unsolved(task: Task, memory: Memory, faults: Mapping[int, list[str]]) -> None:
+    narrator, missing = Narrator(), memory.missing
+    for number in memory.new_steps:
+        narrator.say(f"Correct: {task.describe_step(number)}.")
+    if not memory.new_steps:
+        narrator.say("Not solved yet:")
+    elif task.has_step_texts:
+        _write_step(task, memory.step, "Next is", sys.stdout)
+        narrator.say("Still missing in this step:")
+        missing = faults[memory.step]
+    else:
+        narrator.say(f"Next is {task.describe_step(memory.step)}. Still missing:")
+    for fault in missing:
+        narrator.say(f"- {fault}")
+    if not memory.new_steps and task.has_step_texts:
+        narrator.say(f"You are at {task.describe_step(memory.step)}; `text` shows it.")
 
 
 def _tell_debrief(narrator: Narrator, debrief: Debrief) -> None:
@@ -45,11 +64,21 @@ def _tell_debrief(narrator: Narrator, debrief: Debrief) -> None:
 
 
 def hint(layout: Layout) -> int:
-    """Print the next hint below those before it."""
+    """Print the next hint below those before it, beginning at the learner's step."""
+    current = learner.find_step(layout)
     memory = Memory.load(layout)
-    hints = task_named(memory.task).hints
-    for number, text in enumerate(hints[: learner.take_hint(layout, memory.hints + 1)], 1):
-        Narrator().say(f"Hint {number} of {len(hints)}: {text}")
+    task, narrator = task_named(memory.task), Narrator()
+    announced = 0
+    for number, (step, text) in enumerate(task.hints, 1):
+        if step < current:
+            continue
+        if step != announced and len(task.steps) > 1:
+            narrator.say(f"For {task.describe_step(step)}:")
+            announced = step
+        narrator.say(f"Hint {number} of {len(task.hints)}: {text}")
+        if number not in memory.read_hints:
+            learner.take_hint(layout, number)
+            break
     return 0
 
 
@@ -64,20 +93,42 @@ def solution(layout: Layout) -> int:
 
 
 def tell(layout: Layout) -> int:
-    """Print the task's text."""
+    """Print the task's text, with the learner's step."""
     memory = Memory.load(layout)
-    task, narrator = task_named(memory.task), Narrator()
-    sys.stdout.write(f"\n{task.title} ({task.difficulty}, {task.minutes} minutes)\n\n")
-    for paragraph in task.paragraphs:
-        narrator.say(paragraph)
-        sys.stdout.write("\n")
-    words = "`check` or `hint`"
-    if learner.may_read_solution(memory):
-        words = "`check`, `hint` or `solution`"
-    narrator.say(f"Type {words}; `text` shows this again, and `exit` ends the task.")
+    task = task_named(memory.task)
+    step = learner.find_step(layout) if task.has_step_texts else memory.step
+    write_text(task, step, sys.stdout, offers_solution=learner.may_read_solution(memory))
     if memory.board_error:
-        narrator.say(f"The trainer does not see your progress: {memory.board_error}.")
+        Narrator().say(f"The trainer does not see your progress: {memory.board_error}.")
     return 0
+
+
+def write_text(task: Task, step: int, out: TextIO, *, offers_solution: bool) -> None:
+    """Write the screen that a learner reads at a step."""
+    narrator = Narrator(out)
+    out.write(f"\n{task.title} ({task.difficulty}, {task.minutes} minutes)\n\n")
+    narrator.say(task.text)
+    out.write("\n")
+    _write_commands(task.commands, out)
+    if task.has_step_texts:
+        _write_step(task, step, "This is", out)
+    words = "`check`, `hint` or `solution`" if offers_solution else "`check` or `hint`"
+    narrator.say(f"Type {words}. `text` shows this again; `exit` ends it.")
+
+
+def _write_step(task: Task, number: int, introduction: str, out: TextIO) -> None:
+    step, narrator = task.steps[number - 1], Narrator(out)
+    narrator.say(f"{introduction} {task.describe_step(number)}:")
+    narrator.say(step.text)
+    out.write("\n")
+    _write_commands(step.commands, out)
+
+
+def _write_commands(commands: Mapping[str, str], out: TextIO) -> None:
+    if commands:
+        width = max(map(len, commands))
+        out.writelines(f"  {name:<{width}}  {use}\n" for name, use in commands.items())
+        out.write("\n")
 
 
 WORDS: Mapping[str, Callable[[Layout], int]] = {

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from strongroom.lab.stage import Lab
 from strongroom.lab.steps.placing import make_value
-from strongroom.lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 
 _NODE = "node2"
 _LEFT, _RIGHT = "node.labels.side==left", "node.labels.side==right"
@@ -45,13 +45,17 @@ TASK = Task(
     text="""Somebody copied the memory of node2, and nobody knows when. Which secrets may be in the
     copy? Several services have run there over time. Write the names of all secrets that node2 ever
     had to the file `found`, one per line.""",
-    hints=(
-        "`strongroom service ls` shows only what runs there now. That is not enough.",
-        (
-            "Each delivery is recorded in a receipt before the value leaves a manager. See "
-            "`strongroom node --help`."
+    steps=(
+        Step(
+            "list the node's secrets",
+            _missing,
+            hints=(
+                "`strongroom service ls` shows only what runs there now. That is not enough.",
+                """Each delivery is recorded in a receipt before the value leaves a manager. See
+                `strongroom node --help`.""",
+                "`strongroom node exposure node2` lists the receipts of a node.",
+            ),
         ),
-        "`strongroom node exposure node2` lists the receipts of a node.",
     ),
     solution="""\
 strongroom node exposure node2
@@ -61,5 +65,4 @@ strongroom node exposure node2 --format json | grep '"secret":' | cut -d'"' -f4 
     includes the secrets of removed services. `strongroom secret where NAME` does the reverse: it
     lists the nodes that had a secret.""",
     set_up=_set_up,
-    missing=_missing,
 )

@@ -1,4 +1,4 @@
-"""Answers to the tasks in three steps. `task_answers.py` makes walks of them."""
+"""Answers to the tasks about a leaked key. `task_answers.py` makes walks of them."""
 
 from strongroom.lab.tasks.registry import task_named
 
@@ -8,6 +8,7 @@ REVOKE_OTHERS = """third-party list | grep -w valid | while read -r number begin
     do grep -q "^$beginning" new.key accounting/api.key || third-party revoke $number; done"""
 ROTATE = f"{NEW_KEY}; {REVOKE_OTHERS}"
 KEPT = "a stranger has kept the key"
+HAS_LEAKED = "the key in the secret store has leaked"
 QUIET_PIPELINE = "sed -i -e '/^set -x/d' -e '/^env /d' shop/pipeline.sh"
 PLANT = "for name in billing shipping support; do decoy new $name >> shop/$name.env; done"
 BREACHED = "shop/$(decoy alerts | grep ALERT | tail -n 1 | cut -d' ' -f1).env"
@@ -25,13 +26,14 @@ def steal(task: str) -> str:
 LAZY = {
     # After these, the task's solution must still work.
     "ci-log": (
-        (find("ci-log"), "step 2 of 3"),
-        ("refund $(cat found) 2>&1 | grep 'write the key to a file'", "step 2 of 3"),
+        (find("ci-log"), "Correct: step 1 of 5, find the key. Next is step 2 of 5"),
+        ("refund $(cat found) 2>&1 | grep 'write the key to a file'", "You are at step 2 of 5"),
         (
             "refund found | grep Accepted; sed -i '/^set -x/d' shop/pipeline.sh",
-            "step 3 of 3, repair: a valid key can be read in `public/ci.log`",
+            "in this step: - a valid key can be read in `public/ci.log`",
         ),
-        (f"{QUIET_PIPELINE}; rm -r leaked public found", KEPT),
+        (f"{QUIET_PIPELINE}; rm -r leaked public found", HAS_LEAKED),
+        (NEW_KEY, KEPT),
     ),
     "source-map": (
         (
@@ -59,7 +61,7 @@ LAZY = {
     "error-page": (
         (
             f"{steal('error-page')}; sed -i 's/^DEBUG = True/DEBUG = False/' shop/server.py",
-            "a valid key can be read in `public/order-during-outage.txt` - a stranger",
+            "in this step: - a valid key can be read in `public/server.log`",
         ),
     ),
     "decoy-key": (
@@ -71,12 +73,13 @@ LAZY = {
 DETOURS = {
     # Each ends in a repair other than the solution's.
     "ci-log": (
-        ("third-party revoke 1; third-party revoke 2; rm -r leaked shop", "step 1 of 3"),
-        ("cp leaked/ci.log found; ! refund found", "step 1 of 3"),
+        ("third-party revoke 1; third-party revoke 2; rm -r leaked shop", "at step 1 of 5"),
+        ("cp leaked/ci.log found; ! refund found", "at step 1 of 5"),
         ("sed -n 's/^CI_LOGIN=//p' leaked/ci.log | base64 -d > found", "other text around the key"),
         (f"{steal('ci-log')} | grep 'The attempt counts'", "the deployment fails"),
         ("reset-shop", "the key in the secret store is not valid"),
-        (f"{NEW_KEY}; deploy; {QUIET_PIPELINE}; rm -r public", KEPT),
+        (f"{NEW_KEY}; deploy; {QUIET_PIPELINE}; rm -r public", HAS_LEAKED),
+        ("true", KEPT),
         (ROTATE, "accounting has no valid key"),
         ("cp new.key accounting/api.key", "share a key"),
         (
@@ -92,8 +95,9 @@ DETOURS = {
         (
             f"""reset-shop; sed -i -e '/^set -x/d' -e 's/| sort/| cut -d= -f1/' shop/pipeline.sh
             {ROTATE}; gzip < new.key > shop/key.gz; deploy; rm shop/key.gz""",
-            "a developer with a clone of the repository has kept the key",
+            HAS_LEAKED,
         ),
+        ("true", "a developer with a clone of the repository has kept the key"),
         (ROTATE, SOLVED),
     ),
     "source-map": (
@@ -104,7 +108,8 @@ DETOURS = {
             f"""reset-shop; sed -i 's|settings.payUrl|"/api/pay"|' shop/checkout.js; {ROTATE}""",
             "can be read in `public/app.min.js.map`",
         ),
-        ("sed -i /apiKey/d shop/settings.json; rm -r public", KEPT),
+        ("sed -i /apiKey/d shop/settings.json; rm -r public", HAS_LEAKED),
+        ("true", KEPT),
         (ROTATE, SOLVED),
     ),
     "kubernetes-manifest": (
@@ -129,16 +134,17 @@ DETOURS = {
             from='valueFrom: {secretKeyRef: {name: payments, key: API_KEY}}'
             echo "              env: [{name: API_KEY, $from}]" >> shop/cronjob.yaml
             sed -i "s|API_KEY: .*|API_KEY: $(base64 -w0 new.key)|" shop/secret.yaml""",
-            "repair: a valid key can be read in `shop/secret.yaml`",
+            "- a valid key can be read in `shop/secret.yaml`",
         ),
-        ("rm shop/secret.yaml", "a developer with a clone of the repository has kept the key"),
+        ("rm shop/secret.yaml", HAS_LEAKED),
+        ("true", "a developer with a clone of the repository has kept the key"),
         (ROTATE, SOLVED),
     ),
     "error-page": (
         (f"{steal('error-page')}; : > shop/server.py", "accepts no payment from an order"),
         (
             f"""reset-shop; sed -i 's/, error_page(error)/, "Sorry"/' shop/server.py; {ROTATE}""",
-            "repair: a valid key can be read in `public/server.log`",
+            "- a valid key can be read in `public/server.log`",
         ),
         ("sed -i /logging.error/d shop/server.py", "leaves no line in the server's log"),
         ("sed -i 's/500 Internal Server Error/200 OK/' shop/server.py", "with an error status"),
@@ -147,13 +153,96 @@ DETOURS = {
             rm -r public""",
             KEPT,
         ),
-        (ROTATE, SOLVED),
+        (ROTATE, "visitors see a traceback or settings"),
+        ("sed -i 's/^DEBUG = True/DEBUG = False/' shop/server.py", SOLVED),
     ),
     "decoy-key": (
         (f"{steal('decoy-key')}; rm shop/billing.env; {ROTATE}", NOT_TRACED),
         (f"reset-shop; {PLANT}", "the partner whose decoy was tried still receives a valid key"),
         ("rm shop/*.env", "which has leaked nothing"),
-        (f"reset-shop; rm {BREACHED}", KEPT),
+        (f"reset-shop; rm {BREACHED}", HAS_LEAKED),
+        ("true", KEPT),
         (f"{ROTATE}; check | grep -x 'Solved: Which copy has leaked?'", SOLVED),
+    ),
+}
+
+MASK = "echo ::add-mask::$(printf shop:%s $API_KEY | base64 -w0)"
+NO_SETTINGS = "rm shop/settings.json; sed -i"
+HIDE_URL = """sed -i 's/"PASSWORD" in/"URL" in/; s/ to {PAYMENTS_URL}//' shop/server.py"""
+NO_DEBUG = f"{HIDE_URL}; sed -i 's/^DEBUG = True/DEBUG = False/' shop/server.py"
+
+
+def mount(volume: str, options: str, read: str) -> str:
+    """Return commands that give both workloads a volume, and make `pay.py` evaluate `read`."""
+    return f"""rm shop/secret.yaml; sed -i 's/- API_KEY=.* python3/- python3/' shop/cronjob.yaml
+        sed -i '/envFrom/,$d' shop/deployment.yaml
+        sed -i 's|os.environ."API_KEY".|{read}|' shop/pay.py
+        add='%*s    volumeMounts: [{{name: key, {options}}}]\\n'
+        add+='%*svolumes: [{{name: key, {volume}}}]\\n'
+        printf "$add" 6 '' 6 '' >> shop/deployment.yaml
+        printf "$add" 10 '' 10 '' >> shop/cronjob.yaml"""
+
+
+REPAIRS = {
+    # Each starts from the original files, and has a part of its fault; nothing if it is right.
+    "ci-log": (
+        (f"sed -i '1a {MASK}' shop/pipeline.sh", ""),
+        (f"echo '{MASK}' >> shop/pipeline.sh", "a valid key can be read in `public/ci.log`"),
+        (f"sed -i '/^set -x/a {MASK}' shop/pipeline.sh", "a valid key can be read"),
+        (f"{QUIET_PIPELINE}; sed -i 's/test payment:/status/' shop/test_payment.py", ""),
+        (f"{QUIET_PIPELINE}; sed -i 's/^python3.*/& >\\/dev\\/null/' shop/pipeline.sh", "not show"),
+    ),
+    "source-map": (
+        (f"""{NO_SETTINGS} 's|settings.payUrl|"/api/pay"|' shop/checkout.js""", ""),
+        (
+            f"""{NO_SETTINGS} -e '1a /* fetch(old) */ const PAY_URL = "/api/pay";' \\
+                -e s/settings.payUrl/PAY_URL/ shop/checkout.js""",
+            "",
+        ),
+        (
+            f"""{NO_SETTINGS} -e '1a const API = location.origin + "/api";' \\
+                -e 's|settings.payUrl|`${{API}}/pay`|' shop/checkout.js""",
+            "",
+        ),
+        (f"{NO_SETTINGS} 's/settings.payUrl/find()/' shop/checkout.js", "the lab reads strings"),
+        (
+            f"""{NO_SETTINGS} -e '1a const key = "$API_KEY";' \\
+                -e 's|settings.payUrl|"/api/pay"|' shop/checkout.js""",
+            "a valid key can be read in `public/app.min.js`",
+        ),
+    ),
+    "kubernetes-manifest": (
+        (
+            mount(
+                "secret: {secretName: payments}",
+                "mountPath: /etc/payments, readOnly: true",
+                'open("/etc/payments/API_KEY").read()',
+            ),
+            "",
+        ),
+        (
+            mount(
+                "secret: {secretName: payments, items: [{key: API_KEY, path: key}]}",
+                "mountPath: /run/api.key, subPath: key",
+                'open("/run/api.key").read()',
+            ),
+            "",
+        ),
+        (
+            mount(
+                "secret: {secretName: payments}", "mountPath: /key", 'open("/else/API_KEY").read()'
+            ),
+            "the command of the Deployment fails",
+        ),
+        (mount("csi: {driver: vault}", "mountPath: /key", '""'), "the lab supports"),
+    ),
+    "error-page": (
+        (HIDE_URL, "visitors see a traceback or settings"),
+        (f"{HIDE_URL}; sed -i 's/{{traceback.format_exc()}}//' shop/server.py", "or settings"),
+        (f"{NO_DEBUG}; sed -i s/logging.error/logging.exception/ shop/server.py", ""),
+        (
+            f"{NO_DEBUG}; sed -i '/logging.error/d; /^DEBUG/a logging.error(1)' shop/server.py",
+            "an outage leaves no line",
+        ),
     ),
 }

@@ -49,6 +49,7 @@ WALKS = (
         "leaked-password",
         ("grep -rhoE '[A-Za-z0-9_-]{24,}' docker shop > found", "wrong lines in `found`"),
         ("cp shop/smtp.txt found", "does not contain the password from a layer"),
+        ("""grep -roh 'DB_PASSWORD=[^"]*' docker >> found""", "Correct: step 1 of 3"),
         ("mv docker .gone", "does not contain the password from a layer"),
         ("mv .gone docker", "does not contain the password from a layer"),
         (SOLUTION, SOLVED),
@@ -135,6 +136,17 @@ WALKS = (
         name="wrong-order",
     ),
     walk(
+        "in-the-environment",
+        ("third-party revoke 1", "the revoked key is in the environment of process"),
+        (
+            """sed -i 's/^export API_KEY=.*/export API_KEY_FILE=api.key/' shop/start.sh
+            shop restart""",
+            "Correct: step 1 of 3, close the leak",
+        ),
+        (NEW_SHOP_KEY, SOLVED),
+        name="revoke-first",
+    ),
+    walk(
         "in-the-log",
         (": > shop.log", "still accepts a stolen key"),
         (
@@ -176,7 +188,7 @@ WALKS = (
     walk(
         "never-revoked",
         (NEW_SHOP_KEY, "still accepts a stolen key"),
-        ("third-party revoke", "tonight's job would fail"),
+        ("third-party revoke", "Correct: step 1 of 2, lock the thief out. Next is step 2"),
         ("cp jobs/nightly.sh kept; echo true > jobs/nightly.sh", "tonight's job would fail"),
         ("cp kept jobs/nightly.sh", "tonight's job would fail"),
         ("cp shop/api.key jobs/.report/token", "the job and the shop share a key"),

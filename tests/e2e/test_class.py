@@ -130,7 +130,7 @@ def test_result_waits_while_the_board_is_away_and_solutions_stay_off(room: Room)
     assert list(room.group.solved["Zoë Li"]) == [task.name]
     progress = room.group.heard["Zoë Li"].progress
     assert (progress.task, progress.state, progress.hints) == ("never-revoked", "left", 1)
-    assert progress.missing == "the third party still accepts a stolen key"
+    assert progress.missing.startswith("the third party still accepts a stolen key; ")
 
 
 def test_student_solves_a_task_on_its_page_and_the_trainer_follows(room: Room, tab: Tab) -> None:
@@ -164,6 +164,11 @@ def test_student_solves_a_task_on_its_page_and_the_trainer_follows(room: Room, t
             wait_for_text(tab, "turned solutions off")
             press(tab, "Try again")
             wait_for_text(tab, "third-party revoke 1")
+            room.type("third-party revoke 1")
+            press(tab, "Check")
+            wait_for_text(tab, "Correct: step 1 of 2, lock the thief out")
+            assert "Hint 1" not in tab.evaluate(TEXT)
+            assert room.group.heard["alice"].progress.failed_checks == 1
             room.type(tab.evaluate("document.querySelector('pre').innerText"))
             tab.wait_for("document.getElementById('keys').innerText.includes('revoked')")
             assert "MITRE" not in tab.evaluate("document.body.innerText")

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
+from importlib import import_module
 
 import pytest
 
@@ -14,9 +15,12 @@ from strongroom.lab.narrator import Narrator
 from strongroom.lab.stage import Lab
 from strongroom.lab.storage import choose_storage
 from strongroom.lab.tasks import desk, tampered_record
-from strongroom.lab.tasks.registry import TASKS
+from strongroom.lab.tasks.leaks import leak
+from strongroom.lab.tasks.memory import Memory
+from strongroom.lab.tasks.registry import TASKS, task_named
 from strongroom.lab.tasks.results import Class
 from strongroom.lab.tasks.task import Task
+from tests.e2e import leak_answers
 from tests.support.lab_place import PATIENCE_S, REPOSITORY, Place, finished, lab_place
 
 SOLVED, UNSOLVED, UNUSABLE = 0, 1, 2
@@ -145,6 +149,39 @@ def test_learner_works_in_a_shell_until_it_is_solved(place: Place) -> None:
     (result,) = [line for line in after.splitlines() if line.endswith(" alice")]
     assert group.accept(result) == ("alice", task.name)
     assert place.left_behind() == []
+
+
+@pytest.mark.parametrize("name", leak_answers.REPAIRS)
+@pytest.mark.usefixtures("signals")
+def test_leak_is_closed_by_the_usual_repairs_and_not_by_their_lazy_forms(place, name) -> None:
+    with lab_up(place.layout, Narrator(), choose_storage("sqlite", REPOSITORY), ()) as lab:
+        desk.set_up(lab, task_named(name), student=None)
+        facts, misjudged = Memory.load(lab.layout).facts, []
+        for repair, expected in leak_answers.REPAIRS[name]:
+            leak.restore(lab.layout, facts, "shop/")
+            assert typed(lab, repair).returncode == 0, repair
+            said = "; ".join(import_module(facts["module"]).LEAK.publish(lab, facts).faults)
+            if expected not in said or (said and not expected):
+                misjudged.append((repair, said))
+    assert misjudged == []
+
+
+def test_steps_are_called_correct_also_if_the_learner_revokes_first(place: Place) -> None:
+    """Hints follow the learner without a check, and no check here counts as failed."""
+    steps = {
+        f"{leak_answers.steal('ci-log')}; hint": "For step 3 of 5, close the leak: Hint 3 of 5:",
+        f"{leak.REVOKE}; check": "Correct: step 5 of 5, revoke what has leaked. Next is step 3",
+        f"{leak_answers.QUIET_PIPELINE}; check": "Correct: step 3 of 5, close the leak. Next is",
+        "grep -o '.failed_checks.: [0-9]*' $LAB/private/task.json": '"failed_checks": 0',
+        leak.RENEW.strip(): "Deployed.",
+    }
+    done = worked(place.command("task", "ci-log"), "".join(f"{one}; echo ===\n" for one in steps))
+    assert done.returncode == SOLVED, done
+    for expected, said in zip(steps.values(), done.stdout.split("==="), strict=False):
+        assert expected in " ".join(said.split())
+    assert "the revoked key can be read in `public/ci.log`" in done.stdout
+    assert "Hint 1" not in done.stdout
+    assert "Not solved yet" not in done.stdout
 
 
 def test_leaving_without_a_solution_is_told_by_the_exit_code(place: Place) -> None:

@@ -1,1 +1,1 @@
-"""Tasks in three steps: find a leaked key, use it, and repair the leak. Start at `leak.py`."""
+"""Tasks about a leaked key: find it, use it, and repair the leak. Start at `leak.py`."""

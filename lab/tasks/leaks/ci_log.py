@@ -1,18 +1,38 @@
 """`ci-log`: the runner masks the key in the log, but not its base64."""
 
+import re
+
 from strongroom.lab.tasks.leaks import leak
 from strongroom.lab.tasks.leaks.deployment import Deployment
 from strongroom.lab.tasks.task import Difficulty, Task
+
+_ADD_MASK = "::add-mask::"
+# Not in a line of the shell's trace.
+_RESULT = re.compile(r"(?im)^(?!\+).*\b(200|ok|paid|payment|accepted|succe\w+)\b")
 
 
 def _deploy(deployment: Deployment) -> None:
     with deployment.expecting_payment("the pipeline"):
         done = deployment.run(["sh", "-c", "bash pipeline.sh 2>&1"], {"API_KEY": deployment.key})
-    deployment.public["ci.log"] = done.stdout.replace(deployment.key, "***")
+    log = deployment.public["ci.log"] = _mask(done.stdout, deployment.key)
     if done.code:
-        deployment.faults.append("the pipeline fails; see `public/ci.log`")
-    elif "test payment: 200" not in done.stdout:
-        deployment.faults.append("`public/ci.log` does not show the result of the test payment")
+        deployment.record_failed_payment("the pipeline fails; see `public/ci.log`")
+    elif not _RESULT.search(log):
+        deployment.record_failed_payment(
+            "`public/ci.log` does not show the result of the test payment; the lab looks for "
+            "`200`, `OK`, `paid`, `payment`, `accepted` or `success`"
+        )
+
+
+def _mask(output: str, key: str) -> str:
+    """Return the log. As in GitHub Actions, a new mask does not reach the lines before it."""
+    masks, log = [key], ""
+    for line in output.splitlines(keepends=True):
+        if line.lstrip().startswith(_ADD_MASK):
+            masks += line.strip().removeprefix(_ADD_MASK).split()
+        else:
+            log += re.sub("|".join(map(re.escape, masks)), "***", line)
+    return log
 
 
 LEAK = leak.Leak(__name__, _deploy)
@@ -21,33 +41,35 @@ TASK = Task(
     title="The masked key in the CI log",
     difficulty=Difficulty.EASY,
     minutes=10,
-    text=f"""The shop's CI runs `shop/pipeline.sh` with the key for its payment provider, the third
-    party. The logs are public, but the runner replaces the key with `***`. Yet a stranger has it.
-
-    1. Find the key in `leaked/ci.log`, and write it to the file `found`.
-
-    {leak.USE}
-
-    3. Repair the leak, and make the leaked key useless. The pipeline must still make its test
-    payment, and show the result in the log.
-
-    {leak.COMMANDS}""",
-    hints=(
-        """The runner masks only the exact value. Decode the long strings in the log with `echo
-        STRING | base64 -d`. One of them is a user name, a colon and the key.""",
-        """`set -x` prints each command with its variables filled in. A second line of
-        `shop/pipeline.sh` prints the same value. After `deploy`, read `public/ci.log`.""",
-        leak.REPLACE_HINT,
+    text="""The shop's CI runs `shop/pipeline.sh` with the key for its payment provider, the
+    third party. The logs are public, but the runner replaces the key with `***`. Yet a stranger
+    has it.""",
+    steps=(
+        LEAK.create_find_step(
+            "Find the key in `leaked/ci.log`, and write it to the file `found`.",
+            """The runner masks only the exact value. Decode the long strings in the log with `echo
+            STRING | base64 -d`. One of them is a user name, a colon and the key.""",
+        ),
+        leak.USE_STEP,
+        LEAK.create_close_step(
+            """The pipeline must still make its test payment, and show the result in the log. The
+            lab's runner knows one command: a line `::add-mask::VALUE` masks that value from then
+            on.""",
+            """`set -x` prints each command with its variables filled in. A second line of
+            `shop/pipeline.sh` prints the same value. After `deploy`, read `public/ci.log`.""",
+        ),
+        leak.RENEW_STEP,
+        leak.REVOKE_STEP,
     ),
     solution=f"""\
 sed -n 's/^CI_LOGIN=//p' leaked/ci.log | base64 -d | cut -d: -f2 > found
 refund found
+{leak.REVOKE}
 sed -i -e '/^set -x/d' -e '/^env /d' shop/pipeline.sh
-{leak.REPLACE}""",
+{leak.RENEW}""",
     lesson="""The runner masked the value that it knew, and the pipeline printed another form of it:
-    once in a trace, and once in a list of variables. Masking catches some accidents. Do not print
-    anything that is derived from a secret.""",
+    once in a trace, and once in a list of variables. A mask hides only the form that you register,
+    so it is safer to print nothing that is derived from a secret.""",
     set_up=LEAK.set_up,
-    missing=LEAK.missing,
     managers=(),
 )

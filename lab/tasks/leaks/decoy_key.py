@@ -11,10 +11,11 @@ from strongroom.lab.tasks import files, provider
 from strongroom.lab.tasks.leaks import leak
 from strongroom.lab.tasks.leaks.deployment import Deployment
 from strongroom.lab.tasks.recipient import Recipient
-from strongroom.lab.tasks.task import Difficulty, Task
+from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 
 _PARTNERS = ("billing", "shipping", "support")
-_SETTING = re.compile(rf"""^API_KEY=["']?({provider.KEY.pattern})""", re.MULTILINE)
+_SETTING = re.compile(rf"""(?m)^(?:export )?API_KEY=["']?({provider.KEY.pattern})""")
+_NOT_TRACED = "nobody has tried a decoy that only one partner has received"
 
 
 def _decoys_file(lab: Lab) -> Path:
@@ -52,10 +53,10 @@ def _deploy(deployment: Deployment) -> None:
         provider.accepts(lab, key)
     if not _is_traced(lab, breached):
         # Any further line would tell the partners apart.
-        deployment.faults.append("nobody has tried a decoy that only one partner has received")
+        deployment.faults.append(_NOT_TRACED)
         return
-    if provider.has_valid_credential(lab, stolen.encode()):
-        deployment.faults.append("the partner whose decoy was tried still receives a valid key")
+    if real_key := provider.describe_key_in(lab, stolen.encode(), deployment.revoked):
+        deployment.faults.append(f"the partner whose decoy was tried still receives {real_key}")
     for partner, settings in copies.items():
         with deployment.expecting_payment(f"{partner}, which has leaked nothing"):
             for key in _SETTING.findall(settings):
@@ -77,45 +78,66 @@ def _is_traced(lab: Lab, breached: str) -> bool:
     return False
 
 
+def _judge_trace(lab: Lab, facts: Facts) -> Iterator[str]:
+    LEAK.publish(lab, facts)
+    if not _is_traced(lab, facts["variant"]):
+        yield _NOT_TRACED
+
+
 LEAK = leak.Leak(__name__, _deploy, variants=_PARTNERS, words=("decoy",))
 TASK = Task(
     name="decoy-key",
     title="Which copy has leaked?",
     difficulty=Difficulty.MEDIUM,
     minutes=15,
-    text=f"""Three partners pay at a third party with the shop's key. Each deployment sends them
-    their files in `shop/`, with `$API_KEY` filled in from the secret store. A thief reads the copy
-    of one partner, and tries every key in it. The key was replaced twice, and leaked again.
-
-    1. Find the key that still works in `leaked/forum.txt`, and write it to the file `found`.
-    `third-party list` shows how the shop's keys begin.
-
-    {leak.USE}
-
-    3. Prove with decoys whose copy leaks. `decoy new LABEL` prints a key that is revoked from the
-    start, and `decoy alerts` shows which ones somebody has tried. Then send that partner no valid
-    key, and make the leaked one useless. The other two must still pay.
-
-    {leak.COMMANDS}""",
-    hints=(
-        """The forum's key was in all three copies, so it proves nothing. Give each partner a decoy
-        of its own, as in `decoy new billing >> shop/billing.env`, and `deploy`.""",
-        """`decoy alerts` names the copy that the thief has read. Remove the line `API_KEY=$API_KEY`
-        from that partner's file. The decoys can stay.""",
-        leak.REPLACE_HINT,
+    text="""Three partners pay at a third party with the shop's key. Each deployment sends them
+    their files in `shop/`, with `$API_KEY` filled in from the secret store. A thief reads the
+    copy of one partner, and tries every key in it. The key was replaced twice, and leaked
+    again.""",
+    steps=(
+        LEAK.create_find_step(
+            """Find the key that still works in `leaked/forum.txt`, and write it to the file
+            `found`.""",
+            "`third-party list` shows how each of the shop's keys begins. One post has such a key.",
+        ),
+        leak.USE_STEP,
+        Step(
+            "trace the leak",
+            _judge_trace,
+            hints=(
+                """The forum's key was in all three copies, so it proves nothing. Give each partner
+                a decoy of its own, as in `decoy new billing >> shop/billing.env`, and `deploy`.""",
+            ),
+            text="Prove with decoys whose copy leaks. `check` deploys too.",
+            commands={
+                "decoy new LABEL": "prints a key that is revoked from the start",
+                "decoy alerts": "shows which decoys somebody has tried",
+                **leak.DEPLOY,
+            },
+            is_prerequisite=True,
+            can_leak=True,
+        ),
+        LEAK.create_close_step(
+            """Send that partner no valid key. The other two must still pay with their `API_KEY`.
+            The lab's secret store holds only one key, so they go on sharing it.""",
+            """`decoy alerts` names the copy that the thief has read. Remove the line
+            `API_KEY=$API_KEY` from that partner's file. The decoys can stay.""",
+        ),
+        leak.RENEW_STEP,
+        leak.REVOKE_STEP,
     ),
     solution=f"""\
 sed -n '/Thursday/,/Friday/s/^API_KEY=//p' leaked/forum.txt > found
 refund found
+{leak.REVOKE}
 for partner in billing shipping support; do decoy new $partner >> shop/$partner.env; done
 deploy
 breached=$(decoy alerts | grep ALERT | tail -n 1 | cut -d' ' -f1)
 sed -i '/^API_KEY=/d' shop/$breached.env
-{leak.REPLACE}""",
+{leak.RENEW}""",
     lesson="""A shared key cannot tell you who lost it, and its replacement leaks the same way. A
-    decoy grants nothing and has no honest user, so one attempt shows which copy was read. Give each
-    partner a real key of its own too: then you can revoke one without the others.""",
+    decoy grants nothing and has no honest user, so one attempt shows which copy was read. At work,
+    give each partner a real key of its own too: then you can revoke one without the others.""",
     set_up=LEAK.set_up,
-    missing=LEAK.missing,
     managers=(),
 )

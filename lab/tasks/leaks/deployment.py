@@ -35,6 +35,8 @@ class Deployment:
     """What strangers can read, by file name."""
     faults: list[str] = field(default_factory=list)
     """What does not work."""
+    revoked: list[str] = field(default_factory=list)
+    """While the stored key is revoked: the keys that show where its successor would leak."""
 
     @property
     def shop(self) -> Path:
@@ -56,16 +58,23 @@ class Deployment:
         template = Template((self.shop / name).read_text(errors="replace"))
         return template.safe_substitute(API_KEY=self.key, API_URL=self.lab.third_party_url)
 
+    def record_failed_payment(self, fault: str) -> None:
+        """Record a fault, unless the learner has revoked first and so accepted an outage."""
+        if not self.revoked:
+            self.faults.append(fault)
+
     @contextmanager
     def expecting_payment(self, payer: str) -> Iterator[None]:
         """Record a fault unless the third party accepts a call during the block."""
         before = provider.count_accepted(self.lab)
         yield
         if provider.count_accepted(self.lab) == before:
-            self.faults.append(f"the third party accepts no payment from {payer}")
+            self.record_failed_payment(f"the third party accepts no payment from {payer}")
 
-    def run(self, command: Sequence[str], variables: Mapping[str, str]) -> Done:
-        """Run a program in the repository, and end all that it has started."""
+    def run(
+        self, command: Sequence[str], variables: Mapping[str, str], directory: Path | None = None
+    ) -> Done:
+        """Run a program in the repository or another directory, and end all that it has started."""
         layout = self.lab.layout
         environment = environment_of(layout.programs, layout.config, "")
         environment |= {"API_URL": self.lab.third_party_url, **variables}
@@ -76,7 +85,7 @@ class Deployment:
         ):
             process = subprocess.Popen(
                 command,
-                cwd=self.shop,
+                cwd=directory or self.shop,
                 env=environment,
                 stdin=subprocess.DEVNULL,
                 stdout=output,

@@ -1,5 +1,6 @@
 """`error-page`: a connection string on a debug page, and in the message of a rare error."""
 
+import re
 import socket
 
 from strongroom.lab.layout import HOST
@@ -7,30 +8,36 @@ from strongroom.lab.tasks.leaks import leak
 from strongroom.lab.tasks.leaks.deployment import Deployment
 from strongroom.lab.tasks.task import Difficulty, Task
 
+_DEBUG_OUTPUT = re.compile(r'Traceback \(most|File ".*", line \d|\b(CURRENCY|SESSION_KEY)\b')
+
 
 def _deploy(deployment: Deployment) -> None:
     port = deployment.lab.layout.third_party_port
     deployment.public["server.log"] = ""
     with deployment.expecting_payment("an order"):
-        if _order(deployment, "order.txt", "1", port) != 200:
-            deployment.faults.append("a correct order fails; see `public/server.log`")
-    mistyped = _order(deployment, "mistyped-order.txt", "two", port)
-    logged = deployment.public["server.log"]
+        correct, usual_log = _order(deployment, "order.txt", "1", port)
+        if correct != 200:
+            deployment.record_failed_payment("a correct order fails; see `public/server.log`")
+    mistyped, _ = _order(deployment, "mistyped-order.txt", "two", port)
     with socket.socket() as closed:  # bound but not listening, so it refuses connections
         closed.bind((HOST, 0))
-        outage = _order(deployment, "order-during-outage.txt", "1", closed.getsockname()[1])
+        outage, log = _order(deployment, "order-during-outage.txt", "1", closed.getsockname()[1])
     if min(mistyped, outage) < 400:
         deployment.faults.append("an order that fails gets no page with an error status")
-    if deployment.public["server.log"] == logged:
-        deployment.faults.append("an outage of the third party leaves no line in the server's log")
+    if not log or (correct == 200 and log == usual_log):
+        deployment.faults.append("an outage leaves no line in the server's log, its standard error")
+    pages = [name for name in deployment.public if name != "server.log"]
+    if debug := [name for name in pages if _DEBUG_OUTPUT.search(deployment.public[name])]:
+        deployment.faults.append(f"visitors see a traceback or settings in `public/{debug[0]}`")
 
 
-def _order(deployment: Deployment, page: str, count: str, port: int) -> int:
+def _order(deployment: Deployment, page: str, count: str, port: int) -> tuple[int, str]:
+    """Return the status, and what was logged."""
     settings = {"PAYMENTS_URL": f"http://shop:{deployment.key}@{HOST}:{port}/payments"}
     status, done = deployment.request(f"/order?count={count}", settings)
     deployment.public[page] = done.stdout
     deployment.public["server.log"] += done.stderr
-    return status
+    return status, done.stderr
 
 
 LEAK = leak.Leak(__name__, _deploy)
@@ -39,34 +46,35 @@ TASK = Task(
     title="The connection string on the error page",
     difficulty=Difficulty.MEDIUM,
     minutes=10,
-    text=f"""`shop/server.py` reaches its payment provider, the third party, with a connection
-    string. After each deployment, visitors place a correct order, a mistyped one, and one while the
-    third party is down. Support pastes the server's log into public tickets.
-
-    1. Find the key in the pages in `leaked/`, and write it to the file `found`.
-
-    {leak.USE}
-
-    3. Repair the leak, and make the leaked key useless. Orders must work, a failed order must still
-    get an error page, and an outage must still be logged.
-
-    {leak.COMMANDS}""",
-    hints=(
-        """A connection string has the form `scheme://user:password@host/path`. Read
-        `leaked/mistyped-order.txt`; the password for payments is the key.""",
-        """`DEBUG = False` cleans one page. After `deploy`, `grep -r shop: public` shows what is
-        left: the message of an exception has the whole string, where the host would do.""",
-        leak.REPLACE_HINT,
+    text="""`shop/server.py` reaches its payment provider, the third party, with a connection
+    string. After each deployment, visitors place a correct order, a mistyped one, and one while
+    the third party is down. Support pastes the server's log into public tickets.""",
+    steps=(
+        LEAK.create_find_step(
+            "Find the key in the pages in `leaked/`, and write it to the file `found`.",
+            """A connection string has the form `scheme://user:password@host/path`. Read
+            `leaked/mistyped-order.txt`; the password for payments is the key.""",
+        ),
+        leak.USE_STEP,
+        LEAK.create_close_step(
+            """Orders must work. A failed order must still get an error page, without tracebacks or
+            settings. An outage must still be logged, to standard error.""",
+            """`DEBUG = False` cleans one page. After `deploy`, `grep -r shop: public` shows what is
+            left: the message of an exception has the whole string, where the host would do.""",
+        ),
+        leak.RENEW_STEP,
+        leak.REVOKE_STEP,
     ),
     solution=f"""\
 sed -n 's|^PAYMENTS_URL = http://shop:\\(.*\\)@.*|\\1|p' leaked/mistyped-order.txt > found
 refund found
+{leak.REVOKE}
 sed -i -e 's/^DEBUG = True/DEBUG = False/' -e 's/{{PAYMENTS_URL}}/{{url.hostname}}/' shop/server.py
-{leak.REPLACE}""",
+sed -i 's/went wrong: {{error}}/went wrong./' shop/server.py
+{leak.RENEW}""",
     lesson="""The debug page hid settings by their names, and a URL did not look like a secret. With
     debugging off, an exception still carried the string to a page and to the log. Treat a
     connection string as a password, and test what your program says when it fails.""",
     set_up=LEAK.set_up,
-    missing=LEAK.missing,
     managers=(),
 )

@@ -14,7 +14,7 @@ from strongroom.lab.shell import LabError
 from strongroom.lab.stage import Lab
 from strongroom.lab.tasks.leaks import leak, manifests
 from strongroom.lab.tasks.leaks.deployment import Deployment
-from strongroom.lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 
 _SCAN = "detect-secrets scan --all-files leaked"
 # Without --no-verify, a scan sends some kinds of keys to their issuers.
@@ -49,12 +49,10 @@ def _set_up(lab: Lab) -> Facts:
     return LEAK.set_up(lab)
 
 
-def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
-    if "hashed_secret" in _reports(lab).read_text():
-        yield from LEAK.missing(lab, facts)
-    else:
-        leak.restore(lab.layout, facts, "leaked/")
-        yield f"step 1 of 3, find: the scanner has reported nothing yet; run `{_SCAN}`"
+def _judge_scan(lab: Lab, facts: Facts) -> Iterator[str]:
+    leak.restore(lab.layout, facts, "leaked/")
+    if "hashed_secret" not in _reports(lab).read_text():
+        yield f"the scanner has reported nothing yet; run `{_SCAN}`"
 
 
 TASK = Task(
@@ -62,26 +60,36 @@ TASK = Task(
     title="The manifest that the scanner missed",
     difficulty=Difficulty.MEDIUM,
     minutes=15,
-    text=f"""The repository with the shop's Kubernetes manifests was public for a day. No key for
-    the third party, its payment provider, is there in clear text.
-
-    1. Run a real scanner, `{_SCAN}`, and read `results` at the end. Has it seen everything? Write
-    each key in `leaked/` to the file `found`, one on each line.
-
-    {leak.USE}
-
-    3. Repair the leak, and make the leaked keys useless. The Deployment and the CronJob must still
-    pay; in place of Kubernetes, the lab runs their commands once. The platform creates the Secret
-    `payments` from its secret store, unless a manifest defines it.
-
-    {leak.COMMANDS}""",
-    hints=(
-        """Base64 is no encryption: `(echo STRING | base64 -d; echo) >> found`. The scanner looks
-        for telling names and for whole values that look random. Read `leaked/cronjob.yaml`.""",
-        """A manifest should only refer to a Secret. Remove `shop/secret.yaml`. In
-        `shop/cronjob.yaml`, take the key out of the command, and add the `envFrom` of
-        `shop/deployment.yaml`, indented like `command`.""",
-        leak.REPLACE_HINT,
+    text="""The repository with the shop's Kubernetes manifests was public for a day. No key for
+    the third party, its payment provider, is there in clear text.""",
+    steps=(
+        Step(
+            "run a scanner",
+            _judge_scan,
+            hints=(f"Type `{_SCAN}`.",),
+            text="Run a real scanner on the public copy, and read `results` at the end.",
+            commands={_SCAN: "reports what looks like a secret"},
+            is_prerequisite=True,
+        ),
+        LEAK.create_find_step(
+            """Has the scanner seen everything? Write each key in `leaked/` to the file `found`, one
+            on each line.""",
+            """Base64 is no encryption: `(echo STRING | base64 -d; echo) >> found`. The scanner
+            looks for telling names and for whole values that look random. Read
+            `leaked/cronjob.yaml`.""",
+        ),
+        leak.USE_STEP,
+        LEAK.create_close_step(
+            """The Deployment and the CronJob must still pay. In place of Kubernetes, the lab runs
+            their commands once, with Secrets as variables or mounted files. The platform creates
+            the Secret `payments` with `API_KEY` from its secret store, unless a manifest defines
+            it.""",
+            """A manifest should only refer to a Secret. Remove `shop/secret.yaml`. In
+            `shop/cronjob.yaml`, take the key out of the command, and add the `envFrom` of
+            `shop/deployment.yaml`, indented like `command`.""",
+        ),
+        leak.RENEW_STEP,
+        leak.REVOKE_STEP,
     ),
     solution=f"""\
 {_SCAN}
@@ -90,14 +98,14 @@ do
     echo "$encoded" | base64 -d; echo
 done > found
 refund found
+{leak.REVOKE}
 rm -f shop/secret.yaml
 sed -i 's/- API_KEY=.* python3/- python3/' shop/cronjob.yaml
 echo '              envFrom: [secretRef: {{name: payments}}]' >> shop/cronjob.yaml
-{leak.REPLACE}""",
+{leak.RENEW}""",
     lesson="""Anybody can decode the base64 in a manifest. The scanner reported the key in the
     Secret, and missed the same kind of key in the middle of a command. A finding is evidence of a
     leak, but an empty report is no evidence that there is none.""",
     set_up=_set_up,
-    missing=_missing,
     managers=(),
 )

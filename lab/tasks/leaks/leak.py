@@ -1,11 +1,13 @@
-"""The set-up and the verdict of a task in three steps.
+"""The set-up and the steps of a task about a leaked key.
 
     find     the key is in the learner's file `found`
     use      the third party has seen a request for a refund with it
-    repair   a deployment works, and no key that anybody has received is valid
+    close    a deployment works, and publishes no key
+    renew    the secret store has a valid key that has not leaked
+    revoke   no key that anybody has received is valid
 
-The steps can be done in any order: `leaked/` comes back if it is deleted, and a refund counts
-also if it is refused because the key is already revoked.
+The learner can work in any order: `leaked/` comes back if it is deleted, a refund counts also if
+the key is already revoked, and payments may fail until the new key is stored.
 """
 
 import base64
@@ -22,35 +24,32 @@ from strongroom.lab.layout import Layout
 from strongroom.lab.stage import Lab
 from strongroom.lab.steps.placing import start_third_party
 from strongroom.lab.tasks import files, provider
+from strongroom.lab.tasks.decoding import contains
 from strongroom.lab.tasks.leaks.deployment import Deployment, stored_key
 from strongroom.lab.tasks.recipient import Recipient
-from strongroom.lab.tasks.task import Facts
+from strongroom.lab.tasks.task import Facts, Step
 
 REFUNDS = "/refunds"
 """Only the learner calls this path of the third party."""
 STRANGER = Recipient("a stranger")
 _DEVELOPER = Recipient("a developer with a clone of the repository")
 
-USE = "2. Use it as a thief would: `refund found` asks the third party for the shop's money."
-COMMANDS = """`deploy` pushes the repository `shop/` to all developers and runs it; in step 3,
-`check` does so too. `reset-shop` brings its original files back. `third-party issue FILE` writes a
-new key to a file, and `set-key FILE` puts it into the platform's secret store, which you cannot
-read. `third-party list` shows the keys, and `third-party revoke NUMBER` revokes one. Accounting's
-key in `accounting/api.key` has not leaked, and must keep working."""
-REPLACE_HINT = """Close the leak first, or the new key leaks too. Then type `third-party issue
-new.key`, `set-key new.key` and `deploy`. In step 3, `check` names each leaked key that still works:
-find its number in `third-party list`, and revoke it."""
-REPLACE = """\
+DEPLOY = {"deploy": "pushes all of shop/ to the developers, and runs it"}
+_LIST = {"third-party list": provider.COMMANDS["third-party list"]}
+_WHEN_TO_REVOKE = """The thief can take refunds, so you may revoke the leaked key now and accept
+the outage. Close the leak before you store a new key: `check` deploys too."""
+REVOKE = """\
+third-party list | while read -r number beginning _
+do
+    if grep -q "^$beginning" found; then third-party revoke "$number"; fi
+done"""
+RENEW = """\
 third-party issue replacement.key
 set-key replacement.key
 rm replacement.key
 deploy
-third-party list | while read -r number beginning _
-do
-    if grep -q "^$beginning" found; then third-party revoke "$number"; fi
-done
 """
-"""The end of each solution."""
+"""Each solution revokes, closes the leak, and ends with this."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,19 +101,29 @@ class Leak:
         _comment, *parts = re.split(r"^-- (\S+) --\n", archive, flags=re.MULTILINE)
         return dict(zip(parts[::2], parts[1::2], strict=True))
 
-    def missing(self, lab: Lab, facts: Facts) -> Iterator[str]:
-        """Yield the next step, and what it lacks."""
+    def create_find_step(self, text: str, *hints: str) -> Step:
+        """Return the step in which the learner finds the keys."""
+        goal = "find the key" if len(self.keys) == 1 else "find the keys"
+        return Step(goal, self._judge_found, hints, text, _LIST, is_prerequisite=True)
+
+    def create_close_step(self, text: str, *hints: str) -> Step:
+        """Return the step in which the learner closes the leak."""
+        commands = DEPLOY | {
+            "reset-shop": "brings the original files back",
+            **_LIST,
+            "third-party revoke NUMBER": "revokes a key; accounting's must keep working",
+        }
+        text = f"{text} {_WHEN_TO_REVOKE}"
+        return Step("close the leak", self._judge_deployment, hints, text, commands, can_leak=True)
+
+    def _judge_found(self, lab: Lab, facts: Facts) -> Iterator[str]:
         restore(lab.layout, facts, "leaked/")
-        unused = [key for key in facts["stolen"] if REFUNDS not in provider.list_paths(lab, key)]
         found = _read(lab.layout.task / "found")
-        if unknown := [key for key in unused if key not in found.split()]:
-            yield f"step 1 of 3, find: {self._describe_unknown(unknown, found)}"
-        elif unused:
-            which = "the key" if len(self.keys) == 1 else "each key"
-            yield f"step 2 of 3, use: `found` is right; now ask for a refund with {which}"
-        elif faults := [*self.publish(lab, facts).faults, *_find_key_faults(lab)]:
-            yield f"step 3 of 3, repair: {faults[0]}"
-            yield from faults[1:]
+        if unknown := [key for key in _list_unused(lab, facts) if key not in found.split()]:
+            yield self._describe_unknown(unknown, found)
+
+    def _judge_deployment(self, lab: Lab, facts: Facts) -> Iterator[str]:
+        yield from self.publish(lab, facts).faults
 
     def _describe_unknown(self, unknown: list[str], found: str) -> str:
         if any(key in found for key in unknown):
@@ -131,6 +140,8 @@ class Leak:
     def publish(self, lab: Lab, facts: Facts) -> Deployment:
         """Deploy, and let those who can read the result keep the keys in it."""
         deployment = Deployment(lab, facts["variant"])
+        if not provider.has_valid_credential(lab, deployment.key.encode()):
+            deployment.revoked = [deployment.key, *facts["stolen"]]
         public = lab.layout.task / "public"
         with files.locked(public):
             try:
@@ -147,23 +158,80 @@ class Leak:
 
 
 def _disclose(deployment: Deployment, reader: Recipient, name: str, content: bytes) -> None:
-    if keys := provider.find_valid_credentials(deployment.lab, content):
-        reader.receive(deployment.lab.layout, "\n".join(keys).encode())
+    valid = provider.find_valid_credentials(deployment.lab, content)
+    if valid:
+        reader.receive(deployment.lab.layout, "\n".join(valid).encode())
+    if keys := valid or [key for key in deployment.revoked if contains(content, key.encode())]:
+        which = "a valid key" if valid else "the revoked key"
         how = "" if any(key.encode() in content for key in keys) else ", after decoding"
-        deployment.faults.append(f"a valid key can be read in `{name}`{how}")
+        deployment.faults.append(f"{which} can be read in `{name}`{how}")
 
 
-def _find_key_faults(lab: Lab) -> Iterator[str]:
+def _list_unused(lab: Lab, facts: Facts) -> list[str]:
+    return [key for key in facts["stolen"] if REFUNDS not in provider.list_paths(lab, key)]
+
+
+def _judge_use(lab: Lab, facts: Facts) -> Iterator[str]:
+    if _list_unused(lab, facts):
+        which = "the key" if len(facts["stolen"]) == 1 else "each key"
+        yield f"the third party has seen no request for a refund with {which}"
+
+
+def _judge_stored_key(lab: Lab, _facts: Facts) -> Iterator[str]:
+    key = stored_key(lab.layout).read_text()
+    copies = b"\n".join(reader.read(lab.layout) for reader in (STRANGER, _DEVELOPER))
+    if not provider.has_valid_credential(lab, key.encode()):
+        yield "the key in the secret store is not valid"
+    elif key in provider.find_valid_credentials(lab, copies):
+        yield "the key in the secret store has leaked"
+    elif key == _read_accounting_key(lab):
+        yield "the shop and accounting share a key; each needs its own"
+
+
+def _judge_revocation(lab: Lab, _facts: Facts) -> Iterator[str]:
     for reader in (STRANGER, _DEVELOPER):
         for key in reader.try_keys(lab):
             yield f"{reader.name} has kept the key {key[:6]}..., and the third party accepts it"
-    if not provider.has_valid_credential(lab, stored_key(lab.layout).read_bytes()):
-        yield "the key in the secret store is not valid"
-    accounting = _read(lab.layout.task / "accounting" / "api.key").strip()
+    accounting = _read_accounting_key(lab)
     if accounting not in provider.find_valid_credentials(lab, accounting.encode()):
         yield "accounting has no valid key in `accounting/api.key`, and needs a new one there"
-    elif accounting == stored_key(lab.layout).read_text():
-        yield "the shop and accounting share a key; each needs its own"
+
+
+USE_STEP = Step(
+    "ask for a refund",
+    _judge_use,
+    hints=("Type `refund found`.",),
+    text="Use what you have found as a thief would.",
+    commands={"refund found": "asks the third party for the shop's money"},
+    is_prerequisite=True,
+)
+RENEW_STEP = Step(
+    "deploy a new key",
+    _judge_stored_key,
+    hints=("Type `third-party issue new.key`, `set-key new.key` and `deploy`.",),
+    text="""The shop gets its key from the platform's secret store, which you cannot read. Put a new
+    key there.""",
+    commands={
+        "third-party issue FILE": provider.COMMANDS["third-party issue FILE"],
+        "set-key FILE": "puts the key in a file into the secret store",
+        **DEPLOY,
+    },
+)
+REVOKE_STEP = Step(
+    "revoke what has leaked",
+    _judge_revocation,
+    hints=(
+        """`check` names each leaked key that still works. Find its number in `third-party list`,
+        and revoke it.""",
+    ),
+    text="""Make every leaked key useless. Accounting's key in `accounting/api.key` has not leaked,
+    and must keep working.""",
+    commands=_LIST | {"third-party revoke NUMBER": provider.COMMANDS["third-party revoke NUMBER"]},
+)
+
+
+def _read_accounting_key(lab: Lab) -> str:
+    return _read(lab.layout.task / "accounting" / "api.key").strip()
 
 
 def _read(file: Path) -> str:

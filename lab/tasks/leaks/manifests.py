@@ -1,31 +1,52 @@
-"""A stand-in for Kubernetes: runs the command of each workload once, with its variables."""
+"""A stand-in for Kubernetes: runs the command of each workload once, with its Secrets.
+
+The lab may have no right to mount. So a container runs in a copy of the repository, in which each
+`mountPath` is replaced by the path of a temporary directory.
+"""
 
 import base64
+import re
+import shutil
+import tempfile
+from pathlib import Path
 from typing import Any, NotRequired, TypedDict
 
 import msgspec
 import yaml
 
+from strongroom.lab.shell import Done
 from strongroom.lab.tasks.leaks.deployment import Deployment
 
 Manifest = dict[str, Any]
 Secrets = dict[str, dict[str, str]]
+
+_SUPPORTED = (
+    "the lab supports `value`, `secretKeyRef`, `secretRef`, and volumes of the kinds `secret` and "
+    "`emptyDir`"
+)
 
 
 class _Source(TypedDict):
     secretRef: Manifest
 
 
+class _Mount(TypedDict):
+    name: str
+    mountPath: str
+
+
 class _Container(TypedDict):
     command: list[str]
     env: NotRequired[list[Manifest]]
     envFrom: NotRequired[list[_Source]]
+    volumeMounts: NotRequired[list[_Mount]]
 
 
 class _Pod(TypedDict):
     """The fields that learners edit; checked so that an error names its place."""
 
     containers: list[_Container]
+    volumes: NotRequired[list[Manifest]]
 
 
 def apply(deployment: Deployment, secrets: Secrets, kinds: tuple[str, ...]) -> None:
@@ -43,7 +64,9 @@ def apply(deployment: Deployment, secrets: Secrets, kinds: tuple[str, ...]) -> N
                     if manifest["kind"] == kind:
                         _run(deployment, manifest, secrets)
     except KeyError as error:
-        deployment.faults.append(f"the manifests cannot be applied: {error} is missing")
+        deployment.faults.append(
+            f"the manifests cannot be applied: {error} is missing; {_SUPPORTED}"
+        )
     except (AttributeError, TypeError):
         deployment.faults.append("a field of a manifest has the wrong type; check the indentation")
     except yaml.YAMLError as error:
@@ -69,26 +92,82 @@ def _read_secret(manifest: Manifest) -> dict[str, str]:
 def _run(deployment: Deployment, workload: Manifest, secrets: Secrets) -> None:
     _refuse_stray_variables(workload, workload["kind"])
     pod = workload["spec"].get("jobTemplate", workload)["spec"]["template"]["spec"]
-    if "volumes" in pod:
-        raise ValueError("the lab mounts no volumes; use `env` or `envFrom`")
     try:
         msgspec.convert(pod, _Pod)
     except msgspec.ValidationError as error:
-        raise ValueError(f"check the {workload['kind']}'s indentation and `-`: {error}") from None
+        advice = f"check the {workload['kind']}'s indentation and `-`"
+        raise ValueError(f"{advice}: {error}; {_SUPPORTED}") from None
     for container in pod["containers"]:
-        command = container["command"] + container.get("args", [])
-        done = deployment.run(command or ["true"], _resolve_variables(container, secrets))
+        with tempfile.TemporaryDirectory(dir=deployment.lab.layout.private) as root:
+            paths = _mount(Path(root), container, pod.get("volumes", []), secrets)
+            variables = _resolve_variables(container, secrets)
+            done = _run_container(deployment, Path(root, "shop"), container, variables, paths)
         log = f"{workload['kind'].lower()}.log"
         deployment.public[log] = done.said
         if done.code:
             fault = f"the command of the {workload['kind']} fails; see `public/{log}`"
-            deployment.faults.append(fault)
+            deployment.record_failed_payment(fault)
+
+
+def _mount(
+    root: Path, container: Manifest, volumes: list[Manifest], secrets: Secrets
+) -> dict[str, str]:
+    """Write a container's volumes below a directory; return where each `mountPath` really is."""
+    by_name = {volume["name"]: volume for volume in volumes}
+    paths = {}
+    for number, mount in enumerate(container.get("volumeMounts", [])):
+        directory = root / f"volume-{number}"
+        directory.mkdir()
+        for name, value in _read_volume(by_name[mount["name"]], secrets).items():
+            if not (directory / name).resolve().is_relative_to(directory.resolve()):
+                raise ValueError(f"the path `{name}` is outside its volume")
+            (directory / name).parent.mkdir(parents=True, exist_ok=True)
+            (directory / name).write_text(value)
+        if not mount["mountPath"].strip("/"):
+            raise ValueError("a volume cannot be mounted at `/`")
+        paths[mount["mountPath"].rstrip("/")] = str(directory / mount.get("subPath", ""))
+    return paths
+
+
+def _read_volume(volume: Manifest, secrets: Secrets) -> dict[str, str]:
+    if "emptyDir" in volume:
+        return {}
+    values = secrets[volume["secret"]["secretName"]]
+    return {
+        item["path"]: values[item["key"]] for item in volume["secret"].get("items", [])
+    } or values
+
+
+def _run_container(
+    deployment: Deployment,
+    image: Path,
+    container: Manifest,
+    variables: dict[str, str],
+    paths: dict[str, str],
+) -> Done:
+    """Copy the repository to `image`, and run the command there, with the mounts' real paths."""
+    mounted = "|".join(map(re.escape, sorted(paths, key=len, reverse=True)))
+
+    def relocate(text: str) -> str:
+        pattern = rf"(?<![\w./])({mounted})(?![\w.-])"
+        return re.sub(pattern, lambda found: paths[found[0]], text) if paths else text
+
+    def expand(word: str) -> str:
+        return re.sub(r"\$\((\w+)\)", lambda found: variables.get(found[1], found[0]), word)
+
+    shutil.copytree(deployment.shop, image)
+    for name, content in deployment.read_shop().items():
+        text = relocate(content.decode(errors="surrogateescape"))
+        (image / name).write_bytes(text.encode(errors="surrogateescape"))
+    command = [relocate(expand(word)) for word in container["command"] + container.get("args", [])]
+    environment = {name: relocate(expand(value)) for name, value in variables.items()}
+    return deployment.run(command or ["true"], environment, image)
 
 
 def _refuse_stray_variables(fields: Manifest, kind: str) -> None:
-    """Raise ValueError if variables are set at a level above the containers."""
+    """Raise ValueError if variables or mounts are set at a level above the containers."""
     for name, value in fields.items():
-        if name in {"env", "envFrom"}:
+        if name in {"env", "envFrom", "volumeMounts"}:
             raise ValueError(
                 f"`{name}` of the {kind} is outside its container; indent it like `command`"
             )

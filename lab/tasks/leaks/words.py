@@ -55,6 +55,8 @@ def _set_key(lab: Lab, file: str) -> None:
 def _deploy(lab: Lab, facts: Facts) -> None:
     deployment = import_module(facts["module"]).LEAK.publish(lab, facts)
     print("The deployment ran, with the problems below." if deployment.faults else "Deployed.")
+    if deployment.revoked:
+        print("The key in the secret store is not valid, so payments fail until you replace it.")
     for name in deployment.public:
         print(f"Anybody can read public/{name}")
     for fault in deployment.faults:
