@@ -43,7 +43,8 @@ def main() -> None:
     """Write the picture."""
     console = Console(file=io.StringIO(), width=COLUMNS, record=True)
     console.print(record_step(), highlight=False)
-    console.save_svg(str(PICTURE), title="sudo make lab", theme=MONOKAI, code_format=TEMPLATE)
+    svg = console.export_svg(title="sudo make lab", theme=MONOKAI, code_format=TEMPLATE)
+    PICTURE.write_text("".join(f"{line.rstrip()}\n" for line in svg.splitlines()))
 
 
 if __name__ == "__main__":
