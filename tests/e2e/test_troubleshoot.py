@@ -164,6 +164,8 @@ def test_failed_login(machine: Machine) -> None:
     warning = quoted(here, "the value ends with a newline")
     assert warning in output(machine, "echo two | strongroom secret rotate db")
     assert "schedule: -" in machine.ok(show_rotation)
+    show = quoted(here, "sudo strongroom-agent exec --service web --job -- cat /run/secrets/db")
+    assert machine.ok(show.removeprefix("sudo ")).strip() == "two"
     machine.ok(quoted(here, "strongroom secret rollback db"))
     assert machine.ok(READ) == "one"
 
