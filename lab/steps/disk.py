@@ -2,8 +2,7 @@
 
 import base64
 import secrets
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from pathlib import Path
 
 from strongroom.lab.layout import LAB_PYTHON, MANAGERS
@@ -22,29 +21,25 @@ def _run(lab: Lab) -> None:
 
 def _grep_disks(lab: Lab) -> None:
     """Search as a learner would. With `-l`, grep prints names of files and never a value."""
-    state = lab.layout.state
-    with _plant_value(lab, state) as planted, lab.narrator.highlight():
-        real = lab.shell.attempt("grep", "-rlFf", str(lab.value_file(RED.secret)), str(state))
+    state, password = str(lab.layout.state), lab.value_file(RED.secret)
+    _plant_value(lab, lab.layout.state, "decoy")  # it stays, so that learners can search again
+    with lab.narrator.highlight():
+        real = lab.shell.attempt("grep", "-rlFf", str(password), state)
         lab.narrator.say("That searched for red's password. Now the planted value (the control):")
-        control = lab.shell.attempt("grep", "-rlFf", str(planted), str(state))
+        control = lab.shell.attempt("grep", "-rlFf", str(lab.value_file("decoy")), state)
     lab.narrator.observe("grep finds red's password in no file", seen=not real.stdout)
     lab.narrator.observe("control: grep finds the planted value", seen=bool(control.stdout))
 
 
-@contextmanager
-def _plant_value(lab: Lab, directory: Path) -> Iterator[Path]:
-    """Keep a new value below a directory, in every encoding; yield the private file with it."""
-    planted = lab.value_file("planted")
+def _plant_value(lab: Lab, directory: Path, name: str) -> Path:
+    """Make a private value, and return its copy below a directory, which has every encoding."""
     value = secrets.token_urlsafe(24).encode()
-    planted.touch(0o600)
-    planted.write_bytes(value)
-    copy = directory / "scratch" / "planted.txt"
+    lab.value_file(name).touch(0o600)
+    lab.value_file(name).write_bytes(value)
+    copy = directory / "scratch" / f"{name}.txt"
     copy.parent.mkdir(mode=0o700, exist_ok=True)
     copy.write_bytes(b"\n".join((value, value.hex().encode(), base64.b64encode(b"a" + value))))
-    try:
-        yield planted
-    finally:
-        copy.unlink()
+    return copy
 
 
 def search_disks(
@@ -54,11 +49,12 @@ def search_disks(
 
     `control`: search once more for a planted value that is not there.
     """
-    with _plant_value(lab, directory) as planted:
-        words = [LAB_PYTHON, "-m", "strongroom.lab.probes.disk_search", "--planted", str(planted)]
-        for needle in needles:
-            words += ["--value", str(needle)]
-        done = lab.shell.attempt(*words, str(directory))
+    copy, planted = _plant_value(lab, directory, "planted"), lab.value_file("planted")
+    words = [LAB_PYTHON, "-m", "strongroom.lab.probes.disk_search", "--planted", str(planted)]
+    for needle in needles:
+        words += ["--value", str(needle)]
+    done = lab.shell.attempt(*words, str(directory))
+    copy.unlink()
     lab.narrator.look_at(
         "`planted` is found in all three encodings, and the real secrets are not found."
     )

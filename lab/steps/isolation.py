@@ -110,8 +110,8 @@ def _try_with_stolen_certificate(lab: Lab) -> None:
 
 NEIGHBOUR = Step(
     "Two services share a node",
-    """An attacker runs code in blue's sandbox, and tries four ways to red's secret. As a control,
-    somebody who has the right repeats each attempt.""",
+    """An attacker runs code in blue's sandbox, and tries four ways to red's secret. You see
+    the first; `--verbose` also shows the others, such as a debugger.""",
     _attack_neighbours,
     (*MANAGERS, *NODES, "red", "blue"),
     question=Question(

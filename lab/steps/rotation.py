@@ -34,7 +34,12 @@ def _run(lab: Lab) -> None:
 def _compare(lab: Lab, old: object, new: object) -> None:
     app = [LAB_PYTHON, lab.app("twitter.py")]
     with lab.narrator.highlight():
-        lab.narrator.say("The old one is revoked. One call with the new one, and one with the old:")
+        usage = lab.usage()
+        lab.narrator.say(
+            f"""The old one is revoked. Of the running twitter's calls, {sum(usage["accepted"])}
+            were accepted and {usage["refused"]} refused. Now one call with the new credential, and
+            one with the old:"""
+        )
         taken = lab.shell.attempt(*app, str(new), lab.third_party_url, "--once")
         refused_before = lab.usage()["refused"]
         refused = lab.shell.attempt(*app, str(old), lab.third_party_url, "--once")
@@ -75,8 +80,7 @@ STEP = Step(
         choices=("it keeps working", "some calls fail", "it is restarted"),
         answer="it keeps working",
         evidence=(_NEVER_REFUSED, _NOT_RESTARTED),
-        explanation="""The managers push the new value to the agent, which replaces the file in one
-        step. Twitter opens the file for each call. Only the revocation at the third party makes
-        the old credential useless.""",
+        explanation="""The agent replaces the file in one step, and twitter opens it for each call.
+        Only the revocation makes the old credential useless.""",
     ),
 )

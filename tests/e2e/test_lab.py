@@ -35,7 +35,7 @@ EVIDENCE = (
     r"findmnt .*=> FSTYPE OPTIONS tmpfs ro,.* ls .*=> .* -r--r----- .* red-password$",
     r"--service blue .*No such file.* --reuid=24102 .*Permission denied .*--reuid=24101 .*=> 32 ",
     r"twitter-credential => node2: 200 .* red-password => node2: 403 ",
-    r"store_record .* value \.{3}[0-9a-f]{60} .*red-password \S+ => \$ grep .*=> \S+planted.txt$",
+    r"store_record .* value \.{3}[0-9a-f]{60} .*red-password \S+ => \$ grep .*=> \S+decoy.txt$",
     r"secret rotate .*=> version 2 on .*answers 200 .*answers 401$",
     r"=> leader (m\d) \$ kill -9 \d+ # \1 .* rotate .*=> version 2 on .*=> leader (?!\1)m\d$",
     r"kill -9 .* secret rotate .*=> strongroom: error: no majority .* wc .*=> 32 ",
@@ -153,7 +153,8 @@ def test_guided_tour_shows_everything_and_stays_up(place: Place) -> None:
     with take_tour(place.command(), guess="b") as (lab, seen):
         assert page_answers(seen) == 200
         told = [follow_tutorial(place, command) for command, _output in tutorial()]
-        for command, output in list_commands(split_steps(seen)[3]):
+        _, _, _, neighbour, _, disks, rotation, *_ = split_steps(seen)
+        for command, output in [*list_commands(neighbour), *list_commands(disks)[1:]]:
             assert follow_tutorial(place, command).split() == output.split()
         private = place.layout.private
         files = [file for service in SERVICES for file in private.glob(f"{service.secret}*")]
@@ -166,6 +167,7 @@ def test_guided_tour_shows_everything_and_stays_up(place: Place) -> None:
         shown = [f"$ {command} => {output}" for command, output in list_commands(screen)]
         assert re.search(evidence, join_lines(" ".join(shown))), screen
         assert re.search(r"^  OK +\d+ checks( and \d+ controls?)? held$", screen, re.MULTILINE)
+    assert re.search(r"calls, [1-9]\d* were accepted and 0 refused", join_lines(rotation))
     assert "`strongroom lab task leaked-password`" in seen.rpartition("── ")[2]
     # The values do not end with a line end, and so the page has one more.
     assert [without_numbers(text).rstrip() for text in told] == [
