@@ -60,6 +60,16 @@ class Address(NamedTuple):
         return cls(found["host"] or found["v6"], port)
 
 
+def is_own_host(host: str) -> bool:
+    """Return whether a host is an address of this machine, or resolves to one."""
+    with suppress(OSError, UnicodeError):
+        for family, kind, *_, address in socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM):
+            with suppress(OSError), socket.socket(family, kind) as probe:
+                probe.bind(address)
+                return True
+    return False
+
+
 def api_address(text: str) -> str:
     """Return `HOST:PORT` of a manager's API, to which agents and operators connect."""
     return _to_connect(text, API_PORT)

@@ -344,7 +344,8 @@ def test_advice_works_where_sudo_lacks_the_launchers_and_after_a_move(venv):
         (repair,) = re.findall("`(sudo .* --advertise .*)`", report := m1.ok(SETUP))
         enrol = report.partition("choose a NAME and run:")[2].replace("NAME", "moved")
         m1.ok(f"{enrol}strongroom secret inspect db-password --context moved")
-        m1.ok(repair)
+        assert "stays down" not in report
+        assert "strongroom setup --manager 10.0.0.5:7444\n" in m1.ok(repair)
         assert m1.ok(show) == before.replace("10.0.0.1", "10.0.0.5")
         wait_until(lambda: "10.0.0.5" in m1.ok("strongroom manager ls"), "it is announced")
 

@@ -19,6 +19,7 @@ from strongroom.cluster.features.setup.restore import Restore
 from strongroom.cluster.features.setup.settings_file import SETTINGS
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.pki.trust_bundle import ProvenCluster
+from strongroom.cluster.protocol.addresses import is_own_host
 from strongroom.cluster.protocol.admin import State
 from strongroom.cluster.protocol.api import admin
 from strongroom.cluster.protocol.errors import (
@@ -99,7 +100,7 @@ class LocalManager:
         settings = self._choices.settings
         if is_port_free:
             machine.require_reachable(settings.advertise, settings.join_listen)
-        elif not machine.is_own_host(settings.advertise):
+        elif not is_own_host(settings.advertise):
             raise Conflict(
                 f"{settings.advertise} is not this machine's address; correct --advertise, or "
                 f"behind NAT, set it in {SETTINGS} and restart the manager"

@@ -11,7 +11,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -178,17 +178,6 @@ def require_reachable(host: str, listener: Address) -> None:
                 f"{host} does not lead to {listener} on this machine; give this machine's address "
                 "with --advertise"
             ) from None
-
-
-def is_own_host(host: str) -> bool:
-    """Return whether a host is an address of this machine, or resolves to one."""
-    try:
-        for *_kind, address in socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM):
-            with suppress(OSError), _listen(Address(str(address[0]), 0)):
-                return True
-    except (OSError, UnicodeError):
-        pass
-    return False
 
 
 def _listen(address: Address) -> socket.socket:

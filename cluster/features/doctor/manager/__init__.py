@@ -18,9 +18,10 @@ def create_routes(get_parts: Callable[[], ManagerParts]) -> Router:
     async def check_members(_request: Request) -> api.MemberCheckList:
         from strongroom.cluster.features.doctor.manager.members import MemberChecks
 
-        requests = get_parts().cases.requests
+        cases = get_parts().cases
+        requests, own = cases.requests, cases.manager_id
         view = requests.store.view
-        checks = await MemberChecks(view, get_cluster(view).trust_domain, requests.clock).run()
+        checks = await MemberChecks(view, get_cluster(view).trust_domain, requests.clock, own).run()
         return {
             "checks": [
                 {"name": check.name, "strength": check.strength, "detail": check.detail}

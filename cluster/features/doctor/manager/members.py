@@ -17,9 +17,10 @@ from cryptography import x509
 
 from strongroom.cluster.control.issuing import authority_ends, trust_bundle
 from strongroom.cluster.pki.tls import client_context
+from strongroom.cluster.protocol.addresses import JOIN_PORT, Address, is_own_host
 from strongroom.cluster.protocol.checks import Check, Strength
-from strongroom.cluster.protocol.errors import ClusterError
-from strongroom.cluster.protocol.https_client import Deadline, connect_any, request
+from strongroom.cluster.protocol.errors import ClusterError, Unavailable
+from strongroom.cluster.protocol.https_client import Deadline, cause_of, connect_any, request
 from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
 from strongroom.cluster.store.records.members import OperatorRole
@@ -43,6 +44,8 @@ class MemberChecks:
     view: View
     trust_domain: str
     clock: Clock
+    manager_id: str
+    """The manager that runs the checks."""
 
     async def run(self) -> list[Check]:
         """Return all checks; queries all managers at once, for at most `ASK_S` seconds each."""
@@ -95,6 +98,8 @@ class MemberChecks:
             after_s = self.clock.now_s()
         except (ClusterError, OSError) as error:
             why = error.message if isinstance(error, ClusterError) else type(error).__name__
+            if isinstance(error, Unavailable) and manager.id == self.manager_id:
+                why = f"{cause_of(error)}; {_advise_on_own_address(manager.join_address)}"
             return [Check(name, Strength.INSECURE, f"does not answer: {why}")]
         certificate = expiry_check(f"{name} certificate", ends, after_s, SOON_S)
         return [certificate, clock_check(f"{name} clock", answer.headers, before_s, after_s)]
@@ -105,6 +110,18 @@ class MemberChecks:
         with connection:
             shown = connection.getpeercert(binary_form=True)  # type: ignore[attr-defined]  # a TLS socket: a context was given
         return x509.load_der_x509_certificate(shown).not_valid_after_utc
+
+
+def _advise_on_own_address(join_address: str) -> str:
+    """Return the advice for an unlocked manager that does not reach itself. Blocking."""
+    host = Address.parse(join_address, JOIN_PORT).host
+    if is_own_host(host):
+        return "check the firewall, and the setting `join_listen`"
+    return (
+        f"it advertises {host}, which is not an address of this machine; unless that is forwarded "
+        "here, run `sudo strongroom setup --advertise NEW` (without setup: start the manager with "
+        "the new --advertise)"
+    )
 
 
 def expiry_check(name: str, ends: datetime, now_s: float, soon_s: float) -> Check:

@@ -1,5 +1,7 @@
 """Checks of expiry dates and of the managers' clocks."""
 
+import errno
+import socket
 from collections.abc import AsyncIterator
 from datetime import timedelta
 from email.utils import format_datetime
@@ -15,7 +17,7 @@ from strongroom.cluster.features.doctor.manager.members import (
     expiry_check,
 )
 from strongroom.cluster.protocol.checks import Check, Strength
-from strongroom.cluster.store.steps import Create, Write
+from strongroom.cluster.store.steps import Create, Replace, Write
 from tests.support.clock import ManualClock
 from tests.support.stores import node
 from tests.unit.manager.founded import TRUST_DOMAIN, Founded, founded_cluster
@@ -27,8 +29,8 @@ async def founded(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterato
         yield founded
 
 
-async def found(founded: Founded) -> dict[str, Check]:
-    checks = await MemberChecks(founded.store.view, TRUST_DOMAIN, founded.clock).run()
+async def found(founded: Founded, asking: str = "another") -> dict[str, Check]:
+    checks = await MemberChecks(founded.store.view, TRUST_DOMAIN, founded.clock, asking).run()
     return {check.name: check for check in checks}
 
 
@@ -95,3 +97,28 @@ async def test_a_manager_that_does_not_answer_is_insecure(founded: Founded) -> N
     check = (await found(founded))[f"manager {founded.config.name}"]
     assert check.strength is Strength.INSECURE
     assert "does not answer" in check.detail
+    assert "strongroom unlock" in check.detail
+
+
+@pytest.mark.parametrize(
+    ("is_own", "advice"),
+    [(True, "check the firewall"), (False, "`sudo strongroom setup --advertise NEW`")],
+)
+async def test_a_manager_that_does_not_reach_itself_is_not_called_locked(
+    founded: Founded, monkeypatch: pytest.MonkeyPatch, is_own: bool, advice: str
+) -> None:
+    def bind(_socket: socket.socket, _address: object) -> None:
+        raise OSError(errno.EADDRNOTAVAIL, "the machine has lost this address")
+
+    (own,) = founded.store.view.managers.values()
+    with socket.socket() as deaf:
+        deaf.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{deaf.getsockname()[1]}"
+        moved = msgspec.structs.replace(own.record, join_address=address)
+        await founded.store.commit(Write((Replace(own, moved),)))
+        if not is_own:
+            monkeypatch.setattr(socket.socket, "bind", bind)
+        check = (await found(founded, own.record.id))["manager m1"]
+    assert check.strength is Strength.INSECURE
+    assert advice in check.detail
+    assert "locked" not in check.detail
