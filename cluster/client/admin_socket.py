@@ -123,7 +123,13 @@ def _socket_advice(socket_path: str) -> Iterator[None]:
     except Unavailable as error:
         if not error.message.startswith("no manager answers"):
             raise
-        raise Unavailable(
-            f"no manager answers on {socket_path}; run this command as root, start the manager "
-            "with `strongroom manager run`, or name its socket with --admin-socket"
-        ) from None
+        advice = (
+            "run this command as root, start the manager with `strongroom manager run`, or name "
+            "its socket with --admin-socket"
+        )
+        if not socket_path.endswith(".sock"):
+            advice = (
+                "--admin-socket takes the next word as the socket's path, so put other arguments "
+                "before it; if this is the socket, run this command as root, or start the manager"
+            )
+        raise Unavailable(f"no manager answers on {socket_path}; {advice}") from None

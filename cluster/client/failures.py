@@ -33,6 +33,10 @@ _NOT_TRUSTED: Final = (
     "a new token and run `strongroom operator enrol --manager HOST:7444 --context NEW_NAME`, or "
     "sign on again with `strongroom operator login` and a new context"
 )
+_PROBABLY_LOCKED: Final = (
+    "a manager is locked after every start: run `sudo strongroom unlock`; if that does not help, "
+    "see `sudo strongroom status --admin-socket`"
+)
 
 
 def explain(error: Exception, admin_socket: str = DEFAULT_ADMIN_SOCKET) -> ExitCode:
@@ -48,6 +52,7 @@ def explanation(error: Exception, admin_socket: str = DEFAULT_ADMIN_SOCKET) -> t
     if isinstance(error, ImportError) and (reason := explain_missing_module(error)):
         return reason, ExitCode.FAILED
     # Only now: it imports `ssl`, which may be the missing module.
+    from strongroom.cluster.protocol.fallback_addresses import has_manager_settings
     from strongroom.cluster.protocol.https_client import LOCKED_ADVICE
 
     match error:
@@ -56,7 +61,8 @@ def explanation(error: Exception, admin_socket: str = DEFAULT_ADMIN_SOCKET) -> t
             return explanation(single, admin_socket)
         case Unavailable(message=message) if message.endswith(LOCKED_ADVICE):
             cause = message.removesuffix(LOCKED_ADVICE)
-            advice = _NOT_TRUSTED if "does not verify" in cause else LOCKED_ADVICE
+            usual = _PROBABLY_LOCKED if has_manager_settings() else LOCKED_ADVICE
+            advice = _NOT_TRUSTED if "does not verify" in cause else usual
             message = f"{cause}{_local_advice(admin_socket) or advice}"
             return _with_notes(error, message), ExitCode.UNAVAILABLE
         case ClusterError():

@@ -24,6 +24,11 @@ def has_local_manager() -> bool:
     return any(os.access(get_default_path(path), os.F_OK) for path in MANAGER_PATHS)
 
 
+def has_manager_settings() -> bool:
+    """Return whether this machine has a manager's settings. The container image has none."""
+    return os.access(get_default_path(MANAGER_PATHS[0]), os.F_OK)
+
+
 def list_loopback_addresses(advertised: Sequence[str]) -> tuple[str, ...]:
     """Return loopback with each advertised port; nothing on a machine without a manager."""
     if not has_local_manager():

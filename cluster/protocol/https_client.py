@@ -33,8 +33,8 @@ from strongroom.cluster.protocol.handshakes import Handshakes
 from strongroom.cluster.protocol.identity import manager_identity
 
 LOCKED_ADVICE = (
-    "check the addresses; a manager is locked after every start until you run `strongroom unlock` "
-    "on its machine"
+    "a manager is locked after every start: run `strongroom unlock` as root on its machine; "
+    "otherwise check that it runs, and its address"
 )
 
 _NO_ANSWER = "no manager answers ("

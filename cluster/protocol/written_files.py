@@ -77,7 +77,9 @@ def open_secret_file(file: str, what: str) -> Iterator[BufferedReader]:
         ) from None
 
 
-def credential(content: SecretBytes, what: str) -> SecretBytes:
+def credential(
+    content: SecretBytes, what: str, if_empty: str = "check the file or the pipe"
+) -> SecretBytes:
     """Return the token or key in `content`, without what copying added: line ends, blanks, quotes.
 
     Raises InvalidRequest if there is none, or more than `CREDENTIAL_LIMIT` bytes.
@@ -87,5 +89,5 @@ def credential(content: SecretBytes, what: str) -> SecretBytes:
     text = _NOISE.sub("", decoded(content.reveal()))
     content.wipe()
     if not text:
-        raise InvalidRequest(f"the input contains no {what}; check the file or the pipe")
+        raise InvalidRequest(f"the input contains no {what}; {if_empty}")
     return SecretBytes(_DASHES.sub("-", text).encode())

@@ -10,8 +10,9 @@ import pytest
 
 from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.client.context_files import Context, ContextFiles
-from strongroom.cluster.client.failures import explain
+from strongroom.cluster.client.failures import explain, explanation
 from strongroom.cluster.pki.tls import server_context
+from strongroom.cluster.protocol import fallback_addresses
 from strongroom.cluster.protocol.api.secrets import create_secret
 from strongroom.cluster.protocol.api.status import read_status
 from strongroom.cluster.protocol.errors import OutcomeUnknown, Unavailable
@@ -95,7 +96,35 @@ def test_nobody_answering_exits_5(
     done = run("secret", "ls")
     assert (done.code, done.out) == (5, "")
     assert done.err.startswith(f"strongroom: error: no manager answers ({dead_endpoint}: ")
-    assert "a manager is locked after every start until you run `strongroom unlock`" in done.err
+    assert "); a manager is locked after every start: run `strongroom unlock` as root" in done.err
+
+
+@pytest.mark.parametrize("has_several", [False, True])
+def test_a_managers_machine_gets_only_the_advice_that_can_apply(
+    files, authority, dead_endpoint, tmp_path, monkeypatch, has_several
+):
+    monkeypatch.setattr(fallback_addresses, "MANAGER_PATHS", (str(tmp_path),))
+    with socket.socket() as other:
+        other.bind(("127.0.0.1", 0))
+        others = (f"127.0.0.1:{other.getsockname()[1]}",) if has_several else ()
+        files.save(context := context_for(authority, (dead_endpoint, *others)))
+        with pytest.raises(Unavailable) as failed:
+            Connection(files, context, Clock(), Entropy()).send(read_status())
+    message, _ = explanation(failed.value, str(tmp_path / "admin.sock"))
+    assert "); a manager is locked after every start: run `sudo strongroom unlock`" in message
+    assert ("new address" in message) is has_several
+
+
+def test_an_argument_that_was_taken_for_the_admin_socket_is_pointed_out(run, tmp_path):
+    for name, is_mistake in (("t.backup", True), ("admin.sock", False)):
+        done = run("backup", "create", "--admin-socket", str(tmp_path / name))
+        assert (done.code, f"no manager answers on {tmp_path / name}; " in done.err) == (5, True)
+        assert ("put other arguments before it" in done.err) is is_mistake
+
+
+def test_a_missing_unlock_key_names_the_flag(run, tmp_path):
+    done = run("unlock", "--admin-socket", str(tmp_path / "admin.sock"))
+    assert "contains no unlock key; check the pipe, or give --unlock-key-file FILE" in done.err
 
 
 def test_a_terminal_shows_the_wait_for_a_manager(
