@@ -24,7 +24,7 @@ from strongroom.agent.local_http import REQUEST_LIMIT
 from strongroom.agent.workload.call import PROTOCOL_VERSION
 from strongroom.agent.workload.peers import Peer, attested
 from strongroom.agent.workload.requests import HttpRequest, RequestReader, starts_with_head
-from strongroom.cluster.protocol.errors import ClusterError
+from strongroom.cluster.protocol.errors import ClusterError, ServiceNotFound
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 REQUEST_TIMEOUT_S = 5.0
@@ -169,7 +169,8 @@ class Connection:
 
     def _refuse(self, error: ClusterError, request: object) -> bytes:
         """Return the response that ends the connection."""
-        self._endpoint.log.info("local.refused", code=error.code)
+        if not isinstance(error, ServiceNotFound):  # `exec` polls for its service, and says so
+            self._endpoint.log.info("local.refused", code=error.code)
         self._stays_open = False
         if not self._reader.is_http:
             return _line(ok=False, code=error.code, message=error.message)

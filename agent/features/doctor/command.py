@@ -18,13 +18,17 @@ from strongroom.agent.mounts.proof import prove
 from strongroom.agent.output import FAILED, print_result
 from strongroom.agent.programs import seccomp
 from strongroom.agent.programs.id_owners import owners_within
+from strongroom.agent.workload.call import Refused, call
 from strongroom.cluster.protocol import memory
 from strongroom.cluster.protocol.checks import Check, Strength, check_if, weakest
+from strongroom.cluster.protocol.dev_paths import get_default_path
 from strongroom.cluster.protocol.parsing import flag, path_flag
+from strongroom.cluster.protocol.printable import printable
 from strongroom.cluster.protocol.service_ids import IdRange
 
 _OLDEST_KERNEL = (5, 12)
 _NAMED = 3
+_CONTROL_SOCKET = "/run/strongroom-agent/control.sock"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -56,6 +60,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(arguments: argparse.Namespace) -> int:
     """Print the result of every check; return 1 if one is insecure."""
     checks = [*(check() for check in _CHECKS), _service_ids(arguments.service_ids)]
+    checks += _session_checks()
     for volume in arguments.volume:
         checks += _volume_checks(volume)
     if arguments.format == "json":
@@ -154,6 +159,17 @@ def _service_ids(ids: IdRange) -> Check:
     no = f"{', '.join(found[:_NAMED])}{more}: services with these ids are refused on this node"
     yes = f"{ids} are unused"
     return check_if("service ids", good=not found, yes=yes, no=no)
+
+
+def _session_checks() -> list[Check]:
+    """Return whether the agent is in session; nothing if none answers in the default directory."""
+    try:
+        status = json.loads(call(get_default_path(_CONTROL_SOCKET), "status"))
+    except (OSError, Refused, ValueError):
+        return []
+    reason = printable(status.get("last_error") or "its log has the reason")
+    no = f"the agent has no session with a manager; {reason}"
+    return [check_if("session", good=status.get("synced") is True, yes="open", no=no)]
 
 
 def _volume_checks(volume: Path) -> list[Check]:

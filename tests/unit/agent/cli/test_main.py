@@ -13,6 +13,7 @@ import pytest
 from strongroom.agent.cli import zipapp
 from strongroom.agent.cli.main import main
 from strongroom.agent.cli.verbs import VERBS
+from strongroom.agent.workload.socket import ControlServer
 from tests.support.command_line import Done
 from tests.support.mounts import (
     MEMORY_ONLY,
@@ -185,8 +186,9 @@ async def test_failures_say_what_to_do(tmp_path: Path) -> None:
     assert "does this run as a service? see --socket" in done.stderr
 
 
-def test_archive_brings_doctor_but_not_the_agent(archive: Path) -> None:
+def test_archive_brings_doctor_but_not_the_agent(archive, tmp_path, monkeypatch):
     """`doctor` runs anywhere; `run` says where it is to be had."""
+    monkeypatch.setenv("STRONGROOM_DEV", str(tmp_path))  # not this machine's agent
     command = [PYTHON, "-I", str(archive)]
     doctor = subprocess.run([*command, "doctor"], capture_output=True, text=True, check=False)
     assert doctor.returncode in (0, 1)
@@ -210,6 +212,22 @@ async def test_doctor_proves_given_volumes(tmp_path: Path) -> None:
         done = await run("doctor", "--volume", str(tmp_path))
         assert done.code == 1
         assert "insecure" in done.stdout
+
+
+async def test_doctor_says_why_the_agent_has_no_session(tmp_path, monkeypatch):
+    monkeypatch.setenv("STRONGROOM_DEV", str(tmp_path))
+    status = {"synced": False, "last_error": "m1:7443: connection refused"}
+    control = ControlServer(tmp_path / "run/strongroom-agent", lambda _: None, lambda: status)
+    await control.start()
+    try:
+        without = await run("doctor")
+        status["synced"] = True
+        in_session = await run("doctor")
+    finally:
+        await control.close()
+    assert "no session with a manager; m1:7443: connection refused" in without.stdout
+    assert in_session.stdout.split()[-3:] == ["secure", "session", "open"]
+    assert without.code == in_session.code
 
 
 def test_usage_errors_exit_2(capsys: pytest.CaptureFixture[str]) -> None:

@@ -21,6 +21,7 @@ from strongroom.agent.programs.final_program import default_environment
 from strongroom.agent.programs.launch import Launch
 from strongroom.agent.programs.sandbox import exec_service
 from strongroom.agent.workload.local_api import ServiceDescription
+from strongroom.agent.workload.socket import ControlServer
 from strongroom.cluster.protocol.errors import TooManyRequests
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.support.command_line import Done
@@ -385,6 +386,25 @@ async def test_missing_service_is_reported_while_exec_still_waits(node):
     assert b"'red' is not placed on this node (check the name" in await process.stderr.readline()
     node.uids["red"] = uid
     assert await finished(process) == Done(0, "", "")
+
+
+@pytest.mark.parametrize(("polls", "is_blamed"), [(10, False), (100, True)])
+async def test_name_is_not_blamed_just_after_a_manager_is_reached(
+    tmp_path, monkeypatch, capfd, polls, is_blamed
+):
+    monkeypatch.setattr(exec_, "_POLL_PERIOD_S", 0.001)
+    sessions = iter([False, *[True] * polls])
+    control = ControlServer(tmp_path, lambda _: None, dict, lambda: next(sessions))
+    arguments = Namespace(run_dir=tmp_path, service="red", timeout=polls * 0.001)
+    await control.start()
+    try:
+        with pytest.raises(TimeoutError, match="is not placed"):
+            await asyncio.to_thread(exec_._awaited, arguments)
+    finally:
+        await control.close()
+    printed = capfd.readouterr().err
+    assert printed.count("has reached no manager") == 1
+    assert printed.count("is not placed") == is_blamed
 
 
 async def test_unknown_or_unmounted_service_times_out(node: Node) -> None:

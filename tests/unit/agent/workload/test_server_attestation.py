@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+from structlog.testing import capture_logs
 
 import strongroom.agent.workload.call
 from strongroom.agent.features.vault_api import kv
@@ -199,8 +200,9 @@ async def test_control_socket_describes_services_to_root(tmp_path: Path) -> None
     try:
         assert stat.S_IMODE(control.path.stat().st_mode) == 0o600
         assert json.loads(await ask(control.path, "status")) == {"services": 0}
-        with pytest.raises(Refused, match="not placed on this node") as refusal:
+        with capture_logs() as lines, pytest.raises(Refused, match="not placed on") as refusal:
             await ask(control.path, "service", "red")
+        assert not lines, "a waiting `exec` asks ten times a second"
         assert refusal.value.code == "service_not_found"
     finally:
         await control.close()
