@@ -95,8 +95,8 @@ def describe_unread_files(found: Iterable[UnreadFile], *, is_restarting: bool) -
     more = f" ({left} more)" if left else ""
     if first.cause is Cause.COVERED:
         return (
-            f"another mount covers {target} in container {ids}{more}; remove it, as by"
-            " `secrets: !reset []`, then run `docker compose up -d`"
+            f"another mount covers {target} in container {ids}{more}; delete the `secrets:`"
+            " entry or that mount, then run `docker compose up -d`"
         )
     if is_restarting:
         return f"stale {target} (subpath) in container {ids}{more}; the agent is restarting it"

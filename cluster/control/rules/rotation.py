@@ -116,7 +116,7 @@ def new_rotation(
     schedule = secret.schedule
     if made is None and schedule is None:
         raise InvalidRequest(
-            f"secret {secret.name!r} has no schedule; say how its value is made: "
+            f"secret {secret.name!r} has no stored generator; name one: "
             "--generate password, hex, rsa, ed25519 or ssh-ed25519"
         )
     return RotationRecord(

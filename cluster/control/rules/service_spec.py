@@ -204,14 +204,14 @@ def check_usable(reference: SecretReference, secret: VersionedRecord | None) -> 
             "it is listed there, your team needs the level `use`; if it is new, first run "
             f"`strongroom {kind} create {reference.source}`"
         )
-    if reference.version is not None and not any(
-        version.number == reference.version and version.state in _ISSUED
-        for version in secret.versions
-    ):
-        raise InvalidReference(
-            f"secret {reference.source!r} has no version {reference.version} that can be issued; "
-            f"see `strongroom secret inspect {reference.source}`"
+    states = {version.number: version.state for version in secret.versions}
+    if (number := reference.version) is not None and states.get(number) not in _ISSUED:
+        problem = (
+            f"version {number} of secret {reference.source!r} is retired, so it cannot be pinned"
+            if number in states
+            else f"secret {reference.source!r} has no version {number}"
         )
+        raise InvalidReference(f"{problem}; see `strongroom secret inspect {reference.source}`")
     return secret
 
 

@@ -161,10 +161,10 @@ async def test_retired_version_cannot_be_referred_to(lab: ControlLab) -> None:
     for value in (b"2", b"3"):
         await lab.secrets.rotate(lab.context(), "db", SecretBytes(value))
     await lab.settle(lab.duty())
-    with pytest.raises(InvalidReference, match="no version 1"):
-        await lab.services.create(
-            lab.context(), drafted("web", references=(ReferenceDraft(source="db", version=1),))
-        )
+    for version, problem in ((1, "is retired, so it cannot be pinned"), (9, "has no version 9")):
+        draft = drafted("web", references=(ReferenceDraft(source="db", version=version),))
+        with pytest.raises(InvalidReference, match=problem):
+            await lab.services.create(lab.context(), draft)
 
 
 async def test_update_keeps_the_previous_spec_and_rollback_swaps(lab: ControlLab) -> None:

@@ -122,3 +122,4 @@ def test_next_step_fits_into_what_managers_store(cause):
     assert len(text) <= ERROR_LENGTH
     assert "(997 more)" in text
     assert "run `docker " in text
+    assert ("`secrets:` entry or that mount" in text) is (cause is Cause.COVERED)
