@@ -102,7 +102,7 @@ class ManagerAdmission:
         reads: int = NEWEST_FORMAT,
         etcd: str = "",
     ) -> ManagerEnrolment:
-        """Admit a manager, and return the reply; it stays the same while the join is pending.
+        """Admit a manager, and return the reply; its keys stay the same while the join is pending.
 
         `reads`: the newest store format that the joining manager's release can read. `etcd`: the
         version of its etcd, if its release sends it.

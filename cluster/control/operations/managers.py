@@ -1,9 +1,9 @@
 """Managers join, renew their certificates, and are removed.
 
 A manager joins with a single-use token: its record is pending until its engine member has caught
-up. A repeated join gets the same reply until the join is complete or an hour is over; an active
-manager never gets the keys again. The caller supplies the function that seals the keys to the
-joiner's own key.
+up. A repeated join gets the same sealed keys until the join is complete or an hour is over; an
+active manager never gets the keys again. The caller supplies the function that seals the keys to
+the joiner's own key.
 
 A removal has two steps. `begin` records the decision: from then on the manager's certificate is
 refused and agents no longer get its address. `cluster.manager.admission` then takes its member out
@@ -26,8 +26,10 @@ from strongroom.cluster.control.issuing import (
     Issuer,
     Request,
     active_managers,
+    bundle_response,
     enrolment_reply,
     newest_two,
+    trust_bundle,
 )
 from strongroom.cluster.control.operations.contents import check_name_free
 from strongroom.cluster.control.operations.enrolment import pending_join, same_join
@@ -53,7 +55,12 @@ from strongroom.cluster.protocol.errors import (
     TokenRefused,
 )
 from strongroom.cluster.protocol.ids import ManagerId, TokenId, check_name
-from strongroom.cluster.store.records.cluster import CLUSTER_ID, ManagerRecord, ManagerState
+from strongroom.cluster.store.records.cluster import (
+    CLUSTER_ID,
+    ManagerRecord,
+    ManagerState,
+    PendingJoin,
+)
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import JoinTokenRecord, NameRecord, TokenRole, name_id
 from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Step
@@ -234,9 +241,8 @@ class Managers:
         def decide(view: View) -> Decision[ManagerEnrolment]:
             admitted = find_token(view, token, TokenRole.MANAGER)
             now = self._requests.clock.now()
-            before = _joined_before(view, token.token_id, request, now)
-            if before is not None:
-                return Decision((), msgspec.json.decode(before))
+            if before := _joined_before(view, token.token_id, request, now):
+                return self._repeat_join(view, request, *before)
             spent = spend(admitted.record, now.timestamp(), name, peer_ip)
             check_name_free(view, Kind.MANAGER, name)
             _check_address_free(view, addresses.peer)
@@ -351,9 +357,32 @@ class Managers:
         ]
         return Decision(steps, reply)
 
+    def _repeat_join(
+        self, view: View, request: Request, stored: Stored[ManagerRecord], pending: PendingJoin
+    ) -> Decision[ManagerEnrolment]:
+        """Return the stored reply, with a new certificate if the control authority has changed.
 
-def _joined_before(view: View, token_id: TokenId, request: Request, now: datetime) -> bytes | None:
-    """Return the first reply if this join is a repeated one.
+        A rotation of that authority does not wait for a joining manager.
+        """
+        record = stored.record
+        reply: ManagerEnrolment = msgspec.json.decode(pending.reply)
+        if reply["bundle"]["control"] == bundle_response(trust_bundle(view))["control"]:
+            return Decision((), reply)
+        issued = self._issuer.manager(view, record.id, request, ManagerAddresses.of(record).hosts())
+        reply = {**reply, **enrolment_reply(view, issued.chain)}
+        renewed = msgspec.structs.replace(
+            record,
+            serials=newest_two(record.serials, issued.serial),
+            renewed_in=issued.renewed_in,
+            pending=msgspec.structs.replace(pending, reply=msgspec.json.encode(reply)),
+        )
+        return Decision([Replace(stored, renewed), Require(issued.signer)], reply)
+
+
+def _joined_before(
+    view: View, token_id: TokenId, request: Request, now: datetime
+) -> tuple[Stored[ManagerRecord], PendingJoin] | None:
+    """Return the manager and its first join, if this join is a repeated one.
 
     Raises TokenRefused once that manager is active.
     """
@@ -362,7 +391,7 @@ def _joined_before(view: View, token_id: TokenId, request: Request, now: datetim
         if pending is not None and same_join(pending, token_id, request, now):
             if stored.record.state is not ManagerState.PENDING:
                 raise TokenRefused
-            return pending.reply
+            return stored, pending
     return None
 
 

@@ -8,11 +8,13 @@ from typing import Any, NamedTuple
 
 import msgspec
 import pytest
+from cryptography import x509
 
 from strongroom.cluster.control.duties.authorities import AuthorityDuty
 from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.operations.authorities import Authorities
 from strongroom.cluster.control.operations.enrolment import Enrolment
+from strongroom.cluster.control.operations.managers import ManagerAddresses
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.rules import authorities as rules
 from strongroom.cluster.control.rules.admission import NodeCertificate
@@ -30,7 +32,7 @@ from strongroom.cluster.protocol.api.operators import SigningRequest
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
-from strongroom.cluster.store.records.members import NodeState
+from strongroom.cluster.store.records.members import NodeState, TokenRole
 from strongroom.cluster.store.steps import Remove
 from tests.unit.control.lab import ADMIN, MANAGER, TRUST_DOMAIN, ControlLab
 
@@ -190,6 +192,28 @@ async def test_impostor_is_believed_if_the_old_authority_is_not_removed(
     await rotation.finish()
     impostor = impostor._replace(control=trust_bundle(rotation.lab.view).control)
     assert rotation.meet(rotation.held["node"], impostor).kind is Kind.MANAGER
+
+
+async def test_a_manager_whose_join_outlasts_the_rotation_repeats_it_and_is_accepted(
+    rotation: Rotation,
+) -> None:
+    lab, key = rotation.lab, new_key()
+    token, request = await lab.token(TokenRole.MANAGER), make_csr(key)
+    addresses = ManagerAddresses("127.0.0.2:7443", "127.0.0.2:7444", "127.0.0.2:7445")
+
+    async def join(sealed: bytes):
+        return await lab.managers.join(token, request, b"", "m2", addresses, lambda _: sealed, "")
+
+    first = await join(b"the keys")
+    await rotation.authorities.rotate(lab.context(), CONTROL)
+    await rotation.finish()
+    second = await join(b"sealed again")
+    chain = tuple(map(base64.b64decode, second["certificate_chain"]))
+    rotation.meet(Held(chain, key_to_pem(key), trust_bundle(lab.view).control))
+    serial = format(x509.load_der_x509_certificate(chain[0]).serial_number, "x")
+    assert lab.principal(Kind.MANAGER, first["manager_id"], serial).role is Role.JOINING_MANAGER
+    assert second["sealed"] == first["sealed"]
+    assert await join(b"sealed again") == second
 
 
 async def test_a_step_waits_for_each_until_it_has_the_new_bundle(rotation: Rotation) -> None:
