@@ -33,7 +33,7 @@ BEGINNING = 6
 
 
 class Ledger:
-    """The credentials, as digests, and how often each was used."""
+    """The credentials, and how often each was used."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -41,7 +41,7 @@ class Ledger:
         self._revoked: set[int] = set()
         self._accepted: list[int] = []
         self._refused = 0
-        self._beginnings: list[str] = []
+        self._values: list[str] = []
         self._refused_before: list[int] = []
         self._paths: dict[bytes, set[str]] = {}
         self._issued_at: list[float] = []
@@ -49,7 +49,7 @@ class Ledger:
     def _add(self, credential: str) -> None:
         self._digests.append(_digest(credential))
         self._accepted.append(0)
-        self._beginnings.append(credential[:BEGINNING])
+        self._values.append(credential)
         self._refused_before.append(self._refused)
         self._issued_at.append(time.time())
 
@@ -113,6 +113,11 @@ class Ledger:
         with self._lock:
             return sorted(self._paths.get(_digest(credential), ()))
 
+    def list_valid(self) -> list[str]:
+        """Return the valid credentials, so that an exercise's verdict can find parts of them."""
+        with self._lock:
+            return [one for n, one in enumerate(self._values, 1) if n not in self._revoked]
+
     def usage(self) -> dict[str, object]:
         """Return the counts."""
         with self._lock:
@@ -124,7 +129,7 @@ class Ledger:
             return [
                 {
                     "number": at + 1,
-                    "beginning": self._beginnings[at],
+                    "beginning": self._values[at][:BEGINNING],
                     "sha256": digest.hex(),
                     "is_valid": at + 1 not in self._revoked,
                     "calls": self._accepted[at],
@@ -150,6 +155,8 @@ def _operate(ledger: Ledger, request: dict[str, Any]) -> dict[str, object]:
             return {"paths": ledger.list_paths(request["credential"])}
         case "list":
             return {"credentials": ledger.credentials()}
+        case "valid":
+            return {"valid": ledger.list_valid()}
         case "revoke":
             ledger.revoke(int(request["number"]))
         case "revoke-older":

@@ -13,13 +13,15 @@ import re
 import struct
 import zlib
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from urllib.parse import unquote_to_bytes
 
 _DEPTH = 4
 _LIMIT = 16 << 20
 """Bytes that one search decodes further, and that one compressed stream may become."""
+_LARGE_PART = 16
+"""Characters of a key in a row that are a leak. A usual mask shows a few at each end."""
 _BLANKS = re.compile(rb"[\s\0]+|\\[nr]")
 _ESCAPE = re.compile(rb"\\(?:x|u00)(?=[0-9a-fA-F]{2})")
 _BASE64 = re.compile(rb"[\w+/-]{24,}")
@@ -37,6 +39,18 @@ _STREAMS = (
 def contains(data: bytes, value: bytes) -> bool:
     """Return whether a value can be read in the data."""
     return any(value in reading for reading in list_readings(data))
+
+
+def find_keys(data: bytes, keys: Collection[str]) -> list[str]:
+    """Return the keys that can be read in the data, as a whole or in large part."""
+    readings = list_readings(data) if keys else ()
+    return sorted({key for reading in readings for key in keys if shows_part(reading, key)})
+
+
+def shows_part(data: bytes, key: str) -> bool:
+    """Return whether the data has a large part of a key in clear text."""
+    starts = range(len(key) - _LARGE_PART + 1)
+    return any(key[start : start + _LARGE_PART].encode() in data for start in starts)
 
 
 def list_readings(data: bytes) -> Iterator[bytes]:

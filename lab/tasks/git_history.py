@@ -78,7 +78,7 @@ def _judge_revocation(lab: Lab, facts: Facts) -> Iterator[str]:
     yield from shop.find_stolen_keys(lab, facts)
     # A repository that the learner has created again has no hook.
     _STRANGER.receive(lab.layout, _git(lab.layout.task / "public.git", *_ALL_OBJECTS))
-    yield from _STRANGER.find_faults(lab)
+    yield from _STRANGER.find_faults(lab, besides=facts["stolen"])
     yield from _judge_search(lab, facts)
 
 
@@ -95,10 +95,8 @@ def _read(file: Path) -> bytes:
 def _judge_search(lab: Lab, facts: Facts) -> Iterator[str]:
     """Revoking the right keys shows a search. No revocation can be undone, so `found` does too."""
     public = _STRANGER.read(lab.layout)
-    private = [
-        key for key in map(str.encode, facts["others"]) if not decoding.contains(public, key)
-    ]
-    if all(provider.has_valid_credential(lab, key) for key in private):
+    private = set(facts["others"]) - set(decoding.find_keys(public, facts["others"]))
+    if private <= set(provider.list_valid(lab)):
         return
     found = _read(lab.layout.task / "found")
     if not all(key.encode() in found for key in facts["stolen"]):
@@ -110,7 +108,7 @@ def _judge_search(lab: Lab, facts: Facts) -> Iterator[str]:
 
 def _judge_accounting(lab: Lab) -> Iterator[str]:
     key = _read(lab.layout.task / "accounting" / "api.key").strip()
-    if key.decode(errors="replace") not in provider.find_valid_credentials(lab, key):
+    if key.decode(errors="replace") not in provider.list_valid(lab):
         yield "accounting has no valid key in accounting/api.key"
     elif hashlib.sha256(key).hexdigest() in shop.list_keys_in_use(lab):
         yield "accounting and the shop share a key"

@@ -52,7 +52,7 @@ def _judge_revocation(lab: Lab, facts: Facts) -> Iterator[str]:
     report = lab.layout.task / _REPORT
     if report.is_file():
         _VENDOR.receive(lab.layout, report.read_bytes())
-    yield from _VENDOR.find_faults(lab)
+    yield from _VENDOR.find_faults(lab, besides=facts["stolen"])
 
 
 TASK = Task(

@@ -36,8 +36,8 @@ def _judge_logging(lab: Lab, _facts: Facts) -> Iterator[str]:
     shop.order(lab, unknown)
     log = _read_log(lab)
     shop.LOG_SERVICE.receive(lab.layout, log)  # a changed shop may write the file itself
-    if provider.has_valid_credential(lab, log[before:]):
-        yield f"a valid key is in {supervisor.LOG}, after one paid order and one that failed"
+    if key := provider.describe_key_in(lab, log[before:]):
+        yield f"{key} is in {supervisor.LOG}, after one paid order and one that failed"
     if b"tea" not in log[before:] or unknown.encode() not in log[before:]:
         yield f"{supervisor.LOG} does not name the item of each order, paid or failed"
     if (lab.layout.task / "shop").is_dir() and _logs_key_at_debug_level(lab):
@@ -50,7 +50,7 @@ def _judge_new_key(lab: Lab, facts: Facts) -> Iterator[str]:
 
 def _judge_revocation(lab: Lab, facts: Facts) -> Iterator[str]:
     yield from shop.find_stolen_keys(lab, facts)
-    yield from shop.LOG_SERVICE.find_faults(lab)
+    yield from shop.LOG_SERVICE.find_faults(lab, besides=facts["stolen"])
 
 
 def _logs_key_at_debug_level(lab: Lab) -> bool:
@@ -84,8 +84,8 @@ def _logs_key_at_debug_level(lab: Lab) -> bool:
             copy.kill()
         logged = copy.communicate()[0]
     files = [file.read_bytes() for file in lab.layout.task.rglob("*") if file.is_file()]
-    is_written = any(decoding.contains(data, key.encode()) for data in (logged, *files))
-    return is_written or provider.has_valid_credential(lab, logged)
+    is_written = any(decoding.find_keys(data, [key]) for data in (logged, *files))
+    return is_written or bool(provider.find_valid_credentials(lab, logged))
 
 
 TASK = Task(

@@ -109,13 +109,13 @@ def _read_answers(lab: Lab) -> set[str]:
 
 
 def _judge_place(index: int, lab: Lab, facts: Facts) -> Iterator[str]:
-    if facts["sha256"][index] not in _read_answers(lab):
+    """A few wrong guesses hold back only the last step. A dump of the files earns none."""
+    answers = _read_answers(lab)
+    wrong = answers - set(facts["sha256"])
+    is_dump = len(wrong) > len(_PLACES)
+    if not is_dump and facts["sha256"][index] not in answers:
         yield f"`found` does not contain the password from {_PLACES[index]}"
-
-
-def _judge_last_place(lab: Lab, facts: Facts) -> Iterator[str]:
-    yield from _judge_place(-1, lab, facts)
-    if wrong := _read_answers(lab) - set(facts["sha256"]):
+    if is_dump or (wrong and index == len(_PLACES) - 1):
         yield f"wrong lines in `found` (not one of the three passwords): {len(wrong)}"
 
 
@@ -144,7 +144,7 @@ TASK = Task(
         ),
         Step(
             "find the project's password",
-            _judge_last_place,
+            partial(_judge_place, 2),
             hints=(
                 """In compose, `secrets:` with `file:` mounts a file from the disk. See
                 `shop/docker-compose.yml`.""",

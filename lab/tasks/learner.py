@@ -3,6 +3,7 @@
 Each action is remembered, and reported to the trainer's board. Nothing here prints.
 """
 
+from collections.abc import Iterator
 from pathlib import Path
 
 from strongroom.lab.capabilities import probe
@@ -36,22 +37,28 @@ def check(layout: Layout) -> dict[int, list[str]]:
 
 
 def find_step(layout: Layout) -> int:
-    """Return the first step that is not done, also if the learner has not typed `check`."""
+    """Return the first step that is not done, or else the last."""
+    last = len(task_named(Memory.load(layout).task).steps)
+    return next(find_open_steps(layout), last)
+
+
+def find_open_steps(layout: Layout) -> Iterator[int]:
+    """Yield the steps that are not done, also without a `check`. The learner is at the first."""
     memory = Memory.load(layout)
     task = task_named(memory.task)
-
-    def is_done(number: int) -> bool:
-        step = task.steps[number - 1]
-        if step.can_leak:
-            return number in memory.done_steps
-        faults, _ = _judge(lab_of(layout, task.managers), step, memory.facts)
-        return not faults
-
-    last = len(task.steps)
-    current = next((number for number in range(1, last) if not is_done(number)), last)
-    with Memory.changing(layout) as changed:
-        changed.step = current
-    return current
+    is_first, is_blocked = True, False
+    for number, step in enumerate(task.steps, 1):
+        if is_first:
+            with Memory.changing(layout) as changed:
+                changed.step = number
+        if step.can_leak or is_blocked:
+            is_done = not is_blocked and number in memory.done_steps
+        else:
+            is_done = not _judge(lab_of(layout, task.managers), step, memory.facts)[0]
+        if not is_done:
+            yield number
+            is_first = False
+            is_blocked |= step.is_prerequisite
 
 
 def _judge(lab: Lab, step: Step, facts: Facts) -> tuple[list[str], bool]:

@@ -50,7 +50,7 @@ class Memory:
         self.new_steps = [number for number in done if number not in self.done_steps]
         self.done_steps = done
         self.step = min(faults.keys() - done, default=len(faults))
-        self.missing = [fault for found in faults.values() for fault in found]
+        self.missing = list(dict.fromkeys(fault for found in faults.values() for fault in found))
         self.solved |= not self.missing
         if self.new_steps:
             self.earlier_failed_checks = self.failed_checks

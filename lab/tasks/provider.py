@@ -1,8 +1,7 @@
 """The third party as a verdict sees it: which credentials are valid, and whose calls it accepts."""
 
-import hashlib
 import re
-from collections.abc import Iterable
+from collections.abc import Collection
 from dataclasses import dataclass
 
 from strongroom.lab.apps import third_party_api, twitter
@@ -10,8 +9,7 @@ from strongroom.lab.layout import Layout
 from strongroom.lab.stage import Lab
 from strongroom.lab.tasks import decoding
 
-_LENGTH = 40
-KEY = re.compile(rf"[A-Za-z0-9_-]{{{_LENGTH}}}")
+KEY = re.compile(r"[A-Za-z0-9_-]{40}")
 """The form of a credential that the third party issues."""
 COMMANDS = {
     "third-party list": "shows the keys, and counts their calls",
@@ -68,30 +66,23 @@ def list_used(lab: Lab, before: list[Credential]) -> list[Credential]:
     return [now for now in list_credentials(lab.layout) if now.calls > calls.get(now.number, 0)]
 
 
-def has_valid_credential(lab: Lab, data: bytes) -> bool:
-    """Return whether these bytes contain a credential that is valid now, also encoded."""
-    return bool(find_valid_credentials(lab, data))
+def list_valid(lab: Lab) -> list[str]:
+    """Return the credentials that are valid now. It counts as no call."""
+    return list(third_party_api.ask(str(lab.layout.third_party_socket), do="valid")["valid"])
 
 
-def describe_key_in(lab: Lab, data: bytes, revoked: Iterable[str]) -> str:
+def describe_key_in(lab: Lab, data: bytes, revoked: Collection[str] = ()) -> str:
     """Return the words for a valid key or one of `revoked` in these bytes; nothing without one.
 
     A learner who has revoked first must still learn whether the next key would leak.
     """
-    if has_valid_credential(lab, data):
-        return "a valid key"
-    is_found = any(decoding.contains(data, key.encode()) for key in revoked)
-    return "the revoked key" if is_found else ""
+    for words, keys in (("a valid key", list_valid(lab)), ("the revoked key", revoked)):
+        if found := decoding.find_keys(data, keys):
+            is_whole = any(decoding.contains(data, key.encode()) for key in found)
+            return words if is_whole else f"a large part of {words}"
+    return ""
 
 
 def find_valid_credentials(lab: Lab, data: bytes) -> list[str]:
-    """Return the valid credentials in these bytes, also encoded ones. It counts as no call."""
-    valid = [one for one in list_credentials(lab.layout) if one.is_valid]
-    found = set()
-    for reading in decoding.list_readings(data):
-        for credential in valid:
-            for match in re.finditer(re.escape(credential.beginning.encode()), reading):
-                candidate = reading[match.start() : match.start() + _LENGTH]
-                if hashlib.sha256(candidate).hexdigest() == credential.sha256:
-                    found.add(candidate.decode())
-    return sorted(found)
+    """Return the valid credentials in these bytes, also encoded ones, and those in large part."""
+    return decoding.find_keys(data, list_valid(lab))

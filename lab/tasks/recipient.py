@@ -5,7 +5,7 @@ helps after a leak, and revoking the key always does.
 """
 
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -64,9 +64,9 @@ class Recipient:
         keys = provider.find_valid_credentials(lab, self.read(lab.layout))
         return [key for key in keys if provider.accepts(lab, key)]
 
-    def find_faults(self, lab: Lab) -> Iterator[str]:
-        """Yield a verdict's line if a key works."""
-        if working := len(self.try_keys(lab)):
+    def find_faults(self, lab: Lab, besides: Iterable[str] = ()) -> Iterator[str]:
+        """Yield a verdict's line if a key works, `besides` those that have a line already."""
+        if working := len(set(self.try_keys(lab)) - set(besides)):
             keys = "a key" if working == 1 else f"{working} keys"
             yield f"{self.name} has kept a copy of {keys} that the third party still accepts"
 

@@ -29,9 +29,10 @@ def _judge_membership(lab: Lab, _facts: Facts) -> Iterator[str]:
 
 
 def _judge_revocation(lab: Lab, _facts: Facts) -> Iterator[str]:
-    if lab.is_accepted(lab.value_file("stolen-credential")):
+    stolen = lab.value_file("stolen-credential")
+    if lab.is_accepted(stolen):
         yield "the third party still accepts the stolen credential"
-    yield from _THIEF.find_faults(lab)
+    yield from _THIEF.find_faults(lab, besides=stolen.read_text().split())
 
 
 def _judge_secrets(lab: Lab, _facts: Facts) -> Iterator[str]:

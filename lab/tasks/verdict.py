@@ -64,21 +64,21 @@ def _tell_debrief(narrator: Narrator, debrief: Debrief) -> None:
 
 
 def hint(layout: Layout) -> int:
-    """Print the next hint below those before it, beginning at the learner's step."""
-    current = learner.find_step(layout)
+    """Print the next hint below those before it, leaving out the steps that are done."""
     memory = Memory.load(layout)
     task, narrator = task_named(memory.task), Narrator()
-    announced = 0
-    for number, (step, text) in enumerate(task.hints, 1):
-        if step < current:
-            continue
-        if step != announced and len(task.steps) > 1:
+    step = 0
+    for step in learner.find_open_steps(layout):
+        if len(task.steps) > 1:
             narrator.say(f"For {task.describe_step(step)}:")
-            announced = step
-        narrator.say(f"Hint {number} of {len(task.hints)}: {text}")
-        if number not in memory.read_hints:
-            learner.take_hint(layout, number)
-            break
+        for number, (its_step, text) in enumerate(task.hints, 1):
+            if its_step == step:
+                narrator.say(f"Hint {number} of {len(task.hints)}: {text}")
+                if number not in memory.read_hints:
+                    learner.take_hint(layout, number)
+                    return 0
+    if not step:
+        narrator.say("No step needs a hint now. Type `check`.")
     return 0
 
 

@@ -48,6 +48,7 @@ WALKS = (
     walk(
         "leaked-password",
         ("grep -rhoE '[A-Za-z0-9_-]{24,}' docker shop > found", "wrong lines in `found`"),
+        ("grep -rah . docker shop > found", "Not solved yet: - wrong lines in `found`"),
         ("cp shop/smtp.txt found", "does not contain the password from a layer"),
         ("""grep -roh 'DB_PASSWORD=[^"]*' docker >> found""", "Correct: step 1 of 3"),
         ("mv docker .gone", "does not contain the password from a layer"),
@@ -116,6 +117,10 @@ WALKS = (
         ),
         ("cp clean shop/start.sh; shop restart", SOLVED),
         (
+            "sed -i '1i export PART=$(tail -c 30 api.key)' shop/start.sh; shop restart",
+            "a large part of a valid key is in the environment",
+        ),
+        (
             """sed -i '1i KEY=$(gzip < api.key | base64) sh monitor.sh &' shop/start.sh
             shop restart; until grep -qs ^KEY= sent-to-vendor.txt; do sleep 0.1; done
             cp clean shop/start.sh; shop restart; rm sent-to-vendor.txt""",
@@ -172,6 +177,10 @@ WALKS = (
         (
             """sed -i /log.debug/d shop/shop.py; cp shop/shop.py clean
             sed -i '/log.error/s/$/; log.debug(key.encode().hex())/' shop/shop.py""",
+            "as soon as somebody sets LOG_LEVEL=debug",
+        ),
+        (
+            "sed '/log.error/s/$/; log.debug(key[5:])/' clean > shop/shop.py",
             "as soon as somebody sets LOG_LEVEL=debug",
         ),
         (
@@ -329,7 +338,10 @@ WALKS = (
     ),
     walk(
         "stolen-node",
-        ("strongroom node evict node2 --rotate", "still accepts the stolen credential"),
+        (
+            "strongroom node evict node2 --rotate",
+            "still accepts the stolen credential - values that node2 had",
+        ),
         (
             f"{NEW_VALUE} | strongroom secret rotate twitter-credential; third-party revoke 1",
             "twitter has no credential on node1",

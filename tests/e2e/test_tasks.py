@@ -180,8 +180,22 @@ def test_steps_are_called_correct_also_if_the_learner_revokes_first(place: Place
     for expected, said in zip(steps.values(), done.stdout.split("==="), strict=False):
         assert expected in " ".join(said.split())
     assert "the revoked key can be read in `public/ci.log`" in done.stdout
+    assert "`check` names each file that shows a key" in " ".join(done.stdout.split())
     assert "Hint 1" not in done.stdout
     assert "Not solved yet" not in done.stdout
+
+
+def test_hints_skip_the_steps_that_are_done(place: Place) -> None:
+    script = f"cp shop/smtp.txt found; hint; hint; hint; echo ===\n{TASKS[0].solution}hint"
+    before, after = worked(place.command("task", TASKS[0].name), script).stdout.split("===")
+    assert "Hint 2" in before
+    assert "Hint 3" not in before
+    assert after.startswith("\nNo step needs a hint")
+
+
+def test_key_that_works_is_one_problem(place: Place) -> None:
+    said = worked(place.command("task", "in-the-log"), "").stdout
+    assert " ".join(said.split()).count("still accepts") == 1, said
 
 
 def test_leaving_without_a_solution_is_told_by_the_exit_code(place: Place) -> None:

@@ -19,6 +19,7 @@ def _deploy(deployment: Deployment) -> None:
         if correct != 200:
             deployment.record_failed_payment("a correct order fails; see `public/server.log`")
     mistyped, _ = _order(deployment, "mistyped-order.txt", "two", port)
+    _order(deployment, "order-with-debug-parameter.txt", "two&debug=1", port)
     with socket.socket() as closed:  # bound but not listening, so it refuses connections
         closed.bind((HOST, 0))
         outage, log = _order(deployment, "order-during-outage.txt", "1", closed.getsockname()[1])

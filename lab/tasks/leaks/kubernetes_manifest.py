@@ -84,9 +84,9 @@ TASK = Task(
             their commands once, with Secrets as variables or mounted files. The platform creates
             the Secret `payments` with `API_KEY` from its secret store, unless a manifest defines
             it.""",
-            """A manifest should only refer to a Secret. Remove `shop/secret.yaml`. In
-            `shop/cronjob.yaml`, take the key out of the command, and add the `envFrom` of
-            `shop/deployment.yaml`, indented like `command`.""",
+            """A manifest should only refer to a Secret. If `check` names `shop/secret.yaml`,
+            remove it. If it names the CronJob or its file, take the key out of the command, and add
+            the `envFrom` of `shop/deployment.yaml`, indented like `command`.""",
         ),
         leak.RENEW_STEP,
         leak.REVOKE_STEP,

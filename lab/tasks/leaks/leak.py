@@ -24,7 +24,7 @@ from strongroom.lab.layout import Layout
 from strongroom.lab.stage import Lab
 from strongroom.lab.steps.placing import start_third_party
 from strongroom.lab.tasks import files, provider
-from strongroom.lab.tasks.decoding import contains
+from strongroom.lab.tasks.decoding import find_keys, shows_part
 from strongroom.lab.tasks.leaks.deployment import Deployment, stored_key
 from strongroom.lab.tasks.recipient import Recipient
 from strongroom.lab.tasks.task import Facts, Step
@@ -38,6 +38,8 @@ DEPLOY = {"deploy": "pushes all of shop/ to the developers, and runs it"}
 _LIST = {"third-party list": provider.COMMANDS["third-party list"]}
 _WHEN_TO_REVOKE = """The thief can take refunds, so you may revoke the leaked key now and accept
 the outage. Close the leak before you store a new key: `check` deploys too."""
+_WHERE_TO_LOOK = """`check` names each file that shows a key. If you have put a key into `shop/`
+yourself, move it out. Otherwise, close the original leak."""
 REVOKE = """\
 third-party list | while read -r number beginning _
 do
@@ -106,7 +108,7 @@ class Leak:
         goal = "find the key" if len(self.keys) == 1 else "find the keys"
         return Step(goal, self._judge_found, hints, text, _LIST, is_prerequisite=True)
 
-    def create_close_step(self, text: str, *hints: str) -> Step:
+    def create_close_step(self, text: str, hint: str) -> Step:
         """Return the step in which the learner closes the leak."""
         commands = DEPLOY | {
             "reset-shop": "brings the original files back",
@@ -114,13 +116,17 @@ class Leak:
             "third-party revoke NUMBER": "revokes a key; accounting's must keep working",
         }
         text = f"{text} {_WHEN_TO_REVOKE}"
+        hints = (f"{_WHERE_TO_LOOK} {hint}",)
         return Step("close the leak", self._judge_deployment, hints, text, commands, can_leak=True)
 
     def _judge_found(self, lab: Lab, facts: Facts) -> Iterator[str]:
         restore(lab.layout, facts, "leaked/")
         found = _read(lab.layout.task / "found")
-        if unknown := [key for key in _list_unused(lab, facts) if key not in found.split()]:
+        unused = _list_unused(lab, facts)
+        if unknown := [key for key in unused if key not in found.split()]:
             yield self._describe_unknown(unknown, found)
+        elif unused and set(found.split()) - set(facts["stolen"]):
+            yield "`found` has more than this step asks for; remove other keys and other text"
 
     def _judge_deployment(self, lab: Lab, facts: Facts) -> Iterator[str]:
         yield from self.publish(lab, facts).faults
@@ -140,7 +146,7 @@ class Leak:
     def publish(self, lab: Lab, facts: Facts) -> Deployment:
         """Deploy, and let those who can read the result keep the keys in it."""
         deployment = Deployment(lab, facts["variant"])
-        if not provider.has_valid_credential(lab, deployment.key.encode()):
+        if deployment.key not in provider.list_valid(lab):
             deployment.revoked = [deployment.key, *facts["stolen"]]
         public = lab.layout.task / "public"
         with files.locked(public):
@@ -161,9 +167,9 @@ def _disclose(deployment: Deployment, reader: Recipient, name: str, content: byt
     valid = provider.find_valid_credentials(deployment.lab, content)
     if valid:
         reader.receive(deployment.lab.layout, "\n".join(valid).encode())
-    if keys := valid or [key for key in deployment.revoked if contains(content, key.encode())]:
-        which = "a valid key" if valid else "the revoked key"
-        how = "" if any(key.encode() in content for key in keys) else ", after decoding"
+    if keys := valid or find_keys(content, deployment.revoked):
+        which = provider.describe_key_in(deployment.lab, content, deployment.revoked)
+        how = "" if any(shows_part(content, key) for key in keys) else ", after decoding"
         deployment.faults.append(f"{which} can be read in `{name}`{how}")
 
 
@@ -180,7 +186,7 @@ def _judge_use(lab: Lab, facts: Facts) -> Iterator[str]:
 def _judge_stored_key(lab: Lab, _facts: Facts) -> Iterator[str]:
     key = stored_key(lab.layout).read_text()
     copies = b"\n".join(reader.read(lab.layout) for reader in (STRANGER, _DEVELOPER))
-    if not provider.has_valid_credential(lab, key.encode()):
+    if key not in provider.list_valid(lab):
         yield "the key in the secret store is not valid"
     elif key in provider.find_valid_credentials(lab, copies):
         yield "the key in the secret store has leaked"
@@ -189,11 +195,11 @@ def _judge_stored_key(lab: Lab, _facts: Facts) -> Iterator[str]:
 
 
 def _judge_revocation(lab: Lab, _facts: Facts) -> Iterator[str]:
-    for reader in (STRANGER, _DEVELOPER):
-        for key in reader.try_keys(lab):
-            yield f"{reader.name} has kept the key {key[:6]}..., and the third party accepts it"
+    holders = {key: reader for reader in (_DEVELOPER, STRANGER) for key in reader.try_keys(lab)}
+    for key, reader in holders.items():
+        yield f"{reader.name} has kept the key {key[:6]}..., and the third party accepts it"
     accounting = _read_accounting_key(lab)
-    if accounting not in provider.find_valid_credentials(lab, accounting.encode()):
+    if accounting not in provider.list_valid(lab):
         yield "accounting has no valid key in `accounting/api.key`, and needs a new one there"
 
 
