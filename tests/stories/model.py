@@ -391,8 +391,10 @@ class Model:
                     secret.cut_overlaps(seen.now, certainly=False)
                 secret.versions[number] = Version(None)
                 secret.replace_primary(number, overlaps, earliest, seen.now).owed = secret.hook
-        secret.next_at = report.next_at
-        secret.seen_due_at = seen.now if self.recovery and report.next_at <= seen.now else math.inf
+        # After a restore no check waits for a rotation, so one may be seen before its version.
+        if not (self.recovery and is_due and report.is_busy and report.primary <= newest):
+            secret.next_at = report.next_at
+        secret.seen_due_at = seen.now if self.recovery and secret.next_at <= seen.now else math.inf
         can_wait = secret.overlap_may_run(seen.now) or self.is_hook_down(secret)
         can_wait |= self.recovery is not None or self.is_out_of_reach(secret)
         if not can_wait or (secret.primary > newest and len(overlaps) == 1):

@@ -58,6 +58,16 @@ def test_no_schedule_runs_while_a_node_is_awaited(model):
     assert "wrong-primary" in kinds(model, seen)
 
 
+@pytest.mark.parametrize("has_begun", [True, False])
+def test_a_scheduled_rotation_may_end_after_the_observation_that_saw_it_begin(model, has_begun):
+    """The managers set the next time before they store the version."""
+    model.recovery.awaited.clear()
+    now, later = 4 * HOUR, 7 * HOUR
+    model = model.follow(waiting(now=now, report={"next_at": later, "is_busy": has_begun}))
+    ended = waiting(now=now, db=("first-db", "scheduled"), report={"next_at": later})
+    assert ("wrong-primary" not in kinds(model, ended)) == has_begun
+
+
 def test_a_node_that_cannot_connect_has_reported_nothing(model):
     model.recovery.distrusting.add("n1")
     assert kinds(model, waiting(lost=frozenset({(*N2, 2)}))) == set()
