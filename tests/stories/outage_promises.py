@@ -97,6 +97,9 @@ def _check_passwords(model: Model, seen: Observation) -> Iterator[Violation]:
     for secret in model.secrets.values():
         if not (model.away and secret.hook and secret.replaced):
             continue
+        was_delivered = any((secret.name, secret.primary) in n.had for n in model.nodes.values())
+        if was_delivered and secret.primary > secret.replaced[-1]:
+            continue  # that allowed the revocation, even if the task has lost its file since
         left = secret.versions[secret.replaced[-1]]
         held = {seen.files.get(place) for place in model.followers(secret)} - {None}
         if held == {left.value} and left.awaits_task and left.value not in seen.logins[secret.name]:
