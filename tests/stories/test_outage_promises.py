@@ -73,3 +73,6 @@ def test_only_an_urgent_rotation_revokes_what_every_task_has(model, overlap, exp
     model.secrets["db"].requests.append(overlap)
     seen = observation(db=("first-db", "new"), logins=["new"], files=before.files, ready_nodes=1)
     assert kinds(model, seen) == expected
+
+    model.nodes["n3"].had.add(("db", 2))  # a task had the new version, and has lost it
+    assert kinds(model, seen) == set()
