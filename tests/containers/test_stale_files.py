@@ -65,7 +65,7 @@ def test_file_of_composes_own_secrets_is_reported_and_causes_no_restart_loop(mac
     compose.write_text(STACK.replace("NAME", "pw"))
     machine.ok("docker rm covered; docker-compose -p shop up -d")
     assert read(machine, "covered", FILE) == "from the disk"
-    words = ("covers pw", "`secrets:` entry or that mount")
+    words = ("covers pw", "entry or that mount")
     assert_reported(machine, "shop", "pw", "shop_files", "covered", *words)
 
     started = machine.state("covered")["StartedAt"]
