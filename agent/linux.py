@@ -6,7 +6,6 @@ library only.
 Sources: mount_setattr(2), fsopen(2), open_tree(2), move_mount(2), prctl(2), proc_pid_mountinfo(5).
 """
 
-import _socket  # `socket` takes long to import, and `exec` imports this module
 import ctypes
 import errno
 import os
@@ -16,6 +15,11 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
+
+try:
+    import _socket  # `socket` takes long to import, and `exec` imports this module
+except ImportError:
+    import socket as _socket  # type: ignore[no-redef]  # the public module has the same names
 
 TMPFS_MAGIC = 0x01021994
 

@@ -51,8 +51,9 @@ class _Parser(argparse.ArgumentParser):
         flags = [word.partition("=")[0] for word in extra if word.startswith("-") and word != "--"]
         if not flags:
             self.error("too many arguments")
-        actions = self._option_string_actions.items()
-        known = [name for name, action in actions if action.help != argparse.SUPPRESS]
+        # Argparse lists its flags only privately. Without the list, none is suggested.
+        shown = [one for one in getattr(self, "_actions", ()) if one.help != argparse.SUPPRESS]
+        known = [name for action in shown for name in action.option_strings]
         advice = suggestions.describe_suggestions(suggestions.suggest_flags(flags[0], known))
         match self.prog.split()[-1], flags[0]:
             case _, "--token" if "--token-file" in known:

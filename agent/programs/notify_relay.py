@@ -4,7 +4,6 @@ That process is root's, so systemd would obey it in everything. Only readiness, 
 status and watchdog pass, and no descriptor. Standard library only. Source: sd_notify(3).
 """
 
-import _socket  # `socket` takes long to import
 import os
 import re
 from collections.abc import Mapping
@@ -13,6 +12,11 @@ from pathlib import Path
 from typing import Final
 
 from strongroom.agent.programs.launch import PRIVATE_DIRECTORY, Launch
+
+try:
+    import _socket  # `socket` takes long to import
+except ImportError:
+    import socket as _socket  # type: ignore[no-redef]  # the public module has the same names
 
 _SOCKET: Final = Path(PRIVATE_DIRECTORY, "notify.sock")
 _RELAYED: Final = re.compile(

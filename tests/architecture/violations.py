@@ -14,6 +14,9 @@ import strongroom.cluster.config
 from cryptography.fernet import Fernet
 feature = "strongroom.agent.features.dev.node"
 leaked = (secret.reveal(), secret._buffer, token == guess)
+import argparse
+class Formatter(argparse.HelpFormatter):
+    def _indent(self): pass
 '''
 _CONTROL: Final = """\
 @pytest.mark.control("T-01", without="cluster/gone.py")
@@ -142,6 +145,7 @@ NAMED: Final = {
     "test_package_names_are_this_distributions": "uninstalled",  # the copy's directory
     "test_packages_are_imported_through_strongroom": "agent/planted.py: cluster.logs",
     "test_pages_sections_and_decisions_named_in_the_code_exist": "docs/gone.md",
+    "test_private_names_of_other_packages_have_a_fallback": "agent/planted.py: _indent",
     "test_proofs_are_compared_in_constant_time": "agent/planted.py: token == guess",
     "test_reference_has_every_metric_with_its_type_and_labels": "strongroom_planted",
     "test_reference_has_every_reason_of_a_refusal": "'planted'",

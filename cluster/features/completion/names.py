@@ -4,9 +4,6 @@ The shell ends this process at any moment, and discards its errors. So it writes
 the renewal of a certificate to the next command.
 """
 
-# ruff: noqa: SLF001  # argparse has no public way to list the verbs and flags of a parser
-
-import argparse
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -73,7 +70,7 @@ def find_wanted(words: Sequence[str]) -> Wanted | None:
         if word == "--admin-socket":  # may be of another cluster than the context
             return None
         if word.startswith("-") and word != "-":
-            flag = parser._option_string_actions.get(word)
+            flag = next((one for one in parser.actions if word in one.option_strings), None)
             awaited = flag.dest if flag is not None and flag.nargs != 0 else None
         elif awaited is not None:
             context = word.strip("'\"") if awaited == "context" else context
@@ -102,13 +99,12 @@ def _build_parser(noun: str, verb: str) -> Parser:
     parser.asked = verb
     if noun in _KINDS:
         command_module(noun).add_commands(parser)
-    verbs = (one for one in parser._actions if isinstance(one, argparse._SubParsersAction))
-    return next((one.choices[verb] for one in verbs if verb in one.choices), Parser())
+    return parser.verbs.get(verb) or Parser()
 
 
 def _takes_name(parser: Parser, arguments: Sequence[str]) -> bool:
     """Return whether the next argument after the noun, the verb and others is an existing name."""
-    first = next((one.dest for one in parser._actions if not one.option_strings), "")
+    first = next((one.dest for one in parser.actions if not one.option_strings), "")
     return first == "names" or (
         first == "name" and arguments[2:] == [] and "create" not in arguments
     )

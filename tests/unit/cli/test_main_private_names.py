@@ -1,0 +1,65 @@
+"""The commands work on a Python that has renamed every private name of argparse, and `_socket`."""
+
+import argparse
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+START = """
+import ssl, sys
+sys.modules["_socket"] = None
+import argparse
+assert not hasattr(argparse.ArgumentParser(), "_actions")
+from strongroom.{package}.cli.main import main
+sys.exit(main())
+"""
+PRIVATE = re.compile(r"\b_(?!colorize\b)[A-Za-z]")
+
+
+@pytest.fixture
+def run(tmp_path, home):
+    source = Path(argparse.__file__).read_text()
+    (tmp_path / "argparse.py").write_text(PRIVATE.sub(r"_renamed\g<0>", source))
+
+    def run(package, *words):
+        return subprocess.run(
+            [sys.executable, "-c", START.format(package=package), *words],
+            env=os.environ | {"PYTHONPATH": str(tmp_path)},
+            capture_output=True, text=True, check=False,
+        )  # fmt: skip
+
+    return run
+
+
+def test_a_command_runs(run):
+    done = run("cluster", "context", "ls", "--format", "json")
+    assert (done.returncode, done.stderr) == (0, "")
+
+
+@pytest.mark.parametrize(
+    ("package", "words", "flag"),
+    [("cluster", "service create", "--replicas"), ("agent", "exec", "--service")],
+)
+def test_help_lists_the_flags(run, package, words, flag):
+    done = run(package, *words.split(), "--help")
+    assert (done.returncode, done.stderr) == (0, "")
+    assert f"\n  {flag}" in done.stdout
+
+
+@pytest.mark.parametrize(
+    ("package", "words"),
+    [
+        ("cluster", "secret canary"),
+        ("cluster", "secret ls --format canary"),
+        ("cluster", "secret ls --nope=canary"),
+        ("agent", "ls --nope=canary"),
+    ],
+)
+def test_wrong_usage_is_refused_and_not_repeated(run, package, words):
+    done = run(package, *words.split())
+    assert done.returncode == 2, done.stderr
+    assert "canary" not in done.stderr
