@@ -54,7 +54,9 @@ def test_increments_of_format_2_open() -> None:
     assert verification.links == 17
 
 
-@pytest.mark.parametrize(("name", "store_format"), [("backup_v0_3_0", 3), ("backup_v0_4_0", 4)])
+@pytest.mark.parametrize(
+    ("name", "store_format"), [("backup_v0_3_0", 3), ("backup_v0_4_0", 4), ("backup_v0_5_0", 5)]
+)
 def test_backups_of_later_store_formats_open(name: str, store_format: int) -> None:
     known = json.loads((HERE / f"{name}.json").read_text())
     key = RecoveryKey.parse(SecretBytes(known["recovery_key"].encode()))
