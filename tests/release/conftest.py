@@ -7,7 +7,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 
-from tests.release.releases import BETWEEN, NEW, V1, V2, V3, V4, Release, Site
+from tests.release.releases import BETWEEN, NEW, V1, V2, V3, V4, V5, Release, Site
 from tests.release.story import Told, tell
 from tests.release.third_party import CredentialServer
 from tests.support.running import RunningCluster, empty_cluster
@@ -25,15 +25,19 @@ _STORIES = {
     (V3, NEW, "sqlite"): (V1, V2, V3),
     (NEW, V4, "sqlite"): (V1, V2, V3, V4),
     (V4, NEW, "sqlite"): (V1, V2, V3, V4),
+    (NEW, V5, "sqlite"): (V1, V2, V3, V4, V5),
+    (V5, NEW, "sqlite"): (V1, V2, V3, V4, V5),
     (V2, V2, "sqlite"): (V1, V2),
     (V3, V3, "sqlite"): (V1, V2, V3),
     (V4, V4, "sqlite"): (V1, V2, V3, V4),
-    (NEW, NEW, "sqlite"): (V1, V2, V3, V4),
+    (V5, V5, "sqlite"): (V1, V2, V3, V4, V5),
+    (NEW, NEW, "sqlite"): (V1, V2, V3, V4, V5),
     (V1, V1, "sqlite"): (V1,),
     (V1, V1, "etcd"): (V1,),
     (V2, V2, "etcd"): (V2,),
     (V3, V3, "etcd"): (V2, V3),
     (V4, V4, "etcd"): (V2, V3, V4),
+    (V5, V5, "etcd"): (V2, V3, V4, V5),
 }
 
 

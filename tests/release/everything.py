@@ -4,7 +4,7 @@ import json
 from typing import Any, Final
 
 from strongroom.cluster.control.rules.rollouts import KEPT_ROLLOUTS
-from tests.release.releases import V1, V2, V3, V4, Release, Site
+from tests.release.releases import V1, V2, V3, V4, V5, Release, Site
 from tests.support.running import wait_until
 
 _QUESTIONS_1: Final = (
@@ -30,7 +30,13 @@ _QUESTIONS_4: Final = (
     "secret ls", "secret inspect store-db-password", "config inspect account.conf",
     "service inspect store", "service inspect detaching", "service ps account", "audit query",
 )  # fmt: skip
-_QUESTIONS: Final = {V1: _QUESTIONS_1, V2: _QUESTIONS_2, V3: _QUESTIONS_3, V4: _QUESTIONS_4}
+_QUESTIONS_5: Final = (
+    "secret ls", "secret inspect linked-password", "config ls", "service inspect linked",
+    "service ps linked", "operator ls", "audit query",
+)  # fmt: skip
+_QUESTIONS: Final = {
+    V1: _QUESTIONS_1, V2: _QUESTIONS_2, V3: _QUESTIONS_3, V4: _QUESTIONS_4, V5: _QUESTIONS_5,
+}  # fmt: skip
 """By the release whose story created the objects."""
 
 OF_THE_MOMENT: Final = frozenset(

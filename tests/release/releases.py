@@ -54,8 +54,9 @@ V1: Final = Release("0.1.0", REPOSITORY / "build" / "release-0.1.0", 1)
 V2: Final = Release("0.2.0", REPOSITORY / "build" / "release-0.2.0", 2)
 V3: Final = Release("0.3.0", REPOSITORY / "build" / "release-0.3.0", 3)
 V4: Final = Release("0.4.0", REPOSITORY / "build" / "release-0.4.0", 4)
+V5: Final = Release("0.5.0", REPOSITORY / "build" / "release-0.5.0", 5)
 NEW: Final = Release("today", REPOSITORY, NEWEST_FORMAT)
-RELEASED: Final = (V1, V2, V3, V4)
+RELEASED: Final = (V1, V2, V3, V4, V5)
 BETWEEN: Final = frozenset(RELEASED[1:-1])
 """`.ci/run` opens their stored data; only `make test-all` combines their programs with today's."""
 

@@ -12,7 +12,7 @@ import pytest
 
 from tests.release.comparison import COUNTS, WORDS, lost, without_own
 from tests.release.conftest import Tellings
-from tests.release.releases import NEW, RELEASED, V1, V2, V3, V4, Release
+from tests.release.releases import NEW, RELEASED, V1, V2, V3, V4, V5, Release
 from tests.release.story import Told, lines
 
 pytestmark = pytest.mark.release
@@ -65,6 +65,15 @@ def test_the_story_of_0_4_0_is_refused_only_where_it_means_to_be(told: Tellings)
     _, promised = told(V4, V4)
     refused = [one for one in promised[-len(lines(V4)) :] if one.code]
     assert [(one.line, one.code) for one in refused] == [("strongroom secret rm detached", 1)]
+
+
+def test_the_story_of_0_5_0_is_refused_only_where_it_means_to_be(told: Tellings) -> None:
+    _, promised = told(V5, V5)
+    refused = [one for one in promised[-len(lines(V5)) :] if one.code]
+    assert [(one.line.removeprefix("strongroom "), one.code) for one in refused] == [
+        ("service rollback linked --dry-run", 1),
+        ("--context returning secret ls -q", 3),
+    ], refused
 
 
 def _broken(promised: Told, given: Told) -> list[str]:

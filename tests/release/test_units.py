@@ -6,12 +6,13 @@ from strongroom.cluster.features.setup import units
 from strongroom.cluster.features.setup.record import Record
 from tests.e2e import test_systemd as under_systemd
 from tests.e2e.test_systemd import base, systemd  # noqa: F401  # fixtures
-from tests.release.releases import RELEASED, V4
+from tests.release.releases import RELEASED, V4, V5
 
 pytestmark = [pytest.mark.release, pytest.mark.needs_root]
 
 
-@pytest.mark.parametrize("release", [V4], ids=str)
+@pytest.mark.mixed_releases
+@pytest.mark.parametrize("release", [V4, V5], ids=str)
 def test_a_cluster_lives_within_the_units_of_a_release(systemd, release, monkeypatch):  # noqa: F811  # the fixture
     """The units of manager and agent, and the one for an application in the release's manual."""
     monkeypatch.setattr(under_systemd, "UNITS", release.source / "packaging" / "systemd")

@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from tests.release.releases import NEW, V2, V3, V4, Release, Shell, Site, of_release
+from tests.release.releases import NEW, V2, V3, V4, V5, Release, Shell, Site, of_release
 from tests.support.printed_commands import run_commands
 from tests.support.running import RunningCluster, empty_cluster
 
@@ -61,7 +61,16 @@ def restore_newest(site: Site, release: Release) -> None:
     enrol_alice(site)
 
 
-def test_rights_of_a_backup_wait_through_all_that_any_release_does() -> None:
+@pytest.mark.parametrize(
+    "releases",
+    [
+        pytest.param((V2, V3, V5), id="without 0.4.0"),
+        pytest.param((V4,), id="0.4.0", marks=pytest.mark.extended),
+    ],
+)
+def test_rights_of_a_backup_wait_through_all_that_any_release_does(
+    releases: tuple[Release, ...],
+) -> None:
     with empty_cluster() as cluster:
         site = create_rights(cluster)
         admin, (manager,) = site.admin, cluster.managers
@@ -71,7 +80,7 @@ def test_rights_of_a_backup_wait_through_all_that_any_release_does() -> None:
         waiting = admin.json("backup", "rights", "ls")
         assert [right["kind"] for right in waiting] == KINDS
 
-        for release in (V2, V3, V4, NEW):
+        for release in (*releases, NEW):
             manager.stop()
             stored = (path for path in (manager.base / "data").rglob("*") if path.is_file())
             assert not any(b"alice" in path.read_bytes() for path in stored)
