@@ -18,6 +18,7 @@ RELEASES = dict(
     )
 )
 """Commits by version, the oldest first."""
+*OLDER, NEWEST = RELEASES
 WITH_ETCD_3_4 = ("0.1.0", "0.2.0")
 DEPENDENCY_FILES = ("requirements.lock", "lab/compose/install_pinned.sh")
 

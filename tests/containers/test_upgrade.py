@@ -9,14 +9,21 @@ from typing import Any
 import pytest
 import yaml
 
+from strongroom.cluster.seal.keyring import NEWEST_FORMAT
 from tests.containers.example import EXAMPLE, LAB, enter, ok
 from tests.containers.machine import Machine
-from tests.containers.releases import RELEASES, REPOSITORY, WITH_ETCD_3_4, unpack_release
+from tests.containers.releases import (
+    NEWEST,
+    OLDER,
+    RELEASES,
+    REPOSITORY,
+    WITH_ETCD_3_4,
+    unpack_release,
+)
 from tests.e2e.how_to_pages import commands_of
 from tests.support.running import wait_until
 
 MANAGERS = ("m1", "m2", "m3")
-*OLDER, NEWEST = RELEASES
 WITH_EARLIER_VOLUMES = ("0.1.0", "0.2.0", "0.3.0")
 
 
@@ -113,7 +120,9 @@ def test_no_volume_of_a_release_has_other_options_today(version: str) -> None:
 
 def test_managers_are_upgraded_in_turn_and_lose_nothing(release: str) -> None:
     old_etcd = "3.4." if release in WITH_ETCD_3_4 else "3.5."
-    assert wait_until_ready("m1")["engine"]["version"].startswith(old_etcd)
+    created = wait_until_ready("m1")
+    assert created["engine"]["version"].startswith(old_etcd)
+    old_format = created.get("format", 1)  # 0.1.0 does not name it
     key = compose("exec", "-T", "m1", "cat", "/run/unlock/key")
     # An earlier lab has a volume strongroom_m1-data, and still is not taken for a small cluster.
     containers = "./small-cluster compose ps --quiet"
@@ -142,7 +151,8 @@ def test_managers_are_upgraded_in_turn_and_lose_nothing(release: str) -> None:
     assert "waiting" in audit
     start_lab()
     wait_until(lambda: read_delivered("red", "rotating") == "after m3", "red has its file", 180)
-    strongroom("upgrade", "finish")
+    finished = json.loads(strongroom("upgrade", "finish", "--format", "json"))
+    assert finished == {"format": NEWEST_FORMAT, "changed": old_format < NEWEST_FORMAT}
     # From the release's volumes alone. The lab's clean-up leaves those with the earlier names.
     compose("down", *(["--volumes"] if release in WITH_EARLIER_VOLUMES else []))
     start_lab()

@@ -1,4 +1,4 @@
-"""One small cluster, from release 0.4.0 through the events of a year: docs/design/year.md.
+"""One small cluster, from the newest release through the events of a year: docs/design/year.md.
 
 The owner types the manual's commands, and what the product prints. The events share the cluster,
 and run in their order. `-k` chooses some; the upgrade and the hook always come first.
@@ -10,6 +10,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from strongroom import __version__
+from strongroom.cluster.seal.keyring import NEWEST_FORMAT
 from tests.containers.example import (
     CLIENT,
     CLUSTER,
@@ -28,7 +30,7 @@ from tests.containers.example import (
     wait_until,
 )
 from tests.containers.machine import PLUGIN_SOCKET, Machine
-from tests.containers.releases import unpack_release
+from tests.containers.releases import NEWEST, unpack_release
 from tests.containers.shop import DB, FIRST_PASSWORD, WEB, Shop
 from tests.e2e.how_to_pages import PAGES, commands_of
 from tests.support.pages import section
@@ -46,15 +48,16 @@ case $* in *strongroom.yml*)
 
 
 @pytest.fixture(scope="module")
-def adopted() -> Iterator[Shop]:
-    """Return the shop, which 0.4.0 has adopted into its small cluster."""
+def adopted(request: pytest.FixtureRequest) -> Iterator[Shop]:
+    """Return the shop, which a release has adopted into its small cluster."""
+    release = getattr(request, "param", NEWEST)
     prepare()
     (HERE / "bin/docker-compose").write_text(TWO_COMPOSES)
     try:
-        shop = Shop(unpack_release("0.4.0"))
+        shop = Shop(unpack_release(release))
         shop.type("docker compose up -d")
         shop.type(*typed("start-a-small-cluster"), directory=shop.checkout)
-        assert "0.4.0" in shop.type("strongroom --version")
+        assert release in shop.type("strongroom --version")
         removal = "\n".join(commands_of("adopt#remove-the-originals"))
         shop.type(*commands_of("adopt#plan-and-apply")[1:])
         shop.wait_for_logins()
@@ -126,8 +129,15 @@ def back_up(shop: Shop) -> None:
     shop.maintain("rm -f /mnt/backups/*", create)
 
 
-def test_upgrade_from_0_4_0(upgraded: Shop) -> None:
-    assert json.loads(upgraded.type("strongroom status --format json"))["format"] == 5
+@pytest.mark.extended
+@pytest.mark.parametrize("adopted", ["0.4.0"], indirect=True)
+def test_upgrade_raises_an_older_format(upgraded: Shop) -> None:
+    """It has a cluster of its own, which ends before the next test."""
+    assert json.loads(upgraded.type("strongroom status --format json"))["format"] == NEWEST_FORMAT
+
+
+def test_upgrade_from_the_newest_release(upgraded: Shop) -> None:
+    assert upgraded.type("strongroom --version").split() == ["strongroom", __version__]
 
 
 @pytest.mark.extended

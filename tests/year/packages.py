@@ -12,7 +12,7 @@ import tomllib
 from tests.e2e.how_to_pages import ROOT
 from tests.support.booted import UID
 
-RELEASE_0_4 = "e9b62155"
+RELEASES = {"0.4.0": "e9b62155", "0.5.0": "6f64bc6a"}
 
 
 def git(*words):

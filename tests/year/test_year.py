@@ -24,12 +24,12 @@ AGENT_STATUS = "systemctl show -P StatusText strongroom-agent"
 PAGE = r"docs/how-to/(\S+#[\w-]+)"
 
 
-def an_upgrade(owner):
+def an_upgrade(owner, release="0.4.0"):
     owner.install_package(owner.desk)
-    assert "0.4.0" in owner.desk.ok("strongroom --version")
+    assert release in owner.desk.ok("strongroom --version")
     for command in (SETUP, *commands_of("upgrade#upgrade-a-cluster")):
         owner.type(owner.desk, command)
-    assert "0.4.0" not in owner.desk.ok("strongroom --version; strongroom node ls --format json")
+    assert release not in owner.desk.ok("strongroom --version; strongroom node ls --format json")
 
 
 def a_second_node(owner):
@@ -212,12 +212,25 @@ def test_an_installation_survives_its_first_year():
     assert set(chosen) <= set(names), f"the events are: {' '.join(names)}"
     events = [event for name, event in names.items() if name in chosen]
     with new_owner(days_ago=sum(DAYS.get(event, 0) for event in events)) as owner:
-        release = packages.RELEASE_0_4 if an_upgrade in events else None
+        release = packages.RELEASES["0.4.0"] if an_upgrade in events else None
         owner.type(owner.add_machine("m1", "10.0.0.1", release), SETUP)
         owner.deploy()
         for event in events:
             owner.live_through(event)
             assert len(owner.typed) <= YEAR[event], owner.typed
+
+
+@pytest.mark.extended
+def test_an_installation_of_0_5_0_is_upgraded():
+    """The year begins with 0.4.0, whose units and store format an upgrade must also replace."""
+
+    def an_upgrade_from_0_5_0(owner):
+        an_upgrade(owner, "0.5.0")
+
+    with new_owner() as owner:
+        owner.type(owner.add_machine("m1", "10.0.0.1", packages.RELEASES["0.5.0"]), SETUP)
+        owner.deploy()
+        owner.live_through(an_upgrade_from_0_5_0)
 
 
 def test_etcd_a_hook_and_a_restart_work_as_installed():
@@ -226,9 +239,8 @@ def test_etcd_a_hook_and_a_restart_work_as_installed():
     def a_renewed_unit(owner):
         assert "install strongroom-manager.service" in owner.type(owner.desk, SETUP)
 
-    unit = packages.git(
-        "show", f"{packages.RELEASE_0_4}:packaging/systemd/strongroom-manager.service"
-    )
+    commit = packages.RELEASES["0.4.0"]
+    unit = packages.git("show", f"{commit}:packaging/systemd/strongroom-manager.service")
     with new_owner() as owner:
         owner.type(owner.add_machine("m1", "10.0.0.1"), f"{SETUP} --engine etcd")
         owner.desk.ok("sudo tee /etc/systemd/system/strongroom-manager.service", unit)
