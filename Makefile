@@ -4,7 +4,8 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 MAKEFLAGS += --no-print-directory
 .DEFAULT_GOAL := help
-PYTHON ?= python3
+# Unless one is named, tools/setup_venv.sh chooses it.
+PYTHON ?=
 PY := .venv/bin/python
 PYTEST := tools/keep_ownership.sh $(PY) -m pytest
 ARGS ?=
@@ -20,7 +21,7 @@ help: ## List the targets
 
 .PHONY: venv
 venv: ## Make or refresh .venv from the hash-pinned lock
-	@tools/keep_ownership.sh tools/setup_venv.sh "$(PYTHON)"
+	@tools/keep_ownership.sh tools/setup_venv.sh all "$(PYTHON)"
 
 .PHONY: tools
 tools: ## Unpack this distribution's etcd and libfaketime into .tools; nothing is installed on the host
@@ -35,13 +36,16 @@ test-tools: venv ## Get all that the slow tests need besides: other etcds, compo
 	@tools/keep_ownership.sh tools/setup_peers.sh clients
 
 .PHONY: lab
-lab: venv ## Run `strongroom lab` (ARGS=--list names its scenarios, ARGS=--help the rest)
+lab: ## Run `strongroom lab` (ARGS=--list names its scenarios, ARGS=--help the rest)
+	@tools/keep_ownership.sh tools/setup_venv.sh lab "$(PYTHON)"
 	@tools/keep_ownership.sh tools/unpack_tools.sh --etcd-only
 	@STRONGROOM_LAB_STARTED_BY=make tools/keep_ownership.sh .venv/bin/strongroom lab $(ARGS)
 
 # Of the tests that start a cluster, only two are here: the main job, and the search for a value that leaked.
 QUICK := tests/adversarial/test_canary.py tests/e2e/test_chain.py \
 	tests/architecture tests/property tests/simulation tests/unit tests/vectors
+# An ordinary edit can break these: they name lines to plant bugs in, and every decoder.
+QUICK += tests/faults/test_mutants.py tests/fuzz/test_reach.py tests/stories/test_planted.py
 # These unit tests start etcd, databases, directories or other programs. They are the part `servers`.
 WITH_SERVERS := $(addprefix tests/unit/,manager engine hook agent/programs agent/features/service_logs \
 	features/hook_programs features/sign_on)
@@ -65,7 +69,7 @@ RELEASE_TESTS ?= tests/release
 
 .PHONY: test-release
 test-release: test-tools ## Run every earlier release beside this checkout: its commands, agents and data keep working
-	@tools/keep_ownership.sh tools/setup_release.sh "$(PYTHON)"
+	@tools/keep_ownership.sh tools/setup_release.sh $(PY)
 	@$(PYTEST) $(RELEASE_TESTS) $(ARGS)
 
 .PHONY: test-features
@@ -147,10 +151,10 @@ coverage: venv tools ## Run the tests that are not marked slow and show which br
 
 .PHONY: test-wheel
 test-wheel: venv tools ## Build the wheel and run the unit tests against it, outside the checkout
-	@tools/keep_ownership.sh tools/test_wheel.sh "$(PYTHON)" $(ARGS)
+	@tools/keep_ownership.sh tools/test_wheel.sh $(PY) $(ARGS)
 
 .PHONY: test-fresh
-test-fresh: ## Run the README's commands in a minimal Debian root (needs root and mmdebstrap)
+test-fresh: ## Run the README's commands in a minimal Debian root (AS=user for an ordinary account; needs root)
 	@tools/keep_ownership.sh tools/test_fresh.sh $(ARGS)
 
 .PHONY: test-install
@@ -184,7 +188,7 @@ bench-peers: venv tools ## Measure beside OpenBao and Docker Swarm, turn by turn
 
 .PHONY: bench-release
 bench-release: venv tools ## Measure beside the last release, turn by turn (ARGS="--full")
-	@tools/keep_ownership.sh tools/setup_release.sh "$(PYTHON)"
+	@tools/keep_ownership.sh tools/setup_release.sh $(PY)
 	@tools/keep_ownership.sh $(PY) -m tests.bench.release.run $(ARGS)
 
 .PHONY: lint

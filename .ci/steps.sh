@@ -10,8 +10,6 @@ export CI=true # a skipped test is a failure
 # Repeatable tests never run again (NEVER_RERUN in tests/conftest.py).
 reruns="--reruns 1 --max-suite-reruns 3 --rerun-show-tracebacks"
 export PYTEST_ADDOPTS="$reruns ${PYTEST_ADDOPTS:-}"
-# The distribution's Python is built with optimisation, pyenv's is not, and takes longer.
-if /usr/bin/python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))'; then export PYTHON=${PYTHON:-/usr/bin/python3}; fi
 
 keep_going=false
 passed=0 failed=0 results=()

@@ -1,69 +1,103 @@
 #!/usr/bin/env bash
 # Make .venv from requirements-dev.lock and this checkout. Does nothing when it is up to date.
+#
+#   tools/setup_venv.sh lab [PYTHON]    what the lab needs
+#   tools/setup_venv.sh all [PYTHON]    the tests' and developers' tools too
+#
+# Without PYTHON, .venv keeps the interpreter that it has. So no target, and no other PATH under sudo, makes it again.
 set -euo pipefail
 
-"$(dirname "$0")/require_linux.sh"
+scripts=$(dirname "$0")
+"$scripts/require_linux.sh"
 
-python=${1:-python3}
+scope=$1
 venv=.venv
 lock=requirements-dev.lock
+# Beside the runtime dependencies: the extra `lab`, and what builds this package and raftos.
+lab_packages="certifi charset-normalizer detect-secrets requests urllib3"
+lab_packages+=" editables hatchling packaging pathspec pluggy setuptools tomlkit trove-classifiers"
 
 say() { printf '%s\n' "$*" >&2; }
+fail() { say "$*"; exit 1; }
+runs() { "$1" -c "$2" 2>/dev/null; } # Python, code
 
-if ! command -v "$python" >/dev/null; then
-    say "there is no $python; install Python 3.11 or later, or name it: make venv PYTHON=/path/to/python"
-    exit 1
-fi
-if ! "$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))'; then
-    say "$("$python" --version) is too old: Strongroom needs Python 3.11 or later;" \
-        "name another one with PYTHON=/path/to/python"
-    exit 1
-fi
+is_recent='import sys; sys.version_info >= (3, 11) or sys.exit(1)'
+is_complete='import ctypes, sqlite3, ssl, venv, zlib'
 
-if ! "$python" -c 'import ctypes, sqlite3, ssl, zlib' 2>/dev/null; then
-    say "$python was built without one of the modules ctypes, sqlite3, ssl and zlib;" \
-        "name another one with PYTHON=/path/to/python"
-    exit 1
-fi
+choose_python() {
+    if runs "$venv/bin/python" "$is_recent"; then
+        realpath "$venv/bin/python"
+    elif runs /usr/bin/python3 "$is_recent; $is_complete, ensurepip"; then
+        # It is built with optimisation, and the uids of services can run it; neither is true of pyenv's.
+        echo /usr/bin/python3
+    else
+        echo python3
+    fi
+}
 
-interpreter() { "$1" -c 'import sys; print(sys.version, sys.base_prefix)' 2>/dev/null; }
-has_pip() { "$venv/bin/python" -c 'import pip._internal.cli.main' 2>/dev/null; } # not where making it was interrupted
+check_python() {
+    local advice="name another one with PYTHON=/path/to/python"
+    command -v "$python" >/dev/null || fail "there is no $python; install Python 3.11 or later, or $advice"
+    runs "$python" "$is_recent" ||
+        fail "$("$python" --version) is too old: Strongroom needs Python 3.11 or later; $advice"
+    runs "$python" "$is_complete" ||
+        fail "$python was built without one of the modules ctypes, sqlite3, ssl, venv and zlib; $advice"
+}
+
+describe_python() { runs "$1" 'import sys; print(sys.version, sys.base_prefix)'; }
+
+create_venv() {
+    local wheel
+    say "making $venv"
+    if runs "$python" 'import ensurepip'; then
+        "$python" -m venv --clear "$venv"
+        return
+    fi
+    # Debian and Ubuntu keep ensurepip in a package that python3 does not bring along, and installing it needs root.
+    "$scripts/unpack_tools.sh" --pip-only
+    wheel=$(compgen -G '.tools/pip/usr/share/python-wheels/pip-*.whl')
+    "$python" -m venv --clear --without-pip "$venv"
+    PYTHONPATH=$wheel pip_install --no-index --ignore-installed "$wheel"
+}
+
+pip_install() { "$venv/bin/python" -m pip --quiet --disable-pip-version-check install --no-compile "$@"; }
+
+print_lab_pins() {
+    awk -v names=" $lab_packages $(sed -nE 's/^([a-z0-9-]+)==.*/\1/p' requirements.lock | xargs) " '
+        /^[a-z0-9]/ { split($1, pin, "=="); chosen = index(names, " " pin[1] " ") }
+        chosen' "$lock"
+}
+
+python=${2:-$(choose_python)}
+check_python
 
 # The checkout's path is part of the key because a venv does not survive a move.
 key=$({
     pwd -P
-    interpreter "$python"
-    cat "$lock"
-    cat strongroom/__init__.py
+    describe_python "$python"
+    cat "$lock" strongroom/__init__.py
     sed -n '/^\[project.scripts\]/,/^$/p' pyproject.toml
 } | sha256sum | cut -c1-32)
 stamp=$venv/.strongroom-$key
-[[ -e $stamp ]] && "$venv/bin/python" -c '' 2>/dev/null && exit 0
+[[ -e $stamp-all || -e $stamp-$scope ]] && runs "$venv/bin/python" '' && exit 0
 
-if ! "$python" -c 'import ensurepip, venv' 2>/dev/null; then
-    package=$("$python" -c 'import sys; print("python%d.%d-venv" % sys.version_info[:2])')
-    if ! command -v apt-get >/dev/null; then
-        say "$python lacks the modules venv and ensurepip; install them with your package manager"
-        exit 1
-    elif [[ $(id -u) != 0 ]]; then
-        say "$python lacks the modules venv and ensurepip; run: sudo apt-get update && sudo apt-get install $package"
-        exit 1
-    fi
-    say "installing $package"
-    export DEBIAN_FRONTEND=noninteractive
-    install=(apt-get -qq -o Dpkg::Use-Pty=0 install -y --no-install-recommends "$package")
-    "${install[@]}" >/dev/null 2>&1 || { apt-get -qq update && "${install[@]}" >/dev/null; }
+# pip is missing where an earlier run was interrupted.
+if [[ $(describe_python "$venv/bin/python") != "$(describe_python "$python")" ]] ||
+    ! runs "$venv/bin/python" 'import pip._internal.cli.main'; then
+    create_venv
 fi
-
-if [[ $(interpreter "$venv/bin/python") != "$(interpreter "$python")" ]] || ! has_pip; then
-    say "making $venv"
-    "$python" -m venv --clear "$venv"
-fi
-say "installing the locked dependencies"
-# An offline copy (make lab ARGS=bundle) carries them: nothing is asked of an index then.
-if [[ -d .wheels ]]; then export PIP_NO_INDEX=1 PIP_FIND_LINKS=.wheels; fi
-pip=("$venv/bin/python" -m pip --quiet --disable-pip-version-check)
-"${pip[@]}" install --require-hashes -r "$lock"
-"${pip[@]}" install --no-deps --no-build-isolation -e .
 rm -f "$venv"/.strongroom-*
-touch "$stamp"
+# An offline copy (make lab ARGS=bundle) carries the wheels: nothing is asked of an index then.
+if [[ -d .wheels ]]; then export PIP_NO_INDEX=1 PIP_FIND_LINKS=.wheels; fi
+if [[ $scope == lab ]]; then
+    say "installing the lab's locked dependencies"
+    print_lab_pins >"$venv/lab.lock"
+    pip_install --require-hashes -r "$venv/lab.lock"
+else
+    say "installing the locked dependencies"
+    pip_install --require-hashes -r "$lock"
+    # The lab compiles the few modules that it imports. Tests also run them under uids that cannot write bytecode.
+    "$venv/bin/python" -m compileall -qq -j 0 "$venv/lib" || true
+fi
+pip_install --no-deps --no-build-isolation -e .
+touch "$stamp-$scope"

@@ -3,6 +3,7 @@
 # etcd, unless a supported one is on PATH; libfaketime; OpenSSH's client, unless ssh-keygen is on PATH.
 #
 #   --etcd-only    nothing but etcd, for the lab
+#   --pip-only     nothing but pip's wheel, for a Python without ensurepip
 #   --other-etcd   on Debian, also the etcd of other releases, for the tests of versions and upgrades
 #   --compose      on Debian, also docker compose 2, which slow tests compare .env files with
 #   --registry     on Debian, also a container registry, which cosign needs in the slow tests
@@ -108,6 +109,11 @@ provide_from_debian() { # directory under .tools, package, suite
     unpack "$@" || report_missing "no $2 of Debian $3: tests that need it are skipped"
 }
 
+if has_flag --pip-only; then
+    [[ $manager == apt ]] && unpack pip python3-pip-whl && exit
+    report_missing "this Python lacks the module ensurepip" "$(advise_package python3-venv)"
+    exit 1
+fi
 provide_etcd
 if ! has_flag --etcd-only; then
     provide_faketime
