@@ -28,7 +28,8 @@ In a checkout, `make lab ARGS="..."` takes the same arguments.
 
 exit codes: 0 everything was shown as described, 1 something differs or the task is not solved,
 2 wrong usage or the lab cannot start, 3 something cannot be shown on this machine,
-130 interrupted; make shows them, as in `Error 3`, and itself exits with 2
+130 interrupted; make shows them, as in `Error 1`, and itself exits with 2; but a scenario whose
+steps are only not shown ends `make lab` with 0, unless the variable CI is set
 """
 
 

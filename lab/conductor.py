@@ -1,9 +1,11 @@
 """Runs a scenario from a clean place to a clean place, and turns it into an exit code.
 
 0: all was shown as told. 1: something differs. 2: wrong usage, or the place cannot be used.
-3: something cannot be shown on this machine.
+3: something cannot be shown on this machine; under make, which calls every other code an error,
+that is 0 unless `CI` is set.
 """
 
+import os
 import shlex
 import signal
 import sys
@@ -20,14 +22,15 @@ from strongroom.lab.layout import Layout
 from strongroom.lab.narrator import Narrator
 from strongroom.lab.predictions import Predictions
 from strongroom.lab.processes import Processes
-from strongroom.lab.scenarios import Scenario
+from strongroom.lab.scenarios import TOUR, Scenario
 from strongroom.lab.shell import LabError, Shell, environment_of
 from strongroom.lab.stage import Lab, Step
 from strongroom.lab.storage import NEEDS_THREE_MANAGERS, Storage
 
 CONTEXT = "lab"
+NOT_SHOWN = 3
 INTERRUPTED = 130
-_MEANINGS = {1: "something differs", 3: "something cannot be shown on this machine"}
+_MEANINGS = {1: "something differs", NOT_SHOWN: "something cannot be shown on this machine"}
 _PICTURE = """
 you ---> managers --+--> node1: red, blue
                     +--> node2: twitter ---> a third party's API
@@ -58,7 +61,7 @@ def run(scenario: Scenario, layout: Layout, storage: Storage, options: StoryOpti
         for step in scenario.steps:
             narrator.not_shown(step.title, NEEDS_THREE_MANAGERS)
         narrator.say(f"To run it, {storage.why_sqlite}.")
-        return explain_exit_code(narrator, narrator.exit_code)
+        return _conclude(narrator)
     try:
         story = (storage, scenario.managers, scenario.init_options)
         with lab_up(layout, narrator, *story, keeps=options.keeps) as lab:
@@ -66,7 +69,22 @@ def run(scenario: Scenario, layout: Layout, storage: Storage, options: StoryOpti
     except KeyboardInterrupt:
         narrator.say("Interrupted.")
         return INTERRUPTED
+    if narrator.exit_code == NOT_SHOWN and lab.capabilities.means is not Means.KERNEL:
+        narrator.say(_advise_more_rights(scenario))
+    return _conclude(narrator)
+
+
+def _conclude(narrator: Narrator) -> int:
+    if narrator.exit_code == NOT_SHOWN and is_started_by_make() and not os.environ.get("CI"):
+        return 0
     return explain_exit_code(narrator, narrator.exit_code)
+
+
+def _advise_more_rights(scenario: Scenario) -> str:
+    if os.geteuid() == 0:  # in a container, where sudo adds nothing
+        return "To see isolation too, run `docker compose run --rm lab` outside this container."
+    arguments = "" if scenario is TOUR else f"--scenario {scenario.name}"
+    return f"To see isolation too, run `{format_command(arguments, as_root=True)}`."
 
 
 def explain_exit_code(narrator: Narrator, code: int, meaning: str = "") -> int:
@@ -235,8 +253,7 @@ def _tell_limits(lab: Lab, scenario: Scenario) -> None:
         lab.narrator.say(
             f"""Without the right to mount, all services run as you and can read each other's files,
             and the unlock key and the example values are in {layout.runtime}, which may be on a
-            disk. Use example values only. To see isolation too, start the lab with
-            `{format_command(f"--scenario {scenario.name}", as_root=True)}`."""
+            disk. Use example values only. {_advise_more_rights(scenario)}"""
         )
 
 

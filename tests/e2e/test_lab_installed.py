@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from strongroom.lab.installation import STARTED_BY
 from strongroom.lab.scenarios import SCENARIOS, TOUR
 from strongroom.lab.tasks.registry import TASKS, task_named
 from tests.support.installed import install_wheel
@@ -64,11 +65,11 @@ class Account:
     def home(self) -> Path:
         return self.place.root
 
-    def lab(self, *words: str, typed: str = "") -> "subprocess.CompletedProcess[str]":
+    def lab(self, *words: str, typed: str = "", **env: str) -> "subprocess.CompletedProcess[str]":
         where = ["--runtime", str(self.place.layout.runtime), "--port", str(self.place.port)]
         return subprocess.run(
             [self.programs / "strongroom", "lab", *where, *words],
-            env={"HOME": str(self.home), "PATH": f"{self.home / 'bin'}:{self.programs}"},
+            env={"HOME": str(self.home), "PATH": f"{self.home / 'bin'}:{self.programs}", **env},
             cwd=self.home,
             user=self.uid,
             group=self.uid,
@@ -188,6 +189,24 @@ def test_what_cannot_run_says_so_before_anything_starts(account, words, code, to
     assert done.returncode == code
     assert told in " ".join((done.stdout + done.stderr).split())
     assert [one.name for one in account.home.iterdir()] == ["bin"]
+
+
+@pytest.mark.parametrize(
+    ("words", "env", "code"),
+    [
+        ("--scenario failover", {STARTED_BY: "make"}, DONE),
+        ("--scenario failover", {STARTED_BY: "make", "CI": "true"}, NOT_SHOWN),
+        ("task locked-quorum", {STARTED_BY: "make"}, NOT_SHOWN),  # 0 would mean "solved"
+    ],
+)
+def test_make_passes_a_scenario_that_is_not_shown_except_in_ci(account, words, env, code) -> None:
+    assert account.lab(*words.split(), **env).returncode == code
+
+
+def test_lab_without_root_ends_with_what_root_would_add(account: Account) -> None:
+    done = account.lab("--scenario", "hostile-app", "--auto", **{STARTED_BY: "make"})
+    assert (done.returncode, bool(not_shown(done.stdout))) == (DONE, True), done.stdout
+    assert '`sudo make lab ARGS="--scenario hostile-app"`' in done.stdout.splitlines()[-1]
 
 
 def test_installation_without_the_lab_says_what_to_use(account: Account) -> None:
