@@ -2,6 +2,7 @@
 
 import ast
 import functools
+from collections import defaultdict
 from collections.abc import Iterator
 
 
@@ -12,7 +13,7 @@ def imported_modules(module: ast.Module, *, for_types_too: bool = True) -> Itera
     only a type checker imports.
     """
     skipped = set() if for_types_too else _type_checking_nodes(module)
-    for node in _import_statements(module):
+    for node in nodes_of(module, ast.Import, ast.ImportFrom):
         if node in skipped:
             continue
         match node:
@@ -29,17 +30,25 @@ def is_within(name: str, package: str) -> bool:
     return name == package or name.startswith(package + ".")
 
 
+def nodes_of(module: ast.Module, *kinds: type[ast.AST]) -> list[ast.AST]:
+    """Return the nodes of these kinds. All checks share one walk of each module."""
+    return [node for kind in kinds for node in _nodes_by_kind(module)[kind]]
+
+
 @functools.cache
-def _import_statements(module: ast.Module) -> list[ast.stmt]:
-    return [node for node in ast.walk(module) if isinstance(node, ast.Import | ast.ImportFrom)]
+def _nodes_by_kind(module: ast.Module) -> dict[type[ast.AST], list[ast.AST]]:
+    found = defaultdict(list)
+    for node in ast.walk(module):
+        found[type(node)].append(node)
+    return found
 
 
 @functools.cache
 def _type_checking_nodes(module: ast.Module) -> set[ast.AST]:
     return {
         inner
-        for node in ast.walk(module)
-        if isinstance(node, ast.If) and ast.unparse(node.test).endswith("TYPE_CHECKING")
+        for node in nodes_of(module, ast.If)
+        if ast.unparse(node.test).endswith("TYPE_CHECKING")
         for statement in node.body
         for inner in ast.walk(statement)
     }

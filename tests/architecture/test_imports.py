@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.architecture.imports import imported_modules, is_within
+from tests.architecture.imports import imported_modules, is_within, nodes_of
 
 Modules = Mapping[str, ast.Module]
 
@@ -112,10 +112,8 @@ def curve_calls(module: ast.Module) -> list[str]:
     """Return the uses of `ec` that are more than a type."""
     return [
         ast.unparse(node)
-        for node in ast.walk(module)
-        if isinstance(node, ast.Attribute)
-        and ast.unparse(node.value) == "ec"
-        and node.attr not in KEY_TYPES
+        for node in nodes_of(module, ast.Attribute)
+        if getattr(node.value, "id", "") == "ec" and node.attr not in KEY_TYPES
     ]
 
 

@@ -1,16 +1,31 @@
 """The page of `strongroom ui` in front of a manager with canned answers."""
 
 from argparse import Namespace
+from functools import partial
 
 import pytest
+from jinja2 import FileSystemBytecodeCache
 
 from strongroom.cluster.client.context_files import Context
+from strongroom.cluster.features.ui import pages
 from strongroom.cluster.features.ui.pages import application
 from strongroom.cluster.system import Clock
 from tests.unit.cli.conftest import authority, context, files, home, manager, run
 from tests.unit.features.ui.browser import Browser
 
 __all__ = ["authority", "context", "files", "home", "manager", "run"]  # fixtures of the commands
+
+
+@pytest.fixture(scope="session")
+def compiled_templates(tmp_path_factory):
+    return FileSystemBytecodeCache(tmp_path_factory.mktemp("templates"))
+
+
+@pytest.fixture(autouse=True)
+def compile_templates_once(compiled_templates, monkeypatch):
+    """Compiling them for each page would take most of a test's time."""
+    cached = partial(pages._Templates, bytecode_cache=compiled_templates)
+    monkeypatch.setattr(pages, "_Templates", cached)
 
 
 @pytest.fixture
