@@ -8,7 +8,6 @@ beside.
 import base64
 import contextlib
 import os
-import platform
 import re
 import resource
 import signal
@@ -103,7 +102,7 @@ def stage(request: pytest.FixtureRequest) -> Iterator[Stage]:
     # What our processes inherit allows a core dump: if there is none, it is their doing.
     resource.setrlimit(resource.RLIMIT_CORE, (hard[1], hard[1]))
     try:
-        with running_cluster(agents=1, engine=request.param) as cluster:
+        with running_cluster(agents=1, engine=request.param, needs_isolation=False) as cluster:
             stage = Stage(cluster, values)
             stage.needles = set().union(*map(forms, values))
             use(stage)
@@ -143,7 +142,7 @@ def use(stage: Stage) -> None:
 
 
 def mounts(stage: Stage) -> tuple[Path, ...]:
-    return tuple(agent.run_dir / "secrets" for agent in stage.cluster.agents)
+    return tuple(agent.secrets for agent in stage.cluster.agents)
 
 
 @pytest.mark.threat("T-01")
@@ -195,15 +194,15 @@ def temporary_with(stage: Stage, places: tuple[Path, ...]) -> list[Path]:
     return [
         path
         for place in places
-        for path in _files_since(place, stage.started_s, stage.cluster.base)
+        for path in _files_since(place, stage.started_s, (stage.cluster.base, *mounts(stage)))
         if found_in(path, stage.needles)
     ]
 
 
-def _files_since(place: Path, started_s: float, own: Path) -> Iterator[Path]:
+def _files_since(place: Path, started_s: float, own: tuple[Path, ...]) -> Iterator[Path]:
     """Yield what changed, by the cheapest means: there are places with a million files."""
     device = place.stat().st_dev
-    directories = [str(place)]
+    directories, passed_over = [str(place)], set(map(str, own))
     while directories:
         entries: list[os.DirEntry[str]] = []
         with contextlib.suppress(OSError), os.scandir(directories.pop()) as found:
@@ -211,7 +210,7 @@ def _files_since(place: Path, started_s: float, own: Path) -> Iterator[Path]:
         for entry in entries:
             with contextlib.suppress(OSError):  # what goes away meanwhile
                 if entry.is_dir(follow_symlinks=False):
-                    directories += [entry.path] if entry.path != str(own) else []
+                    directories += [entry.path] if entry.path not in passed_over else []
                 elif entry.is_file():
                     status = entry.stat()
                     if status.st_mtime >= started_s and status.st_dev == device:
@@ -298,6 +297,7 @@ def test_nothing_that_is_read_of_a_manager_holds_a_value(stage: Stage) -> None:
 
 @pytest.mark.threat("T-18")
 @pytest.mark.threat("T-21")
+@pytest.mark.needs_root
 def test_no_swap_holds_a_value(stage: Stage) -> None:
     """Memory is locked and the mount takes no part in swap; no machine here has swap to search."""
     with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) as careless:
@@ -311,17 +311,7 @@ def test_no_swap_holds_a_value(stage: Stage) -> None:
         careless.stdin.write(b"\n")
     options = [line for line in Path("/proc/mounts").read_text().splitlines() if SERVICE in line]
     assert options, "the service's mount is there"
-    noswap = [line for line in options if "noswap" in line]
-    if kernel_knows_noswap():
-        assert noswap == options
-    else:
-        assert not Path("/proc/swaps").read_text().splitlines()[1:]
-
-
-def kernel_knows_noswap() -> bool:
-    """Return whether a tmpfs can be mounted `noswap` (Linux 6.4)."""
-    major, minor = platform.release().split(".")[:2]
-    return (int(major), int(re.match(r"\d+", minor)[0])) >= (6, 4)  # type: ignore[index]  # a release
+    assert [line for line in options if "noswap" not in line] == []
 
 
 @pytest.mark.threat("T-18")
@@ -343,6 +333,7 @@ def test_no_command_line_and_no_environment_holds_a_value(stage: Stage) -> None:
 # Last: it ends the processes.
 @pytest.mark.threat("T-18")
 @pytest.mark.threat("T-29")
+@pytest.mark.needs_root
 def test_crash_leaves_no_core_dump(stage: Stage, tmp_path: Path) -> None:
     """Aborted with the limit raised by their parent; a plain Python in the same place dumps.
 

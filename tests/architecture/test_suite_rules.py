@@ -82,8 +82,11 @@ def test_expected_failure_is_no_skip(in_ci: tuple[int, str]) -> None:
 
 
 def test_last_line_names_what_skipped_tests_lack(by_person: tuple[int, str]) -> None:
-    assert by_person[1].splitlines()[-1] == (
-        "3 skipped: root is needed (run with sudo); why; missing zsh; "
+    last = by_person[1].splitlines()[-1]
+    assert last.startswith("3 skipped: tests of mounts and isolation need root's right to mount (")
+    assert ("(run with sudo)" in last) == (os.geteuid() != 0)
+    assert last.endswith(
+        "; why; missing zsh; "
         "to install on Debian, run: sudo tools/install_test_packages.sh && make test-tools"
     )
 

@@ -1,5 +1,5 @@
 """The main job, as shipped: a sealed store issues secrets to services on a tmpfs, and rotates them
-in place."""
+in place. Without the right to mount, the agents run as in `strongroom dev`."""
 
 import shutil
 
@@ -11,7 +11,7 @@ from tests.support.running import running_cluster, wait_until
 def test_a_secret_reaches_its_service_and_is_rotated_in_place() -> None:
     """One manager on SQLite, one agent: create, place, mount, rotate; the file changes, the mount
     does not."""
-    with running_cluster(agents=1) as cluster:
+    with running_cluster(agents=1, needs_isolation=False) as cluster:
         (agent,) = cluster.agents
         cluster.create_secret("db-password", b"\x00first\xff")
         cluster.create_service("red", 20_001, "db-password")
@@ -28,7 +28,7 @@ def test_a_secret_reaches_its_service_and_is_rotated_in_place() -> None:
 def test_three_managers_lose_their_leader_and_nothing_else() -> None:
     """Kill -9 of the leader: the files stay, a rotation succeeds; the restarted manager is locked
     until unlocked."""
-    with running_cluster(managers=3, engine="etcd", agents=2) as cluster:
+    with running_cluster(managers=3, engine="etcd", agents=2, needs_isolation=False) as cluster:
         cluster.create_secret("credential", b"one")
         cluster.create_service("twitter", 20_003, "credential", replicas=2)
         leader = cluster.leader()

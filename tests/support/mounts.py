@@ -1,5 +1,6 @@
 """Real mounts for tests: made under a test's own directory and always taken away again."""
 
+import functools
 import subprocess
 import sys
 import tempfile
@@ -10,16 +11,25 @@ from pathlib import Path
 import pytest
 
 from strongroom.agent import linux
-from strongroom.cluster.protocol import memory
 
 MEMORY_ONLY = "size=256k,nr_inodes=64,noswap,nosuid,nodev,noexec"
 """Options of a tmpfs that is accepted, less its owner and mode."""
+NEEDS_ROOT = "needs root, with the right to mount a tmpfs that is never swapped"
+
+
+@functools.cache
+def can_mount() -> bool:
+    """Return whether this process can mount as an agent does. It tries, because a uid does not
+    tell: root in a container may not mount, and some kernels and namespaces refuse `noswap`."""
+    mount = ["mount", "-t", "tmpfs", "-o", MEMORY_ONLY, "test", tempfile.gettempdir()]
+    tried = subprocess.run(["unshare", "--mount", *mount], capture_output=True, check=False)
+    return tried.returncode == 0
 
 
 def require_mounting() -> None:
     """Skip (in CI: fail) where this process may not mount."""
-    if not memory.has_capability(linux.CAP_SYS_ADMIN):
-        pytest.skip("needs root's CAP_SYS_ADMIN to mount a tmpfs")
+    if not can_mount():
+        pytest.skip(NEEDS_ROOT)
 
 
 @contextmanager

@@ -36,6 +36,7 @@ from strongroom.cluster.protocol.ids import format_id
 from tests.support.api_schema import validate_in_tests
 from tests.support.etcd_cluster import need_etcd
 from tests.support.frozen import freeze_process
+from tests.support.mounts import can_mount, require_mounting
 from tests.support.ports import free_ports
 from tests.support.preloaded import Preloaded, can_start, run_preloaded
 
@@ -284,6 +285,7 @@ class AgentProcess(Process):
         self._program = str(scripts / "strongroom-agent")
         self.data_dir = base / "data"
         self.run_dir = base / "run"
+        self.secrets = self.run_dir / "secrets"
         argv = [
             self._program, "run",
             "--data-dir", str(self.data_dir), "--run-dir", str(self.run_dir),
@@ -314,7 +316,7 @@ class AgentProcess(Process):
 
     def mount(self, service: str) -> Path:
         """Return where a service's files are."""
-        return self.run_dir / "secrets" / service
+        return self.secrets / service
 
     def read(self, service: str, target: str) -> bytes | None:
         """Return a file's content, or None while there is none."""
@@ -322,6 +324,21 @@ class AgentProcess(Process):
             return (self.mount(service) / target).read_bytes()
         except (FileNotFoundError, NotADirectoryError):
             return None
+
+
+class UnisolatedAgent(AgentProcess):
+    """The agent of `dev` and the lab without root: services get directories on a shared tmpfs."""
+
+    def __init__(self, name: str, base: Path, env: Mapping[str, str]) -> None:
+        super().__init__(name, base, env)
+        self.secrets = Path(tempfile.mkdtemp(prefix="sr-", dir="/dev/shm"))
+        self.argv[:2] = [sys.executable, "-m", "strongroom.lab.unisolated_agent"]
+        self.argv += ["--mounts", "given", "--given-root", str(self.secrets)]
+
+    def remove_files(self) -> None:
+        """Delete the services' files."""
+        subprocess.run(["chmod", "-R", "u+rwX", self.secrets], check=True)
+        shutil.rmtree(self.secrets)
 
 
 @dataclass(slots=True)
@@ -340,6 +357,8 @@ class RunningCluster:
     """Further flags of every manager that is added."""
     scripts: Path = SCRIPTS
     """Where the programs of the managers and agents are that are added."""
+    needs_isolation: bool = True
+    """Where nothing can be mounted, the test is skipped; if not, it gets an `UnisolatedAgent`."""
 
     # --- building ---
 
@@ -400,7 +419,11 @@ class RunningCluster:
         return manager
 
     def _new_agent(self, name: str, flags: Sequence[str]) -> AgentProcess:
-        agent = AgentProcess(name, self.base / name, self.env, self.scripts)
+        if self.needs_isolation or can_mount():
+            require_mounting()
+            agent = AgentProcess(name, self.base / name, self.env, self.scripts)
+        else:
+            agent = UnisolatedAgent(name, self.base / name, self.env)
         agent.argv += flags
         return agent
 
@@ -517,6 +540,8 @@ class RunningCluster:
         """End every process and take every mount away."""
         for process in (*self.agents, *self.managers):
             process.kill()
+            if isinstance(process, UnisolatedAgent):
+                process.remove_files()
         for entry in reversed(linux.mount_table()):
             if Path(entry.mount_point).is_relative_to(self.base):
                 with contextlib.suppress(OSError):
@@ -551,10 +576,14 @@ def running_cluster(
     engine: str = "sqlite",
     env: Mapping[str, str] | None = None,
     scripts: Path = SCRIPTS,
+    *,
+    needs_isolation: bool = True,
 ) -> Iterator[RunningCluster]:
     """Give a cluster that serves; print every log if the test fails."""
+    if agents and needs_isolation:
+        require_mounting()
     with empty_cluster(engine, env) as cluster:
-        cluster.scripts = scripts
+        cluster.scripts, cluster.needs_isolation = scripts, needs_isolation
         cluster.found(managers)
         for _ in range(agents):
             cluster.add_agent()

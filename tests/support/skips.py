@@ -3,9 +3,16 @@
 A reason to skip reads "no THING; advice", or starts with "needs root".
 """
 
+import os
 import re
 
 INSTALL = "sudo tools/install_test_packages.sh && make test-tools"
+
+
+def _advise_rights():
+    """Root lacks the right in most containers, and sudo adds nothing there."""
+    how = "with sudo" if os.geteuid() else "in a container with --privileged, on Linux 6.4 or later"
+    return f"tests of mounts and isolation need root's right to mount (run {how})"
 
 
 def summarize_skips(reasons):
@@ -13,7 +20,7 @@ def summarize_skips(reasons):
     missing, others = set(), set()
     for reason in reasons:
         if reason.startswith("needs root"):
-            others.add("root is needed (run with sudo)")
+            others.add(_advise_rights())
         elif found := re.match(r"no ([^;:]+)", reason):
             missing.add(found[1])
         else:

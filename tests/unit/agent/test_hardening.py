@@ -25,6 +25,7 @@ print(json.dumps([checks, resource.getrlimit(resource.RLIMIT_CORE), locked > 0])
 @pytest.mark.parametrize(
     ("mode", "lock", "is_locked"), [("free", "secure", True), ("restricted", "weak", False)]
 )
+@pytest.mark.needs_root
 def test_hardening_reports_what_it_got(mode: str, lock: str, is_locked: bool) -> None:
     """With the right to lock memory it is locked; without it, that is called weak."""
     command = [sys.executable, "-c", SCRIPT, mode]

@@ -71,6 +71,7 @@ async def test_missing_and_forbidden_are_one_answer(workload: WorkloadServer) ->
     assert refusal.value.code == "permission_denied"
 
 
+@pytest.mark.needs_root
 async def test_socket_belongs_to_the_service_alone(tmp_path: Path) -> None:
     """0660 under the service's uid and gid, in a 0750 directory of its group."""
     server = WorkloadServer(tmp_path / "run", Held({"red": {}}))
@@ -87,6 +88,7 @@ async def test_socket_belongs_to_the_service_alone(tmp_path: Path) -> None:
 
 
 @pytest.mark.threat("T-19")
+@pytest.mark.needs_root
 async def test_another_uid_is_refused_even_if_it_reaches_the_socket(tmp_path: Path) -> None:
     """Root is not the service either; the control is the fixture's server, which answers root."""
     server = WorkloadServer(tmp_path / "run", Held({"red": {"db": b"v"}}))
@@ -119,6 +121,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.needs_root
 async def test_an_agent_without_capabilities_serves_a_volumes_socket() -> None:
     """In a setgid directory the group gets in by the path; another uid and group do not."""
     with reachable_directory() as parent:

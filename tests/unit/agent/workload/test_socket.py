@@ -79,6 +79,7 @@ async def test_directory_that_cannot_be_taken_away_is_nobodys(
     await sockets.close_all()
 
 
+@pytest.mark.needs_root
 async def test_new_owner_gets_a_new_socket_in_the_same_directory(config: AgentConfig) -> None:
     sockets = await started(config, red=WEB)
     path = config.run_dir / "workload" / "web" / "workload.sock"

@@ -75,6 +75,7 @@ def found(place: Path, provider: Path | None = None) -> dict[str, Strength]:
     return {check.name: check.strength for check in checks}
 
 
+@pytest.mark.needs_root
 def test_private_directories_on_a_disk_are_secure(place: Path) -> None:
     assert found(place)["data directory"] is Strength.SECURE
     assert found(place)["run directory"] is Strength.SECURE
@@ -87,11 +88,13 @@ def test_a_directory_that_others_enter_is_insecure(place: Path, mode: int) -> No
     assert found(place)["data directory"] is Strength.INSECURE
 
 
+@pytest.mark.needs_root
 def test_a_file_of_somebody_else_is_insecure(place: Path) -> None:
     os.chown(place / "data" / "engine" / "store.db", 12_345, 12_345)
     assert found(place)["data directory"] is Strength.INSECURE
 
 
+@pytest.mark.needs_root
 def test_a_link_is_as_secure_as_its_owner_and_the_directory_behind_it(place: Path) -> None:
     (place / "data").rename(place / "elsewhere")
     (place / "data").symlink_to(place / "elsewhere")
@@ -120,6 +123,7 @@ def test_missing_directories_are_reported(place: Path) -> None:
     assert found(place)["run directory"] is Strength.WEAK
 
 
+@pytest.mark.needs_root
 def test_a_provider_file_is_weak_at_best(place: Path) -> None:
     beside, shared = place / "key", Path("/dev/shm") / f"strongroom-test-{os.getpid()}"
     beside.touch(mode=0o400)
