@@ -53,9 +53,17 @@ part-package: ## The wheel, the fuzzer's view of the code, and a client generate
 ON_NEWEST_PYTHON := tests/e2e/test_chain.py tests/unit/cli/test_main*.py tests/unit/agent/cli/test_main.py
 ON_NEWEST_PYTHON += tests/unit/pki/test_ca_files.py
 
-part-newest-python: ## In a minimal root with Python 3.14: the lab, the chain, the parsers, the installed package
-	@SUITE=forky tools/keep_ownership.sh tools/test_fresh.sh \
+part-newest-python: ## In a minimal root with Python 3.15: the lab, the chain, the parsers, the installed package
+	@SUITE=forky WITH_PYTHON=3.15 tools/keep_ownership.sh tools/test_fresh.sh \
 		"make lab && make test ARGS='$(ON_NEWEST_PYTHON)' && tools/test_install.sh"
+
+WITHOUT_ROOT := tests/e2e/test_chain.py tests/adversarial/test_canary.py tests/unit/features/doctor
+WITHOUT_ROOT += tests/unit/agent/test_hardening.py tests/unit/agent/workload
+
+# Without CI, as on a student's laptop: tests that need root are skipped, and so are the lab's steps.
+part-no-root: ## In a minimal root, as an ordinary user: the lab and some quick tests
+	@env -u CI SUITE=forky AS=user tools/keep_ownership.sh tools/test_fresh.sh \
+		"make lab && make test ARGS='$(WITHOUT_ROOT)'"
 
 part-installed: ## The README's installation under the units: etcd, a hook and a restart
 	@$(MAKE) test-slow ARGS="-m 'not extended' tests/year"
@@ -96,3 +104,7 @@ part-random: ## Three minutes each of stories, of the simulation and of faults, 
 # The root has no servers, so tests are skipped there.
 part-readme: ## `make lab` and `make test` in a minimal root
 	@env -u CI $(MAKE) test-fresh
+
+part-readme-no-root: ## The same as an ordinary user, and as root of a container that may not mount
+	@env -u CI AS=user $(MAKE) test-fresh
+	@env -u CI AS=container $(MAKE) test-fresh

@@ -1,9 +1,12 @@
 #!/usr/bin/env bash
-# Run the README's commands as root of a minimal Debian that has python3, make and git and nothing else of ours,
+# Run the README's commands in a minimal Debian that has python3, make and git and nothing else of ours,
 # so that a set-up step which only this machine has shows. What is tested is the last commit.
 #
 #   tools/test_fresh.sh [COMMAND...]     one command instead of the README's
+#   AS=user tools/test_fresh.sh          as an ordinary account, not as root
+#   AS=container tools/test_fresh.sh     as root with Docker's default capabilities, and without user namespaces
 #   SUITE=forky tools/test_fresh.sh      another Debian
+#   SUITE=forky WITH_PYTHON=3.15 ...     with another Python that this suite packages
 #   SUITE=noble MIRROR="deb ADDRESS noble main universe" tools/test_fresh.sh
 #                                        Ubuntu; this machine needs the package ubuntu-keyring
 #
@@ -15,8 +18,24 @@ set -euo pipefail
 suite=${SUITE:-bookworm}
 cache=${STRONGROOM_TEST_CACHE:-build/cache}/debian-$suite.tar
 max_age_days=7
+rights=${AS:-root}
 
 say() { printf '%s\n' "$*" >&2; }
+
+case $rights in
+root) account=root home=/root drop_rights=() ;;
+user) account=student home=/home/student drop_rights=(setpriv --reuid student --regid student --init-groups) ;;
+container)
+    kept=-all,+chown,+dac_override,+fowner,+fsetid,+kill,+setgid,+setuid,+setpcap,+net_bind_service,+net_raw
+    kept+=,+sys_chroot,+mknod,+audit_write,+setfcap
+    # Docker's seccomp filter refuses user namespaces. Here a chroot does, into a second mount of the root.
+    account=root home=/root drop_rights=(chroot /mnt setpriv --bounding-set "$kept")
+    ;;
+*)
+    say "AS is root, user or container, not $rights"
+    exit 2
+    ;;
+esac
 
 if [[ $(id -u) != 0 ]]; then
     say "this test makes a Debian root and needs to be root; run it with sudo"
@@ -65,8 +84,8 @@ carry_network_settings() {
 
 environment() { # the assignments that `env -i` gets, one a line
     echo "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-    printf '%s\n' HOME=/root LANG=C.UTF-8 PIP_CERT=/etc/ssl/certs/ca-certificates.crt \
-        PIP_ROOT_USER_ACTION=ignore STRONGROOM_FRESH_ROOT=yes
+    printf '%s\n' "HOME=$home" "USER=$account" LANG=C.UTF-8 PIP_CERT=/etc/ssl/certs/ca-certificates.crt \
+        PIP_ROOT_USER_ACTION=ignore STRONGROOM_FRESH_ROOT=yes ${WITH_PYTHON:+"PYTHON=python$WITH_PYTHON"}
     env | grep -iE '^(https?_proxy|no_proxy|all_proxy)=' || true
     env | grep -E '^(CI|PYTEST_ADDOPTS)=' || true
     env | grep -E '^PIP_(DEFAULT_TIMEOUT|RETRIES|TRUSTED_HOST|INDEX_URL|EXTRA_INDEX_URL)=' |
@@ -82,15 +101,13 @@ readme_commands() { # the commands a reader types in the checkout: in the README
     grep -oP '(^ *(\$ )?|`)\Kmake (lab|test)(?![\w-])' README.md | awk '!seen[$0]++'
 }
 
-run_inside() {
-    local command=$1
-    say "== $command, in a fresh root of $suite"
+enter_root() { # a program and its arguments
     local variables
     mapfile -t variables < <(environment)
     # shellcheck disable=SC2016
     unshare --mount --propagation private --pid --fork --kill-child bash -euc '
-        root=$1 command=$2
-        shift 2
+        root=$1
+        shift
         # Onto itself: what unshares mounts inside changes the propagation of "/", which must be one.
         mount --bind "$root" "$root"
         mount -t proc proc "$root/proc"
@@ -102,14 +119,28 @@ run_inside() {
         pivot_root . .
         umount -l .
         cd /
-        # The trailing exit keeps bash as process 1, which reaps orphans.
-        exec env -i "$@" bash -c "cd /root/strongroom && $command; exit \$?" </dev/null
-    ' fresh "$root" "$command" "${variables[@]}"
+        [[ ${AS:-} != container ]] || mount --rbind / /mnt
+        exec env -i "$@" </dev/null
+    ' fresh "$root" "${variables[@]}" "$@"
+}
+
+run_inside() { # a command of the shell
+    say "== $1, as $rights in a fresh root of $suite"
+    # The trailing exit keeps bash as process 1, which reaps orphans.
+    enter_root "${drop_rights[@]}" bash -c "cd $home/strongroom && $1; exit \$?"
+}
+
+add_python() {
+    enter_root DEBIAN_FRONTEND=noninteractive sh -c \
+        "apt-get -qq update && apt-get -qq install -y --no-install-recommends python$WITH_PYTHON-venv" >/dev/null
 }
 
 make_root
 carry_network_settings
-git clone --quiet --no-hardlinks "file://$PWD" "$root/root/strongroom"
+[[ -z ${WITH_PYTHON:-} ]] || add_python
+[[ $account == root ]] || chroot "$root" useradd --create-home --user-group "$account"
+git clone --quiet --no-hardlinks "file://$PWD" "$root$home/strongroom"
+chroot "$root" chown -R "$account:" "$home"
 
 if [[ $# -gt 0 ]]; then
     run_inside "$*"

@@ -5,6 +5,7 @@
 # It changes the machine, so it runs only in the root of tools/test_fresh.sh: `make test-install`.
 set -euo pipefail
 
+python=${PYTHON:-python3}
 account=learner
 scenario=stolen-worker
 repository=/srv/strongroom.git
@@ -23,7 +24,7 @@ run_as() { # account, command: in that account's home directory
 }
 
 install_both() {
-    if ! python3 -c 'import ensurepip' 2>/dev/null; then
+    if ! "$python" -c 'import ensurepip' 2>/dev/null; then
         apt-get -qq update
         DEBIAN_FRONTEND=noninteractive apt-get -qq install -y --no-install-recommends python3-venv >/dev/null
     fi
@@ -31,11 +32,11 @@ install_both() {
     git clone --quiet --bare --no-hardlinks . "$repository"
     chown -R "$account:" "$repository"
 
-    python3 -m venv "$from_wheel"
+    "$python" -m venv "$from_wheel"
     "$from_wheel/bin/pip" wheel --quiet --no-deps --wheel-dir /srv/dist .
     "$from_wheel/bin/pip" install --quiet /srv/dist/strongroom-*.whl
 
-    run_as "$account" python3 -m venv "$from_git"
+    run_as "$account" "$python" -m venv "$from_git"
     run_as "$account" "$from_git/bin/pip" install --quiet "git+file://$repository"
 }
 

@@ -41,6 +41,7 @@ jobs:
           - simulate
           - package
           - newest-python
+          - no-root
           - installed
           - year
           - extended
@@ -52,10 +53,12 @@ jobs:
           - inputs
           - random
           - readme
+          - readme-no-root
         include:
           - {python: "3.12", part: quick servers end-to-end hostile}
           - {python: "3.13", part: quick servers end-to-end hostile}
           - {python: "3.14", part: quick servers end-to-end hostile}
+          - {python: "3.15", part: quick servers end-to-end hostile}
     container:
       image: python:${{ matrix.python }}-bookworm
       # The tests mount, create namespaces and run a container engine.
