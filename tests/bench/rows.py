@@ -61,6 +61,11 @@ class Row:
         load = round(os.getloadavg()[0], 2)
         return cls(name, "", 0.0, 0.0, 0.0, load, 0, target="", met=None, note=f"not run: {why}")
 
+    @classmethod
+    def too_short(cls, name: str) -> Self:
+        """Return the row of a cost whose period is longer than a short run's window."""
+        return cls.missing(name, "the window of a short run is too short; use ARGS=--full")
+
 
 def percentile(samples: Sequence[float], share: float) -> float:
     """Return the sample that `share` of all do not exceed; for a half, the median."""
@@ -150,7 +155,8 @@ def is_optimised(variables: Mapping[str, object]) -> bool:
 
 def announce(row: Row) -> None:
     """Show a row while the run goes on."""
-    sys.stderr.write(f"{row.name}: {row.value:g} {row.unit} ({row.low:g} to {row.high:g})\n")
+    figure = f"{row.value:g} {row.unit} ({row.low:g} to {row.high:g})"
+    sys.stderr.write(f"{row.name}: {figure if row.n else row.note}\n")
 
 
 def save(rows: Sequence[Row], path: Path) -> None:

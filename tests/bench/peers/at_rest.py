@@ -26,7 +26,7 @@ from tests.support.processes import children_of
 PEERS: Final = {"openbao": partial(openbao, DEFAULT_RENDER_S), "swarm": swarm}
 """An agent that polled each second would make OpenBao write an audit entry each second."""
 SMALL_MACHINE_BYTES: Final = 2 * 2**30
-QUICK_WINDOW_S: Final = 10.0
+WRITES: Final = f"idle writes of {SERVER}"
 
 
 @contextlib.contextmanager
@@ -47,15 +47,17 @@ def on_small_machines() -> Iterator[tuple[Side, Side]]:
 
 
 def rows(ours: Side, on_sqlite: Side, peers: Sequence[Side], *, full: bool) -> list[Row]:
-    """Let the sides idle; return their memory and what they wrote."""
+    """Let the sides idle; return their memory, and in a full run what they wrote."""
+    if not full:
+        return [*_memory(ours, on_sqlite, peers), Row.too_short(WRITES)]
     servers = {side.name: side.processes()[SERVER] for side in (ours, on_sqlite, *peers)}
     every = [pid for pids in servers.values() for pid in pids]
-    with idle.IdleWrites(every, idle.PERIOD_S if full else QUICK_WINDOW_S) as writes:
+    with idle.IdleWrites(every, idle.PERIOD_S) as writes:
         # Memory comes first: some machines drop mapped code that was unused for a few minutes.
         found = list(_memory(ours, on_sqlite, peers))
         for name, pids in servers.items():  # without ratios, because a peer may write nothing
             daily_mb = writes.most_daily_mb(pids)
-            found.append(Row.of(f"idle writes of {SERVER}: {name}", idle.UNIT, [daily_mb]))
+            found.append(Row.of(f"{WRITES}: {name}", idle.UNIT, [daily_mb]))
     return found
 
 

@@ -56,13 +56,16 @@ def main(arguments: list[str]) -> int:
         parser.error(f"no such section: {min(unknown)}; there are {', '.join(BESIDE_PEERS)}")
     if asked.publish and set(asked.only) != set(PEERS):
         parser.error("--publish replaces the rows of all peers; leave out --only")
+    sections = asked.sections or BESIDE_PEERS
+    if asked.publish and "rest" in sections and not asked.full:
+        parser.error("--publish of the section rest needs --full, which measures the idle writes")
     measure = {
         "peers": lambda: _work(asked.only, full=asked.full),
         "socket": lambda: _local_reads(full=asked.full) if "openbao" in asked.only else [],
         "rest": lambda: _rest(asked.only, full=asked.full),
     }
     rows: list[Row] = []
-    for section in asked.sections or BESIDE_PEERS:
+    for section in sections:
         found = measure[section]()
         rows += found
         save(rows, LATEST)

@@ -16,27 +16,33 @@ from tests.bench.rows import Row, number
 from tests.bench.stage import SECRET, VALUE_BYTES, Stage, processor_s
 
 TURNS: Final = 5
+EACH_TURN: Final = 120
+"""Rotations: twice the changes between two sweeps, whose time is part of a rotation's cost."""
 
 
 def age(extent: Extent) -> Iterator[Row]:
     """Measure old clusters in turns with young ones: a machine's speed drifts within minutes."""
     old, young = extent.rotations, extent.rotations // 10
-    each_turn = max(young * 12 // 100, 5)  # in a full run, twice the changes between two sweeps
-    with stages("sqlite") as aged, stages("sqlite") as fresh:
+    time_row = f"processor time of a rotation after {old} rotations, over that after {young}"
+    with stages("sqlite") as aged, ThreadPoolExecutor(2) as pool:
+        added_mb = list(pool.map(_add_rotations_mb, aged, [old, old]))
         # The turns add rotations, so the young clusters reach their age in the middle of them.
-        counts = [old, old, *2 * [young - TURNS * each_turn // 2]]
-        with ThreadPoolExecutor(2) as pool:
-            added_mb = list(pool.map(_add_rotations_mb, [*aged, *fresh], counts))
-        samples = [partial(_rotation_ms, own, each_turn) for own in (*aged, *fresh)]
-        ours_old, theirs_old, ours_young, theirs_young = take_turns(samples, TURNS)
-    yield Row.of(
-        f"processor time of a rotation after {old} rotations, over that after {young}",
-        "ratio",
-        ratios(ours_old, ours_young),
-        note=f"{_describe(ours_old, ours_young)}; {EARLIER}: {_describe(theirs_old, theirs_young)}",
-    )
+        before_turns = young - TURNS * EACH_TURN // 2
+        if before_turns < 0:
+            yield Row.too_short(time_row)
+        else:
+            with stages("sqlite") as fresh:
+                list(pool.map(_rotate, fresh, [before_turns, before_turns]))
+                yield _compare_ages(time_row, aged, fresh)
     name = f"anonymous memory that {old} rotations add to a manager"
-    yield compare(name, "MB", [[megabytes] for megabytes in added_mb[:2]])
+    yield compare(name, "MB", [[megabytes] for megabytes in added_mb])
+
+
+def _compare_ages(name: str, aged: list[Stage], fresh: list[Stage]) -> Row:
+    samples = [partial(_rotation_ms, own, EACH_TURN) for own in (*aged, *fresh)]
+    ours_old, theirs_old, ours_young, theirs_young = take_turns(samples, TURNS)
+    note = f"{_describe(ours_old, ours_young)}; {EARLIER}: {_describe(theirs_old, theirs_young)}"
+    return Row.of(name, "ratio", ratios(ours_old, ours_young), note=note)
 
 
 def _add_rotations_mb(own: Stage, count: int) -> float:

@@ -40,7 +40,9 @@ NAMES: Final = (IDLE, *ACTIVE)
 def measure(names: Sequence[str], extent: Extent) -> Iterator[Row]:
     """Yield the rows of the measurements named."""
     with contextlib.ExitStack() as stack:
-        engines = IDLE_ROWS if IDLE in names else ()
+        engines = IDLE_ROWS if IDLE in names and extent.idle_s else ()
+        if IDLE in names and not engines:
+            yield from map(Row.too_short, IDLE_ROWS.values())
         idling = {engine: stack.enter_context(stages(engine)) for engine in engines}
         pids = [pid for sides in idling.values() for own in sides for pid in _managers(own)]
         writes = stack.enter_context(idle.IdleWrites(pids, extent.idle_s))

@@ -24,6 +24,7 @@ class Extent:
     """How much is asked of the rows."""
 
     idle_s: float
+    """0: idle writes are left out."""
     checks_s: float
     """Of one of three samples."""
     rotations: int
@@ -31,7 +32,7 @@ class Extent:
     turns: int
 
 
-SHORT: Final = Extent(idle_s=10, checks_s=2, rotations=200, turns=2)
+SHORT: Final = Extent(idle_s=0, checks_s=2, rotations=200, turns=2)
 FULL: Final = Extent(idle_s=2 * idle.PERIOD_S, checks_s=10, rotations=10_000, turns=15)
 
 
