@@ -1,0 +1,22 @@
+"""A service is taken back only from an older agent, and only if its mount cannot grow."""
+
+import pytest
+from msgspec.structs import replace
+
+from strongroom.cluster.dispatcher.full_mounts import FullMounts
+from strongroom.cluster.protocol import wire
+from tests.unit.dispatcher.lab import hello_of
+
+FILE = wire.FileSpec("db", "s1", "db", 1, None, None, 0o400, False)
+SENT = {"r1": wire.ServiceAssignment("r1", "red", 21_000, 21_000, 1, (FILE,))}
+
+
+@pytest.mark.parametrize(
+    ("mounts", "capabilities", "files"),
+    [("kernel", (), ()), ("kernel", (wire.PARTS,), (FILE,)), ("given", (), (FILE,))],
+)
+def test_only_an_older_agent_with_kernel_mounts_loses_what_did_not_fit(mounts, capabilities, files):
+    full = FullMounts.of(replace(hello_of(), mounts=mounts, capabilities=capabilities))
+    result = wire.ServiceResult("r1", (), "the tmpfs of service red is full")
+    full.note(wire.Ack(wire.RevisionPair(1, "first", 1), (result,)), SENT)
+    assert full.refuse(SENT)["r1"].files == files

@@ -1,0 +1,32 @@
+"""A node is told that the cluster has no record of it only by a manager that has caught up."""
+
+from strongroom.cluster.control.rules.admission import NodeCertificate
+from strongroom.cluster.control.rules.went_back import UNKNOWN_NODE
+from strongroom.cluster.dispatcher.refused_nodes import NOT_ACCEPTED, hear_refused
+from strongroom.cluster.protocol.ids import NodeId
+from tests.support.stores import StoreLab
+from tests.unit.control.lab import ControlLab
+from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
+
+
+async def hear(lab: DispatchLab, node_id: NodeId) -> str:
+    presented = NodeCertificate("1f", "digest", 0.0)
+    return await hear_refused(lab.parts, node_id, presented, None, "127.0.0.1")
+
+
+async def test_node_without_a_record_is_unknown(lab: DispatchLab) -> None:
+    assert await hear(lab, NodeId("nobody")) == UNKNOWN_NODE
+
+
+async def test_node_that_has_just_joined_at_another_manager_is_not_called_unknown(
+    lab: DispatchLab, stores: StoreLab, engine: WatchedEngine
+) -> None:
+    engine.flowing.clear()
+    node_id = await ControlLab(stores, await stores.open("m2", "b2")).join("n1", ready=False)
+    assert lab.view.nodes.get(node_id) is None
+
+    async def catch_up() -> None:
+        engine.flowing.set()
+
+    engine.before_barrier = catch_up
+    assert await hear(lab, node_id) == NOT_ACCEPTED
