@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from tests.release.releases import NEW, V3, V4, Site
+from tests.release.releases import NEW, V3, V4, V5, Site
 from tests.support.config_readers import path_with_compose
 from tests.support.running import empty_cluster
 
@@ -249,3 +249,42 @@ def test_text_that_0_4_0_copied_is_found_and_taken_out(shop):
     again = shop.adopt(NEW, "--apply")
     assert (again["result"], shop.start("app")) == ("unchanged", settings)
     assert not any(note.startswith("app") for note in again["notes"])
+
+
+CHECKED = """\
+services:
+  db:
+    image: mysql:8.4
+    environment: {MYSQL_ROOT_PASSWORD: of-mysql}
+    healthcheck: {test: [CMD-SHELL, "mysqladmin ping -P 3306 -p$$MYSQL_ROOT_PASSWORD || exit 1"]}
+  cache:
+    image: redis:8
+    environment: {REDIS_PASSWORD: of-redis}
+    healthcheck: {test: [CMD-SHELL, "redis-cli -a $${REDIS_PASSWORD} ping"]}
+  pg:
+    image: postgres:18
+    environment: {POSTGRES_PASSWORD: of-postgres}
+    healthcheck: {test: [CMD-SHELL, "PGPASSWORD=$${POSTGRES_PASSWORD} psql --command 'SELECT 1'"]}
+  web: {image: shop, environment: {API_KEY: of-the-shop}}
+"""
+
+
+@pytest.mark.mixed_releases
+@pytest.mark.parametrize(
+    ("earlier", "services"),
+    [(V4, ["cache", "db", "pg", "web"]), (V5, ["web"])],
+    ids=["0.4.0", "0.5.0"],
+)
+def test_databases_with_usual_healthchecks_are_moved_as_0_4_0_moved_them(shop, earlier, services):
+    """0.5.0 took a word of each healthcheck for a password."""
+
+    def list_moved(report):
+        return sorted({row["service"] for row in report["moved"]})
+
+    (shop.directory / "compose.yaml").write_text(CHECKED)
+    (shop.directory / ".env").unlink()
+    assert list_moved(shop.adopt(earlier, "--apply")) == services
+    applied = shop.adopt(NEW, "--apply")
+    assert list_moved(applied) == ["cache", "db", "pg", "web"]
+    assert [note for note in applied["notes"] if "--harmless" in note] == []
+    assert "of-" not in shop.ok("docker-compose", "config")

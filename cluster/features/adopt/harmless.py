@@ -1,9 +1,9 @@
 """Decides whether the text beside a moved value may be copied into the override and configs. Pure.
 
-The rules list what is harmless, and everything else is in doubt. A variable may have the parts of a
-URL, names of options, switches, numbers, paths, and the values of options that are known settings.
-A command may also have ordinary words, unless an option or a variable that is no known setting
-has them as its value.
+For a variable, the rules list what is harmless: the parts of a URL, names of options, switches,
+numbers, paths, and the values of options that are known settings. No such list can cover shell
+text. So in a command, a word is in doubt only if it comes from `.env`, looks secret, or follows a
+secret's option. A shell's variable counts like a moved value: it has no text that could leak.
 """
 
 import re
@@ -31,7 +31,7 @@ _LEXEME: Final = re.compile(
 _SECRET_NAME: Final = re.compile(
     r"(?i)(?:pass(?:wd|word|phrase)?|pwd?|secret(?:.?id)?|token|key|auth|authorization|bearer|salt"
     r"|pepper|psk|seed|licen[cs]e|credential|login|signature|cookie"
-    r"|(?<![a-z])(?:pin|sig|otp|code))s?[0-9]*$|^(?:-[ap]|basic)$"
+    r"|(?<![a-z])(?:pin|sig|otp|code))s?[0-9]*$|^(?:(?-i:-[apP])|basic)$"
 )
 _SETTING_NAME: Final = re.compile(
     r"(?i)(?:host|server|addr|address|port|domain|endpoint|ur[li]|name|user|id|db|database|schema"
@@ -47,15 +47,25 @@ _SWITCH: Final = re.compile(
 )
 _NUMBER: Final = re.compile(r"(?i)-?[0-9]{1,5}(?:\.[0-9]{1,3}){0,3}[a-z%]{0,3}")
 _PART: Final = re.compile(
-    r"\w{0,5}|[A-Z]{1,16}|[A-Z]{0,4}(?:[a-z]{1,20}[A-Z]{0,4}){1,6}+"
-    r"|(?:python|sqlite|sha|base|apache|postgres|psycopg|tools|utf8mb|X?m[sx])[0-9]+[kmgMG]?"
+    r"\w{0,5}|[A-Z]{1,16}|[A-Z]{0,5}(?:[a-z]{1,20}[A-Z]{0,4}){1,6}+"
+    r"|(?:python|sqlite|sha|base|apache|postgres|psycopg|tools|utf8mb|[A-Z]+PDB|X?m[sx])[0-9]+[kmgMG]?"
 )
 """A word of a name or a path."""
-_WORD: Final = re.compile(
-    r"[%$\\]*(?:.{1,4}|[A-Z_]+|[A-Z]?[a-z]+|wait-for-\w+|[a-z_]+(?:[A-Z][a-z]+)*"
-    r"|[a-z]+-[a-z]+|[\w.-]*[/.][a-z][\w./*-]*|(?:python|sqlite|php|apache|base|utf8mb)[0-9.]+)\\?"
+_PASSWORD_SHAPE: Final = re.compile(
+    r"^[a-z]+(?:-[a-z]+){2,}$|\w[!#^]\w|[0-9][!#^]|[A-Za-z]{4}\W[0-9]{2,}$"
 )
-"""An ordinary word of a command. Three words with hyphens may be a passphrase."""
+"""Passwords that people make of words, and that would pass as names."""
+_SHELL_VARIABLE: Final = re.compile(
+    r"""(?:\$\{\#?(?P<braced>\w++)(?:(?P<default>:?[-=])|:?\+|(?::?\?[^}\0]{0,200})?\})
+          |(?:\$|process\.env\.)(?P<bare>[A-Za-z_]\w*+))
+        (?=(?P<compared>["']?\ +[!=]?=\ )?)""",
+    re.VERBOSE,
+)
+_END_OF_COMMAND: Final = re.compile(r"""[|;&)}`]["']?\s|^[ "']*\n|`$""")
+_BEFORE_PROGRAM: Final = re.compile(r"(?:^|CMD|SHELL|sh.-\w*c|exec|--|[|;&(\n])[\0 \t]*$")
+_ADMIN: Final = re.compile(r"(?i)(?:^|[_-])admin$")
+"""An option that may take a password, but also an address or a number."""
+_PORT: Final = re.compile(r"[0-9]{1,5}")
 _ASSIGNS: Final = re.compile(r"[=>]|:.|.:")
 """Between an option and its value. A colon alone may join a user and a password."""
 _SHORT: Final = 3
@@ -116,19 +126,29 @@ def find_doubts(resolved: Resolved, move: Move, key: str) -> dict[str, int]:
     service = mapping(resolved.configuration, "services", move.service)
     if is_command and words_of(service, key) is None and key not in move.texts_by_key():
         return {}  # the image's
-    inserted = [
+    inserted = "\n".join(
         resolved.inputs.get(name, "")
         for name in resolved.inserted_names(move.service, key)
         if not _SETTING_NAME.search(name)
-    ]
+    )
     outline = "\0".join(
         "".join(part if isinstance(part, str) else _VALUE for part in word) for word in words
     )
-    judge = _Judge(
-        outline, {*resolved.names.splitlines()}, "\n".join(inserted), is_command=is_command
-    )
+    if is_command:
+        outline = _SHELL_VARIABLE.sub(lambda found: _mask_variable(found, inserted), outline)
+    judge = _Judge(outline, {*resolved.names.splitlines()}, inserted, is_command=is_command)
     separator = "\0" if is_command else "\n"
     return {found[0]: outline.count(separator, 0, found.start()) + 1 for found in judge.run()}
+
+
+def _mask_variable(found: re.Match[str], inserted: str) -> str:
+    """Return what stands for a shell's variable, or for `${NAME:-` before its default."""
+    name = found["braced"] or found["bare"]
+    if found["bare"] and (found[0] in inserted or not (name.isupper() or _is_name(name))):
+        return found[0]  # a password or a hash can contain `$` too
+    if (found["default"] or found["compared"]) and _SECRET_NAME.search(name):
+        return f"{_VALUE} password="
+    return "" if found["default"] else _VALUE
 
 
 class _Judge:
@@ -145,17 +165,17 @@ class _Judge:
             gap, lexeme = self._outline[end : found.start()], found[0]
             if "\n" in gap and self._is_option(found):
                 option = ""
-            elif self._is_command and option[:1] == "$" and "=" not in gap:
-                option = ""  # a shell's variable has no value after it
             elif gap == ":" and earlier in {"-u", "--user"}:
                 option = "password"
-            elif not self._is_command and option[:1] != "-" and not _ASSIGNS.search(gap):
+            elif self._is_command:
+                option = _option_in_command(earlier, option, gap)
+            elif option[:1] != "-" and not _ASSIGNS.search(gap):
                 option = option if _SECRET_NAME.search(option) else ""
-            if lexeme != _VALUE and not self._is_harmless(found, option, gap):
+            if lexeme != _VALUE and not self._is_harmless(found, option):
                 yield found
             earlier, option, end = option, "" if found["address"] else lexeme, found.end()
 
-    def _is_harmless(self, found: re.Match[str], option: str, gap: str) -> bool:
+    def _is_harmless(self, found: re.Match[str], option: str) -> bool:
         lexeme = found[0]
         if found["address"]:
             return _is_harmless_address(lexeme, found["host"], found["path"] or "")
@@ -163,17 +183,17 @@ class _Judge:
             return True
         if lexeme.startswith(("/", "./")) and _is_path(lexeme):
             return lexeme.islower() or not _SECRET_NAME.search(option)
-        if lexeme.startswith("-") and _is_name(lexeme) and not re.match(r"-p(?!ass)\w{5}", lexeme):
+        if re.match(r"-p(?!ass)\w{5}", lexeme):
+            return False  # MySQL's way to give a password
+        if lexeme.startswith("-") and _is_name(lexeme):
             return True
-        if self._is_command and re.fullmatch(
-            r"\$(?:[A-Z_][A-Z0-9_]*|[a-z_]+)(?:/[\w./-]*)?", lexeme
-        ):
+        if "-P" in {option, lexeme[:2]} and _PORT.fullmatch(lexeme.removeprefix("-P")):
             return True
         if _SECRET_NAME.search(option):
             return option == "-p" and bool(_NUMBER.fullmatch(lexeme))
-        return self._is_harmless_value(found, option, gap)
+        return self._is_harmless_value(found, option)
 
-    def _is_harmless_value(self, found: re.Match[str], option: str, gap: str) -> bool:
+    def _is_harmless_value(self, found: re.Match[str], option: str) -> bool:
         lexeme = found[0].rstrip("/")
         if len(lexeme) <= _SHORT or _NUMBER.fullmatch(lexeme) or lexeme in self._names:
             return True
@@ -182,11 +202,11 @@ class _Judge:
             return not (is_login or looks_secret("", lexeme) or _PASSPHRASE.search(lexeme))
         if self._is_option(found):
             return _is_name(lexeme)
-        is_assigned = gap.strip("\"'") == "=" or (option[:2] == "--" and not gap.strip("\0 \"'"))
-        if is_assigned and option != "--" and re.fullmatch(r"[A-Za-z-]{6,}", lexeme):
-            return lexeme == "localhost"  # any other word may be a password
-        is_ordinary = self._is_command and found[0] not in self._inserted
-        return is_ordinary and _is_name(lexeme) and bool(_WORD.fullmatch(lexeme))
+        if not self._is_command or found[0] in self._inserted or _ADMIN.search(option):
+            return lexeme == "localhost"
+        if _BEFORE_PROGRAM.search(self._outline[max(0, found.start() - 40) : found.start()]):
+            return not looks_secret("", lexeme)
+        return _is_name(lexeme) and not _PASSWORD_SHAPE.search(lexeme)
 
     def _is_option(self, found: re.Match[str]) -> bool:
         """Return whether a lexeme names an option, a section, a tag or the user of a password."""
@@ -199,6 +219,17 @@ class _Judge:
             or (before[-1:] in {"", ";"} and re.match(r"(?: [A-Z]\w+){1,2}=", after))
             or (found[0].endswith("/") and after.startswith(_VALUE))
         )
+
+
+def _option_in_command(earlier: str, word: str, gap: str) -> str:
+    """Return the option whose value comes after `word` and `gap`, if there is one."""
+    if _END_OF_COMMAND.search(gap) or (earlier, word) == ("mkdir", "-p"):
+        return ""
+    if word[:1] == "-" or _ASSIGNS.search(gap):
+        return "" if word.startswith(("--no-", "--skip-")) and "=" not in gap else word
+    if _SECRET_NAME.search(word):  # such as Redis's `AUTH`, unless it is a file or a database
+        return "" if "/" in word or _SETTING_NAME.search(earlier) else word
+    return "" if _ADMIN.search(word) else word
 
 
 def _is_harmless_address(url: str, host: str, path: str) -> bool:

@@ -114,10 +114,92 @@ def test_other_text_in_a_variable_is_in_doubt(written, doubt):
         "bash -c 'bundle exec rails db:migrate && npm run start:prod'",
         "/usr/bin/tini -- wait-for-it elasticsearch:9200 -- /docker-entrypoint.sh",
         "mysqld --default-authentication-plugin=mysql_native_password --charset=utf8mb4",
+        "serve --password @@ --admin 0.0.0.0:2019",
     ],
 )
 def test_ordinary_commands_are_harmless(line):
     assert in_command(line) == []
+
+
+def in_script(script, written="", **inputs):
+    return in_command(shlex.join(["CMD-SHELL", script]), written, **inputs)
+
+
+HEALTHCHECKS = r"""
+mysqladmin ping -p$MYSQL_ROOT_PASSWORD || exit 1
+mysqladmin ping -h localhost -u"$MYSQL_USER" -p"${MYSQL_PASSWORD}" && echo healthy
+mysqladmin --user=$MYSQL_USER --password=$MYSQL_PASSWORD --silent status
+mysqladmin -uroot -p${MYSQL_ROOT_PASSWORD} ping
+mysqladmin -u root -p"$(cat $MYSQL_ROOT_PASSWORD_FILE)" status
+mysqladmin --password=`cat /run/secrets/db_password` status
+mysql -h 127.0.0.1 -P 3306 -u root -p@@ --execute="SHOW DATABASES;"
+mysql -P33060 --protocol=socket -p$mysqlPassword shop -e 'SELECT 1'
+MYSQL_PWD=$(cat /run/secrets/root_password) mariadb-admin --skip-password status
+PGPASSWORD=${POSTGRES_PASSWORD} psql -U postgres -l
+PGPASSWORD="${POSTGRES_PASSWORD:?is missing}" psql --no-password orders --command 'SELECT 1'
+pg_isready -U ${POSTGRES_USER:-postgres} -d auth || exit 1
+psql -U login orders -Atc "SELECT COALESCE(SUM(checksum_failures), 0) FROM pg_stat_database"
+psql postgres://$POSTGRES_USER:$POSTGRES_PASSWORD@localhost:5432/$POSTGRES_DB -c '\q'
+redis-cli -a ${REDIS_PASSWORD} ping
+redis-cli -a "${REDIS_PASSWORD:-}" --raw incr ping
+redis-cli ${REDIS_PASSWORD:+-a "$REDIS_PASSWORD"} ping | grep PONG
+REDISCLI_AUTH=$VALKEY_PASSWORD valkey-cli ping
+[ "$(redis-cli --pass "$REDIS_PASSWORD" ping)" = PONG ]
+mongosh -u $MONGO_USER -p $MONGO_PASSWORD --authenticationDatabase admin --quiet localhost/test
+echo 'db.runCommand("ping").ok' | mongosh localhost:27017/test --quiet
+mongosh admin --eval 'db.auth(process.env.MONGO_USER, process.env.MONGO_PASSWORD); quit(0)'
+clickhouse-client --password ${CLICKHOUSE_PASSWORD} --query 'SELECT 1'
+/opt/mssql-tools18/bin/sqlcmd -C -U sa -P "${MSSQL_SA_PASSWORD}" -Q 'SELECT 1' -b
+cqlsh -u cassandra -p $CASSANDRA_PASSWORD --execute 'describe keyspaces'
+cypher-shell -u neo4j -p ${NEO4J_PASSWORD} 'RETURN 1'
+curl -u elastic:$ELASTIC_PASSWORD localhost:9200/_cluster/health?wait_for_status=yellow
+curl -fs -H "Authorization: Bearer ${INFLUX_TOKEN}" http://localhost:8086/health
+influxdb3 show databases --token $INFLUX_TOKEN
+echo 'SELECT 1 FROM DUAL;' | sqlplus -s system/$ORACLE_PASSWORD@localhost/FREEPDB1
+rabbitmq-diagnostics --quiet check_port_connectivity
+kafka-broker-api-versions --bootstrap-server localhost:9092
+celery -A project inspect ping
+mkdir -p /var/Data && cockroach sql --insecure --execute='SELECT 1'
+"""
+
+
+@pytest.mark.parametrize("script", HEALTHCHECKS.strip().splitlines())
+def test_usual_healthchecks_of_databases_are_harmless(script):
+    assert in_script(script) == []
+
+
+@pytest.mark.parametrize(
+    ("script", "doubt"),
+    [
+        ("PGPASSWORD=swordfish psql -U $POSTGRES_USER", "swordfish"),
+        ("PGPASSWORD=${POSTGRES_PASSWORD:-swordfish} psql", "swordfish"),
+        ("echo ${DB_PASSWORD-swordfish}", "swordfish"),
+        ("redis-cli -a ${OTHER:-swordfish} ping", "swordfish"),
+        ("redis-cli -a '&swordfish' ping", "swordfish"),
+        ("redis-cli -a sword$fish ping", "sword"),
+        ("redis-cli -a $Zk3v9QpL2xWm7Rt5 ping", "$Zk3v9QpL2xWm7Rt5"),
+        ("redis-cli -h $HOST auth swordfish", "swordfish"),
+        ("redis-cli -a $REDIS_PASSWORD get Zk3v9QpL2xWm7Rt5", "Zk3v9QpL2xWm7Rt5"),
+        ("redis-cli -a $REDIS_PASSWORD get xK9fT2qa", "xK9fT2qa"),
+        ("mysql -p${OTHER:-swordfish}", "-pswordfish"),
+        ("mysql -P 3306 --password 3306", "3306"),
+        ("sqlcmd -U sa -P swordfish", "swordfish"),
+        ("sqlcmd -U sa -P 1234ab", "1234ab"),
+        ("sqlcmd -U sa -P 123456", "123456"),
+        ("curl -u $USER:swordfish localhost", "swordfish"),
+        ("curl -d password=swordfish localhost", "swordfish"),
+        ("curl http://$HOST/?token=swordfish", "swordfish"),
+        ("psql -c \"ALTER ROLE app PASSWORD 'swordfish'\"", "swordfish"),
+        ("true; Zk3v9QpL2xWm7Rt5", "Zk3v9QpL2xWm7Rt5"),
+        ("echo '$2y$10$N9qo8uLOickgx2ZMRZoMye'", "$2y$10$N9qo8uLOickgx2ZMRZoMye"),
+    ],
+)
+def test_literal_text_among_shell_variables_is_in_doubt(script, doubt):
+    assert in_script(script) == [doubt]
+
+
+def test_a_dollar_sign_from_dot_env_begins_no_shell_variable():
+    assert in_script("serve $word", "${ADMIN}", ADMIN="$word") == ["$word"]
 
 
 @pytest.mark.parametrize(
