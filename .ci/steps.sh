@@ -30,9 +30,13 @@ start_step() { # limit in seconds, command
     command_of[$!]=$2 log_of[$!]=$log start_of[$!]=$SECONDS
 }
 
+add_result() { # outcome, seconds, command, tests that passed: a row of the closing table
+    results+=("$(printf '%-8s %5d s  %s' "$1" "$2" "$3")")
+    passed=$((passed + $4))
+}
+
 record_step() { # pid, outcome
-    results+=("$(printf '%-8s %5d s  %s' "$2" "$((SECONDS - start_of[$1]))" "${command_of[$1]}")")
-    passed=$((passed + $(count_tests "${log_of[$1]}" passed)))
+    add_result "$2" "$((SECONDS - start_of[$1]))" "${command_of[$1]}" "$(count_tests "${log_of[$1]}" passed)"
     unset "command_of[$1]"
 }
 

@@ -8,19 +8,22 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[3]
+PARTS = ["part-static", "part-quick", "part-release"]
 
 
 @pytest.fixture
 def run(tmp_path):
     shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
-    for name in ("tools/test_all.sh", "tests/parts.mk"):
-        (tmp_path / name).parent.mkdir()
-        shutil.copy(ROOT / name, tmp_path / name)
+    for folder in ("tools", "tests"):
+        (tmp_path / folder).mkdir()
+    shutil.copy(ROOT / "tools/test_all.sh", tmp_path / "tools")
+    (tmp_path / "tests/parts.mk").write_text("".join(f"{part}: ## a part\n" for part in PARTS))
     (tmp_path / "tools/install_test_packages.sh").touch(0o755)
-    (tmp_path / "begun").touch()
+    (tmp_path / ".gitignore").write_text("/Makefile\n/begun\n/build\n")
 
     def run(command, recipes):
         """Return the exit code, the last line, and the targets that were begun."""
+        (tmp_path / "begun").write_text("")
         rules = {"%": "true", **recipes}
         (tmp_path / "Makefile").write_text(
             "Makefile: ;\n"
@@ -70,10 +73,43 @@ def test_first_failure_interrupts_the_other_lanes(run, tmp_path):
 
 
 def test_all_parts_run_also_after_one_has_failed(run):
-    recipes = {"part-static": "false", "part-readme": summary("4 passed")}
+    recipes = {"part-static": "false", "part-release": summary("4 passed")}
     code, last, begun = run("tools/test_all.sh", recipes)
     assert (code, last) == (1, "4 passed, 1 failed")
-    assert len(set(begun)) == (ROOT / "tests/parts.mk").read_text().count("\npart-")
+    assert begun == PARTS
+
+
+def commit(checkout):
+    script = "git init -q; git add -A; git -c user.name=t -c user.email=t@t.test commit -qm t"
+    subprocess.run(["sh", "-ec", script], cwd=checkout, check=True)
+
+
+def test_second_run_repeats_only_what_has_not_passed(run, tmp_path):
+    commit(tmp_path)
+    recipes = {"part-static": "false", "part-quick": summary("4 passed")}
+    run("tools/test_all.sh static quick", recipes)
+    code, last, begun = run("tools/test_all.sh", {})
+    assert (code, last) == (0, "4 passed, 0 failed")
+    assert begun == ["part-static", "part-release"]
+    assert run("tools/test_all.sh", {}) == (0, "4 passed, 0 failed", [])
+    assert run("tools/test_all.sh quick", {"part-quick": "false"})[0] == 1
+    assert run("tools/test_all.sh", {})[2] == ["part-quick"]
+
+
+@pytest.mark.parametrize("change", ["edit", "new file", "commit", "narrowed", "edit meanwhile"])
+def test_part_that_passed_on_something_else_runs_again(run, tmp_path, change):
+    commit(tmp_path)
+    narrowing = "env EVENTS=one " if change == "narrowed" else ""
+    recipes = {"part-static": "touch new"} if change == "edit meanwhile" else {}
+    run(f"{narrowing}tools/test_all.sh static", recipes)
+    (tmp_path / "new").unlink(missing_ok=True)
+    if change in {"edit", "commit"}:
+        (tmp_path / "tools/install_test_packages.sh").write_text("edited")
+    if change == "commit":
+        commit(tmp_path)
+    if change == "new file":
+        (tmp_path / "new").touch()
+    assert run("tools/test_all.sh", {})[2] == PARTS
 
 
 def test_parts_run_singly(run):
