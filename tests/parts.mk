@@ -90,6 +90,9 @@ part-new-etcd: ## What needs etcd 3.6 and 3.7; set STRONGROOM_TEST_ETCD_36 and _
 	@$(MAKE) test-slow ARGS="-m new_etcd tests/e2e/test_etcd_upgrade.py"
 	@$(MAKE) test-release ARGS="-m new_etcd"
 
+part-arm64: venv ## Under emulation of arm64: the installation from the lock, a secret to a file, and `exec`
+	@tools/keep_ownership.sh tools/test_arm64.sh
+
 part-features: ## Types and the main job without each feature, and without all of them
 	@$(MAKE) test-features
 

@@ -5,7 +5,7 @@
 #   tools/test_all.sh PART...   these, whether or not they have passed
 set -euo pipefail
 
-known=$(sed -nE 's/^part-([a-z-]+):.*/\1/p' tests/parts.mk | xargs)
+known=$(sed -nE 's/^part-([a-z0-9-]+):.*/\1/p' tests/parts.mk | xargs)
 for part in "$@"; do
     [[ " $known " == *" $part "* ]] || { echo "there is no part $part; the parts are: $known" >&2; exit 2; }
 done

@@ -49,6 +49,7 @@ jobs:
           - extended-release
           - new-docker
           - new-etcd
+          - arm64
           - features
           - inputs
           - random

@@ -115,7 +115,7 @@ def test_pytest_collects_every_test_function(root, listing):
 def test_every_test_is_in_a_part(root, listing):
     planted = {"tests/planted/test_planted.py::test_in_a_new_folder": []}
     tests = listing["marks"] | planted
-    parts = re.findall(r"^(part-[a-z-]+):", (root / "tests/parts.mk").read_text(), re.MULTILINE)
+    parts = re.findall(r"^(part-[a-z0-9-]+):", (root / "tests/parts.mk").read_text(), re.MULTILINE)
     in_no_part = set(tests) - list_tests_of(root, parts, tests)
     assert in_no_part == set(planted), "change their marks, or a part in tests/parts.mk"
 
