@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from strongroom.cluster.control.callers import principal_of, serial_text
+from strongroom.cluster.control.callers import granted, operator_rights, principal_of, serial_text
 from strongroom.cluster.control.policy import Role
 from strongroom.cluster.protocol.errors import (
     ClusterError,
@@ -14,7 +14,15 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.identity import Caller, Kind, SpiffeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
-from strongroom.cluster.store.records.members import NodeRecord, OperatorRecord, OperatorRole
+from strongroom.cluster.store.records.members import (
+    NOT_ADMITTED,
+    Level,
+    NodeRecord,
+    OperatorRecord,
+    OperatorRole,
+    TeamRecord,
+)
+from tests.support.stores import cluster_record, view_of
 from tests.unit.control.lab import ADMIN, DEPLOYER, TRUST_DOMAIN, ControlLab
 
 SERIAL = (1 << 144) + 0xABC
@@ -109,3 +117,58 @@ async def test_rights_taken_away_meanwhile_do_not_count(lab: ControlLab) -> None
     await lab.write(OperatorRecord(id="ada", role=OperatorRole.AUDITOR, created_at=0.0))
     with pytest.raises(Unauthenticated):
         await lab.secrets.create(context, "late", {}, SecretBytes(b"x"))
+
+
+def test_certificate_of_another_cluster_or_without_a_cluster_stands_for_nobody() -> None:
+    other = msgspec.structs.replace(cluster_record(), trust_domain="other.example")
+    assert principal_of(_caller(Kind.NODE), view_of(cluster_record(), NODE)).role is Role.NODE
+    for view in (view_of(other, NODE), view_of(NODE)):
+        with pytest.raises(Unauthenticated):
+            principal_of(_caller(Kind.NODE), view)
+
+
+def test_only_the_holder_of_their_certificate_learns_that_an_operator_waits() -> None:
+    view = view_of(cluster_record(), _operator(OperatorRole.ADMIN, removed_at=NOT_ADMITTED))
+    with pytest.raises(Unauthenticated, match="backup rights ls"):
+        principal_of(_caller(Kind.OPERATOR), view)
+    with pytest.raises(Unauthenticated) as refused:
+        principal_of(_caller(Kind.OPERATOR, serial=SERIAL + 1), view)
+    assert refused.value.message == Unauthenticated.default_message
+
+
+def _team(name: str, grants: dict[str, Level], **levels: dict[str, Level]) -> TeamRecord:
+    levels = {"members": {"x1": Level.CONTROL}, "groups": {}, **levels}
+    return TeamRecord(id=name, grants=grants, created_at=0.0, **levels)
+
+
+@pytest.mark.parametrize("role", OperatorRole)
+def test_teams_give_rights_only_to_deployers_and_members(role: OperatorRole) -> None:
+    view = view_of(cluster_record(), _operator(role), _team("reds", {"team=red": Level.USE}))
+    principal = principal_of(_caller(Kind.OPERATOR), view)
+    has_teams = role in {OperatorRole.DEPLOYER, OperatorRole.MEMBER}
+    assert principal.grants == ({("team", "red"): Level.USE} if has_teams else {})
+    assert principal.name == str(principal.identity) == f"spiffe://{TRUST_DOMAIN}/operator/x1"
+
+
+def test_rights_of_an_operator_who_is_not_calling_name_nobody() -> None:
+    principal = operator_rights(view_of(), _operator(OperatorRole.ADMIN))
+    assert (principal.role, principal.identity, principal.name) == (Role.ADMIN, None, "")
+
+
+def test_grant_is_capped_by_the_best_membership_and_the_best_team_counts() -> None:
+    operator = msgspec.structs.replace(_operator(OperatorRole.MEMBER), groups=("staff",))
+    teams = [
+        _team(
+            "a", {"k=capped": Level.CONTROL, "k=low": Level.VIEW},
+            members={"x1": Level.VIEW}, groups={"staff": Level.USE, "others": Level.CONTROL},
+        ),
+        _team("b", {"k=capped": Level.VIEW}),
+        _team("c", {"k=none": Level.CONTROL}, members={"other": Level.CONTROL}),
+    ]  # fmt: skip
+    assert granted(teams, operator) == {("k", "capped"): Level.USE, ("k", "low"): Level.VIEW}
+
+
+def test_only_the_first_32_teams_count() -> None:
+    teams = [_team(f"t{number:02}", {f"k={number}": Level.VIEW}) for number in range(33)]
+    principal = operator_rights(view_of(*teams), _operator(OperatorRole.MEMBER))
+    assert principal.grants.keys() == {("k", str(number)) for number in range(32)}

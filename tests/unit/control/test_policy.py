@@ -1,13 +1,31 @@
 """The table: who may do what."""
 
+from dataclasses import replace
 from datetime import UTC, datetime
 
+import msgspec
 import pytest
 
 from strongroom.cluster.control.callers import LOCAL_ROOT, anonymous
-from strongroom.cluster.control.policy import Action, Principal, Resource, Role, authorize, refusal
+from strongroom.cluster.control.policy import (
+    Action,
+    Principal,
+    Resource,
+    Role,
+    authorize,
+    check_hook_right,
+    hook_of,
+    in_reach,
+    level_on,
+    refusal,
+    scopes_of,
+    sees_all,
+)
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
+from strongroom.cluster.store.records.members import Level
+from strongroom.cluster.store.records.secrets import RotationSchedule
+from tests.support.stores import secret
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 
@@ -32,12 +50,51 @@ EVERYONE = {
 BEST_CASE = Resource("thing", "x", {"team": "red"}, owner="one")
 """A resource that is in everybody's reach: what is still refused, the table refuses."""
 
+NOT_FOR_ADMINS = """
+    secret.retire secret.warn secret.issue service.certificate node.rekey node.join node.return
+    node.renew session.open operator.enrol operator.login operator.check manager.join
+    manager.activate manager.renew manager.gone root-key.step authority.renew authority.step
+    store.migrate backup.scheduled backup.restore quorum.recover placement.change rollout.update
+    rotation.step record.sweep cluster.alive audit.trim audit.expire audit.copy key.drop
+"""
+FOR_ROOT = """
+    secret.rotate secret.mark-exposed node.list node.inspect node.exposure node.remove
+    node.admit node.trust token.create token.list token.remove operator.add operator.list
+    operator.remove operator.renew operator.admit waiting-right.list waiting-right.admit
+    waiting-right.discard sign-on.read sign-on.remove manager.list manager.remove status.read
+    key.rotate root-key.inspect root-key.rotate authority.renew audit.read store.maintain
+    store.migrate backup.create backup.restore quorum.recover
+"""
+FOR_MANAGERS = """
+    secret.retire secret.warn operator.check manager.activate manager.renew manager.gone
+    root-key.step authority.renew authority.step backup.scheduled placement.change
+    rollout.update rotation.step record.sweep cluster.alive audit.trim audit.expire audit.copy
+    key.drop
+"""
+FILTERED = """
+    secret.list secret.compare config.list service.list rollout.list team.list project.list
+    signing-key.list image.list signing-policy.list status.read event.list
+"""
+WITH_VIEW = """
+    secret.inspect secret.where config.inspect service.inspect service.tasks rollout.inspect
+"""
+WITH_CONTROL = """
+    secret.create secret.rotate secret.remove secret.label secret.update secret.rollback
+    secret.prune secret.access config.create config.read config.label config.remove
+    service.create service.update service.rollback service.remove service.give-up-name
+    service.logs rollout.pause rollout.resume rollout.rollback
+"""
+ON_THEIR_OWN = """
+    operator.renew team.inspect signing-key.add signing-key.remove image.sign image.withdraw
+"""
 
-def _allowed(role: Role, resource: Resource = BEST_CASE) -> set[str]:
+
+def _allowed(role: Role, resource: Resource = BEST_CASE, **rights: object) -> set[str]:
+    caller = replace(EVERYONE[role], **rights)
     allowed = set()
     for action in Action:
         try:
-            authorize(EVERYONE[role], action, resource, NOW)
+            authorize(caller, action, resource, NOW)
         except PermissionDenied:
             continue
         allowed.add(action.value)
@@ -200,3 +257,120 @@ def test_deployer_learns_what_to_do(action: Action, said: str) -> None:
     with pytest.raises(PermissionDenied) as denied:
         authorize(EVERYONE[Role.DEPLOYER], action, Resource("thing", "x"), NOW)
     assert said in denied.value.message
+
+
+RED = ("team", "red")
+OF_ANOTHER = replace(BEST_CASE, owner="other")
+
+
+def test_admin_root_manager_and_backup_may_do_exactly_their_part() -> None:
+    assert _allowed(Role.ADMIN) == set(Action) - set(NOT_FOR_ADMINS.split())
+    assert _allowed(Role.LOCAL_ROOT) == set(FOR_ROOT.split())
+    assert _allowed(Role.MANAGER) == set(FOR_MANAGERS.split())
+    assert _allowed(Role.BACKUP) == {"backup.create", "operator.renew"}
+
+
+@pytest.mark.parametrize(
+    ("role", "only_own"),
+    [
+        (Role.ADMIN, "operator.renew signing-key.add image.sign"),
+        (Role.MANAGER, "manager.activate manager.renew"),
+        (Role.DEPLOYER, ON_THEIR_OWN),
+        (Role.MEMBER, ON_THEIR_OWN),
+    ],
+    ids=["admin", "manager", "deployer", "member"],
+)
+def test_some_actions_are_only_for_the_owner(role: Role, only_own: str) -> None:
+    assert _allowed(role) - _allowed(role, OF_ANOTHER) == set(only_own.split())
+
+
+def test_caller_without_an_identity_owns_nothing() -> None:
+    assert _allowed(Role.NODE, identity=None) == set()
+
+
+@pytest.mark.parametrize("role", [Role.DEPLOYER, Role.MEMBER])
+@pytest.mark.parametrize("level", Level, ids=lambda level: level.name)
+def test_each_level_of_a_grant_allows_exactly_its_actions(role: Role, level: Level) -> None:
+    expected = FILTERED.split()
+    expected += WITH_VIEW.split() if level >= Level.VIEW else []
+    expected += WITH_CONTROL.split() if level is Level.CONTROL else []
+    assert _allowed(role, OF_ANOTHER, labels={"team": "blue"}, grants={RED: level}) == set(expected)
+
+
+def test_highest_grant_on_an_objects_labels_counts() -> None:
+    member = replace(EVERYONE[Role.MEMBER], grants={RED: Level.VIEW, ("app", "shop"): Level.USE})
+    labels = {"team": "red", "app": "shop", "tier": "web"}
+    assert level_on(member, labels) is Level.USE
+    assert [in_reach(member, labels, level) for level in (Level.USE, Level.CONTROL)] == [
+        True,
+        False,
+    ]
+
+
+def test_deployer_controls_only_what_has_all_of_their_labels() -> None:
+    deployer = replace(EVERYONE[Role.DEPLOYER], labels={"team": "red", "app": "shop"})
+    assert level_on(deployer, {"team": "red", "app": "shop", "tier": "web"}) is Level.CONTROL
+    assert level_on(deployer, {"team": "red"}) is Level.NONE
+
+
+def test_scopes_cover_what_an_operator_reaches() -> None:
+    assert {role for role in Role if sees_all(EVERYONE[role])} == {Role.ADMIN, Role.AUDITOR}
+    grants = {("app", "shop"): Level.VIEW}
+    scopes = {role: scopes_of(replace(EVERYONE[role], grants=grants)) for role in Role}
+    assert scopes[Role.ADMIN] == scopes[Role.AUDITOR] == ({},)
+    assert scopes[Role.DEPLOYER] == ({"team": "red"}, {"app": "shop"})
+    assert scopes[Role.MEMBER] == ({"app": "shop"},)
+
+
+def test_only_an_admin_chooses_what_a_hook_receives() -> None:
+    plain = msgspec.structs.replace(secret("db", 1), labels={"team": "red"})
+    hooked = msgspec.structs.replace(plain, schedule=RotationSchedule(0.0, "hex", hook="postgres"))
+    assert (hook_of(plain), hook_of(hooked)) == ("", "postgres")
+    check_hook_right(EVERYONE[Role.DEPLOYER], plain, NOW)
+    check_hook_right(EVERYONE[Role.ADMIN], hooked, NOW)
+    with pytest.raises(PermissionDenied):
+        check_hook_right(EVERYONE[Role.DEPLOYER], hooked, NOW)
+
+
+def _denial(role: Role, action: Action, *, is_outcome: bool = False, **rights: object) -> str:
+    resource = Resource("thing", "hidden", is_outcome=is_outcome)
+    with pytest.raises(PermissionDenied) as denied:
+        authorize(replace(EVERYONE[role], **rights), action, resource, NOW)
+    return denied.value.message
+
+
+def test_denial_names_the_object_only_if_the_caller_was_shown_it_before() -> None:
+    assert "hidden" not in _denial(Role.DEPLOYER, Action.SECRET_LABEL)
+    assert "hidden" in _denial(Role.DEPLOYER, Action.SECRET_LABEL, is_outcome=True)
+
+
+@pytest.mark.parametrize("role", [Role.DEPLOYER, Role.MEMBER])
+@pytest.mark.parametrize("action", ["secret.create", "config.create", "service.create"])
+def test_denied_creation_names_the_labels_that_would_allow_it(role: Role, action: str) -> None:
+    grants = {RED: Level.CONTROL, ("team", "blue"): Level.USE}
+    assert _denial(role, Action(action), grants=grants).endswith(" add --label team=red")
+
+
+@pytest.mark.parametrize(
+    "action", ["signing-key.add", "signing-key.remove", "image.sign", "image.withdraw"]
+)
+def test_denial_for_the_key_or_signature_of_another_does_not_blame_labels(action: str) -> None:
+    assert "your own keys" in _denial(Role.DEPLOYER, Action(action))
+
+
+@pytest.mark.parametrize(
+    ("action", "grants", "step"),
+    [
+        (Action.SECRET_REMOVE, {}, "`strongroom team update TEAM --member one`"),
+        (Action.SECRET_REMOVE, {RED: Level.USE}, "`strongroom team ls`"),
+        (Action.SECRET_CREATE, {RED: Level.USE}, "`control`"),
+        (Action.NODE_LIST, {RED: Level.USE}, "`strongroom context ls`"),
+        (Action.NODE_LIST, {}, "`strongroom context ls`"),
+    ],
+)
+def test_member_learns_what_to_do(action: Action, grants: dict, step: str) -> None:
+    assert step in _denial(Role.MEMBER, action, grants=grants)
+
+
+def test_denial_names_no_step_if_no_operator_may() -> None:
+    assert _denial(Role.ADMIN, Action.KEY_DROP).endswith(Action.KEY_DROP.value)

@@ -1,7 +1,8 @@
-"""Which files a reference to both versions yields; the rest is in tests/property."""
+"""What a node is assigned, and which of its reports count; tests/property has a model of it."""
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from strongroom.cluster.control.rules.versions import (
     first_version,
@@ -10,17 +11,33 @@ from strongroom.cluster.control.rules.versions import (
     rotated,
 )
 from strongroom.cluster.dispatcher import assignments
-from strongroom.cluster.dispatcher.assignments import Assigned, assignments_of
+from strongroom.cluster.dispatcher.assignments import (
+    Assigned,
+    assignments_of,
+    difference,
+    health_assigned,
+    is_about,
+    resolve,
+    with_health,
+)
+from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId, VersionNumber
-from strongroom.cluster.store.records.deliveries import RolloutKind, RolloutRecord
+from strongroom.cluster.store.records.deliveries import HeldSpec, RolloutKind, RolloutRecord
 from strongroom.cluster.store.records.kinds import Record
-from strongroom.cluster.store.records.secrets import SecretRecord
+from strongroom.cluster.store.records.members import NodeRecord
+from strongroom.cluster.store.records.secrets import ConfigRecord, SecretRecord
 from strongroom.cluster.store.records.services import (
+    Health,
+    LeaseLoss,
+    MountedVersion,
+    OnChange,
     SecretReference,
     ServiceRecord,
     ServiceSpec,
     TaskRecord,
     TaskState,
+    TaskStatusRecord,
+    TaskVolume,
     UpdatePolicy,
     task_id,
 )
@@ -179,7 +196,138 @@ def test_so_many_services_are_remembered_at_most(
     monkeypatch.setattr(assignments, "MAX_CACHED", 2)
     known = Assigned()
     assignment = assignments_of(view(secret, BOTH), NODE)[SERVICE]
+    others = []
     for number in range(5):
         other = msgspec.structs.replace(service(BOTH), id=f"other-{number}")
         known.put(other, None, (), assignment)
-    assert len(known._last) <= 2
+        assert len(known._last) <= 2
+        others.append(other)
+    known.put(others[0], None, (), assignment)
+    known.put(others[0], None, (), assignment)  # replacing an entry evicts no other
+    assert [known.find(other, None, ()) for other in others].count(assignment) == 2
+
+
+def test_a_cached_assignment_is_only_for_the_same_held_spec_and_sources(
+    secret: SecretRecord,
+) -> None:
+    known, record, sources = Assigned(), service(BOTH), ((secret, None), (secret, 1))
+    assignment = assignments_of(view(secret, BOTH), NODE)[SERVICE]
+    known.put(record, None, sources, assignment)
+    assert known.find(record, None, sources) is assignment
+    assert known.find(record, HeldSpec(1, record.spec), sources) is None
+    assert known.find(record, None, sources[:1]) is None
+    assert known.find(record, None, ((secret, None), (secret, 2))) is None
+
+
+def test_a_pinned_version_is_issued_only_while_it_is_primary_or_active(
+    secret: SecretRecord,
+) -> None:
+    after = rotated(rotated(secret, 1, 1.0, "test", overlap_s=1.0), 1, 1.5, "test", overlap_s=100.0)
+    after = retire_due(after, 5.0, ()).record
+    assert [resolve(after, wanted) for wanted in (None, 1, 2, 3, 4)] == [3, None, 2, 3, None]
+    assert files(after, replace(BOTH, version=1)) == {}
+    assert files(after, replace(BOTH, version=2), held=3) == {"password": 2}
+
+
+def test_a_secret_that_is_gone_yields_no_file(secret: SecretRecord) -> None:
+    assert files(secret, replace(BOTH, secret_id="gone")) == {}
+
+
+def test_a_refused_or_removed_service_is_not_assigned(secret: SecretRecord) -> None:
+    reserved = NodeRecord(id=NODE, name="n1", created_at=0.0, reserved_for=("team=blue",))
+    records = view_of(secret, service(BOTH), task(NODE), reserved)
+    assert assignments_of(records, NODE) == assignments_of(records, NODE, refused={SERVICE}) == {}
+    assert assignments_of(records, NODE, refused=()).keys() == {SERVICE}
+    assert assignments_of(view_of(secret, task(NODE)), NODE) == {}
+
+
+def assigned_with(*records: Record, **spec: object) -> wire.ServiceAssignment:
+    record = replace(service(), spec=ServiceSpec(**spec), spec_number=2)
+    return assignments_of(view_of(record, task(NODE), *records), NODE)[SERVICE]
+
+
+def test_a_held_task_gets_the_held_spec_but_loses_a_removed_account(secret: SecretRecord) -> None:
+    held = HeldSpec(1, ServiceSpec(references=(BOTH,), uid=7, account="postgres"))
+    holding = replace(
+        rollout(1), what=RolloutKind.SERVICE, secret_id=None, before_version=None,
+        service_id=SERVICE, before_spec_number=1, held_specs=(held,),
+    )  # fmt: skip
+    assigned = assigned_with(secret, holding, uid=8, account="postgres")
+    assert (assigned.spec_number, assigned.uid, assigned.account) == (1, 7, "postgres")
+    assert [file.target for file in assigned.files] == ["password"]
+    assert assigned_with(secret, holding, account="other").account == ""
+
+
+@pytest.mark.parametrize(
+    ("on_change", "sent"),
+    [(None, ("", (), 10.0)), (OnChange("HUP", ("reload",), 3.0), ("HUP", ("reload",), 3.0))],
+)
+def test_the_action_on_a_change_is_sent(on_change: OnChange | None, sent: tuple) -> None:
+    one = assigned_with(on_change=on_change)
+    assert (one.on_change_signal, one.on_change_command, one.on_change_timeout_s) == sent
+
+
+@pytest.mark.parametrize(("loss", "wipes"), [(LeaseLoss.KEEP, False), (LeaseLoss.WIPE, True)])
+def test_a_template_inserts_only_what_its_service_gets_on_the_same_terms(
+    secret: SecretRecord, loss: LeaseLoss, wipes: bool
+) -> None:
+    plain = ConfigRecord(
+        id="c", name="db", versions=secret.versions, created_at=0.0, updated_at=0.0
+    )
+    names = ("unreferenced", "gone", "retired", "db")
+    template = replace(plain, id="t", name="app", template=names, template_configs=("db",))
+    references = (
+        SecretReference("c", "db", "plain", config=True),
+        SecretReference("t", "app", "app", config=True),
+        SecretReference("s", "db", "password", on_lease_loss=loss, lease_s=5.0),
+        SecretReference("s", "db", "retired", version=9),
+        SecretReference("gone", "gone", "gone"),
+    )
+    app, password, other = assigned_with(secret, plain, template, references=references).files
+    assert app.template == (
+        wire.Inserted("db", "s", 1, wipes, 5.0, False),
+        wire.Inserted("db", "c", 1, False, None, True),
+    )
+    assert (password.wipe_on_lease_loss, password.template, other.template) == (wipes, None, None)
+
+
+def test_a_difference_has_what_is_new_changed_or_removed() -> None:
+    same, before, after = (assigned_with(uid=uid) for uid in (1, 2, 3))
+    sent = {"same": same, "changed": before, "removed": same}
+    found = difference(sent, {"same": same, "changed": after, "new": before})
+    assert (found.changed, found.removed) == ((after, before), ("removed",))
+    assert difference(sent, {})
+    assert difference({}, sent)
+    assert not difference(sent, sent)
+
+
+def test_the_kind_of_a_health_check_follows_from_its_settings() -> None:
+    checks = (Health(command=("true",)), Health(url="http://127.0.0.1/"), Health(process=True))
+    assert [health_assigned(check).kind for check in checks] == ["exec", "http", "process"]
+    assert health_assigned(None) is None
+
+
+STATUS = TaskStatusRecord(id="t", spec_number=1, mounted=(MountedVersion("s", 1, 0.0),), at=0.0)
+
+
+@pytest.mark.parametrize(
+    ("change", "counts"),
+    [({"at": 1.0}, True), ({"spec_number": 2}, False), ({"mounted": ()}, False)],
+)
+def test_results_stay_only_with_the_same_spec_and_versions(change: dict, counts: bool) -> None:
+    results = {"healthy": False, "health_detail": "down", "health_at": 1.0, "on_change_error": "1"}
+    volumes = (TaskVolume("shop_db"),)
+    status, before = replace(STATUS, **change), replace(STATUS, volumes=volumes, **results)
+    assert with_health(status, None) == status
+    expected = replace(status, volumes=volumes, **(results if counts else {}))
+    assert with_health(status, before) == expected
+
+
+def test_a_report_counts_only_for_what_is_mounted() -> None:
+    mounted, other = (wire.VersionKey("s", 1),), (wire.VersionKey("s", 2),)
+    assert is_about(wire.HealthReport(SERVICE, 1, mounted, True), STATUS)
+    assert not is_about(wire.HealthReport(SERVICE, 2, mounted, True), STATUS)
+    assert not is_about(wire.HealthReport(SERVICE, 1, other, True), STATUS)
+    assert is_about(wire.OnChangeResult(SERVICE, mounted), STATUS)
+    assert not is_about(wire.OnChangeResult(SERVICE, other), STATUS)
+    assert is_about(wire.VolumeReport(SERVICE, ()), STATUS)

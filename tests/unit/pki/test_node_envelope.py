@@ -2,8 +2,12 @@
 
 from dataclasses import replace
 
+import msgspec
 import pytest
 from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hpke
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from strongroom.cluster.pki import node_envelope
 from strongroom.cluster.pki.node_envelope import (
@@ -158,3 +162,42 @@ def test_key_whose_secret_anybody_can_compute_is_sealed_to_by_nobody() -> None:
     recipient = Recipient.choose((EnvelopeKey("x25519", bytes(32)),), NODE, SESSION)
     with pytest.raises(InvalidRequest, match="envelope key"):
         recipient.seal([(FIRST, SecretBytes(CANARY))], Entropy())
+
+
+def test_message_key_is_opened_once_and_wiped_after_the_block(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    keys = keys_of(EnvelopeSuite.X25519)
+    values, made = staged(sealed(keys), EnvelopeSuite.X25519, SESSION), []
+
+    def note(content: bytes) -> SecretBytes:
+        made.append(SecretBytes(content))
+        return made[-1]
+
+    monkeypatch.setattr(node_envelope, "SecretBytes", note)
+    with keys.opening() as open_value:
+        assert [open_value(value).reveal() for value in values.values()] == [CANARY, OTHER]
+        (message_key,) = [one for one in made if one.reveal() not in {CANARY, OTHER}]
+    assert not any(message_key.reveal())
+
+
+def test_message_has_the_released_format() -> None:
+    """Opened as an agent of another release would, without this module."""
+    private = X25519PrivateKey.generate()
+    offered = EnvelopeKey("x25519", private.public_key().public_bytes_raw())
+    values = [(FIRST, SecretBytes(CANARY)), (SECOND, SecretBytes(OTHER))]
+    message = Recipient.choose([offered], NODE, SESSION).seal(values, Entropy())
+    suite = hpke.Suite(hpke.KEM.X25519, hpke.KDF.HKDF_SHA256, hpke.AEAD.AES_256_GCM)
+    info = msgspec.msgpack.encode(("strongroom node envelope 1", "x25519", NODE, SESSION))
+    cipher = AESGCM(suite.decrypt(message.sealed_key, private, info))
+    associated = msgspec.msgpack.encode(("second", 7))
+    assert cipher.decrypt((1).to_bytes(12), message.values[1].sealed, associated) == OTHER
+
+
+def test_message_key_serves_only_its_own_message_and_session() -> None:
+    keys = keys_of(EnvelopeSuite.X25519)
+    one, other = (staged(sealed(keys), EnvelopeSuite.X25519, SESSION)[FIRST] for _ in range(2))
+    with keys.opening() as open_value:
+        assert open_value(one).reveal() == open_value(other).reveal() == CANARY
+        with pytest.raises(OpenFailed):
+            open_value(replace(one, session_id="session2"))

@@ -1,5 +1,7 @@
 """TLS contexts and what is read from a certificate; the attacks are in tests/adversarial."""
 
+import os
+import socket
 import ssl
 import subprocess
 import sys
@@ -11,6 +13,7 @@ import pytest
 from strongroom.cluster.pki import tls
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied, Unauthenticated
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
+from strongroom.cluster.protocol.system_calls import create_memory_file
 from strongroom.cluster.system import Clock
 from tests.support.authority import CLIENT, SERVER, TRUST_DOMAIN, ClusterAuthority, Credential
 from tests.support.clock import ManualClock
@@ -209,3 +212,55 @@ def test_live_context_keeps_what_works(cluster: ClusterAuthority, who: str) -> N
         live.reload(bad, client_of(cluster, manager), TRUST_DOMAIN)
     served = tls.try_handshake(live.front, client_of(cluster, node), TRUST_DOMAIN)
     assert served.subject == "works"
+
+
+def test_server_refuses_a_client_without_a_certificate(cluster: ClusterAuthority) -> None:
+    server = server_of(cluster, cluster.issue(Kind.MANAGER))
+    node = cluster.issue(Kind.NODE)
+    for chain, key in ((None, None), (node.chain_pem, None), (None, node.key_pem)):
+        client = tls.client_context(cluster.control_der, chain, key)
+        with pytest.raises(InvalidRequest):
+            tls.try_handshake(server, client, TRUST_DOMAIN)
+
+
+def test_only_the_unverified_context_accepts_any_server(cluster: ClusterAuthority) -> None:
+    assert tls.unverified_context().verify_mode == ssl.CERT_NONE
+    assert tls.client_context(cluster.control_der).verify_mode == ssl.CERT_REQUIRED
+
+
+def test_every_context_is_strict_and_has_neither_tickets_nor_compression(
+    cluster: ClusterAuthority,
+) -> None:
+    server = server_of(cluster, cluster.issue(Kind.MANAGER))
+    for context in (server, tls.client_context(cluster.control_der), tls.unverified_context()):
+        assert ssl.OP_NO_TICKET | ssl.OP_NO_COMPRESSION in context.options
+        assert ssl.VERIFY_X509_STRICT in context.verify_flags
+
+
+def test_memory_that_held_a_key_is_overwritten(
+    cluster: ClusterAuthority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    manager, descriptor = cluster.issue(Kind.MANAGER), create_memory_file("test")
+    monkeypatch.setattr(tls, "create_memory_file", lambda _name: os.dup(descriptor))
+    with os.fdopen(descriptor, "rb") as memory:
+        server_of(cluster, manager)
+        assert set(memory.read()) == {0}
+
+
+def test_caller_names_the_authority_that_issued_it(cluster: ClusterAuthority) -> None:
+    issuer = tls.caller_from_der(cluster.issue(Kind.NODE).der).issuer
+    assert issuer == tls.key_id_of(cluster.control_der[0]) != tls.key_id_of(cluster.root_der)
+
+
+def test_client_needs_no_host_name(cluster: ClusterAuthority) -> None:
+    with tls.client_context(cluster.control_der).wrap_socket(socket.socket()) as connection:
+        assert connection.server_hostname is None
+
+
+def test_handshake_that_does_not_finish_proves_nothing(
+    cluster: ClusterAuthority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    manager = cluster.issue(Kind.MANAGER)
+    monkeypatch.setattr(tls, "_REHEARSAL_ROUNDS", 1)
+    with pytest.raises(InvalidRequest):
+        tls.try_handshake(server_of(cluster, manager), client_of(cluster, manager), TRUST_DOMAIN)

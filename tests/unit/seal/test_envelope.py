@@ -196,3 +196,13 @@ def test_a_generation_out_of_range_is_our_own_bug(
             plaintext=b"",
             entropy=entropy,
         )
+
+
+@pytest.mark.parametrize("generation", [0, 2**64 - 1])
+def test_every_generation_of_64_bits_is_kept(
+    keyring: Keyring, engine_key: bytes, entropy: SeededEntropy, generation: int
+) -> None:
+    place = {"kind": KIND, "engine_key": engine_key}
+    sealed = seal_record(keyring, generation=generation, plaintext=b"", entropy=entropy, **place)
+    assert open_record(keyring, sealed=sealed, **place).generation == generation
+    assert peek(sealed[:HEADER_SIZE]).generation == generation

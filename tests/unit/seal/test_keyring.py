@@ -1,5 +1,7 @@
 """The keyring: blinded keys, epochs, wrapping."""
 
+from dataclasses import replace
+
 import pytest
 
 from strongroom.cluster.protocol.errors import Conflict, InvariantViolation, NotFound, OpenFailed
@@ -15,6 +17,7 @@ from strongroom.cluster.seal.keyring import (
     STREAM_KEY_SIZE,
     Keyring,
     new_keyring,
+    unwrap_with_either,
 )
 from tests.support.entropy import SeededEntropy
 
@@ -201,3 +204,51 @@ def test_an_impossible_keyring_is_our_own_bug(epochs: dict[int, int], current: i
     keys = {epoch: SecretBytes(bytes(size)) for epoch, size in epochs.items()}
     with pytest.raises(InvariantViolation):
         Keyring(ROOT_KEY, keys, current)
+
+
+def test_released_formats_keep_their_numbers() -> None:
+    assert [getattr(keyring_module, f"FORMAT_{number}") for number in (2, 3, 4, 5)] == [2, 3, 4, 5]
+
+
+@pytest.mark.parametrize("store_format", [FIRST_FORMAT - 1, NEWEST_FORMAT + 1])
+def test_a_keyring_of_an_unknown_format_is_our_own_bug(keyring: Keyring, store_format: int) -> None:
+    with pytest.raises(InvariantViolation):
+        replace(keyring, format=store_format)
+
+
+def test_epochs_count_from_1_and_take_32_bits(keyring: Keyring, entropy: SeededEntropy) -> None:
+    with pytest.raises(InvariantViolation):
+        replace(keyring, epochs={0: ROOT_KEY, 1: ROOT_KEY})
+    last = replace(keyring, epochs={2**32 - 1: ROOT_KEY}, current=2**32 - 1)
+    with pytest.raises(InvariantViolation):
+        last.with_new_epoch(entropy)
+
+
+def test_a_sequence_takes_64_bits(keyring: Keyring) -> None:
+    assert keyring.stream_key("audit", 2**64 - 1).endswith(8 * b"\xff")
+
+
+def test_a_keyring_with_another_index_key_remembers_no_name(keyring: Keyring) -> None:
+    twin = replace(keyring)
+    assert keyring.kind_prefix("secret") != replace(keyring, index_key=ROOT_KEY).kind_prefix(
+        "secret"
+    )
+    assert twin == keyring
+
+
+def test_a_digest_ignores_a_line_end_and_depends_on_value_and_key(keyring: Keyring) -> None:
+    digest = keyring.value_digest(SecretBytes(b"value"))
+    assert keyring.value_digest(SecretBytes(b"value\r\n")) == digest
+    assert keyring.value_digest(SecretBytes(b"value ")) != digest
+    assert replace(keyring, index_key=ROOT_KEY).value_digest(SecretBytes(b"value")) != digest
+
+
+def test_during_a_rotation_either_root_key_unwraps(
+    keyring: Keyring, entropy: SeededEntropy
+) -> None:
+    other, wrapped = SecretBytes(bytes(32)), keyring.wrap(ROOT_KEY, entropy)
+    assert unwrap_with_either(ROOT_KEY, other, wrapped) == (ROOT_KEY, keyring)
+    assert unwrap_with_either(other, ROOT_KEY, wrapped) == (ROOT_KEY, keyring)
+    for next_root_key in (None, SecretBytes(b""), other):
+        with pytest.raises(OpenFailed):
+            unwrap_with_either(other, next_root_key, wrapped)

@@ -13,6 +13,7 @@ from strongroom.cluster.protocol.errors import (
     InvalidRequest,
     InvariantViolation,
     NotFound,
+    OpenFailed,
     PermissionDenied,
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -21,8 +22,10 @@ from strongroom.cluster.seal.unlock import (
     SealFileContents,
     UnlockKey,
     create_seal_file,
+    open_beside,
     open_seal_file,
     rewrite_seal_file,
+    seal_beside,
     unlock_verifier,
 )
 from tests.support.entropy import SeededEntropy
@@ -319,3 +322,74 @@ def test_contents_and_seal_key_do_not_show_themselves(
     assert "in clear" not in shown
     assert "RRRR" not in shown
     assert repr(seal_key.key.reveal())[2:-1] not in shown
+
+
+# --- several unlock keys ----------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("count", [1, 32])
+def test_a_file_for_several_keys_opens_with_these_alone(
+    path: Path, unlock_key: UnlockKey, entropy: SeededEntropy, count: int
+) -> None:
+    first = create_seal_file(path, unlock_key, CONTENTS, entropy)
+    assert first.key_ids == {unlock_key.half.id}
+    keys = [UnlockKey.generate(entropy) for _ in range(count)]
+    rewrite_seal_file(path, first.for_keys([key.half for key in keys], entropy), CONTENTS, entropy)
+    for key in (keys[0], keys[-1]):
+        contents, seal_key = open_seal_file(path, key)
+        assert (contents, seal_key.key_ids) == (CONTENTS, {key.half.id for key in keys})
+        assert seal_key.key != first.key
+    with pytest.raises(PermissionDenied):
+        open_seal_file(path, unlock_key)
+
+
+@pytest.mark.parametrize("count", [0, 33])
+def test_a_file_for_no_key_or_too_many_is_our_own_bug(
+    path: Path, unlock_key: UnlockKey, entropy: SeededEntropy, count: int
+) -> None:
+    seal_key = create_seal_file(path, unlock_key, CONTENTS, entropy)
+    with pytest.raises(InvariantViolation):
+        seal_key.for_keys(count * [unlock_key.half], entropy)
+
+
+def test_a_file_with_more_slots_than_bytes_is_damaged_whatever_the_key(
+    path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
+) -> None:
+    seal_key = create_seal_file(path, unlock_key, CONTENTS, entropy)
+    start = seal_key.for_keys([unlock_key.half], entropy).start
+    path.write_bytes(with_right_digest(start + bytes(aead.SALTED_OVERHEAD - 1 + DIGEST_SIZE)))
+    with pytest.raises(IntegrityError):
+        open_seal_file(path, UnlockKey.generate(entropy))
+
+
+@pytest.mark.parametrize("wrong", [{"verifier": bytes(31)}, {"public_key": bytes(32)}])
+def test_a_half_to_which_nothing_can_be_sealed_is_refused(unlock_key: UnlockKey, wrong) -> None:
+    unlock_key.half.check()
+    with pytest.raises(InvalidRequest):
+        replace(unlock_key.half, **wrong).check()
+
+
+def test_neither_the_verifier_nor_the_slots_show_themselves(
+    path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
+) -> None:
+    seal_key = create_seal_file(path, unlock_key, CONTENTS, entropy)
+    assert repr(unlock_key.half.verifier) not in repr(seal_key)
+    assert repr(seal_key.start) not in repr(seal_key)
+
+
+def test_a_secret_beside_the_file_opens_with_its_one_key_and_for_its_purpose(
+    path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
+) -> None:
+    seal_key, secret = create_seal_file(path, unlock_key, CONTENTS, entropy), SecretBytes(b"s")
+    sealed = seal_beside(seal_key, b"info", secret, b"bound", entropy)
+    assert open_beside(unlock_key, b"info", sealed, b"bound") == secret
+    with pytest.raises(OpenFailed):
+        open_beside(unlock_key, b"info", sealed, b"other")
+    with pytest.raises(InvariantViolation):
+        seal_beside(seal_key.for_keys([unlock_key.half], entropy), b"info", secret, b"", entropy)
+
+
+def test_the_former_root_key_is_forgotten_once_the_next_opens_the_store() -> None:
+    assert CONTENTS.with_root_key(CONTENTS.root_key) == CONTENTS
+    after = CONTENTS.with_root_key(CONTENTS.next_root_key)
+    assert (after.root_key, after.next_root_key) == (CONTENTS.next_root_key, SecretBytes(b""))

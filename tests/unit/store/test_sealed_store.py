@@ -1,25 +1,42 @@
 """The sealed store over a real engine: conditions, visibility, values, ciphertext only."""
 
 import asyncio
+import contextlib
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
 
-from strongroom.cluster.engine.interface import Outcome
+from strongroom.cluster.engine.interface import Delete, Outcome
 from strongroom.cluster.engine.sqlite import SqliteEngine
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     Conflict,
+    IntegrityError,
     InvariantViolation,
+    Locked,
+    NoQuorum,
+    OutcomeUnknown,
     StaleVersion,
     TransactionTooLarge,
     Unavailable,
     VersionNotFound,
 )
+from strongroom.cluster.protocol.ids import Incarnation, Revision
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.seal.envelope import seal_record
+from strongroom.cluster.seal.keyring import Keyring
+from strongroom.cluster.store import sealed_store
+from strongroom.cluster.store.key_epochs import KEYRING_KEY
 from strongroom.cluster.store.records.audit import AuditEntry
-from strongroom.cluster.store.records.cluster import SIGN_ON_ID, RecoveryKeyRecord, SignOnRecord
+from strongroom.cluster.store.records.cluster import (
+    CLUSTER_ID,
+    SIGN_ON_ID,
+    RecoveryKeyRecord,
+    SignOnRecord,
+)
+from strongroom.cluster.store.records.codec import encode
 from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.records.members import (
     NameRecord,
@@ -33,7 +50,15 @@ from strongroom.cluster.store.records.members import (
 from strongroom.cluster.store.records.signing import SigningPolicyRecord
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import check_against_chains
-from strongroom.cluster.store.steps import Create, Remove, Replace, Require, RequireAbsent, Write
+from strongroom.cluster.store.steps import (
+    Create,
+    Remove,
+    Replace,
+    Require,
+    RequireAbsent,
+    Share,
+    Write,
+)
 from strongroom.cluster.store.view import RecordChange, Stored, View
 from tests.support.clock import ManualClock
 from tests.support.stores import StoreLab, node, secret, value
@@ -426,3 +451,179 @@ async def test_an_id_that_would_pass_for_a_replay_is_not_written(store: SealedSt
         await store.commit(Write((Create(node("n1")),)))
     await created(store, node("n2"))
     assert not store.view.faults
+
+
+class Lagging:
+    """A port to an engine whose watch delivers nothing until somebody asks for a barrier."""
+
+    def __init__(self, lab: StoreLab) -> None:
+        self._engine = lab.engine
+        self.flowing = asyncio.Event()
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self._engine, name)
+
+    async def barrier(self) -> int:
+        self.flowing.set()
+        return await self._engine.barrier()
+
+    async def watch(self, *arguments: Any):
+        async for batch in self._engine.watch(*arguments):
+            await self.flowing.wait()
+            yield batch
+
+
+async def test_a_manager_catches_up_with_what_a_caller_has_seen(lab: StoreLab) -> None:
+    port = Lagging(lab)
+    first, behind = await lab.open("m1"), await lab.open("m2", engine=port)
+    seen = first.revision(await first.commit(Write((Create(node("n1")),))))
+    await behind.catch_up(behind.revision(behind.view.revision))
+    await behind.catch_up(Revision(Incarnation(0, "earlier"), 10**6))
+    await behind.catch_up(Revision(Incarnation(1, "rival"), 10**6))
+    assert not port.flowing.is_set()
+    await behind.catch_up(seen)
+    assert behind.view.nodes.get("n1") is not None
+
+
+@pytest.mark.parametrize(
+    ("seen", "why"),
+    [
+        (Revision(Incarnation(1, "first"), 10**6), "not reached"),
+        (Revision(Incarnation(2, "later"), 1), "older incarnation"),
+    ],
+)
+async def test_a_store_that_is_older_than_what_a_caller_has_seen_does_not_serve(
+    store: SealedStore, seen: Revision, why: str
+) -> None:
+    with pytest.raises(Unavailable, match=why):
+        await store.catch_up(seen)
+
+
+async def test_a_write_that_the_view_does_not_show_is_not_reported_as_done(
+    lab: StoreLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = await lab.open(engine=Lagging(lab))
+    monkeypatch.setattr(sealed_store, "APPLY_S", 0.0)
+    with pytest.raises(OutcomeUnknown):
+        await store.commit(Write((Create(node("n1")),)))
+    with pytest.raises(Unavailable):
+        await store.mark()
+
+
+async def test_an_update_decides_again_only_when_the_view_shows_the_conflict(
+    lab: StoreLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    behind, decisions = await lab.open("m2", engine=Lagging(lab)), []
+    await created(await lab.open("m1"), node("n1"))
+    monkeypatch.setattr(sealed_store, "APPLY_S", 0.0)
+    with pytest.raises(Unavailable):
+        await behind.update(lambda view: decisions.append(view) or Write((Create(node("n1")),)))
+    assert len(decisions) == 1
+
+
+async def test_an_update_without_attempts_is_our_own_bug(store: SealedStore) -> None:
+    with pytest.raises(InvariantViolation):
+        await store.update(lambda _view: None, attempts=0)
+
+
+async def test_a_write_of_nothing_is_not_sent_but_one_of_an_audit_entry_is(
+    store: SealedStore,
+) -> None:
+    before = store.view.revision
+    assert await store.commit(Write()) == before
+    entry = AuditEntry(at=0.0, caller="ada", action="node.list", resource="node", allowed=True)
+    audited = await store.commit(Write(audit=(entry,)))
+    assert audited > before
+    assert await store.commit(Write(shares=(Share((Create(node("n1")),), entry),))) > audited
+
+
+async def test_without_a_majority_neither_writes_nor_barriers_wait(store: SealedStore) -> None:
+    store.majority.record(is_lost=True)
+    with pytest.raises(NoQuorum):
+        await store.commit(Write((Create(node("n1")),)))
+    with pytest.raises(NoQuorum):
+        await store.barrier()
+
+
+async def test_a_value_that_was_altered_or_moved_is_not_issued(lab: StoreLab) -> None:
+    store = await lab.open()
+    for number, content in ((1, encode(value("other", 1, b"v"))), (2, encode(value("s", 2, b"v")))):
+        key = lab.key(Kind.SECRET_VALUE, f"s/{number}")
+        sealed = seal_record(
+            lab.keyring, kind=Kind.SECRET_VALUE.value, engine_key=key, generation=1,
+            plaintext=content, entropy=lab.entropy,
+        )  # fmt: skip
+        stored = sealed if number == 1 else sealed[:-1] + bytes([sealed[-1] ^ 1])
+        await store.view.wait_for(await lab.put_raw(key, stored), WAIT_S)
+        with pytest.raises(IntegrityError):
+            store.open_value("s", number)
+        assert len(store.view.faults) == number
+
+
+@pytest.mark.parametrize("damaged", ["the record", "the keyring", "another record"])
+async def test_damage_stops_only_the_writes_that_depend_on_it(lab: StoreLab, damaged: str) -> None:
+    store = await lab.open()
+    keys = {"the record": lab.key(Kind.NODE, "n1"), "another record": lab.key(Kind.NODE, "n2")}
+    await store.view.wait_for(await lab.put_raw(keys.get(damaged, KEYRING_KEY), b"noise"), WAIT_S)
+    refused = pytest.raises(IntegrityError)
+    with contextlib.nullcontext() if damaged == "another record" else refused:
+        await store.commit(Write((Create(node("n1")),)))
+    assert store.view.faults
+
+
+async def test_a_keyring_is_stored_with_its_write_and_under_the_next_root_key(
+    lab: StoreLab,
+) -> None:
+    first, second = await lab.open("m1"), await lab.open("m2")
+    keyring = first.keyring.with_new_epoch(lab.entropy)
+    await first.commit(Write((Create(node("n1")),), keyring=keyring))
+    assert (first.keyring.current, first.view.nodes.get("n1") is not None) == (2, True)
+    root_key = SecretBytes(bytes(32))
+    for store in (first, second):
+        store.expect_root_key(root_key)
+    await second.view.wait_for(await first.replace_keyring(keyring, root_key=root_key), WAIT_S)
+    assert (second.root_key, second.view.faults) == (root_key, ())
+    assert Keyring.unwrap(root_key, second.wrap(keyring)) == keyring
+
+
+async def test_a_keyring_that_was_not_read_from_the_store_replaces_none(lab: StoreLab) -> None:
+    await lab.write_raw(Delete(KEYRING_KEY))
+    store = await lab.open()
+    with pytest.raises(Locked):
+        await store.replace_keyring(store.keyring.with_new_epoch(lab.entropy))
+
+
+async def test_a_store_without_a_cluster_record_is_unavailable(store: SealedStore) -> None:
+    await store.commit(Write((Remove(store.view.cluster[CLUSTER_ID]),)))
+    with pytest.raises(Unavailable):
+        _ = store.cluster
+
+
+async def test_a_closed_store_leaves_no_task_and_no_waiting_barrier(lab: StoreLab) -> None:
+    asked = asyncio.Event()
+
+    class Silent(Lagging):
+        async def barrier(self) -> int:
+            asked.set()
+            return await asyncio.Future()
+
+    before = asyncio.all_tasks()
+    store = await lab.open(engine=Silent(lab))
+    barrier = asyncio.create_task(store.barrier())
+    await asked.wait()
+    await store.close()
+    left = asyncio.all_tasks() - before - {barrier}
+    barrier.cancel()
+    await asyncio.gather(barrier, return_exceptions=True)
+    assert left == set()
+
+
+async def test_the_owner_learns_what_has_stopped_the_store(lab: StoreLab) -> None:
+    class Broken(Lagging):
+        def watch(self, *arguments: Any):
+            raise ZeroDivisionError
+
+    store = await lab.open(engine=Broken(lab))
+    with pytest.raises(ExceptionGroup) as stopped:
+        await store.failure()
+    assert stopped.group_contains(ZeroDivisionError)
