@@ -118,6 +118,10 @@ simulate: venv ## Play random stories with faults on a cluster in one process, i
 simulate-planted: venv ## Plant bugs and show that the simulation finds each (ARGS="NAME ...")
 	@tools/keep_ownership.sh $(PY) -m tests.simulation.planted $(ARGS)
 
+.PHONY: mutants
+mutants: venv tools ## Change 100 lines that guard a secret, one by one; their tests must notice (SEED=7; needs root)
+	@tools/keep_ownership.sh $(PY) -m tests.mutants --seed $(SEED) $(ARGS)
+
 AGENTS ?= 1000
 SECRETS ?= 10000
 SERVICES ?= 200

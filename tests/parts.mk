@@ -104,6 +104,9 @@ part-inputs: ## More inputs for every property, decoder and route
 part-random: ## Three minutes each of stories, of the simulation and of faults, with fresh seeds
 	@$(MAKE) stories simulate faults SEED=$$RANDOM
 
+part-mutants: ## A hundred mutants of the code that guards a secret, with a fresh seed
+	@$(MAKE) mutants SEED=$$RANDOM
+
 # The root has no servers, so tests are skipped there.
 part-readme: ## `make lab` and `make test` in a minimal root
 	@env -u CI $(MAKE) test-fresh

@@ -53,6 +53,7 @@ jobs:
           - features
           - inputs
           - random
+          - mutants
           - readme
           - readme-no-root
         include:
