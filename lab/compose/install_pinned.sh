@@ -17,14 +17,19 @@ pins() { # lock, names, 1 to keep them or 0 to leave them out
         chosen' "$1"
 }
 
-pip() {
-    # An offline copy carries the wheels: nothing is asked of an index then.
-    if ls /build/*.whl >/dev/null 2>&1; then export PIP_NO_INDEX=1 PIP_FIND_LINKS=/build; fi
-    /build/venv/bin/python -m pip --quiet --disable-pip-version-check --no-cache-dir "$@"
+pip() { /build/venv/bin/python -m pip --quiet --disable-pip-version-check --no-cache-dir "$@"; }
+
+install_locked() { # arguments of `pip install`
+    # An offline copy carries the wheels: nothing is asked of an index then, unless they are for another platform.
+    if ls /build/*.whl >/dev/null 2>&1; then
+        pip install --require-hashes --no-deps --no-index --find-links /build "$@" && return
+        echo "the wheels in .wheels do not fit this image; trying the package index" >&2
+    fi
+    pip install --require-hashes --no-deps "$@"
 }
 
 install_into() { # directory, lock
-    pip install --require-hashes --no-deps --target "$1" -r "$2"
+    install_locked --target "$1" -r "$2"
     rm -rf "$1/bin" # programs of dependencies, which nobody runs
 }
 
@@ -41,7 +46,7 @@ install_dependencies() {
     pins requirements.lock "$shared" 0 >server.lock
     install_into /out/server server.lock
     pins requirements-dev.lock "$backend" 1 >backend.lock
-    pip install --require-hashes --no-deps --no-compile -r backend.lock
+    install_locked --no-compile -r backend.lock
 }
 
 install_own() {
@@ -49,7 +54,7 @@ install_own() {
     # All of these files are text. A clone on Windows may have CRLF, and one elsewhere a strict umask.
     find . -type f -exec sed -i 's/\r$//' {} +
     chmod -R u=rwX,go=rX .
-    pip wheel --no-deps --no-build-isolation --wheel-dir /build/dist .
+    pip wheel --no-index --no-deps --no-build-isolation --wheel-dir /build/dist .
 
     # An environment needs no variable to find its modules: the lab passes none on to its processes.
     python3 -m venv --without-pip /opt/lab

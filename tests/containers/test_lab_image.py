@@ -63,7 +63,7 @@ nsenter --net=/run/netns/room ip address add {OTHER_MACHINE}/24 dev eth0
 nsenter --net=/run/netns/room ip link set eth0 up
 """
 JOIN = re.compile(r"(strongroom lab class join \S+ \S+) NAME")
-BUILD, SAVE, LOAD, START_BOARD, RUN_LESSON, COMPOSE_LESSON = commands_of("teach-a-class")
+BUILD, SAVE, LOAD, _, START_BOARD, RUN_LESSON, COMPOSE_LESSON = commands_of("teach-a-class")
 COMPOSE_CLASS = COMPOSE_LESSON.replace("lesson", "class")
 UNPRIVILEGED = ("Uid:\t64020", "CapBnd:\t0000000000000000", "NoNewPrivs:\t1")
 """Lines of a process's status."""
@@ -162,7 +162,10 @@ def test_readme_command_gives_a_task_and_dev_with_their_page(tmp_path: Path) -> 
         r"^docker compose run .*$", (ROOT / "README.md").read_text(), re.MULTILINE
     )
     assert commands_of("../tutorial/compose#start")[0] == demo
-    assert commands_of("../tutorial/lab#run-the-lab-in-docker") == [command]
+    # docker-compose 1.29 lacks the flag, and the image is new. test_rootless.py types it.
+    command = command.replace(" --build", "")
+    (in_tutorial,) = commands_of("../tutorial/lab#run-the-lab-in-docker")
+    assert in_tutorial.replace(" --build", "") == command
     with open_terminal(tmp_path, command) as terminal:
         assert "strongroom lab task --list" in terminal.read_until("lab# ", PROMPT_PATIENCE_S)
         (container,) = list_containers()
