@@ -86,6 +86,9 @@ part-extended-release: ## Commands, agents and rolling upgrades of the releases 
 part-new-docker: ## What needs Docker 26 or later
 	@ENGINE_SUITE=forky $(MAKE) test-containers ARGS="-m new_docker"
 
+part-rootless: ## The README's commands on a rootless Docker
+	@ENGINE_SUITE=forky ROOTLESS=yes $(MAKE) test-containers ARGS="-m rootless"
+
 part-new-etcd: ## What needs etcd 3.6 and 3.7; set STRONGROOM_TEST_ETCD_36 and _37 to their paths
 	@$(MAKE) test-slow ARGS="-m new_etcd tests/e2e/test_etcd_upgrade.py"
 	@$(MAKE) test-release ARGS="-m new_etcd"

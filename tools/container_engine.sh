@@ -6,8 +6,10 @@
 #   tools/container_engine.sh COMMAND...
 #   ENGINE_SUITE=forky tools/container_engine.sh COMMAND...     the engine of another Debian: 28.5, not 20.10
 #   SUITE=trixie tools/container_engine.sh COMMAND...           images of another Debian too, with its Python
+#   ENGINE_SUITE=forky ROOTLESS=yes tools/container_engine.sh COMMAND...     a rootless engine; see below
 #
 # COMMAND finds `docker`, `docker-compose`, `dockerd`, `power-cut` and `on-host` on its PATH, and in its environment
+#   STRONGROOM_ENGINE        rootful or rootless
 #   STRONGROOM_ENGINE_ROOT   the engine's root directory, as this machine sees it
 #   STRONGROOM_LAB           the build context below that root: the last commit as cloned on Windows, wheels and etcd
 #   STRONGROOM_MEMORY        an empty directory in memory, for values and keys
@@ -20,10 +22,17 @@
 # While /etc/containerd-store exists there, a new engine starts with containerd's image store, which has its own images.
 # An engine that ends while /run/stop-docker exists renames it to /run/docker-stopped, and starts again, without a
 # boot, when that is removed.
+#
+# A rootless engine and STRONGROOM_LAB belong to an ordinary user. COMMAND then finds only `docker`, and
+# `as-user PROGRAM...`, which runs a program of the engine's root as that user, in STRONGROOM_LAB. Both pass on no
+# variable but BASE_IMAGE, so the compose files have their defaults.
 set -euo pipefail
 
 suite=${SUITE:-bookworm}
 engine_suite=${ENGINE_SUITE:-$suite}
+kind=rootful
+[[ -z ${ROOTLESS:-} ]] || kind=rootless
+user=1234 # who owns a rootless engine
 cache=${STRONGROOM_TEST_CACHE:-build/cache}
 max_age_days=7
 lab=/srv/strongroom # as a clone is named: compose takes the project's name from it
@@ -160,7 +169,7 @@ copy_checkout() { # the last commit, as `make test-fresh` does
     "${windows[@]}" update-index --force-remove .gitattributes
     "${windows[@]}" checkout-index --all
     # These scripts run on the engine's machine, which is no Windows, or in an image of the tests.
-    git archive HEAD docs/examples packaging/small-cluster tests/containers/database | tar -x -C "$root$lab"
+    git archive HEAD docs/examples 'lab/compose/any*' packaging/small-cluster tests/containers/database | tar -x -C "$root$lab"
 }
 
 fetch_etcd() { # as a build with a network does; the engine has none
@@ -227,6 +236,23 @@ done
 PROGRAM
 }
 
+write_rootless_start() { # the user, and what process 1 does for them
+    printf '%s\n' root:x:0:0::/root:/bin/bash "user:x:$user:$user::/home/user:/bin/bash" >"$root/etc/passwd"
+    printf '%s\n' root:x:0: "user:x:$user:" >"$root/etc/group"
+    echo user:100000:65536 | tee "$root/etc/subuid" >"$root/etc/subgid"
+    touch "$root"/etc/{hosts,resolv.conf}
+    mkdir -p "$root/home/user"
+    chown -R "$user:$user" "$root/home/user" "$root$lab"
+    cat >"$root/as-user" <<PROGRAM
+exec setpriv --reuid $user --regid $user --clear-groups env -i -C $lab PATH=/usr/sbin:/usr/bin HOME=/home/user LANG=C.UTF-8 \\
+    XDG_RUNTIME_DIR=/run/user/$user DOCKER_HOST=unix:///run/user/$user/docker.sock "\$@"
+PROGRAM
+    cat >"$root/engine.sh" <<PROGRAM
+install -d -m 0700 -o $user -g $user /run/user/$user
+bash /as-user /usr/share/docker.io/contrib/dockerd-rootless.sh --log-level warn >>/var/log/dockerd.log 2>&1
+PROGRAM
+}
+
 start_engine() {
     # shellcheck disable=SC2016
     setpriv --pdeathsig KILL "${alone[@]}" --net --ipc --uts bash -euc '
@@ -258,7 +284,6 @@ start_engine() {
 }
 
 write_programs() { # commands that act inside the engine's namespaces
-    mkdir "$work/bin"
     local name network
     for name in docker docker-compose dockerd; do
         network="nsenter --net"
@@ -276,8 +301,17 @@ PROGRAM
     done
 }
 
+write_rootless_programs() {
+    cat >"$work/bin/as-user" <<PROGRAM
+#!/bin/sh
+exec nsenter --target \$(cat $work/pid) --net --mount --ipc --uts --pid --root -- \\
+    bash /as-user BASE_IMAGE="\${BASE_IMAGE:-}" "\$@"
+PROGRAM
+    printf '#!/bin/sh\nexec %s docker "$@"\n' "$work/bin/as-user" >"$work/bin/docker"
+    chmod 0755 "$work/bin/as-user" "$work/bin/docker"
+}
+
 write_on_host() { # the command, its half inside the engine's root, and the engine's clients as its programs see them
-    mkdir -p "$root"/{host,var/lib/host,srv/bin,usr/local/bin}
     cat >"$work/bin/on-host" <<PROGRAM
 #!/bin/sh
 exec nsenter --target \$(cat $work/pid) --net --mount --ipc --uts --pid --root -- \\
@@ -323,13 +357,15 @@ wait_for_engine() {
 # The packages of the engine are unpacked, and none of their scripts is run: three names are missing then.
 programs=bash,coreutils,mount,docker.io,docker-compose,iptables,iproute2
 [[ $engine_suite == bookworm ]] || programs+=,docker-cli,docker-buildx # parts of docker.io until then
+# For a rootless engine, and for its user's shell. They are always there, so that one root serves both kinds.
+[[ $engine_suite == bookworm ]] || programs+=,rootlesskit,slirp4netns,uidmap,procps,dash,findutils,grep,sed,tar,util-linux
 debian engine "$engine_suite" extract "$programs"
 # With psql, which the manager's image for a hook would otherwise fetch.
 debian base "$suite" minbase python3,python3-venv,ca-certificates,git,nano,procps,postgresql-client
 debian database "$suite" minbase postgresql
 keep_roots
 say "unpacking the engine"
-mkdir -p "$root"/{proc,sys,dev,run,tmp,mnt}
+mkdir -p "$root"/{proc,sys,dev,run,tmp,mnt,host,var/lib/host,srv/bin,usr/local/bin} "$work/bin"
 chmod 0755 "$root"
 tar -C "$root" --exclude='./dev/*' -xf "${roots[engine]}"
 for name in iptables ip6tables; do ln -sf xtables-nft-multi "$root/usr/sbin/$name"; done
@@ -338,10 +374,15 @@ ln -s ../run "$root/var/run"
 copy_checkout
 fetch_etcd
 fetch_wheels
-write_programs
-write_on_host
-write_power_cut
-write_start
+if [[ $kind == rootless ]]; then
+    write_rootless_programs
+    write_rootless_start
+else
+    write_programs
+    write_on_host
+    write_power_cut
+    write_start
+fi
 start_engine
 wait_for_engine
 say "importing the base images"
@@ -351,6 +392,6 @@ tar --delete --wildcards './usr/lib/python3*/json/__pycache__' <"${roots[base]}"
 "$work/bin/docker" import - strongroom-database:"$suite" <"${roots[database]}" >/dev/null
 
 export PATH=$work/bin:$PATH BASE_IMAGE=strongroom-base:$suite DATABASE_IMAGE=strongroom-database:$suite \
-    STRONGROOM_ENGINE_ROOT=$root STRONGROOM_LAB=$root$lab STRONGROOM_MEMORY=$memory
+    STRONGROOM_ENGINE=$kind STRONGROOM_ENGINE_ROOT=$root STRONGROOM_LAB=$root$lab STRONGROOM_MEMORY=$memory
 start "$@"
 finish

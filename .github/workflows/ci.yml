@@ -48,6 +48,7 @@ jobs:
           - extended-containers
           - extended-release
           - new-docker
+          - rootless
           - new-etcd
           - arm64
           - features

@@ -4,6 +4,7 @@ Elsewhere nothing here is collected: an engine is not a thing that a test starts
 
 That target needs root and mmdebstrap. It runs Docker 20.10, and then 28.5 for the tests marked
 `new_docker`. With `ARGS` it runs only the first, and with `ENGINE_SUITE=forky` only the second.
+`make test-all PARTS=rootless` runs test_rootless.py, on a rootless engine.
 """
 
 import os
@@ -23,6 +24,7 @@ ONE_OF_EACH = ("m1", "bootstrap", "node1", "red")
 ENGINE_ROOT = os.environ.get("STRONGROOM_ENGINE_ROOT", "")
 
 collect_ignore_glob = [] if ENGINE_ROOT else ["test_*.py"]
+collect_ignore = ["test_rootless.py"] if os.environ.get("STRONGROOM_ENGINE") == "rootful" else []
 
 
 @pytest.fixture(scope="session")

@@ -12,8 +12,8 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.containers.machine import Machine
-from tests.e2e.how_to_pages import commands_of
+from tests.containers.machine import Machine, engine_version
+from tests.e2e.how_to_pages import PAGES, commands_of
 from tests.support.etcd_cluster import TOOLS
 
 EXAMPLE = "docs/examples/compose"
@@ -53,10 +53,20 @@ def engine_settings() -> tuple[str, ...]:
     )
 
 
+def adapt_to_compose_1(script: str) -> str:
+    """Replace the demo's `run --build` as the tutorial says, if the engine has compose 1.29."""
+    if "run --build --rm demo" not in script or engine_version() >= 26:
+        return script
+    tutorial = (PAGES / "../tutorial/compose.md").read_text()
+    (first,) = re.findall(r"`(docker-compose --profile demo build.*?)`", tutorial)
+    return script.replace("docker compose run --build", f"{first} && docker compose run")
+
+
 def command_line(
     script: str, *, as_root: bool = False, directory: Path = LAB / EXAMPLE
 ) -> list[str]:
     """Return what runs lines in a shell. No project is renamed: that would hide a shared name."""
+    script = adapt_to_compose_1(script)
     for typed_as, here in (
         ("docker compose", "docker-compose"),
         (" /mnt/", f" {HOME}/mnt/"),
