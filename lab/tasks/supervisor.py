@@ -58,7 +58,8 @@ def supervise(directory: Path, control: str, port: int, api_port: int, inbox: Pa
     stopped, wake = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
     signal.set_wakeup_fd(wake)
     signal.signal(signal.SIGTERM, lambda _number, _frame: None)
-    linux.prctl(linux.PR_SET_CHILD_SUBREAPER, 1)
+    with suppress(OSError):  # older releases of qemu-user refuse it; the shop itself is no orphan
+        linux.prctl(linux.PR_SET_CHILD_SUBREAPER, 1)
     environment = os.environ | {"SHOP_PORT": str(port), "API_PORT": str(api_port)}
     output = _Output(inbox, directory.parent / LOG)
     shop = _start(directory, environment, output)

@@ -22,7 +22,8 @@ _POLL_S: Final = 0.05
 
 def run_supervised(become_program: Callable[[], int], watches: Sequence[Watch]) -> int:
     """Run a program in a child until all its processes have ended; return its exit code."""
-    linux.prctl(linux.PR_SET_CHILD_SUBREAPER, 1)
+    with suppress(OSError):  # an emulator may refuse it; `strongroom dev` has warned of that
+        linux.prctl(linux.PR_SET_CHILD_SUBREAPER, 1)
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, WAITED)
     child = os.fork()
     if child == 0:

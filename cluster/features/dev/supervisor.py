@@ -57,7 +57,8 @@ def run_in_dev_cluster(
     watched.add(signal.SIGTERM)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_BLOCK, watched | _OTHERS)
-    kernel.adopt_orphans()
+    if not kernel.adopt_orphans():
+        warn("this system cannot track programs whose parent has ended; they may keep running")
     directory, parent = create_directory(), os.getpid()
     stops = job_control.StopReports()
     was_interrupted = False

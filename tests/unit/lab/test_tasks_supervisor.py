@@ -9,16 +9,17 @@ import pytest
 
 from strongroom.lab.processes import identity_of, pause
 from strongroom.lab.tasks import supervisor
+from tests.support.other_systems import OLD_QEMU
 from tests.support.running import wait_until
 
 
-@pytest.mark.parametrize("start", ["exec", "setsid -f"])
-def test_shop_ends_however_often_the_supervisor_is_signalled(tmp_path, start):
+@pytest.mark.parametrize(("start", "system"), [("exec", ()), ("setsid -f", ()), ("exec", OLD_QEMU)])
+def test_shop_ends_however_often_the_supervisor_is_signalled(tmp_path, start, system):
     shop, log = tmp_path / "shop", tmp_path / supervisor.LOG
     shop.mkdir()
     (shop / "start.sh").write_text(f"{start} sh -c 'echo $$; exec sleep 600'")
     command = [sys.executable, "-P", supervisor.__file__, "run", shop, "socket", "0", "0", "inbox"]
-    with subprocess.Popen(command, cwd=tmp_path) as process:
+    with subprocess.Popen([*system, *command], cwd=tmp_path) as process:
         try:
             wait_until(lambda: log.exists() and log.read_text(), "the shop runs")
             pid = int(log.read_text())
