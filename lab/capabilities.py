@@ -8,11 +8,13 @@ that this user may write to, as in `strongroom dev`.
 import subprocess
 from dataclasses import dataclass
 from enum import StrEnum
-from pathlib import Path
 
 from strongroom.cluster.features.dev.directory import find_memory_directories
+from strongroom.cluster.protocol.memory import active_swaps
 from strongroom.lab.layout import PYTHON
 
+SWAP_WARNING = """Swap is active, and a tmpfs cannot be kept out of it here: that needs Linux 6.4,
+outside a rootless container. Keys and secrets may reach a disk, so use example values only."""
 _TIMEOUT_S = 20.0
 _OLDEST_PYTHON = "import sys; sys.exit(sys.version_info < (3, 11))"
 _SERVICE_UID = ("setpriv", "--reuid=24101", "--regid=24101", "--clear-groups")
@@ -37,6 +39,8 @@ class Capabilities:
     """Why no secret can be delivered."""
     isolation: str
     """Why no service can be isolated."""
+    allows_swap: bool = False
+    """Whether agents must accept kernel mounts that can be swapped out."""
 
 
 def probe() -> Capabilities:
@@ -44,16 +48,16 @@ def probe() -> Capabilities:
     if _fails([PYTHON, "-I", "-c", _OLDEST_PYTHON]):
         reason = f"{PYTHON} is missing or older than 3.11, and the applications run on it"
         return Capabilities(Means.NONE, reason, reason)
-    refusal = _fails(["unshare", "--mount", "--ipc", "--pid", "--fork", *_mount("noswap")])
-    if refusal and not _active_swaps():
-        refusal = _fails(["unshare", "--mount", "--ipc", "--pid", "--fork", *_mount()])
+    alone = ["unshare", "--mount", "--ipc", "--pid", "--fork"]
+    lacks_noswap = bool(_fails([*alone, *_mount("noswap")]))
+    refusal = _fails([*alone, *_mount()]) if lacks_noswap else ""
     refusal = refusal or _fails([*_SERVICE_UID, "true"])
     if refusal:
         isolation = f"no right to mount and to change uids here ({refusal})"
     elif _fails([*_SERVICE_UID, PYTHON, "-I", "-c", ""]):
         isolation = f"other uids cannot run {PYTHON}; install 3.11 or later as /usr/bin/python3"
     else:
-        return Capabilities(Means.KERNEL, "", "")
+        return Capabilities(Means.KERNEL, "", "", lacks_noswap and bool(active_swaps()))
     if not find_memory_directories():
         reason = f"no tmpfs can be mounted here ({refusal}), and none exists that you may write to"
         return Capabilities(Means.NONE, reason, isolation)
@@ -74,11 +78,3 @@ def _fails(command: list[str]) -> str:
         return ""
     said = done.stderr.decode(errors="replace").strip().splitlines()
     return said[-1] if said else f"{command[0]} ended with {done.returncode}"
-
-
-def _active_swaps() -> list[str]:
-    try:
-        lines = Path("/proc/swaps").read_text().splitlines()[1:]
-    except OSError:
-        return []
-    return [line.split()[0] for line in lines]

@@ -16,7 +16,7 @@ from types import FrameType
 from typing import NoReturn
 
 from strongroom.lab import leftovers, page, ports, stage
-from strongroom.lab.capabilities import Means, probe
+from strongroom.lab.capabilities import SWAP_WARNING, Means, probe
 from strongroom.lab.installation import find_manual_page, format_command, is_started_by_make
 from strongroom.lab.layout import Layout
 from strongroom.lab.narrator import Narrator
@@ -244,6 +244,8 @@ def _introduce(lab: Lab, scenario: Scenario) -> None:
 
 def _tell_limits(lab: Lab, scenario: Scenario) -> None:
     layout = lab.layout
+    if lab.capabilities.allows_swap:
+        lab.narrator.say(SWAP_WARNING)
     if lab.storage.engine == "sqlite":
         lab.narrator.say(
             f"""The manager stores its data in SQLite. Anything that needs three managers is marked

@@ -134,7 +134,8 @@ class Lab:
         layout = self.layout
         places = ["--data-dir", str(layout.node_data(node)), "--run-dir", str(layout.run_dir(node))]
         if self.capabilities.means is not Means.SHARED:
-            return [*(self.agent_program or ("strongroom-agent", "run")), *places]
+            swap = ["--allow-swap"] if self.capabilities.allows_swap else []
+            return [*(self.agent_program or ("strongroom-agent", "run")), *places, *swap]
         given = ["--mounts", "given", "--given-root", str(self._secrets_of(node))]
         program = self.agent_program or (LAB_PYTHON, "-m", "strongroom.lab.unisolated_agent")
         return [*program, *places, *given]

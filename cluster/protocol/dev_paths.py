@@ -22,6 +22,8 @@ FULL_ISOLATION = "full"
 PATHS_ONLY = "paths"
 """No isolation, but `exec` shows the files in /run/secrets."""
 NO_ISOLATION = "none"
+SWAP = "swap"
+"""A second word: only swap, on a system without `noswap`, prevents full isolation."""
 
 
 def get_dev_directory() -> str:

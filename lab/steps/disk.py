@@ -59,6 +59,9 @@ def search_disks(
         "`planted` is found in all three encodings, and the real secrets are not found."
     )
     lab.narrator.observe(_ONLY_PLANTED, seen=done.code == 0)
+    if lab.capabilities.allows_swap:
+        with lab.narrator.highlight():
+            lab.narrator.say("Swap was not searched. On this machine it may hold secrets.")
     if not control:
         return
     blind = lab.shell.look(*words, str(directory))

@@ -55,8 +55,8 @@ def _show_mount(lab: Lab) -> None:
     else:
         with lab.narrator.highlight():
             lab.narrator.say(
-                "Before Linux 6.4 a tmpfs can be swapped out. The agent accepts that only on a "
-                "machine without swap, and reports it as weak."
+                "This tmpfs lacks noswap, so it can be swapped out. The agent reports that as "
+                "weak, and with swap on accepts it only with --allow-swap."
             )
 
 

@@ -16,6 +16,7 @@ from tests.e2e.how_to_pages import ROOT, commands_of
 from tests.support.dev import NO_NAMESPACES, ORDINARY, STRONGROOM, TIMEOUT_S, Terminal, new_user
 from tests.support.job_control import Job
 from tests.support.mounts import reachable_directory
+from tests.support.other_systems import OLD_QEMU, without_noswap
 from tests.support.processes import children_of
 from tests.support.running import wait_until
 
@@ -165,6 +166,16 @@ cat seen
     assert "outstanding" not in done.stderr, "a rotation has waited for the whole patience"
 
 
+def test_emulator_that_refuses_to_adopt_orphans_costs_only_a_warning(user):
+    script = f"""{CREATE}
+strongroom-agent exec --service web --restart-on-change -- cat /run/secrets/db
+"""
+    done = run_script(user, script, (*OLD_QEMU, *ORDINARY))
+    assert (done.returncode, done.stdout) == (0, b"c4nary-value"), done.stderr
+    assert done.stderr.count("may keep running") == 1
+    assert user.find_leftovers() == []
+
+
 @pytest.mark.needs_root
 @pytest.mark.threat("T-128")
 def test_script_of_root_has_its_streams_isolated_services_and_only_loopback(user):
@@ -219,6 +230,28 @@ until strongroom service ps web | grep -q "signals need isolated"; do sleep 0.5;
     (line,) = (line for line in done.stderr.splitlines() if line.startswith("No isolation"))
     assert "has no /run/secrets" in line
     assert user.find_leftovers() == []
+
+
+@pytest.mark.needs_root
+def test_root_without_noswap_is_told_to_turn_swap_off_and_then_has_isolation(user):
+    script = f"{CREATE}strongroom-agent exec --service web -- sh -c 'id -u; cat /run/secrets/db'"
+    done = run_script(user, script, without_noswap(user.home, has_swap=True))
+    assert (done.returncode, done.stdout) == (0, b"0\nc4nary-value"), done.stderr
+    (line,) = (line for line in done.stderr.splitlines() if line.startswith("No isolation"))
+    assert "swapoff" in line
+    assert "right to mount" not in line
+
+    done = run_script(user, script, without_noswap(user.home, has_swap=False))
+    assert re.fullmatch(rb"\d{5}\nc4nary-value", done.stdout), done.stderr
+    assert "No isolation" not in done.stderr
+
+
+@pytest.mark.needs_root
+def test_root_that_may_not_mount_is_not_told_to_turn_swap_off(user):
+    done = run_script(user, "true", (*without_noswap(user.home, has_swap=True), *NO_NAMESPACES))
+    assert done.returncode == 0, done.stderr
+    assert "right to mount" in done.stderr
+    assert "swapoff" not in done.stderr
 
 
 @pytest.mark.needs_root

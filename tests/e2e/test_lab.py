@@ -24,6 +24,7 @@ from strongroom.lab.processes import identity_of
 from strongroom.lab.scenarios import SCENARIOS, TOUR
 from strongroom.lab.stage import SERVICES
 from tests.support.lab_place import PATIENCE_S, REPOSITORY, Place, finished, lab_place
+from tests.support.other_systems import without_noswap
 from tests.support.pages import section
 from tests.support.tour import find_screen_faults, list_commands, split_steps, take_tour
 
@@ -144,6 +145,23 @@ def page_answers(seen: str) -> int:
 
 def join_lines(text: str) -> str:
     return " ".join(text.replace("\\\n", "").split())
+
+
+@pytest.mark.slow
+@pytest.mark.needs_root
+def test_tour_with_swap_and_no_noswap_shows_isolation_and_warns(place: Place) -> None:
+    command = place.command("--once", "--engine", "sqlite")
+    done = finished([*without_noswap(place.root, has_swap=True), *command])
+    told = join_lines(done.stdout)
+    assert done.returncode == NOT_SHOWN, done.stdout + done.stderr  # what needs three managers
+    not_shown = re.findall(r"^  NOT SHOWN (.*)$", done.stdout, re.MULTILINE)
+    assert not any("blue" in claim or "uid" in claim for claim in not_shown), not_shown
+    assert re.search(r"--reuid=24102 .*Permission denied", told)
+    assert "Swap is active" in told.partition("findmnt")[0]
+    assert "keeps the files out of swap" not in told
+    assert "Swap was not searched" in told
+    assert "sudo" not in told
+    assert place.left_behind() == []
 
 
 @pytest.mark.slow

@@ -31,12 +31,18 @@ from strongroom.cluster.system import Clock, Entropy
 
 def find_isolation(secrets: Path) -> str:
     """Return what this process can do for services. It tries: root in a container may not mount."""
-    if os.geteuid() == 0 and succeeds_in_child(lambda: _try_isolating(secrets)):
+    if _can_isolate(secrets, allow_swap=False):
         return dev_paths.FULL_ISOLATION
     return dev_paths.PATHS_ONLY if can_enter_user_namespace() else dev_paths.NO_ISOLATION
 
 
-def _try_isolating(secrets: Path) -> None:
+def _can_isolate(secrets: Path, *, allow_swap: bool) -> bool:
+    return os.geteuid() == 0 and succeeds_in_child(
+        lambda: _try_isolating(secrets, allow_swap=allow_swap)
+    )
+
+
+def _try_isolating(secrets: Path, *, allow_swap: bool) -> None:
     """Take the privileged steps of a kernel mount and of `exec`, in new namespaces."""
     linux.unshare(linux.CLONE_NEWNS | linux.CLONE_NEWIPC | linux.CLONE_NEWPID)
     linux.mount("none", "/", "", linux.MS_REC | linux.MS_PRIVATE)
@@ -44,7 +50,9 @@ def _try_isolating(secrets: Path) -> None:
         raise PermissionError
     linux.unmount("/proc", linux.MNT_DETACH)
     ids = IdRange()
-    mount = ServiceMount.create_kernel(secrets, "probe", ids.first, ids.first, 65_536, 16)
+    mount = ServiceMount.create_kernel(
+        secrets, "probe", ids.first, ids.first, 65_536, 16, allow_swap=allow_swap
+    )
     mount.publish(())
     mount.revoke()
     os.setgroups(())
@@ -59,10 +67,12 @@ def main(name: str, join_address: str, *keep_alive: str) -> int:
     secrets = Path(dev_paths.get_dev_directory(), dev_paths.SECRETS)
     secrets.mkdir(mode=0o711)
     isolation = find_isolation(secrets)
+    is_isolated = isolation == dev_paths.FULL_ISOLATION
+    is_swap_the_obstacle = not is_isolated and _can_isolate(secrets, allow_swap=True)
     checks = harden_process()
-    print_result(f"{isolation}\n")
+    print_result(f"{isolation} {dev_paths.SWAP if is_swap_the_obstacle else ''}\n")
     config = AgentConfig(given_root=secrets, keep_alive=keep_alive)
-    if isolation != dev_paths.FULL_ISOLATION:
+    if not is_isolated:
         config = replace(config, mounts=MountKind.GIVEN, unisolated=True)
     try:
         token = JoinToken.read(SecretBytes(sys.stdin.buffer.read()))

@@ -66,6 +66,8 @@ class DevCluster:
         self.page_address = ""
         self.isolation = ""
         """What the agent can give a service: one of the constants in `dev_paths`."""
+        self.obstacle = ""
+        """What prevents isolation, if it is not a missing right: `dev_paths.SWAP`."""
         self.is_swappable = True
         """Whether the kernel may move the store and the keys to swap."""
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
@@ -98,7 +100,7 @@ class DevCluster:
         draft = tokens.TokenDraft(role="worker", name=NODE, ttl_s=600)
         token = admin_socket.send(self._admin_socket, tokens.create_token(body=draft))
         self._send("agent", present(token["token"], "token").encode())
-        self.isolation = self._read_line("agent")
+        self.isolation, _, self.obstacle = self._read_line("agent").partition(" ")
         self._wait_until("the node is ready", self._is_node_ready)
         self.page_address = self._read_line("page")
 

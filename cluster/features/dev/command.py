@@ -97,7 +97,9 @@ def _announce(cluster: "DevCluster", args: Namespace) -> None:
         if warning := describe_other_port(cluster.page_address, os.environ):
             lines.append(warning)
     is_swapped = cluster.is_swappable and bool(active_swaps())
-    if warning := describe_missing_isolation(cluster.isolation, is_swapped=is_swapped):
+    if warning := describe_missing_isolation(
+        cluster.isolation, cluster.obstacle, is_swapped=is_swapped
+    ):
         lines.append(warning)
     sys.stderr.write("".join(f"{line}\n" for line in lines))
     sys.stderr.flush()
@@ -114,12 +116,17 @@ def describe_other_port(address: str, environment: Mapping[str, str]) -> str:
     )
 
 
-def describe_missing_isolation(isolation: str, *, is_swapped: bool) -> str:
+def describe_missing_isolation(isolation: str, obstacle: str = "", *, is_swapped: bool) -> str:
     """Return one line about what this cluster does not protect, or ""."""
     if isolation == dev_paths.FULL_ISOLATION:
         return "Swap is active, and the cluster's keys may be written to it." if is_swapped else ""
-    line = "No isolation without root's right to mount: services share your uid and can read each "
-    line += "other's files"
+    reason, advice = "without root's right to mount", ""
+    if obstacle == dev_paths.SWAP:
+        reason = "with swap on and no tmpfs `noswap` (Linux before 6.4, or a user namespace)"
+        advice = " For isolation, run `swapoff -a` as root of the host, and start again."
+    line = f"No isolation {reason}: services share your uid and can read each other's files"
     if isolation == dev_paths.NO_ISOLATION:
         line += "; `exec` has no /run/secrets"
-    return f"{line}; keys and files may be swapped to disk." if is_swapped else f"{line}."
+    if is_swapped:
+        line += "; keys and files may be swapped to disk"
+    return f"{line}.{advice}"

@@ -13,6 +13,7 @@ from strongroom.cluster.pki.join_token import JoinToken
 from tests.support.entropy import SeededEntropy
 from tests.support.mounts import require_mounting, run_in_private_mounts
 from tests.support.node import finished, start_agent_command
+from tests.support.other_systems import without_noswap
 from tests.support.running import SCRIPTS
 from tests.support.system_calls import MOUNT_SETATTR
 from tests.support.tls_peer import TlsPeer, served
@@ -113,3 +114,20 @@ def test_mount_in_a_user_namespace_is_refused_with_the_kernels_reason(tmp_path: 
     done = subprocess.run(words, capture_output=True, text=True, check=False)
     assert "unprivileged tmpfs" in done.stdout, done.stderr
     assert "run swapoff" in done.stdout
+
+
+SWAP_ALLOWED = """
+import sys
+from pathlib import Path
+from strongroom.agent.mounts.mounts import ServiceMount
+root = Path(sys.argv[1])
+mount = ServiceMount.create_kernel(root, "red", 0, 0, 65536, 16, allow_swap=True)
+mount.publish(())
+print(mount.proof.strength, ServiceMount.adopt(root, "red", allow_swap=True).proof.strength)
+"""
+
+
+def test_allowed_swap_makes_a_kernel_mount_weak_also_after_a_restart(tmp_path: Path) -> None:
+    words = [*without_noswap(tmp_path, has_swap=True), sys.executable, "-c", SWAP_ALLOWED]
+    done = subprocess.run([*words, tmp_path], capture_output=True, text=True, check=False)
+    assert done.stdout.endswith("weak weak\n"), done.stderr
