@@ -82,7 +82,7 @@ def _conclude(narrator: Narrator) -> int:
 
 def _advise_more_rights(scenario: Scenario) -> str:
     if os.geteuid() == 0:  # in a container, where sudo adds nothing
-        return "To see isolation too, run `docker compose run --rm lab` outside this container."
+        return "To see isolation too, run `docker compose run --build --rm lab` on the host."
     arguments = "" if scenario is TOUR else f"--scenario {scenario.name}"
     return f"To see isolation too, run `{format_command(arguments, as_root=True)}`."
 

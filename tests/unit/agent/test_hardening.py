@@ -53,6 +53,7 @@ def test_agent_may_open_as_many_files_as_its_hard_limit_permits() -> None:
 
 @pytest.mark.threat("T-29")
 @pytest.mark.control("T-29", without="agent/hardening.py::harden_process")
+@pytest.mark.needs_root
 def test_hardened_process_cannot_be_read_by_its_own_uid() -> None:
     """/proc/PID/environ belongs to root once the process is not dumpable; before, it does not."""
     script = (

@@ -1,6 +1,5 @@
 """Locked memory in a process that gives up root, as `strongroom-agent spiffe` does."""
 
-import os
 import subprocess
 import sys
 
@@ -21,7 +20,7 @@ os._exit(0)
 """
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.needs_root
 @pytest.mark.parametrize(("before", "code"), [("memory.keep_without_root()", 0), ("", 7)])
 def test_a_limit_on_locked_memory_does_not_end_allocations(before: str, code: int) -> None:
     done = subprocess.run([sys.executable, "-c", SCRIPT.format(before=before)], check=False)

@@ -1,6 +1,5 @@
 """The hook for Redis against real servers, which keep its changes in their files."""
 
-import os
 import socket
 from collections.abc import Iterator
 from pathlib import Path
@@ -233,7 +232,7 @@ async def test_unseen_configuration_is_rewritten_with_permission_or_as_before(
         assert accepted(base) == (False, True)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root to mount a file")
+@pytest.mark.needs_root
 async def test_aclfile_mounted_alone_is_refused(tmp_path: Path) -> None:
     users = tmp_path / "users.acl"
     users.write_text("\n".join(USERS))
