@@ -97,10 +97,12 @@ def _shake_hands(
     # An IP address is never sent as the server's name, only compared with its certificate.
     name = address.host if family_of(address.host) is None or context.check_hostname else None
     with ExitStack() as on_failure:
-        plain = on_failure.enter_context((yield from _connect(address)))
+        plain = yield from _connect(address)
+        # Not `enter_context`: in Python 3.15 it imports `inspect`, which slows every command.
+        on_failure.callback(plain.close)
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         secured = context.wrap_socket(plain, server_hostname=name, do_handshake_on_connect=False)
-        on_failure.enter_context(secured)
+        on_failure.callback(secured.close)
         while True:
             try:
                 secured.do_handshake()
@@ -119,7 +121,8 @@ def _connect(address: Address) -> Generator[_Wait, None, socket.socket]:
     for family, target in _resolve(address):
         try:
             with ExitStack() as on_failure:
-                plain = on_failure.enter_context(socket.socket(family))
+                plain = socket.socket(family)
+                on_failure.callback(plain.close)
                 plain.setblocking(False)
                 code = plain.connect_ex(target)
                 if code in {0, errno.EINPROGRESS}:

@@ -81,12 +81,17 @@ def _decode(data: bytes) -> Iterator[bytes]:
     """Decode from each position in a group of digits, since other text may come before it."""
     data = _BLANKS.sub(b"", data)
     for digits, group, decode in (
-        (_BASE64, 4, base64.urlsafe_b64decode),
+        (_BASE64, 4, _decode_base64),
         (_BASE32, 8, base64.b32decode),
         (_HEX, 2, binascii.unhexlify),
     ):
         runs = [run[start:] for run in digits.findall(data) for start in range(group)]
         yield b"".join(decode(run + b"A" * (-len(run) % group)) for run in runs)
+
+
+def _decode_base64(digits: bytes) -> bytes:
+    """Decode both alphabets: the standard one, and the one for URLs."""
+    return base64.b64decode(digits.replace(b"-", b"+").replace(b"_", b"/"))
 
 
 def _decompress(data: bytes) -> Iterator[bytes]:

@@ -10,7 +10,7 @@ import hmac
 import json
 import re
 import warnings
-from base64 import urlsafe_b64decode
+from base64 import b64decode
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -106,8 +106,10 @@ def signed_claims(text: str, keys: KeySet) -> dict[str, object]:
 
 def _check_algorithm(text: str) -> None:
     """Name an algorithm that is refused. This only explains: the registry enforces the list."""
+    # Not `urlsafe_b64decode`, which from Python 3.15 on warns of a `+` that anybody can send.
+    header = text.partition(".")[0].replace("-", "+").replace("_", "/")
     try:
-        name = json.loads(urlsafe_b64decode(text.partition(".")[0] + "=="))["alg"]
+        name = json.loads(b64decode(header + "=="))["alg"]
     except _UNREADABLE:
         return
     if isinstance(name, str) and name not in ALGORITHMS and _ALGORITHM_NAME.fullmatch(name):

@@ -184,8 +184,9 @@ def test_strangers_with_the_most_connections_make_room(monkeypatch: pytest.Monke
         with other.open() as second, last.open() as third:
             assert other.is_answered(second)
             assert last.is_answered(third)
-            assert not greedy.is_answered(held[0]), "the oldest of the busiest went"
             assert greedy.is_answered(held[1])
+            # Last: with a new OpenSSL, Python reports a broken pipe again for the next socket.
+            assert not greedy.is_answered(held[0]), "the oldest of the busiest went"
             assert running.refused == {Refused.CONNECTIONS: 1}
         for one in held:
             one.close()

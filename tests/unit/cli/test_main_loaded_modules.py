@@ -5,6 +5,7 @@ project's own modules have no bound, so that a file can always be split.
 """
 
 import json
+import os
 import subprocess
 import sys
 from collections import Counter
@@ -31,6 +32,8 @@ OURS: Final = "strongroom"
 ROOM: Final = 1.25
 COLOUR_THEME: Final = 16 if sys.version_info >= (3, 14) else 0
 """Modules that argparse loads to print help in colour."""
+CTYPES: Final = 0 if hasattr(os, "memfd_create") else 3
+"""Modules through which a Python without that function, such as conda's, makes the system call."""
 
 
 def list_loaded(package: str, *words: str) -> list[str]:
@@ -59,7 +62,7 @@ def keeps_to(found: Counter[str], *, others: int, standard: int) -> None:
 
 def test_a_list_of_secrets(manager: Canned, context: Context) -> None:
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
-    keeps_to(loaded("cluster", "secret", "ls", "-q"), others=9, standard=57)
+    keeps_to(loaded("cluster", "secret", "ls", "-q"), others=9, standard=57 + CTYPES)
 
 
 def test_a_pipe_loads_nothing_for_terminals(manager: Canned, context: Context) -> None:

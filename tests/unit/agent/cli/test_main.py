@@ -1,5 +1,6 @@
 """The command line of a node: raw values, stable exit codes, no dependency."""
 
+import asyncio
 import json
 import subprocess
 import sys
@@ -66,6 +67,9 @@ async def test_get_and_ls_run_inside_a_service(node: Node, archive: Path) -> Non
 
 async def test_the_archive_starts_itself_from_bytecode(node: Node, archive: Path) -> None:
     """It names its own Python; bytecode that is not that Python's is passed over for the source."""
+    # The tests' own Python may be of another version than the one that the archive names.
+    build = (PYTHON, "-B", "-m", zipapp.__name__, archive)
+    await asyncio.to_thread(subprocess.run, build, cwd=Path(__file__).parents[4], check=True)
     archive.chmod(0o755)
     done = await node.run_exec("red", str(archive), "get", "db")
     assert (done.code, done.stdout, done.stderr) == (0, "red-value", "")
