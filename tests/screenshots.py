@@ -4,7 +4,7 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
-from tests.e2e.test_ui import opened_page
+from tests.e2e.opened_page import opened_page
 from tests.support.running import RunningCluster, running_cluster
 
 PICTURES: Final = Path(__file__).parents[1] / "docs" / "images"

@@ -17,7 +17,7 @@ from strongroom.cluster.system import Entropy
 from tests.support.clock import ManualClock
 from tests.unit.backup.lab import BackupLab
 from tests.unit.manager.founded import founded_cluster
-from tests.unit.manager.test_root_key import Manager, settle
+from tests.unit.manager.root_keys import Manager, settle
 
 LATER = b"CANARY-written-later"
 

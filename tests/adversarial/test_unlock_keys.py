@@ -26,9 +26,9 @@ from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.system import Entropy
 from tests.support.clock import ManualClock
 from tests.support.entropy import SeededEntropy
+from tests.unit.manager.admitting import admission, request_of
 from tests.unit.manager.founded import Founded, founded_cluster
-from tests.unit.manager.test_admission import admission, request_of
-from tests.unit.seal.test_unlock import CONTENTS
+from tests.unit.seal.contents import CONTENTS
 
 
 @pytest.fixture

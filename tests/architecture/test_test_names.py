@@ -4,6 +4,7 @@ The tests of `cluster/store/view.py` are `tests/unit/store/test_view.py`, and fo
 `tests/unit/store/test_view_<aspect>.py`.
 """
 
+import re
 from pathlib import Path
 
 OUTSIDE_CLUSTER = {"agent": "agent", "lab": "lab", "tools": "tools", "bench": "tests/bench"}
@@ -34,3 +35,15 @@ def test_unit_test_files_are_named_after_modules(root: Path) -> None:
     assert misnamed == set(WITHOUT_A_MODULE), (
         "name it test_<module>.py or test_<module>_<aspect>.py"
     )
+
+
+def test_nothing_imports_from_a_test_file(root: Path) -> None:
+    """Otherwise a test file cannot move to another folder, or go, without breaking others."""
+    statement = re.compile(r"^ *(?:from|import) tests[\w.]*(?:\.| import )test_\w+", re.MULTILINE)
+    found = [
+        f"{path.relative_to(root)}: {line}"
+        for folder in ("tests", "tools")
+        for path in (root / folder).rglob("*.py")
+        for line in statement.findall(path.read_text())
+    ]
+    assert found == [], "move what is shared into a module beside the tests"

@@ -74,7 +74,7 @@ APPENDED: Final = {
     "requirements.lock": "planted==1\n",
     "tests/support/preloaded.py": 'MODULES += ("planted",)\n',
     "tests/test_planted.py": _CONTROL,
-    "tests/unit/store/test_planted.py": "",
+    "tests/unit/store/test_planted.py": "from tests.test_planted import shared\n",
     _AGENT_UNIT: "[Service]\nPrivateTmp=yes\nPlanted=yes\n",
     _RULES: _ALERT,
 }
@@ -137,6 +137,7 @@ NAMED: Final = {
     "test_modules_of_preloaded_programs_are_there": "'planted'",
     "test_modules_of_the_manager_form_no_circle": "cluster/manager/pausing.py",
     "test_no_page_is_left_of_a_command_that_is_gone": "'planted'",
+    "test_nothing_imports_from_a_test_file": "from tests.test_planted",
     "test_only_listed_modules_reveal": "agent/planted.py",
     "test_only_secret_bytes_touches_its_buffer": "agent/planted.py",
     "test_only_system_reads_time_and_randomness": "agent/planted.py: random",

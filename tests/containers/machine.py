@@ -17,6 +17,7 @@ from typing import Any
 from tests.support.running import wait_until
 
 ROOT = Path(os.environ.get("STRONGROOM_ENGINE_ROOT", ""))
+DOCKER = ROOT / "usr/bin/docker"
 NODE = "n1"
 ENGINE_SOCKET = ("--engine-socket", "/run/docker.sock")
 PLUGIN_SOCKET = "/run/docker/plugins/strongroom.sock"

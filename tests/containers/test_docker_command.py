@@ -1,16 +1,13 @@
 """Debian's `docker` command, unchanged, on a cluster: the page docs/how-to/clients.md#docker."""
 
 import json
-import os
 import subprocess
 import time
-from pathlib import Path
 
+from tests.containers.machine import DOCKER
 from tests.e2e.how_to_pages import commands_of
 from tests.support.command_line import SCRIPTS
 from tests.support.docker_bundle import operator_with_docker
-
-DOCKER = Path(os.environ.get("STRONGROOM_ENGINE_ROOT", "")) / "usr/bin/docker"
 
 
 def test_the_pages_commands_and_what_users_know():

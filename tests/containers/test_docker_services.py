@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from tests.containers.test_docker_command import DOCKER
+from tests.containers.machine import DOCKER
 from tests.support.command_line import CommandLine
 from tests.support.running import running_cluster, wait_until
 

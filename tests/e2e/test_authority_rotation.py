@@ -5,7 +5,7 @@ import pytest
 from cryptography import x509
 
 from strongroom.cluster.protocol.errors import Unauthenticated
-from tests.e2e.test_service_certificates import _CLIENT, _SERVER, app
+from tests.e2e.mutual_tls import CLIENT, SERVER, app
 from tests.support.command_line import admin_shell
 from tests.support.ports import free_ports
 from tests.support.running import AgentProcess, Credential, empty_cluster, wait_until
@@ -41,8 +41,8 @@ def test_services_talk_on_while_their_authority_is_replaced() -> None:
         before = anchors(near)
         (port,) = free_ports(1)
         with (
-            app(cluster, near, "red", _SERVER, port),
-            app(cluster, far, "red", _CLIENT, port) as client,
+            app(cluster, near, "red", SERVER, port),
+            app(cluster, far, "red", CLIENT, port) as client,
         ):
             wait_until(lambda: any(line.get("answered") for line in client.lines()), "they talk")
             begun = len(client.lines())

@@ -8,10 +8,10 @@ import subprocess
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
+from tests.e2e.database_rotation import Admits, on_postgresql, rotate
 from tests.stories.clock import clock_environment
 from tests.support.database import (
     MANAGERS,
@@ -25,19 +25,6 @@ from tests.support.database import (
 from tests.support.faketime import need_faketime
 from tests.support.postgresql import PostgreSQL, postgresql
 from tests.support.running import RunningCluster, empty_cluster, wait_until
-
-Admits = Callable[[str], bool]
-
-
-@contextlib.contextmanager
-def on_postgresql() -> Iterator[tuple[dict[str, str], Admits]]:
-    with postgresql() as server:
-        password = MANAGERS.replace("'", "''")
-        server.query("CREATE ROLE web")
-        server.query(f"CREATE ROLE strongroom LOGIN CREATEROLE PASSWORD '{password}'")
-        server.query("GRANT web TO strongroom WITH ADMIN OPTION")
-        fields = {"address": server.socket, "account": "web"}
-        yield fields, lambda value: server.admits(f"web_{value[:8]}", value[8:])
 
 
 @contextlib.contextmanager
@@ -61,19 +48,6 @@ def on_redis() -> Iterator[tuple[dict[str, str], Admits]]:
         redis_says(base, "ACL", "SETUSER", "strongroom", "on", f">{MANAGERS}", "+@all")
         fields = {"address": f"{base}/socket", "account": "web"}
         yield fields, lambda value: redis_admits(base, "web", value)
-
-
-def rotate(cluster: RunningCluster) -> None:
-    """Rotate as the schedule would, and wait until the old password is retired."""
-    path = "/v1/secrets/db-password/rotation"
-    cluster.ok("POST", path, {})
-
-    def rotation() -> dict[str, Any]:
-        found: dict[str, Any] = cluster.ok("GET", path)["rotation"]
-        return found
-
-    wait_until(lambda: rotation()["done"], "the rotation is over")
-    assert (rotation()["step"], rotation()["error"]) == ("done", "")
 
 
 @pytest.mark.slow

@@ -27,7 +27,7 @@ from strongroom.cluster.pki.csr import (
 from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.seal.unlock import UnlockKey
 from strongroom.cluster.system import Entropy
-from tests.adversarial.test_authorisation import DOCKER_TABLE, SPEC, TABLE, joining_manager
+from tests.adversarial.authorisation_table import DOCKER_TABLE, SPEC, TABLE, joining_manager
 from tests.support.api_schema import SEEN, validate_response
 from tests.support.attacker import Insider, enrol_operator, join_node, stranger_call
 from tests.support.directory import password_of, running_slapd

@@ -13,12 +13,21 @@ from urllib.parse import urlsplit
 import pytest
 
 from tests.e2e.how_to_pages import ROOT, commands_of
-from tests.support.dev import NO_NAMESPACES, ORDINARY, STRONGROOM, TIMEOUT_S, Terminal, new_user
+from tests.support.dev import (
+    NO_NAMESPACES,
+    ORDINARY,
+    STRONGROOM,
+    TIMEOUT_S,
+    Terminal,
+    user,
+)
 from tests.support.job_control import Job
 from tests.support.mounts import reachable_directory
 from tests.support.other_systems import OLD_QEMU, without_noswap
 from tests.support.processes import children_of
 from tests.support.running import wait_until
+
+__all__ = ["user"]  # fixtures
 
 PROMPT = "(strongroom dev) $ "
 CREATE = """
@@ -27,12 +36,6 @@ strongroom service create web --secret db >&2
 """
 
 pytestmark = pytest.mark.slow
-
-
-@pytest.fixture
-def user(tmp_path):
-    with new_user(tmp_path) as made:
-        yield made
 
 
 def run_script(user, script, before=(), stdin=b"", flags=()):

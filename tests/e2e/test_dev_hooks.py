@@ -6,9 +6,8 @@ import re
 
 import pytest
 
-from tests.e2e.test_dev import user
 from tests.support.database import redis, redis_admits
-from tests.support.dev import ORDINARY, STRONGROOM
+from tests.support.dev import ORDINARY, run_dev, user
 
 __all__ = ["user"]
 pytestmark = pytest.mark.slow
@@ -20,12 +19,6 @@ cp "$STRONGROOM_DEV/secrets/web/db" old
 strongroom secret rotate db --generate
 cp "$STRONGROOM_DEV/secrets/web/db" new
 """
-
-
-def run_dev(user, script, before=(), flags=()):
-    process = user.start(*before, STRONGROOM, "dev", *flags, "--", "bash", "-ec", script)
-    _, errors = process.communicate(timeout=120)
-    return process.returncode, errors.decode()
 
 
 def test_a_failed_creation_can_be_completed_and_then_rotates_a_redis_password(user):

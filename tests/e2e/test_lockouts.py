@@ -2,9 +2,8 @@
 
 import pytest
 
-from tests.e2e.test_dev import user
-from tests.e2e.test_dev_hooks import run_dev
 from tests.support.database import redis, redis_admits
+from tests.support.dev import run_dev, user
 
 __all__ = ["user"]
 pytestmark = pytest.mark.slow

@@ -3,7 +3,7 @@ the quorum is refused."""
 
 import pytest
 
-from tests.e2e.test_managers import Writer
+from tests.e2e.writer import Writer
 from tests.support.command_line import CommandLine
 from tests.support.running import ManagerProcess, RunningCluster, running_cluster, wait_until
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.test_agents import Service
+from tests.e2e.reading_service import Service
 from tests.support.command_line import CommandLine
 from tests.support.running import SCRIPTS, AgentProcess, empty_cluster, running_cluster, wait_until
 from tests.support.system_calls import answer

@@ -4,7 +4,7 @@ import itertools
 
 import pytest
 
-from tests.e2e.test_ui import opened_page
+from tests.e2e.opened_page import opened_page
 from tests.support.running import running_cluster, wait_until
 
 pytestmark = pytest.mark.slow

@@ -1,15 +1,13 @@
 """A restore under a running node, by the commands of its page; judged by files and by logins."""
 
-import shutil
-from pathlib import Path
-
 import pytest
 
+from tests.e2e.database_rotation import on_postgresql, rotate
 from tests.e2e.how_to_pages import commands_of
-from tests.e2e.test_database_rotation import on_postgresql, rotate
+from tests.e2e.restoring import admit, restore, restore_into, type_on_node
 from tests.release.releases import NEW, Shell, Site
 from tests.support.database import describe
-from tests.support.running import SCRIPTS, AgentProcess, empty_cluster, wait_until
+from tests.support.running import SCRIPTS, empty_cluster, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_root]
 
@@ -18,40 +16,8 @@ BINARY = bytes(range(256)) + b"\r\n"
 TEMPLATE = b'password={{ secret "db-pass" }}\n'
 
 
-def restore(site: Site, backup: Path, name: str) -> Shell:
-    """Lose the manager with its disk, restore it, and return the new admin's shell."""
-    manager = site.cluster.managers[0]
-    manager.kill()
-    shutil.rmtree(manager.base / "data")
-    manager.start()
-    return restore_into(site, str(manager.admin_socket), backup, name)
-
-
-def restore_into(site: Site, socket: str, backup: Path, name: str) -> Shell:
-    shell = Shell(site.cluster.base / name, NEW)
-    shell.ok(
-        "backup", "restore", str(backup), "--engine", "sqlite", "--admin-socket", socket,
-        "--unlock-key-file", str(site.key_file),
-    )  # fmt: skip
-    return shell
-
-
-def admit(admin: Shell, node: str = "n1") -> None:
-    wait_until(lambda: admin.run("node", "admit", node).code == 0, "the node is admitted")
-    wait_until(lambda: admin.json("node", "inspect", node)["state"] == "ready", "it is ready")
-
-
 def listed(admin: Shell) -> dict[str, str]:
     return {row["secret"]: row["outcome"] for row in admin.json("backup", "lost")}
-
-
-def type_on_node(admin: Shell, agent: AgentProcess, command: str) -> str:
-    line = command.replace(
-        "strongroom-agent export", f"strongroom-agent export --run-dir {agent.run_dir}"
-    )
-    done = admin.run_program("bash", "-o", "pipefail", "-c", f"PATH={SCRIPTS}:$PATH; {line}")
-    assert done.code == 0, (command, done)
-    return done.stdout
 
 
 def test_newer_files_stay_until_they_are_stored_again_or_discarded() -> None:

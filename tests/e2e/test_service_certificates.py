@@ -1,14 +1,11 @@
 """Certificates of services: two reds on two nodes talk mutual TLS while theirs are renewed; blue is
 refused by red, and by the managers."""
 
-import json
 import ssl
 import stat
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
 
 import pytest
 from cryptography import x509
@@ -19,6 +16,7 @@ from spiffe import X509Source
 from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.protocol.errors import Unauthenticated
 from strongroom.cluster.protocol.https_client import request
+from tests.e2e.mutual_tls import CLIENT, PYTHON, SERVER, app
 from tests.support.ports import free_ports
 from tests.support.running import (
     TRUST_DOMAIN,
@@ -29,68 +27,9 @@ from tests.support.running import (
     wait_until,
 )
 
-PYTHON = "/usr/bin/python3"
 TTL_S = 20.0
 RED_UID, BLUE_UID = 28_001, 28_002
 
-_COMMON = """
-import json, os, socket, ssl, time
-RED = ("URI", "spiffe://{domain}/service/red")
-seen, contexts = None, {{}}
-
-def context(purpose):
-    '''Load the set anew once it was swapped: all three files from one generation.'''
-    global seen
-    current = os.path.realpath("/run/secrets/..data")
-    if current != seen:
-        seen = current
-        contexts.clear()
-    if purpose not in contexts:
-        made = ssl.create_default_context(purpose, cafile=current + "/ca.crt")
-        made.minimum_version = ssl.TLSVersion.TLSv1_3
-        made.verify_mode = ssl.CERT_REQUIRED
-        made.load_cert_chain(current + "/tls.crt", current + "/tls.key")
-        contexts[purpose] = made
-    return contexts[purpose]
-
-def say(**what):
-    print(json.dumps(what), flush=True)
-"""
-_SERVER = (
-    _COMMON
-    + """
-listener = socket.create_server(("127.0.0.1", {port}))
-while True:
-    plain, _ = listener.accept()
-    plain.settimeout(10)
-    try:
-        with context(ssl.Purpose.CLIENT_AUTH).wrap_socket(plain, server_side=True) as tls:
-            peer = tls.getpeercert()
-            allowed = RED in peer["subjectAltName"]
-            if allowed:
-                tls.sendall(tls.recv(5))
-            say(serial=peer["serialNumber"], allowed=allowed)
-    except OSError as error:
-        say(error=repr(error))
-"""
-)
-_CLIENT = (
-    _COMMON
-    + """
-while True:
-    try:
-        with socket.create_connection(("127.0.0.1", {port}), 10) as plain:
-            made = context(ssl.Purpose.SERVER_AUTH)
-            with made.wrap_socket(plain, server_hostname="red") as tls:
-                peer = tls.getpeercert()
-                tls.sendall(b"hello")
-                answered = tls.recv(5) == b"hello"
-        say(serial=peer["serialNumber"], red=RED in peer["subjectAltName"], answered=answered)
-    except OSError as error:
-        say(error=repr(error))
-    time.sleep(0.05)
-"""
-)
 
 _CONNECT = """
 import socket, sys
@@ -115,41 +54,6 @@ def cluster() -> Iterator[RunningCluster]:
         constraint = f"node.name=={running.agents[0].name}"
         running.create_service("blue", BLUE_UID, certificate=True, constraints=[constraint])
         yield running
-
-
-class App(Process):
-    """A program of a service under `strongroom-agent exec` that prints JSON lines."""
-
-    def __init__(
-        self, cluster: RunningCluster, agent: AgentProcess, service: str, program: str, port: int
-    ) -> None:
-        argv = [
-            agent.argv[0], "exec", "--service", service,
-            "--run-dir", str(agent.run_dir), "--",
-            PYTHON, "-I", "-c", program.format(port=port, domain=TRUST_DOMAIN),
-        ]  # fmt: skip
-        number = len(list(cluster.base.glob("app-*.log")))
-        super().__init__(service, argv, cluster.base / f"app-{number}.log", cluster.env)
-
-    def lines(self) -> list[dict[str, Any]]:
-        """Return what it has said so far."""
-        return [json.loads(line) for line in self.text().splitlines() if line.startswith("{")]
-
-    def serials(self) -> set[str]:
-        """Return the serials it has seen at the other end."""
-        return {line["serial"] for line in self.lines() if "serial" in line}
-
-
-@contextmanager
-def app(
-    cluster: RunningCluster, agent: AgentProcess, service: str, program: str, port: int
-) -> Iterator[App]:
-    made = App(cluster, agent, service, program, port)
-    made.start()
-    try:
-        yield made
-    finally:
-        made.kill()
 
 
 def leaf(mount: Path) -> x509.Certificate:
@@ -222,12 +126,12 @@ def test_reds_talk_through_renewals_and_red_refuses_blue(cluster: RunningCluster
     near, far = cluster.agents
     (port,) = free_ports(1)
     with (
-        app(cluster, near, "red", _SERVER, port) as server,
-        app(cluster, far, "red", _CLIENT, port) as client,
+        app(cluster, near, "red", SERVER, port) as server,
+        app(cluster, far, "red", CLIENT, port) as client,
     ):
         wait_until(lambda: any(line.get("answered") for line in client.lines()), "they talk")
         begun = len(client.lines())
-        with app(cluster, near, "blue", _CLIENT, port) as blue:
+        with app(cluster, near, "blue", CLIENT, port) as blue:
             wait_until(lambda: len(blue.lines()) >= 3, "blue tried")
         assert not any(line.get("answered") for line in blue.lines())
         assert any(line.get("allowed") is False for line in server.lines()), "its chain was good"

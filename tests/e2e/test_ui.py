@@ -1,16 +1,11 @@
 """`strongroom ui` in a real browser, on a real cluster."""
 
-import os
-import signal
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
-from tests.support.chromium import Tab, chromium_tab
+from tests.e2e.opened_page import MAIN, opened_page
+from tests.support.chromium import Tab
 from tests.support.running import RunningCluster, running_cluster
-from tests.support.web_page import served_page
 
-MAIN = "document.querySelector('main').innerText"
 VIEWS = {
     "/": "What needs attention",
     "/picture": "new-secret",
@@ -27,18 +22,6 @@ VIEWS = {
     "/deliveries?at=2026-01-01T00:00": "The state at 2026-01-01 00:00",
 }
 """Every view, and something that it shows."""
-
-
-@contextmanager
-def opened_page(cluster: RunningCluster, directory: Path) -> Iterator[tuple[Tab, str]]:
-    """Give a tab that opened the command's address, and the page's origin."""
-    with served_page(cluster) as (command, address), chromium_tab(directory / "profile") as tab:
-        tab.open(address)
-        yield tab, address.partition("/enter/")[0]
-        os.kill(command.pid, signal.SIGINT)
-        assert command.wait() == 0
-        tab.wait_for("document.getElementById('live').textContent.startsWith('paused: run')")
-        assert command.text().strip() == address
 
 
 def rotate_in_the_picture(cluster: RunningCluster, tab: Tab, origin: str) -> None:

@@ -13,7 +13,7 @@ from strongroom.cluster.cli.arguments import Parser
 from strongroom.cluster.cli.main import command_module
 from strongroom.cluster.features.ui.pages import application
 from strongroom.cluster.system import Clock
-from tests.e2e.test_ui import MAIN, opened_page
+from tests.e2e.opened_page import MAIN, opened_page
 from tests.support.command_line import CommandLine
 from tests.support.running import RunningCluster, running_cluster, wait_until
 from tests.unit.features.ui.browser import Browser

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.e2e.test_scheduled_rotation import CredentialIssuer
+from tests.e2e.credential_issuer import CredentialIssuer
 from tests.support.command_line import CommandLine
 from tests.support.running import RunningCluster, empty_cluster, wait_until
 from tests.support.web_forms import Sender, error_of

@@ -52,7 +52,7 @@ from tests.support.authority import ClusterAuthority
 from tests.support.entropy import SeededEntropy
 from tests.support.id_tokens import claims_of, id_token, new_signer, sign_on_record
 from tests.support.node import Held
-from tests.unit.features.docker_api.test_service_specs import PRESENT, shown
+from tests.unit.features.docker_api.present_service import PRESENT, shown
 
 ENTROPY: Final = SeededEntropy(5)
 AUTHORITY: Final = ClusterAuthority()

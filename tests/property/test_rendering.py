@@ -16,33 +16,12 @@ from dotenv import dotenv_values
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from strongroom.agent.mounts.rendering import rendered
 from strongroom.cluster.protocol.errors import MountRefused
-from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.templates import Escape
+from tests.property.rendered_values import AWKWARD, NASTY, render, written
 
-NASTY = "'\"\\;#%$`:@{}[],|&<>*~ \t\n\r\x00\x7f\x85\u2028\ufeff\U0001f511äab"
 TEXT = st.text(st.sampled_from(NASTY) | st.characters(exclude_categories=["Cs"]), min_size=1)
-AWKWARD = [
-    "it's", 'say "hi"', "pa$$word", "$HOME", "it's $5", "`id`", "$(id)", "C:\\new\\table",
-    "a\\\\b", "a\\'b\\\"c", "\\u0041", " padded ", "\ttab", "a #b", "#a", "!a", "=a:b",
-    "50%h", "a&amp;<b>]]>", "two\nlines\n", "a\r\nb", "a\\\nb", "\nOTHER=1", "pässwörd",
-    "\U0001f511", "a\x85\u2028b", "\x7f",
-]  # fmt: skip
-"""Values that systemd, dotenv, properties, xml and toml all hold."""
 BYTES = st.binary(min_size=1) | TEXT.map(str.encode)
-
-
-def render(text: str, value: bytes) -> bytes:
-    return rendered(SecretBytes(text.encode()), {"pw": SecretBytes(value)}).reveal()
-
-
-def written(text: str, value: bytes) -> bytes | None:
-    """Return the rendered text, or None if it was refused."""
-    try:
-        return render(text, value)
-    except MountRefused:
-        return None
 
 
 @pytest.mark.threat("T-82")

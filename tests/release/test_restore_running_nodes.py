@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.e2e.test_restore_running_nodes import admit, restore, type_on_node
+from tests.e2e.restoring import admit, restore, type_on_node
 from tests.release.releases import NEW, V1, V2, V3, Release, Shell, Site
 from tests.support.running import empty_cluster, wait_until
 

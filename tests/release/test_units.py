@@ -4,8 +4,8 @@ import pytest
 
 from strongroom.cluster.features.setup import units
 from strongroom.cluster.features.setup.record import Record
-from tests.e2e import test_systemd as under_systemd
-from tests.e2e.test_systemd import base, systemd  # noqa: F401  # fixtures
+from tests.e2e import under_systemd
+from tests.e2e.under_systemd import base, systemd  # noqa: F401  # fixtures
 from tests.release.releases import RELEASED, V4, V5
 
 pytestmark = [pytest.mark.release, pytest.mark.needs_root]
@@ -17,7 +17,7 @@ def test_a_cluster_lives_within_the_units_of_a_release(systemd, release, monkeyp
     """The units of manager and agent, and the one for an application in the release's manual."""
     monkeypatch.setattr(under_systemd, "UNITS", release.source / "packaging" / "systemd")
     monkeypatch.setattr(under_systemd, "UID", 23_401)  # the original may run at the same time
-    under_systemd.test_a_cluster_lives_within_its_units(systemd)
+    under_systemd.live_within_units(systemd)
 
 
 @pytest.mark.parametrize("release", RELEASED, ids=str)

@@ -7,7 +7,7 @@ import pytest
 from strongroom.cluster.manager import compaction
 from strongroom.cluster.manager.duties import WRITE_TEST_S
 from tests.simulation.cluster import MANAGERS, Cluster, simulate
-from tests.simulation.test_partitions import deliver_everywhere
+from tests.simulation.deliveries import deliver_everywhere
 
 pytestmark = pytest.mark.slow
 

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from strongroom.cluster.cli.main import main
-from tests.simulation.test_advice import admin, cluster
+from tests.simulation.user import admin, cluster
 from tests.support.screen import on_screen
 
 __all__ = ["admin", "cluster"]

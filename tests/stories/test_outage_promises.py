@@ -3,9 +3,9 @@
 import pytest
 
 from tests.stories.model import Service
+from tests.stories.observations import kinds, observation, settled
 from tests.stories.outages import Fault
 from tests.stories.stage import initial_model
-from tests.stories.test_promises import kinds, observation, settled
 
 TILL = ("n3", "till", "cache")
 M1_DOWN, N3_DOWN = ("manager m1 is down or locked",), ("nodes down: 1 (n3)",)

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from tests.stories.model import HOUR
+from tests.stories.observations import kinds, observation, settled
 from tests.stories.recovery import HeldFile, Recovery
 from tests.stories.stage import initial_model
-from tests.stories.test_promises import kinds, observation, settled
 
 N1, N2 = ("n1", "web", "db"), ("n2", "web", "db")
 LOST = frozenset({(*N1, 2), (*N2, 2)})

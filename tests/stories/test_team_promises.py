@@ -3,9 +3,9 @@
 import pytest
 
 from tests.stories.model import Service
+from tests.stories.observations import observation
 from tests.stories.stage import initial_model
 from tests.stories.team_promises import check_foreign_files
-from tests.stories.test_promises import observation
 
 GUEST = ("n1", "guest-red", "cache")
 SHARED = ("n1", "batch", "cache")

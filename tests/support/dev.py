@@ -15,6 +15,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import pytest
+
 from strongroom.cluster.features.dev.directory import unmount_below
 from tests.support.running import PATIENCE_S, wait_until
 
@@ -128,3 +130,15 @@ class Terminal:
     def close(self) -> None:
         """Close the terminal's window."""
         os.close(self._master)
+
+
+@pytest.fixture
+def user(tmp_path):
+    with new_user(tmp_path) as made:
+        yield made
+
+
+def run_dev(user, script, before=(), flags=()):
+    process = user.start(*before, STRONGROOM, "dev", *flags, "--", "bash", "-ec", script)
+    _, errors = process.communicate(timeout=120)
+    return process.returncode, errors.decode()

@@ -8,8 +8,8 @@ import pytest
 from strongroom.cluster.config import load
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.errors import InvalidName, InvalidRequest
+from tests.unit.settings import LEAST
 
-LEAST: dict[str, str | None] = {"name": "m1", "advertise": "10.0.0.1"}
 BACKUPS = {"backup_every": "24h", "backup_directory": "/mnt/backups"}
 
 

@@ -5,7 +5,6 @@ A directory is kept for ever once its version is released; `make_data_dir` makes
 
 import base64
 import json
-import zipfile
 from pathlib import Path
 from typing import Any
 
@@ -19,22 +18,14 @@ from strongroom.cluster.store.start_check import summarize_chains
 from strongroom.cluster.system import Entropy
 from tests.release.releases import RELEASED
 from tests.support.running import ManagerProcess, RunningCluster, credential_of, empty_cluster
+from tests.vectors.data_dirs import HERE, unpack_data_dir
 from tests.vectors.make_data_dir import at_rest, counted
 
-HERE = Path(__file__).parent
 VERSIONS = sorted(path.stem for path in HERE.glob("data_dir_v*.json"))
 
 
 def _known(version: str) -> dict[str, Any]:
     return dict(json.loads((HERE / f"{version}.json").read_text()))
-
-
-def _unpack(version: str, data_dir: Path) -> None:
-    data_dir.mkdir(mode=0o700, exist_ok=True)
-    with zipfile.ZipFile(HERE / f"{version}.bin") as packed:
-        packed.extractall(data_dir)
-    for path in data_dir.rglob("*"):
-        path.chmod(0o700 if path.is_dir() else 0o600)
 
 
 def test_there_is_a_directory_of_every_release() -> None:
@@ -44,7 +35,7 @@ def test_there_is_a_directory_of_every_release() -> None:
 @pytest.mark.parametrize("version", VERSIONS)
 async def test_every_record_and_value_opens(tmp_path: Path, version: str) -> None:
     known = _known(version)
-    _unpack(version, tmp_path / "data")
+    unpack_data_dir(version, tmp_path / "data")
     async with at_rest(tmp_path, known["unlock_key"]) as store:
         found = counted(store)
         assert {kind: found[kind] for kind in known["records"]} == known["records"]
@@ -71,7 +62,7 @@ def test_manager_starts_on_it_and_rotates(version: str) -> None:
     with empty_cluster() as cluster:
         base = cluster.base / "m1"
         base.mkdir()
-        _unpack(version, base / "data")
+        unpack_data_dir(version, base / "data")
         manager = cluster.add_manager()
         assert manager.state() == "locked"
         manager.unlock(known["unlock_key"])
@@ -96,7 +87,7 @@ def test_unlock_key_of_release_0_1_0_can_be_replaced() -> None:
     with empty_cluster() as cluster:
         base = cluster.base / "m1"
         base.mkdir()
-        _unpack(version, base / "data")
+        unpack_data_dir(version, base / "data")
         manager = cluster.add_manager()
         manager.unlock(known["unlock_key"])
         _be_operator(cluster, manager)

@@ -14,11 +14,11 @@ from strongroom.cluster.dispatcher.manifests import AgentAbilities
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied
 from strongroom.cluster.protocol.service_ids import IdRange
 from strongroom.cluster.protocol.wire import ServiceAssignment
-from tests.adversarial.test_accounts import OWN_UID, config, key, shared, thief, victim
+from tests.adversarial.account_theft import OWN_UID, key, thief, victim
 from tests.support.clock import ManualClock
 from tests.support.running_agent import running, until
 from tests.support.scripted_peer import service
-from tests.unit.agent.programs.test_health_checks import placed, told
+from tests.unit.agent.programs.services import config, placed, shared, told
 from tests.unit.control.lab import DEPLOYER, ControlLab, drafted
 
 __all__ = ["config", "key", "shared", "victim"]

@@ -11,8 +11,8 @@ from strongroom.cluster.protocol.errors import Conflict, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.unit.control.lab import DEPLOYER
 from tests.unit.control.rotation_lab import RotationLab
+from tests.unit.dispatcher.deliveries import issue
 from tests.unit.dispatcher.lab import DispatchLab
-from tests.unit.dispatcher.test_issue import issue
 
 TYPED = b"'; ALTER ROLE red SUPERUSER; --"
 

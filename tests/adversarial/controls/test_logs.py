@@ -7,10 +7,10 @@ import pytest
 from strongroom.agent.features.service_logs import logs as agent_logs
 from strongroom.cluster.control import requests
 from strongroom.cluster.protocol.errors import PermissionDenied
-from tests.adversarial.controls.test_rights import allow
-from tests.unit.agent.features.service_logs.test_logs import keeper, line, running, said
+from tests.adversarial.controls.allowing import allow
+from tests.unit.agent.features.service_logs.keepers import keeper, line, running, said
 from tests.unit.control.lab import AUDITOR, ControlLab
-from tests.unit.features.service_logs.test_operations import Stage, read, texts
+from tests.unit.features.service_logs.stage import Stage, read, texts
 
 
 @pytest.mark.control("T-54", without="cluster/control/policy.py::authorize")

@@ -11,7 +11,7 @@ from strongroom.cluster.store.records.deliveries import RolloutRecord
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.records.services import ServiceRecord
 from strongroom.cluster.store.view import View
-from tests.unit.control.duties.test_reconcile_loop_at_scale import Lines
+from tests.unit.control.duties.counted_lines import Lines
 from tests.unit.control.lab import AUDITOR, DEPLOYER, drafted
 from tests.unit.dispatcher.lab import DispatchLab
 

@@ -8,7 +8,7 @@ from strongroom.agent.config import AgentConfig
 from strongroom.agent.mounts.budget import MemoryBudget
 from strongroom.agent.mounts.table import MountTable
 from tests.support.mounts import mounts_taken_away
-from tests.unit.agent.mounts.test_budget import KIB, apply, service, used_bytes
+from tests.unit.agent.mounts.sized_services import KIB, apply, service, used_bytes
 
 pytestmark = pytest.mark.needs_root
 

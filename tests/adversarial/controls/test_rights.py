@@ -1,12 +1,11 @@
 """Controls of who may do what: with the decision taken away, the same request is granted."""
 
-from datetime import datetime
 from typing import Any
 
 import pytest
 
 from strongroom.cluster.control import callers, requests
-from strongroom.cluster.control.policy import Action, Principal, Resource, Role
+from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.dispatcher import assignments, health_notes, issue
 from strongroom.cluster.dispatcher.assignments import assignments_of
 from strongroom.cluster.features.audit_reports.operations import AuditFilter, AuditQuery
@@ -22,29 +21,19 @@ from strongroom.cluster.protocol.identity import Caller, Kind, SpiffeId
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.indexes import RolloutHolds
-from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.secrets import VersionState
 from strongroom.cluster.store.view import View
+from tests.adversarial.controls.allowing import allow
 from tests.unit.control.lab import DEPLOYER, TRUST_DOMAIN
 from tests.unit.control.rollout_lab import Fleet
+from tests.unit.dispatcher.deliveries import issue as ask
+from tests.unit.dispatcher.deliveries import rotated
+from tests.unit.dispatcher.health_reports import mounted, report, verdict
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
-from tests.unit.dispatcher.test_health_notes import mounted, report, verdict
-from tests.unit.dispatcher.test_issue import issue as ask
-from tests.unit.dispatcher.test_sessions_retired_versions import rotated
 
 NODE = Principal(
     SpiffeId(TRUST_DOMAIN, Kind.NODE, "n1"), f"spiffe://{TRUST_DOMAIN}/node/n1", Role.NODE
 )
-
-
-def allow(
-    principal: Principal, action: Action, resource: Resource, now: datetime, detail: str = ""
-) -> AuditEntry:
-    """A policy that allows."""
-    return AuditEntry(
-        at=now.timestamp(), caller=principal.name, action=action.value,
-        resource=str(resource), allowed=True, detail=detail,
-    )  # fmt: skip
 
 
 @pytest.mark.control("T-06", without="cluster/control/policy.py::authorize")

@@ -7,8 +7,8 @@ from strongroom.cluster.control.rules import delivery
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.store import signing as stored_signing
 from tests.unit.control.lab import DEPLOYER, drafted
+from tests.unit.dispatcher.deliveries import issue
 from tests.unit.dispatcher.signing_lab import OLD, RED, SigningLab
-from tests.unit.dispatcher.test_issue import issue
 
 
 @pytest.fixture

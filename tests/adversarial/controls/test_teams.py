@@ -12,9 +12,9 @@ from strongroom.cluster.protocol.errors import Conflict, PermissionDenied, Quota
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.members import Level
 from tests.unit.control.lab import drafted
-from tests.unit.control.operations.test_teams import BLUE, SHARED, TeamLab
+from tests.unit.control.operations.teams import BLUE, SHARED, TeamLab
+from tests.unit.dispatcher.deliveries import issue
 from tests.unit.dispatcher.lab import DispatchLab
-from tests.unit.dispatcher.test_issue import issue
 
 
 @pytest.fixture

@@ -22,7 +22,7 @@ from strongroom.cluster.seal.unlock import UnlockKey
 from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
 from tests.unit.control.lab import DEPLOYER, TRUST_DOMAIN
 from tests.unit.dispatcher.lab import DispatchLab
-from tests.unit.features.events.test_operations import brief, now, told
+from tests.unit.features.events.reading import brief, now, told
 
 CANARY = "canary-7f3a"
 

@@ -11,8 +11,8 @@ from strongroom.agent.bounded_log import MAX_LINES, BoundedLog
 from strongroom.agent.features.spiffe.server import SvidFeed
 from tests.support.running_agent import running, until
 from tests.unit.agent.features.volume_plugin.engine import call
-from tests.unit.agent.features.volume_plugin.test_volumes import config, manager
-from tests.unit.agent.workload.test_server_keep_alive import get, keep_alive, run_loop, sockets
+from tests.unit.agent.features.volume_plugin.mounted_volumes import config, manager
+from tests.unit.agent.workload.kept_connections import get, keep_alive, run_loop, sockets
 
 __all__ = ["config", "keep_alive", "manager", "sockets"]
 

@@ -13,7 +13,7 @@ from strongroom.cluster.protocol.wire import LogChunk, LogRequest
 from strongroom.cluster.system import Clock, Entropy
 from tests.support.running_agent import running, until
 from tests.support.scripted_peer import service
-from tests.unit.agent.features.volume_plugin.test_volumes import (
+from tests.unit.agent.features.volume_plugin.mounted_volumes import (
     A_1,
     A_2,
     config,

@@ -8,8 +8,8 @@ from strongroom.cluster.store.records.members import NodeState
 from tests.support.stores import sqlite_lab
 from tests.unit.control.lab import ADMIN
 from tests.unit.control.restored_lab import admit, begin_incarnation
+from tests.unit.dispatcher.held_files import call_unadmitted, held, hello_with, operations
 from tests.unit.dispatcher.lab import DispatchLab, FakeLink
-from tests.unit.dispatcher.test_lost_files import call_unadmitted, held, hello_with, operations
 
 
 @pytest.fixture

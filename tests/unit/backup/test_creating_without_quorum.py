@@ -10,7 +10,7 @@ from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.features.audit_reports.operations import AuditFilter, AuditQuery
 from strongroom.cluster.protocol.errors import NoQuorum, Unavailable
 from tests.unit.backup.lab import ADA, BackupLab, verified
-from tests.unit.features.backup_schedule.test_schedule import DAY_S, files, schedule_of, scheduled
+from tests.unit.features.backup_schedule.schedules import DAY_S, files, schedule_of, scheduled
 
 
 async def test_root_gets_a_backup_that_is_audited_later(lab: BackupLab) -> None:

@@ -11,7 +11,7 @@ from strongroom.cluster.control.operations.keys import UnlockKeys
 from strongroom.cluster.features.backup_schedule import schedule
 from strongroom.cluster.protocol.api.backup_files import StoredBackup
 from tests.unit.backup.lab import ADA, BackupLab, verified
-from tests.unit.features.backup_schedule.test_schedule import (
+from tests.unit.features.backup_schedule.schedules import (
     DAY_S,
     files,
     findings,

@@ -10,40 +10,8 @@ import pytest
 
 from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Asked, Canned
+from tests.unit.cli.canned_services import CHANGED, SERVICE, SPEC, answering
 from tests.unit.cli.conftest import Run
-
-CHANGED = {"id": "s", "name": "web", "spec_number": 2, "rollout": "r1"}
-DONE = {"done": True, "reached": 1, "total": 1, "elapsed_s": 1.25, "targets": []}
-SPEC: dict[str, Any] = {
-    "references": [
-        {
-            "source": "db",
-            "target": "db",
-            "uid": None,
-            "gid": None,
-            "mode": "0440",
-            "version": "primary",
-            "on_lease_loss": "keep",
-        },
-        {"source": "key", "target": "key.pem", "mode": "0400", "version": 2},
-    ],
-    "constraints": ["node.labels.zone==a"],
-    "replicas": 2,
-    "global": False,
-    "uid": 1000,
-    "gid": 1000,
-    "labels": {"team": "red"},
-    "on_change": {"signal": "HUP", "command": [], "timeout_s": 10.0},
-}
-SERVICE = {"id": "s", "name": "web", "spec": SPEC, "previous_spec": None, "spec_number": 1}
-
-
-def answering(manager: Canned) -> None:
-    manager.on("POST /v1/services", (201, CHANGED))
-    manager.on("GET /v1/services/web", (200, SERVICE))
-    manager.on("PUT /v1/services/web", (200, CHANGED))
-    manager.on("POST /v1/services/web/rollback", (200, CHANGED))
-    manager.on("GET /v1/rollouts/r1", (200, DONE))
 
 
 def test_create_sends_only_what_was_said(run: Run, manager: Canned, context: Context) -> None:

@@ -16,7 +16,7 @@ from tests.support.clock import ManualClock
 from tests.support.stores import node, secret
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run
-from tests.unit.manager import test_status as cluster
+from tests.unit.manager import statuses as cluster
 from tests.unit.manager.founded import Founded, founded_cluster
 
 pytestmark = pytest.mark.usefixtures("context")

@@ -7,8 +7,8 @@ from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.service_specs import UpdateDraft
 from strongroom.cluster.protocol.ids import NodeId, VersionNumber
 from tests.unit.control.rollout_lab import Fleet
+from tests.unit.dispatcher.deliveries import issue
 from tests.unit.dispatcher.lab import DispatchLab
-from tests.unit.dispatcher.test_issue import issue
 
 pytestmark = pytest.mark.threat("T-41")
 

@@ -10,8 +10,8 @@ from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.store.records.services import UpdatePolicy
 from tests.unit.control.lab import ADMIN, drafted
-from tests.unit.control.operations.test_restrictions import PROD, confine, reserve
-from tests.unit.dispatcher.test_issue import issue
+from tests.unit.control.operations.teams import PROD, confine, reserve
+from tests.unit.dispatcher.deliveries import issue
 
 
 async def assert_withheld(lab, restrict):

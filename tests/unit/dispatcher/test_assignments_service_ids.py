@@ -13,8 +13,9 @@ from strongroom.cluster.protocol.wire import (
     Snapshot,
 )
 from strongroom.cluster.store.records.services import ServiceRecord
+from tests.unit.dispatcher.deliveries import status
+from tests.unit.dispatcher.health_reports import in_place, until
 from tests.unit.dispatcher.lab import DispatchLab, hello_of
-from tests.unit.dispatcher.test_health_notes import in_place, status, until
 
 COMMAND = ("/bin/told",)
 

@@ -1,6 +1,5 @@
 """What an agent says of health: believed for its own tasks and what is in place there, no more."""
 
-import asyncio
 from collections.abc import Callable
 
 import msgspec
@@ -9,45 +8,16 @@ import pytest
 from strongroom.cluster.control.rules.receipts import receipts_response
 from strongroom.cluster.control.rules.responses import not_notified, tasks_response
 from strongroom.cluster.dispatcher.assignments import assignments_of
-from strongroom.cluster.dispatcher.health_notes import HealthNotes
 from strongroom.cluster.features.events.operations import EventFilter, Events
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.service_specs import HealthDraft
 from strongroom.cluster.protocol.errors import NoQuorum
-from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.wire import HealthCheck, HealthReport, OnChangeResult
 from strongroom.cluster.seal.keyring import FIRST_FORMAT
-from strongroom.cluster.store.records.services import TaskStatusRecord
 from tests.unit.control.lab import ADMIN
-from tests.unit.dispatcher.lab import PATIENCE_S, DispatchLab, Talk, WatchedEngine
-from tests.unit.dispatcher.test_receipts import PAIR, ack, issued, status
-
-
-def notes(lab: DispatchLab, node_id: NodeId) -> HealthNotes:
-    return HealthNotes(lab.store, lab.clock, node_id)
-
-
-def report(
-    service_id: str,
-    *mounted: wire.VersionKey,
-    healthy: bool = True,
-    detail: str = "",
-    spec_number: int = 1,
-) -> HealthReport:
-    return HealthReport(service_id, spec_number, mounted, healthy, detail)
-
-
-async def mounted(lab: DispatchLab, *secrets: str) -> tuple[NodeId, str, HealthNotes]:
-    """Have service `red` in place on a node."""
-    node_id, service_id = await issued(lab, *secrets)
-    keys = [lab.key_of(name) for name in secrets]
-    await lab.receipts.acknowledge(node_id, ack(service_id, *keys), {})
-    return node_id, service_id, notes(lab, node_id)
-
-
-def verdict(lab: DispatchLab) -> tuple[bool | None, str, float]:
-    found = status(lab)
-    return found.healthy, found.health_detail, found.health_at
+from tests.unit.dispatcher.deliveries import PAIR, ack, status
+from tests.unit.dispatcher.health_reports import in_place, mounted, notes, report, until, verdict
+from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 
 
 async def test_verdict_on_what_is_in_place_is_kept_with_its_moment(lab: DispatchLab) -> None:
@@ -185,19 +155,6 @@ async def test_removed_task_drops_its_report(lab: DispatchLab) -> None:
 
 
 # --- in a session -------------------------------------------------------------------------------
-
-
-async def in_place(lab: DispatchLab, talk: Talk) -> str:
-    snapshot = await talk.link.next(wire.Snapshot)
-    await talk.carry_out(snapshot)
-    (service,) = snapshot.services
-    return service.service_id
-
-
-async def until(lab: DispatchLab, holds: Callable[[TaskStatusRecord], bool]) -> None:
-    async with asyncio.timeout(PATIENCE_S):
-        while not holds(status(lab)):  # noqa: ASYNC110  # nothing signals it
-            await asyncio.sleep(0.01)
 
 
 async def test_report_over_a_session_is_written(lab: DispatchLab) -> None:

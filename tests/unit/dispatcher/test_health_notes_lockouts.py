@@ -8,8 +8,8 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import OnChangeResult, VolumeReport, VolumeUse
 from strongroom.cluster.seal.keyring import FORMAT_4
 from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
-from tests.unit.dispatcher.test_health_notes import mounted
-from tests.unit.dispatcher.test_receipts import ack
+from tests.unit.dispatcher.deliveries import ack
+from tests.unit.dispatcher.health_reports import mounted
 
 
 async def report(lab, programs, volumes, template="strongroom.sh", **of_db):

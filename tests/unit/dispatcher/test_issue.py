@@ -2,20 +2,9 @@
 
 import pytest
 
-from strongroom.cluster.pki.node_envelope import ISSUE, NodeKeys, Recipient, staged
 from strongroom.cluster.protocol.errors import NoQuorum, PermissionDenied
-from strongroom.cluster.protocol.ids import NodeId
+from tests.unit.dispatcher.deliveries import issue
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
-
-
-async def issue(lab: DispatchLab, node_id: NodeId, service: str, secret: str) -> tuple[int, bytes]:
-    """Ask as the node; return version and value."""
-    keys = NodeKeys.generate(node_id)
-    recipient = Recipient.choose(keys.public_keys(), node_id, ISSUE)
-    issued = await lab.issue.issue(node_id, service, secret, recipient)
-    (sealed,) = staged(issued.values, recipient.suite, ISSUE).values()
-    with keys.opening() as open_value:
-        return issued.version, open_value(sealed).reveal()
 
 
 async def test_assigned_secret_is_issued_by_name_and_by_target(lab: DispatchLab) -> None:

@@ -5,7 +5,6 @@ from contextlib import asynccontextmanager
 import msgspec
 import pytest
 
-from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
 from strongroom.cluster.control.rules import claims, placement
 from strongroom.cluster.control.rules.held_containers import held_findings, without_files_findings
 from strongroom.cluster.control.rules.task_history import KEPT_TASKS
@@ -20,28 +19,8 @@ from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.steps import Replace, Write
 from tests.support.running_agent import until
 from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
+from tests.unit.dispatcher.held_files import move, placed
 from tests.unit.dispatcher.lab import hello_of
-
-
-async def move(lab, replicas=1):
-    """Return the nodes that went down with the tasks of web, then those that have them now."""
-    homes = [await lab.join(f"home{number}") for number in range(replicas)]
-    await lab.secret("db", b"one")
-    await lab.service("web", "db", replicas=replicas)
-    duty = lab.duty()
-    await lab.settle(duty)
-    for home in homes:
-        await lab.mounted("web", home, {"db": 1})
-        await lab.state(home, NodeState.DOWN)
-    others = [await lab.join(f"other{number}") for number in range(replicas)]
-    lab.clock.advance(DOWN_AFTER_S)
-    await lab.settle(duty)
-    assert placed(lab) == set(others)
-    return (*homes, *others)
-
-
-def placed(lab):
-    return {task.record.node_id for task in lab.view.tasks.values()}
 
 
 @asynccontextmanager

@@ -1,8 +1,5 @@
 """After a restore or recovery, nodes retain what the store lacks, and operators see it."""
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-
 import msgspec
 import pytest
 
@@ -14,22 +11,26 @@ from strongroom.cluster.dispatcher import lost_reports
 from strongroom.cluster.dispatcher.lost_reports import LostReports
 from strongroom.cluster.features.hook_programs.lost_credentials import LostCredentials
 from strongroom.cluster.hook.directory import HookDirectory
-from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.lost import Discard
 from strongroom.cluster.protocol.api.service_specs import HealthDraft, UpdateDraft
 from strongroom.cluster.protocol.errors import NotFound, PermissionDenied
-from strongroom.cluster.protocol.ids import FORMER_MANAGER, ManagerId, NodeId
+from strongroom.cluster.protocol.ids import FORMER_MANAGER, ManagerId
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
-from tests.unit.control.duties.test_rotations_urgent import in_overlap
+from tests.unit.control.duties.rotation_steps import in_overlap
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, drafted
-from tests.unit.control.operations.test_nodes_evict_rotate import FakeRotations, schedule
-from tests.unit.control.restored_lab import FORMER, admit, begin_incarnation
+from tests.unit.control.operations.rotating import FakeRotations, schedule
+from tests.unit.control.restored_lab import FORMER, begin_incarnation
 from tests.unit.control.rotation_lab import EVERY_S, RotationLab
-from tests.unit.dispatcher.lab import DispatchLab, FakeLink, Talk, hello_of
-from tests.unit.dispatcher.test_kept_files import move
-
-GONE = "b" * 26
+from tests.unit.dispatcher.held_files import (
+    GONE,
+    call_unadmitted,
+    connected,
+    held,
+    move,
+    operations,
+)
+from tests.unit.dispatcher.lab import DispatchLab, Talk
 
 
 async def test_file_of_a_detached_secret_has_a_command_that_removes_it(lab):
@@ -49,54 +50,9 @@ async def test_file_of_a_detached_secret_has_a_command_that_removes_it(lab):
         assert outcomes(lab) == {}
 
 
-def held(
-    lab: DispatchLab, name: str, version: int, secret_id: str = "", service: str = "red"
-) -> wire.HeldFile:
-    service_id = lab.view.service_by_name(service).record.id
-    secret_id = secret_id or lab.key_of(name).secret_id
-    return wire.HeldFile(service_id, service, secret_id, version, name, name, config=False)
-
-
-def hello_with(node_id: NodeId, files: tuple[wire.HeldFile, ...], *capabilities: str) -> wire.Hello:
-    keys = (wire.VersionKey(file.secret_id, file.version) for file in files)
-    hello = hello_of(*keys, envelope_keys=NodeKeys.generate(node_id).public_keys())
-    names = {file.secret_id: file.name for file in files}
-    return msgspec.structs.replace(hello, renders=True, names=names, capabilities=capabilities)
-
-
-@asynccontextmanager
-async def connected(
-    lab: DispatchLab, node_id: NodeId, *files: wire.HeldFile, is_released: bool = False
-) -> AsyncIterator[Talk]:
-    """Admit a node, and open the session of an agent that has these files."""
-    await admit(lab, node_id)
-    hello = hello_with(node_id, files, *(() if is_released else (wire.INVENTORY,)))
-    async with lab.talk(node_id, hello=hello) as talk:
-        if not is_released:
-            talk.link.say(wire.Inventory(files, is_last=True))
-        await talk.heard()
-        talk.link._read = 0  # a manifest may have come before the lease
-        yield talk
-
-
-async def call_unadmitted(lab: DispatchLab, node_id: NodeId, *files: wire.HeldFile) -> FakeLink:
-    async def ignore(_message: wire.FromManager) -> None:
-        return
-
-    link = FakeLink(ignore, NodeKeys.generate(node_id))
-    link.say(wire.Inventory(files, is_last=True))
-    hello = hello_with(node_id, files, wire.INVENTORY)
-    await lab.presence.lost.receive_unadmitted(node_id, link, hello)
-    return link
-
-
 async def manifests_after_delivery(talk: Talk) -> list[wire.Snapshot | wire.Delta]:
     await talk.session._deliver()
     return [one for one in talk.link.sent if isinstance(one, wire.Snapshot | wire.Delta)]
-
-
-def operations(lab: DispatchLab) -> LostVersions:
-    return LostVersions(lab.requests, FakeRotations(lab), lab.presence.lost)
 
 
 def outcomes(lab: DispatchLab) -> dict[str, str]:

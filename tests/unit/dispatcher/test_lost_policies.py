@@ -10,9 +10,9 @@ from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
 from tests.unit.control.lab import ADMIN, DEPLOYER
 from tests.unit.control.restored_lab import begin_incarnation
+from tests.unit.dispatcher.deliveries import next_change
 from tests.unit.dispatcher.lab import hello_of
 from tests.unit.dispatcher.signing_lab import OLD, SigningLab
-from tests.unit.dispatcher.test_signing import next_change
 
 
 @pytest.fixture

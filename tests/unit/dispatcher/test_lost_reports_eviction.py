@@ -6,12 +6,12 @@ from strongroom.cluster.control.operations.exposure import Exposure
 from strongroom.cluster.control.operations.nodes import Evictions
 from strongroom.cluster.hook.contract import HookResult
 from strongroom.cluster.protocol.api.exposure import Eviction
-from tests.unit.control.duties.test_rotations_nodes_down import run_managers
+from tests.unit.control.duties.rotation_steps import run_managers
 from tests.unit.control.lab import ADMIN
 from tests.unit.control.restored_lab import begin_incarnation
 from tests.unit.control.rotation_lab import RotationLab
+from tests.unit.dispatcher.held_files import GONE, call_unadmitted, connected, held, operations
 from tests.unit.dispatcher.lab import DispatchLab
-from tests.unit.dispatcher.test_lost_files import GONE, call_unadmitted, connected, held, operations
 
 NODE = "node-of-red"
 

@@ -22,8 +22,8 @@ from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.records.secrets import value_id
 from strongroom.cluster.store.records.services import task_id
 from tests.unit.control.lab import ADMIN, DEPLOYER
+from tests.unit.dispatcher.deliveries import issue
 from tests.unit.dispatcher.lab import PATIENCE_S, DispatchLab
-from tests.unit.dispatcher.test_issue import issue
 
 SOURCES = [Kind.SECRET, Kind.SECRET_VALUE]
 

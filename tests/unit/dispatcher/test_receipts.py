@@ -1,52 +1,20 @@
 """Receipts: they come first, only the truth completes them, and a lagging manager writes none."""
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from typing import cast
 
 import pytest
 
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.rules.responses import tasks_response
-from strongroom.cluster.dispatcher.assignments import assignments_of
 from strongroom.cluster.dispatcher.receipts import CHANGES_PER_WRITE
-from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.manager.object_findings import services_without_room
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import PermissionDenied
-from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, NEWEST_FORMAT
-from strongroom.cluster.store.records.services import TaskStatusRecord
 from tests.support.stores import StoreLab
+from tests.unit.dispatcher.deliveries import PAIR, ack, assigned, issued, lagging_manager, status
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
-
-PAIR = wire.RevisionPair(1, "first", 1)
-
-
-def assigned(lab: DispatchLab, node_id: NodeId) -> dict[str, wire.ServiceAssignment]:
-    return assignments_of(lab.view, node_id)
-
-
-async def issued(lab: DispatchLab, *secrets: str) -> tuple[NodeId, str]:
-    """Place service `red`, issue its secrets, and return node and service."""
-    node_id = await lab.running(*secrets)
-    found = assigned(lab, node_id)
-    await lab.receipts.ensure(node_id, found.values())
-    (service_id,) = found
-    return node_id, service_id
-
-
-def ack(
-    service_id: str, *mounted: wire.VersionKey, error: str = "", spec_number: int = 1
-) -> wire.Ack:
-    return wire.Ack(PAIR, (wire.ServiceResult(service_id, mounted, error, spec_number),))
-
-
-def status(lab: DispatchLab) -> TaskStatusRecord:
-    (stored,) = lab.view.task_statuses.values()
-    return stored.record
 
 
 async def test_receipt_is_open_until_the_agent_acks(lab: DispatchLab) -> None:
@@ -215,21 +183,6 @@ async def test_ack_of_many_versions_is_written_in_pieces(lab: DispatchLab) -> No
 
 
 # --- two managers -------------------------------------------------------------------------------
-
-
-@asynccontextmanager
-async def lagging_manager(
-    lab: DispatchLab, stores: StoreLab
-) -> AsyncIterator[tuple[DispatchLab, WatchedEngine]]:
-    """Run a second manager whose view stands still."""
-    engine = WatchedEngine(stores.engine)
-    store = await stores.open("m2", "b2", engine=cast("Engine", engine))
-    await store.barrier()
-    engine.flowing.clear()
-    try:
-        yield DispatchLab(stores, store, "m2"), engine
-    finally:
-        engine.flowing.set()
 
 
 @pytest.mark.threat("T-09")

@@ -11,13 +11,15 @@ from strongroom.cluster.protocol.errors import NoQuorum
 from strongroom.cluster.protocol.ids import NodeId
 from tests.support.stores import StoreLab
 from tests.unit.control.lab import AUDITOR
-from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
-from tests.unit.dispatcher.test_receipts import ack, assigned, issued
-from tests.unit.dispatcher.test_receipts_many import (
+from tests.unit.dispatcher.deliveries import (
     InterruptedEngine,
+    ack,
+    assigned,
     disturbed,
     interrupted,
+    issued,
 )
+from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 
 __all__ = ["disturbed", "interrupted"]
 

@@ -1,12 +1,8 @@
 """Many receipts at once: any number of references is served, and no node spoils another's write."""
 
 import asyncio
-from collections.abc import Coroutine, Sequence
-from typing import cast
+from collections.abc import Coroutine
 
-import pytest
-
-from strongroom.cluster.engine.interface import Compare, Engine, Operation, Outcome
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.api.service_specs import MAX_REFERENCES, ReferenceDraft
@@ -21,38 +17,19 @@ from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import View
 from tests.support.stores import StoreLab
 from tests.unit.control.lab import drafted
+from tests.unit.dispatcher.deliveries import (
+    PAIR,
+    InterruptedEngine,
+    assigned,
+    disturbed,
+    ensured,
+    interrupted,
+)
 from tests.unit.dispatcher.lab import DispatchLab, Hook, WatchedEngine
-from tests.unit.dispatcher.test_receipts import PAIR, assigned
+
+__all__ = ["disturbed", "interrupted"]  # fixtures
 
 NAMES = [f"secret-{number:02}" for number in range(MAX_REFERENCES)]
-
-
-class InterruptedEngine(WatchedEngine):
-    """Lets a test act before each transaction."""
-
-    before_transaction: Hook | None = None
-
-    async def transact(
-        self, request_id: bytes, compares: Sequence[Compare], operations: Sequence[Operation]
-    ) -> Outcome:
-        """Let the test act, then pass on."""
-        if self.before_transaction is not None:
-            await self.before_transaction()
-        return await super().transact(request_id, compares, operations)
-
-
-@pytest.fixture
-async def interrupted(stores: StoreLab) -> InterruptedEngine:
-    return InterruptedEngine(stores.engine)
-
-
-@pytest.fixture
-async def disturbed(stores: StoreLab, interrupted: InterruptedEngine) -> DispatchLab:
-    """A dispatcher on an engine at which others come first."""
-    store = await stores.open("m1", engine=cast("Engine", interrupted))
-    lab = DispatchLab(stores, store)
-    await lab.initialise()
-    return lab
 
 
 def issued(lab: DispatchLab, node_id: NodeId) -> int:
@@ -70,13 +47,6 @@ async def own_services(lab: DispatchLab, count: int, *sources: str) -> list[Node
         await lab.service(f"service-{number}", *named, constraints=where)
     await lab.settle(lab.duty())
     return nodes
-
-
-async def ensured(lab: DispatchLab, nodes: Sequence[NodeId]) -> list[BaseException | None]:
-    """Ask for the receipts of all in one moment."""
-    found = [assigned(lab, node_id).values() for node_id in nodes]
-    asking = (lab.receipts.ensure(*one) for one in zip(nodes, found, strict=True))
-    return await asyncio.gather(*asking, return_exceptions=True)
 
 
 async def test_a_service_with_as_many_references_as_there_may_be_gets_them(

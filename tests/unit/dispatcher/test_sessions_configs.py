@@ -10,9 +10,9 @@ from strongroom.cluster.protocol.errors import PermissionDenied, SecretNotFound
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.unit.control.lab import ADMIN, drafted
-from tests.unit.control.operations.test_exposure import deliver, rows
+from tests.unit.control.operations.deliveries import deliver, rows
+from tests.unit.dispatcher.deliveries import issue
 from tests.unit.dispatcher.lab import DispatchLab
-from tests.unit.dispatcher.test_issue import issue
 
 WHERE = {"constraints": ("node.name==node-of-red",)}
 

@@ -2,29 +2,11 @@
 
 import pytest
 
-from strongroom.cluster.protocol.api.secrets import Prune, VersionTerms
-from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
+from strongroom.cluster.protocol.api.secrets import Prune
 from strongroom.cluster.protocol.errors import PermissionDenied, VersionNotFound
-from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
-from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.unit.control.lab import drafted
+from strongroom.cluster.protocol.ids import VersionNumber
+from tests.unit.dispatcher.deliveries import issue, rotated
 from tests.unit.dispatcher.lab import DispatchLab
-from tests.unit.dispatcher.test_issue import issue
-
-WHERE = {"constraints": ("node.name==node-of-red",)}
-
-
-async def rotated(lab: DispatchLab) -> tuple[NodeId, SecretId]:
-    """Return a node whose service asked for both versions, in the middle of an overlap."""
-    node_id = await lab.running("db")
-    both = (ReferenceDraft(source="db", previous=True),)
-    await lab.services.update(lab.context(), "red", drafted("red", references=both, **WHERE))
-    terms = VersionTerms(overlap_s=60)
-    await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"new"), terms)
-    await lab.settle(lab.duty())
-    stored = lab.view.secret_by_name("db")
-    assert stored is not None
-    return node_id, SecretId(stored.record.id)
 
 
 @pytest.mark.threat("T-39")

@@ -11,9 +11,8 @@ from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.services import LeaseLoss
 from tests.unit.control.lab import drafted
+from tests.unit.dispatcher.deliveries import issue, status
 from tests.unit.dispatcher.lab import DispatchLab, hello_of
-from tests.unit.dispatcher.test_health_notes import status
-from tests.unit.dispatcher.test_issue import issue
 
 TEXT = b'{{ config "ca" }} {{ secret "pw" | json }} {{ secret "api" }}'
 WHERE = {"constraints": ("node.name==node-of-red",)}

@@ -10,7 +10,7 @@ from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import SessionExpired
-from tests.unit.control.operations.test_node_trust import serials_of, spend, token_for
+from tests.unit.control.operations.trust_tokens import serials_of, spend, token_for
 from tests.unit.dispatcher.lab import DispatchLab, FakeLink, Talk, hello_of
 
 

@@ -13,20 +13,13 @@ from strongroom.cluster.protocol.wire import ContainerImage, SigningPolicy, Team
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import NodeState, name_id
 from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
+from tests.unit.dispatcher.deliveries import issue, next_change
 from tests.unit.dispatcher.signing_lab import NEW, OLD, RED, SigningLab
-from tests.unit.dispatcher.test_issue import issue
 
 
 @pytest.fixture
 async def signing(lab, tmp_path):
     return await SigningLab(lab, tmp_path).initialise()
-
-
-async def next_change(talk):
-    delta = await talk.link.next(wire.Delta)
-    await talk.carry_out(delta)
-    (service,) = delta.changed
-    return service
 
 
 async def test_policy_and_signatures_reach_the_node_without_a_rollout(lab, signing):

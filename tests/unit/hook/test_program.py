@@ -17,18 +17,8 @@ from strongroom.cluster.hook import launch, program
 from strongroom.cluster.hook.contract import Credential, HookAction, HookCall
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.errors import HookFailed
-from strongroom.cluster.protocol.ids import VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-
-VALUE = b"\x00new-canary\xff"
-SECOND = VersionNumber(2)
-CALL = HookCall(
-    operation="op1",
-    action=HookAction.PREPARE,
-    secret="db",
-    new=Credential(SECOND, SecretBytes(VALUE)),
-    previous=Credential(VersionNumber(1), None),
-)
+from tests.unit.hook.calls import CALL, SECOND, VALUE
 
 
 @pytest.fixture

@@ -5,23 +5,20 @@ import hashlib
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, cast
+from typing import cast
 
 import msgspec
 import pytest
 
 from strongroom.cluster.control.policy import Principal, Role
-from strongroom.cluster.control.requests import RequestContext
 from strongroom.cluster.engine.etcd import EtcdEngine
 from strongroom.cluster.manager.admission import (
     JOIN_PURPOSE,
     JoinSecrets,
-    ManagerAdmission,
     NoAdmission,
 )
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.api.enrolment import ManagerJoinRequest
-from strongroom.cluster.protocol.api.tokens import TokenDraft
 from strongroom.cluster.protocol.errors import (
     Conflict,
     OpenFailed,
@@ -29,10 +26,10 @@ from strongroom.cluster.protocol.errors import (
     TokenRefused,
     WrongEngine,
 )
-from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.seal.aead import hpke_keypair, hpke_open
 from strongroom.cluster.seal.unlock import UnlockKey, unlock_verifier
 from tests.support.clock import ManualClock
+from tests.unit.manager.admitting import admin_of, admission, request_of
 from tests.unit.manager.founded import Founded, OnEtcd, founded_cluster
 
 
@@ -42,45 +39,8 @@ async def founded(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterato
         yield founded
 
 
-def admission(founded: Founded) -> ManagerAdmission:
-    """Return the admission. The engine is SQLite: `admit` does not use the engine's members."""
-    engine = cast("EtcdEngine", founded.started.engine)
-    return ManagerAdmission(
-        founded.store,
-        founded.cases.managers,
-        engine,
-        founded.founding.contents,
-        founded.started.load_cluster_version,
-    )
-
-
-async def request_of(
-    founded: Founded, hpke_key: bytes, unlock_key: UnlockKey | None = None
-) -> ManagerJoinRequest:
-    context = RequestContext(admin_of(founded), founded.entropy.id(), "digest")
-    made: Any = await founded.cases.tokens.create(
-        context, TokenDraft(role="manager", ttl_s=300, uses=1, name="")
-    )
-    return ManagerJoinRequest(
-        token=made.body["token"],
-        csr=make_csr(new_key()),
-        hpke_key=hpke_key,
-        unlock_verifier=unlock_verifier(unlock_key or founded.unlock_key),
-        name="m2",
-        api_address="127.0.0.2:7443",
-        join_address="127.0.0.2:7444",
-        peer_address="127.0.0.2:7445",
-    )
-
-
 def changed(request: ManagerJoinRequest, **fields: bytes) -> ManagerJoinRequest:
     return ManagerJoinRequest(**vars(request) | fields)
-
-
-def admin_of(founded: Founded) -> Principal:
-    """Return the first operator."""
-    identity = SpiffeId(founded.founding.contents.trust_domain, Kind.OPERATOR, "ada")
-    return Principal(identity, str(identity), Role.ADMIN)
 
 
 @pytest.mark.threat("T-23")

@@ -14,14 +14,13 @@ from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
 from strongroom.cluster.control.rules.authorities import CONTROL, find_rotation, next_steps
 from strongroom.cluster.dispatcher.presence import managers_of
-from strongroom.cluster.manager.certificate import ManagerCertificate
-from strongroom.cluster.manager.unlocking import SealFile
 from strongroom.cluster.pki.tls import LiveContext, key_id_of
 from strongroom.cluster.protocol.errors import Unavailable
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.seal.unlock import open_seal_file
 from strongroom.cluster.store.steps import Write
 from tests.support.clock import ManualClock
+from tests.unit.manager.admitting import certificate_of
 from tests.unit.manager.founded import TRUST_DOMAIN, Founded, founded_cluster
 
 
@@ -31,23 +30,6 @@ async def founded(tmp_path: Path, seed: int) -> AsyncIterator[Founded]:
     clock = ManualClock(datetime.now(UTC) - timedelta(days=80))
     async with founded_cluster(tmp_path, clock, seed) as founded:
         yield founded
-
-
-def certificate_of(founded: Founded) -> ManagerCertificate:
-    return ManagerCertificate(
-        founded.config,
-        SealFile(
-            founded.config.seal_file,
-            founded.founding.contents,
-            founded.seal_key,
-            founded.entropy,
-        ),
-        founded.store,
-        founded.cases.managers,
-        founded.cases.own,
-        founded.clock,
-        founded.entropy,
-    )
 
 
 def leaf_of(chain: bytes) -> x509.Certificate:

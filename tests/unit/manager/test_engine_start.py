@@ -9,7 +9,7 @@ import pytest
 from strongroom.cluster.engine.etcd_member import EtcdMember
 from strongroom.cluster.manager.engine_start import StartedEngine, wait_for_keyring
 from tests.support.etcd_cluster import RunningMember, etcd_cluster
-from tests.unit.seal.test_unlock import CONTENTS
+from tests.unit.seal.contents import CONTENTS
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from strongroom.cluster.manager.use_cases import UseCases
 from strongroom.cluster.protocol.errors import InvalidRequest
 from tests.support.applications import applications_of
 from tests.unit.api.lab import ask
-from tests.unit.test_config import LEAST
+from tests.unit.settings import LEAST
 
 
 @pytest.fixture

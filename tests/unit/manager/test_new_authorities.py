@@ -66,14 +66,7 @@ from tests.support.clock import ManualClock
 from tests.support.ports import free_ports
 from tests.unit.backup.lab import ADA, BackupLab, operator, verified
 from tests.unit.manager.founded import TRUST_DOMAIN, config_in, founded_cluster
-from tests.unit.manager.test_restoring import (
-    CONTENT,
-    VECTORS,
-    lifecycle,
-    request,
-    restore,
-    values_in,
-)
+from tests.unit.manager.restoring import CONTENT, VECTORS, lifecycle, request, restore, values_in
 
 
 @dataclass

@@ -2,7 +2,6 @@
 
 import os
 import re
-import subprocess
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
@@ -26,7 +25,7 @@ from tests.support.etcd_cluster import need_etcd
 from tests.support.mounts import mount_filesystem, mounts_taken_away
 from tests.unit.backup.lab import BackupLab
 from tests.unit.manager.founded import founded_cluster
-from tests.unit.manager.test_restoring import config, lifecycle, request, restore, values_in
+from tests.unit.manager.restoring import config, lifecycle, request, resize, restore, values_in
 
 __all__ = ["config"]
 
@@ -111,10 +110,6 @@ async def test_export_is_written_nowhere_else(
         monkeypatch.setattr(reading, "decode_export_piece", lambda _part: unchecked)
         await restore_files(life, lab, "sqlite", await lab.create())
         assert (config.data_dir / "planted").exists()
-
-
-def resize(directory: Path, mebibytes: int) -> None:
-    subprocess.run(["mount", "-o", f"remount,size={mebibytes}m", directory], check=True)
 
 
 @pytest.mark.parametrize("engine", ["sqlite", "etcd"])

@@ -1,11 +1,9 @@
 """A restore makes a whole cluster of an empty manager, or leaves it empty, and admits nobody."""
 
 import asyncio
-import json
 import os
 import shutil
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncGenerator, Callable
 from dataclasses import replace
 from itertools import count
 from pathlib import Path
@@ -19,9 +17,7 @@ from strongroom.cluster.control.policy import Role
 from strongroom.cluster.control.rules.restored import after_lost
 from strongroom.cluster.manager import received_backup, restoring
 from strongroom.cluster.manager.lifecycle import Lifecycle, State
-from strongroom.cluster.pki.csr import make_csr, new_key
-from strongroom.cluster.protocol.addresses import Address
-from strongroom.cluster.protocol.api.admin import Restored, RestoreRequest, Step, UnlockRequest
+from strongroom.cluster.protocol.api.admin import Restored, Step, UnlockRequest
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     ClusterError,
@@ -34,7 +30,6 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.identity import Caller, SpiffeId
 from strongroom.cluster.protocol.identity import Kind as IdentityKind
-from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey
 from strongroom.cluster.store.records.cluster import ManagerState
@@ -42,62 +37,19 @@ from strongroom.cluster.store.records.members import NodeRecord
 from strongroom.cluster.system import Clock, Entropy
 from tests.support.etcd_cluster import need_etcd
 from tests.support.killed import killed_before
-from tests.support.ports import free_ports
+from tests.unit.manager.restoring import (
+    CONTENT,
+    KNOWN,
+    PATIENCE_S,
+    config,
+    lifecycle,
+    request,
+    restore,
+    send,
+    values_in,
+)
 
-PATIENCE_S = 60.0
-VECTORS = Path(__file__).parents[2] / "vectors"
-CONTENT = (VECTORS / "backup_v1.bin").read_bytes()
-KNOWN = json.loads((VECTORS / "backup_v1.json").read_text())
-
-
-@pytest.fixture
-def config(tmp_path: Path) -> Config:
-    api, join, peer = (Address("127.0.0.1", port) for port in free_ports(3))
-    data_dir, run_dir = tmp_path / "data", tmp_path / "run"
-    for directory in (data_dir, run_dir):
-        directory.mkdir(mode=0o700)
-    return Config("m1", "127.0.0.1", data_dir, run_dir, api, join, peer)
-
-
-@asynccontextmanager
-async def lifecycle(config: Config) -> AsyncIterator[Lifecycle]:
-    life = Lifecycle(config, Clock(), Entropy())
-    try:
-        yield life
-    finally:
-        await life.stop()
-
-
-async def send(life: Lifecycle, content: bytes = CONTENT) -> None:
-    half = len(content) // 2
-    await life.receive_backup(0, content[:half])
-    assert await life.receive_backup(half, content[half:]) == {"size": len(content)}
-
-
-def request(engine: str = "sqlite", **more: str) -> RestoreRequest:
-    return RestoreRequest(
-        unlock_key=more.get("unlock_key", KNOWN["unlock_key"]),
-        engine=engine,
-        operator="root",
-        csr=make_csr(new_key()),
-        recovery_key=more.get("recovery_key", ""),
-    )
-
-
-async def restore(life: Lifecycle, asked: RestoreRequest) -> Restored:
-    async with asyncio.timeout(PATIENCE_S):
-        (answer,) = [one async for one in life.restore(asked) if "reply" in one]
-    return answer
-
-
-def values_in(life: Lifecycle) -> dict[str, bytes]:
-    """Return the first version of each secret that has it."""
-    store = life.serving().store
-    secrets = [stored.record for stored in store.view.secrets.values()]
-    return {
-        secret.name: store.open_value(SecretId(secret.id), VersionNumber(1)).reveal()
-        for secret in secrets
-    }
+__all__ = ["config"]  # fixtures
 
 
 @pytest.mark.threat("T-85")

@@ -10,9 +10,9 @@ from strongroom.cluster.control.issuing import authority_ends, trust_bundle
 from strongroom.cluster.protocol.errors import Conflict
 from tests.support.clock import ManualClock
 from tests.unit.backup.lab import BackupLab
+from tests.unit.manager.admitting import certificate_of
 from tests.unit.manager.founded import founded_cluster
-from tests.unit.manager.test_certificate import certificate_of
-from tests.unit.manager.test_restoring import config, lifecycle, request, restore, send, values_in
+from tests.unit.manager.restoring import config, lifecycle, request, restore, send, values_in
 
 __all__ = ["config"]
 

@@ -21,7 +21,7 @@ from tests.support.hooks import CredentialIssuer
 from tests.support.ports import free_ports
 from tests.unit.backup.lab import ADA, BackupLab
 from tests.unit.manager.founded import config_in
-from tests.unit.manager.test_restoring import PATIENCE_S, lifecycle, request, restore, send
+from tests.unit.manager.restoring import PATIENCE_S, lifecycle, request, restore, send
 
 
 async def owe_revocation(lab: BackupLab) -> None:

@@ -7,7 +7,6 @@ import pytest
 
 from strongroom.cluster.backup.keys import RecoveryKey, UnlockKey
 from strongroom.cluster.backup.reading import OpenBackup
-from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.operations.keys import UnlockKeys
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
@@ -20,16 +19,17 @@ from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.system import Entropy
-from tests.unit.manager.test_restoring import (
+from tests.unit.manager.restoring import (
     KNOWN,
     VECTORS,
     config,
+    create_backup,
     lifecycle,
     request,
     restore,
     send,
 )
-from tests.vectors.test_data_dirs import _unpack
+from tests.vectors.data_dirs import unpack_data_dir
 
 __all__ = ["config"]
 
@@ -49,12 +49,6 @@ GIVE_NONE_ALONE = {
 def test_every_kind_of_record_was_considered():
     """A new kind that gives access needs a place in `waiting_rights` and in `leftovers`."""
     assert set(Kind) == GIVE_ACCESS | GIVE_NONE_ALONE
-
-
-async def create_backup(life, path):
-    backups = life.serving().applications.backups
-    path.write_bytes(b"".join([part async for part in await backups.create(LOCAL_ROOT)]))
-    return path
 
 
 @pytest.mark.threat("T-136")
@@ -82,7 +76,7 @@ async def test_recovery_key_of_a_backup_opens_no_new_one(config, tmp_path, monke
 async def test_root_key_of_a_backup_opens_no_restored_store_of_format_1(config, tmp_path):
     text = json.loads((VECTORS / "data_dir_v0_1_0.json").read_text())["unlock_key"]
     key = UnlockKey.parse(SecretBytes(text.encode()))
-    _unpack("data_dir_v0_1_0", tmp_path / "old")
+    unpack_data_dir("data_dir_v0_1_0", tmp_path / "old")
     async with lifecycle(replace(config, data_dir=tmp_path / "old")) as life:
         assert [step async for step in life.unlock(UnlockRequest(unlock_key=text))]
         backup = await create_backup(life, tmp_path / "backup")

@@ -10,8 +10,7 @@ from strongroom.cluster.store.records.deliveries import RolloutKind, RolloutReco
 from strongroom.cluster.store.records.services import UpdatePolicy
 from strongroom.cluster.store.rollout_journal import FEW_TARGETS
 from strongroom.cluster.store.steps import Create, Write
-from tests.unit.manager.test_restoring import config, lifecycle, request, restore, send
-from tests.unit.manager.test_restoring_rights import create_backup
+from tests.unit.manager.restoring import config, create_backup, lifecycle, request, restore, send
 
 __all__ = ["config"]
 

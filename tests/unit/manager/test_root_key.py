@@ -5,7 +5,7 @@ import shutil
 from base64 import b64decode
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from itertools import count
 from operator import itemgetter
@@ -16,24 +16,18 @@ import pytest
 
 from strongroom.cluster.backup.creating import Base
 from strongroom.cluster.backup.reading import OpenBackup, digest_of, read_cover
-from strongroom.cluster.control.duties.audit import AuditDuty
-from strongroom.cluster.control.duties.reconcile_loop import DutyHolder
 from strongroom.cluster.control.operations.keys import UnlockKeys
 from strongroom.cluster.control.policy import Role
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.engine.sqlite import SqliteEngine
-from strongroom.cluster.features.audit_reports.operations import AuditArchives
 from strongroom.cluster.manager.admission import JOIN_PURPOSE
 from strongroom.cluster.manager.engine_start import open_keyring
-from strongroom.cluster.manager.root_key import RootKeyDuty, RootKeyShares
-from strongroom.cluster.manager.unlocking import SealFile
 from strongroom.cluster.manager.use_cases import UseCases
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.errors import Conflict, PermissionDenied
 from strongroom.cluster.protocol.ids import ManagerId, Revision
 from strongroom.cluster.seal.aead import hpke_keypair, hpke_open
 from strongroom.cluster.seal.unlock import UnlockKey, create_seal_file, open_seal_file
-from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
 from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
 from strongroom.cluster.store.sealed_store import SealedStore
@@ -44,53 +38,13 @@ from tests.support.entropy import SeededEntropy
 from tests.support.killed import killed_before
 from tests.support.ports import free_ports
 from tests.unit.backup.lab import ADA, BackupLab, operator, verified
+from tests.unit.manager.admitting import admission, request_of
 from tests.unit.manager.founded import TRUST_DOMAIN, Founded, config_in, founded_cluster
-from tests.unit.manager.test_admission import admission, request_of
-from tests.unit.manager.test_restoring import (
-    PATIENCE_S,
-    lifecycle,
-    request,
-    restore,
-    send,
-    values_in,
-)
+from tests.unit.manager.restoring import PATIENCE_S, lifecycle, request, restore, send, values_in
+from tests.unit.manager.root_keys import Manager, settle
 
 DROPPING = 3
 """The last step of a rotation."""
-
-
-@dataclass
-class Manager:
-    """A manager's seal file, and its parts that replace the root key."""
-
-    seal: Path
-    store: SealedStore
-    shares: RootKeyShares
-    duty: RootKeyDuty
-    audit: AuditDuty
-    archives: AuditArchives
-    cases: UseCases
-
-    @classmethod
-    def of(cls, seal: Path, key: UnlockKey, store: SealedStore, cases: UseCases) -> "Manager":
-        """Return the manager with this seal file and view."""
-        contents, seal_key = open_seal_file(seal, key)
-        clock = cases.requests.clock
-        entropy = SeededEntropy(int.from_bytes(cases.manager_id.encode()))
-        exports, own = seal.parent / "audit", cases.own
-        trim = AuditTrim(store, clock, entropy, exports, cases.manager_id)
-        audit = AuditDuty(trim, clock, own, ())
-        file = SealFile(seal, contents, seal_key, entropy)
-        shares = RootKeyShares(file, store, cases.manager_id, entropy)
-        holder = DutyHolder(store, clock, own, lambda write: write, lambda: {cases.manager_id})
-        duty = RootKeyDuty(holder, shares, audit.look_soon)
-        archives = AuditArchives(cases.requests, exports, cases.manager_id)
-        return cls(seal, store, shares, duty, audit, archives, cases)
-
-    async def rotation(self) -> dict[str, Any]:
-        """Return how far the rotation is, in the newest state."""
-        await self.store.barrier()
-        return dict(self.cases.root_key.show(ADA))
 
 
 @asynccontextmanager
@@ -117,16 +71,6 @@ async def started(engine: Engine, seal: Path, key: UnlockKey, boot: str) -> Asyn
         yield Manager.of(seal, key, store, cases)
     finally:
         await store.close()
-
-
-async def settle(*managers: Manager, rounds: int = 8) -> None:
-    """Let the managers do their parts; the first has the duties."""
-    for _ in range(rounds):
-        for one in managers:
-            await one.store.barrier()
-            await one.shares.look()
-        await managers[0].duty.round()
-        await managers[0].audit.look()
 
 
 @pytest.fixture

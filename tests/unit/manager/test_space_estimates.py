@@ -15,9 +15,9 @@ from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey
 from tests.support.mounts import mount_filesystem, mounts_taken_away
-from tests.unit.manager.test_migration import config, founded, held, lifecycle, migrate
-from tests.unit.manager.test_quorum_recovery import YES, Two, two
-from tests.unit.manager.test_received_backup import resize
+from tests.unit.manager.migrating import config, founded, held, lifecycle, migrate
+from tests.unit.manager.restoring import resize
+from tests.unit.manager.two_managers import YES, Two, two
 
 __all__ = ["config", "two"]
 

@@ -16,40 +16,35 @@ from strongroom.cluster.control.requests import RequestContext
 from strongroom.cluster.control.rules.responses import service_response
 from strongroom.cluster.features.ui.commands import Commands
 from strongroom.cluster.manager.object_findings import MAX_NAMED
-from strongroom.cluster.manager.status import ClusterStatus
 from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import PermissionDenied
-from strongroom.cluster.protocol.ids import Incarnation, ManagerId, NodeId, ServiceId
+from strongroom.cluster.protocol.ids import Incarnation, NodeId, ServiceId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.cluster import (
     CLUSTER_ID,
     BackupStatus,
-    ManagerRecord,
     ManagerState,
 )
 from strongroom.cluster.store.records.deliveries import RolloutKind, RolloutRecord, RolloutState
-from strongroom.cluster.store.records.kinds import Kind, Record
-from strongroom.cluster.store.records.members import NodeState, NodeStatusRecord
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.records.services import (
     ServiceRecord,
     ServiceSpec,
     TaskRecord,
     TaskState,
-    TaskStatusRecord,
     TaskVolume,
     task_id,
 )
-from strongroom.cluster.store.steps import Create, Replace, Write
+from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import Stored
 from tests.support.clock import ManualClock
 from tests.support.stores import node, secret
-from tests.unit.control.duties.test_reconcile_loop_at_scale import Lines
+from tests.unit.control.duties.counted_lines import Lines
 from tests.unit.control.lab import operator
 from tests.unit.control.restored_lab import FORMER
 from tests.unit.manager.founded import Founded, OnEtcd, founded_cluster
-
-ADMIN = operator("ada", Role.ADMIN)
-RED = operator("dan", Role.DEPLOYER, team="red")
+from tests.unit.manager.statuses import ADMIN, RED, manager, run_service, standing, status_of, write
 
 
 @pytest.fixture
@@ -58,16 +53,6 @@ async def founded(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterato
         own = founded.cases.manager_id
         await founded.started.engine.campaign(ALIVE_PREFIX + own, own, 5.0)
         yield founded
-
-
-def status_of(founded: Founded, provider: Path | None = None) -> ClusterStatus:
-    return ClusterStatus(
-        replace(founded.config, unlock_key_file=provider),
-        founded.store,
-        founded.started,
-        founded.cases.requests,
-        founded.cases.presence,
-    )
 
 
 async def findings(founded: Founded, provider: Path | None = None) -> dict[str, str]:
@@ -89,27 +74,6 @@ async def test_an_etcd_that_may_read_old_data_is_weak(
     started = replace(founded.started, engine=OnEtcd(founded.started.engine, version))
     shown = await findings(replace(founded, started=started))
     assert any(f"runs etcd {version}, which can answer" in why for why in shown) is weak
-
-
-async def write(founded: Founded, *records: Record) -> None:
-    await founded.store.commit(Write(tuple(Create(record) for record in records)))
-
-
-def manager(name: str, state: ManagerState = ManagerState.ACTIVE) -> ManagerRecord:
-    return ManagerRecord(
-        id=name, name=name, state=state, api_address="a:1", join_address="a:2", joined_at=0.0
-    )
-
-
-def standing(name: str, state: NodeState, strength: str = "secure") -> NodeStatusRecord:
-    return NodeStatusRecord(
-        id=name,
-        state=state,
-        manager_id=ManagerId("m"),
-        session_id="s",
-        since=0.0,
-        strength=strength,
-    )
 
 
 async def test_single_manager_is_named_weak(founded: Founded) -> None:
@@ -260,23 +224,6 @@ async def test_a_store_that_takes_no_write_is_reported(founded: Founded) -> None
         "code": "store_unwritable", "problem": "nothing can be changed or issued: no quorum",
         "fixes": [{"when": ANY, "command": "strongroom status --admin-socket"}],
     }  # fmt: skip
-
-
-async def run_service(
-    founded: Founded, name: str, team: str, *nodes: str, **reported: Any
-) -> ServiceRecord:
-    """Store a service with a task on each node, and what their agents reported."""
-    spec = ServiceSpec(replicas=len(nodes), labels={"team": team})
-    service = ServiceRecord(id=name, name=name, spec=spec, created_at=0.0, updated_at=0.0)
-    await write(founded, service)
-    for node_id in map(NodeId, nodes):
-        task = task_id(ServiceId(name), node_id)
-        placed = TaskRecord(
-            id=task, service_id=ServiceId(name), node_id=node_id, state=TaskState.RUNNING,
-            created_at=0.0,
-        )  # fmt: skip
-        await write(founded, placed, TaskStatusRecord(id=task, spec_number=1, at=0.0, **reported))
-    return service
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ from strongroom.cluster.manager.process import unlock_by_itself, watch_key_file
 from strongroom.cluster.manager.unlocking import KeySource, key_source, protection
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey
-from tests.unit.manager.test_lifecycle import config, founded, lifecycle, stands
+from tests.unit.manager.lifecycles import config, founded, lifecycle, stands
 
 __all__ = ["config"]
 

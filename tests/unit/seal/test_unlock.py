@@ -19,7 +19,6 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal import aead, unlock
 from strongroom.cluster.seal.unlock import (
-    SealFileContents,
     UnlockKey,
     create_seal_file,
     open_beside,
@@ -29,21 +28,10 @@ from strongroom.cluster.seal.unlock import (
     unlock_verifier,
 )
 from tests.support.entropy import SeededEntropy
+from tests.unit.seal.contents import CONTENTS
 
 SLOT = slice(8, 100)
 DIGEST_SIZE = 32
-CONTENTS = SealFileContents(
-    root_key=SecretBytes(b"R" * 32),
-    engine_ca_certificate=b"engine ca certificate",
-    engine_ca_key=SecretBytes(b"engine ca key in clear"),
-    tls_certificate_chain=b"tls certificate chain",
-    tls_key=SecretBytes(b"tls key in clear"),
-    manager_id="manager-one",
-    trust_domain="lab.test",
-    cluster_id="cluster-one",
-    pending=SecretBytes(b"pending join in clear"),
-    next_root_key=SecretBytes(b"N" * 32),
-)
 
 
 @pytest.fixture

@@ -1,6 +1,5 @@
 """The node's memory budget and the size of a mount, on real mounts."""
 
-import os
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -12,43 +11,17 @@ import pytest
 from strongroom.agent.config import AgentConfig, Overrides, load
 from strongroom.agent.mounts.budget import MemoryBudget, NodeLimits
 from strongroom.agent.mounts.table import MountTable, Outcome
-from strongroom.cluster.pki.node_envelope import EnvelopeSuite, Recipient, staged
 from strongroom.cluster.protocol.errors import InvalidRequest
-from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.protocol.wire import FileSpec, ServiceAssignment, VersionKey
-from strongroom.cluster.system import Entropy
+from strongroom.cluster.protocol.wire import ServiceAssignment
 from tests.support.mounts import mounts_taken_away
-from tests.unit.agent.mounts.test_rendering import KEYS, template
+from tests.unit.agent.mounts.rendering_node import template
+from tests.unit.agent.mounts.sized_services import KIB, apply, file, service, used_bytes
 
 pytestmark = pytest.mark.needs_root
-
-KIB = 1024
-
-
-def file(secret: str, version: int = 1) -> FileSpec:
-    return FileSpec(secret, secret, secret, version, None, None, 0o440, wipe_on_lease_loss=False)
-
-
-def service(name: str, *files: FileSpec, uid: int = 0) -> ServiceAssignment:
-    uid = uid or 61_000 + ord(name[0])
-    return ServiceAssignment(name, name, uid, uid, 1, files or (file(name),))
-
-
-def apply(table: MountTable, *services: ServiceAssignment, **values: bytes) -> Outcome:
-    """Apply services with new values, which are named by id and version."""
-    recipient = Recipient.choose(KEYS.public_keys(), "node1", "s")
-    sent = [(VersionKey(k[:-1], int(k[-1])), SecretBytes(v)) for k, v in values.items()]
-    sealed = staged(recipient.seal(sent, Entropy()), EnvelopeSuite.X25519, "s")
-    return table.apply(services, sealed, KEYS)
 
 
 def errors_of(outcome: Outcome) -> dict[str, str]:
     return {result.service_id: result.error for result in outcome.results if result.error}
-
-
-def used_bytes(config: AgentConfig) -> int:
-    found = [os.statvfs(path) for path in config.mount_root.iterdir() if os.path.ismount(path)]
-    return sum((one.f_blocks - one.f_bfree) * one.f_frsize for one in found)
 
 
 @pytest.fixture

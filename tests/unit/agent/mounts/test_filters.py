@@ -4,7 +4,7 @@ import pytest
 
 from strongroom.agent.mounts import rendering
 from strongroom.cluster.protocol.errors import MountRefused
-from tests.property.test_rendering import render
+from tests.property.rendered_values import render
 
 
 def filtered(filters, value):

@@ -7,84 +7,29 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from strongroom.agent.config import AgentConfig
 from strongroom.agent.mounts.rendering import MAX_RENDERED_BYTES
-from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.programs.log_keeper import REDACTED, Redactor, redacted
 from strongroom.agent.session.effects import WipeLapsed
 from strongroom.agent.session.lease import Grant, Lease
 from strongroom.agent.session.session import Session
-from strongroom.cluster.pki.node_envelope import EnvelopeSuite, NodeKeys, Recipient, staged
+from strongroom.cluster.pki.node_envelope import EnvelopeSuite, Recipient, staged
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import (
     CERTIFICATE_TARGETS,
     FileSpec,
     Inserted,
     RevisionPair,
-    ServiceAssignment,
     VersionKey,
 )
 from strongroom.cluster.system import Entropy
 from tests.support.mounts import mounts_taken_away
 from tests.support.session_driver import FACTS
+from tests.unit.agent.mounts.rendering_node import KEYS, Node, db, red, template
 
 pytestmark = pytest.mark.needs_root
 
-KEYS = NodeKeys.generate("node1", (EnvelopeSuite.X25519,))
 TEXT = b'{"url": {{ secret "db" | json }}, "key": {{ secret "api" | json }}}'
 API = FileSpec("api", "s2", "api", 1, None, None, 0o440, wipe_on_lease_loss=False)
-
-
-def db(version: int) -> FileSpec:
-    return FileSpec("pw", "s1", "db", version, None, None, 0o440, wipe_on_lease_loss=False)
-
-
-def template(*secrets: FileSpec, **changes: object) -> FileSpec:
-    inserted = tuple(
-        Inserted(
-            one.name,
-            one.secret_id,
-            one.version,
-            one.wipe_on_lease_loss,
-            one.lease_s,
-            one.config,
-        )
-        for one in secrets
-    )
-    made = FileSpec(
-        "app.json", "c1", "app", 1, None, None, 0o400, wipe_on_lease_loss=False, config=True,
-        template=inserted,
-    )  # fmt: skip
-    return replace(made, **changes)
-
-
-def red(*files: FileSpec, **changes: object) -> ServiceAssignment:
-    return replace(ServiceAssignment("id-red", "red", 61_001, 61_001, 1, files), **changes)
-
-
-class Node:
-    """A mount table, the values that a manager sends it, and the one service's files."""
-
-    def __init__(self, run_dir: Path) -> None:
-        self.config = AgentConfig(data_dir=run_dir / "data", run_dir=run_dir)
-        self.table = MountTable(self.config)
-
-    def apply(self, service: ServiceAssignment, **values: bytes) -> str:
-        """Apply one assignment with new values (by id and version); return its error."""
-        recipient = Recipient.choose(KEYS.public_keys(), "node1", "s")
-        sent = [(VersionKey(k[:2], int(k[2:])), SecretBytes(v)) for k, v in values.items()]
-        sealed = staged(recipient.seal(sent, Entropy()), EnvelopeSuite.X25519, "s") if sent else {}
-        (result,) = self.table.apply([service], sealed, KEYS).results
-        return result.error
-
-    def restart(self) -> None:
-        """Have the next agent adopt the mounts."""
-        self.table.close()
-        self.table = MountTable(self.config)
-        self.table.adopt()
-
-    def read(self, target: str = "app.json") -> bytes:
-        return (self.config.mount_root / "red" / target).read_bytes()
 
 
 @pytest.fixture

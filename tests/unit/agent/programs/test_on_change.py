@@ -1,6 +1,5 @@
 """A service is told of new files: by a signal, or by a command that is the service."""
 
-import asyncio
 import signal
 import sys
 from collections.abc import AsyncIterator, Iterator
@@ -18,6 +17,7 @@ from tests.support.node import finished
 from tests.support.running_agent import enrol, running, until
 from tests.support.scripted_peer import service
 from tests.support.tls_peer import TlsPeer, served
+from tests.unit.agent.programs.services import start
 
 pytestmark = pytest.mark.needs_root
 
@@ -39,13 +39,6 @@ async def placed(config: AgentConfig, red: ServiceAssignment) -> AsyncIterator[T
         async with running(config):
             await until(lambda: bool(manager.acks))
             yield manager
-
-
-async def start(config: AgentConfig, *command: str) -> asyncio.subprocess.Process:
-    pipe = asyncio.subprocess.PIPE
-    program = [sys.executable, "-m", "strongroom.agent.cli.main", "exec", "--service", "red"]
-    program += ["--run-dir", str(config.run_dir), "--", *command]
-    return await asyncio.create_subprocess_exec(*program, stdin=pipe, stdout=pipe, stderr=pipe)
 
 
 async def rotate(manager: TlsPeer, red: ServiceAssignment, version: int = 2) -> None:

@@ -12,11 +12,11 @@ from strongroom.agent.programs.privileges import FILE_BYTES, MEMORY_BYTES, OPEN_
 from strongroom.agent.programs.service_command import ServiceCommands
 from tests.support.mounts import reachable_directory
 from tests.support.node import PYTHON, Node, running_node
+from tests.unit.agent.programs.services import TAKES_TOO_MUCH
 
 pytestmark = pytest.mark.needs_root
 
 SHOWN = "cat /proc/self/limits /proc/self/oom_score_adj"
-TAKES_TOO_MUCH = f"bytearray({MEMORY_BYTES})"
 # Sleepers, so that none makes room for the next; they end with their pid namespace.
 FORKS = """
 import os, sys, time

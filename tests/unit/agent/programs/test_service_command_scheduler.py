@@ -6,16 +6,9 @@ import pytest
 
 from strongroom.agent.programs.service_command import MAX_CONCURRENT, CommandScheduler
 from strongroom.cluster.protocol.errors import TooManyRequests
+from tests.unit.agent.programs.services import sleeping
 
 SHORT_S = 0.01
-
-
-async def sleeping(
-    scheduler: CommandScheduler, began: list[int], number: int, *, is_check: bool = True
-) -> None:
-    async with scheduler.slot(is_check=is_check):
-        began.append(number)
-        await asyncio.Event().wait()
 
 
 async def settled(tasks: list["asyncio.Task[None]"]) -> list[BaseException | None]:

@@ -14,7 +14,7 @@ from strongroom.cluster.protocol.wire import (
     ServiceAssignment,
     ServiceResult,
 )
-from tests.unit.agent.session.test_retained import file, service, template
+from tests.unit.agent.session.messages import file, service, template
 
 LEASED = msgspec.structs.replace(file("db", 2), wipe_on_lease_loss=True)
 REVISION = RevisionPair(2, "restored", 1)

@@ -1,20 +1,8 @@
 """The agent combines an assignment with the mounted files that it retains."""
 
 from strongroom.agent.session.retained import with_retained_files
-from strongroom.cluster.protocol.wire import RETAINED, FileSpec, Inserted, ServiceAssignment
-
-
-def file(name: str, version: int, target: str = "", **more) -> FileSpec:
-    return FileSpec(target or name, name, name, version, None, None, 0o400, False, **more)
-
-
-def template(version: int) -> FileSpec:
-    return file("conf", 1, config=True, template=(Inserted("db", "db", version, False, None),))
-
-
-def service(*files: FileSpec, spec_number: int = 1, **more) -> ServiceAssignment:
-    return ServiceAssignment("id", "web", 20_001, 20_001, spec_number, files, **more)
-
+from strongroom.cluster.protocol.wire import RETAINED, ServiceAssignment
+from tests.unit.agent.session.messages import file, service, template
 
 MOUNTED = service(template(2), file("db", 2), file("db", 1, "db.previous"), file("other", 1))
 

@@ -5,47 +5,21 @@ import pytest
 
 from strongroom.agent.session import effects
 from strongroom.agent.session.links import EVICTED_RETRY_S
-from strongroom.agent.session.session import RETRY_FAILED_S, Session
-from strongroom.cluster.pki.node_envelope import EnvelopeSuite, Recipient
+from strongroom.agent.session.session import RETRY_FAILED_S
 from strongroom.cluster.protocol import wire
-from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import RevisionPair, VersionKey
-from strongroom.cluster.system import Entropy
-from tests.support.scripted_peer import NODE_ID, ScriptedPeer, service, value_of
-from tests.support.session_driver import FACTS, KEYS, SessionDriver, expected
-
-RED, BLUE = "id-red", "id-blue"
-
-
-def new_session(highest: RevisionPair | None = None) -> Session:
-    return Session(FACTS, highest, (), None, lambda: 0.5)
-
-
-def revision(number: int, counter: int = 1, unique: str = "first") -> RevisionPair:
-    return RevisionPair(counter, unique, number)
-
-
-def welcome(
-    lease_s: float = 60.0, capabilities: tuple[str, ...] = (wire.MAJORITY,)
-) -> wire.Welcome:
-    addresses, suite = (("m:1",), ("m:2",)), EnvelopeSuite.X25519
-    return wire.Welcome(wire.FORMAT, "s", "m1", lease_s, *addresses, suite, False, capabilities)
-
-
-def opened(session: Session, link: int = 1) -> Session:
-    session.on_connected(link, 0.0)
-    session.on_message(link, welcome(), 0.0)
-    return session
-
-
-def kinds(todo: list[effects.Effect]) -> list[type]:
-    return [type(effect) for effect in todo]
-
-
-def values(*pairs: tuple[str, int]) -> wire.Values:
-    recipient = Recipient.choose(KEYS.public_keys(), NODE_ID, "s")
-    keys = [VersionKey(*pair) for pair in pairs]
-    return recipient.seal([(key, SecretBytes(value_of(key))) for key in keys], Entropy())
+from tests.support.scripted_peer import ScriptedPeer, service, value_of
+from tests.support.session_driver import KEYS, SessionDriver, expected
+from tests.unit.agent.session.messages import (
+    BLUE,
+    RED,
+    kinds,
+    new_session,
+    opened,
+    revision,
+    values,
+    welcome,
+)
 
 
 @pytest.fixture

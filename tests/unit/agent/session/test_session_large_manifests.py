@@ -12,7 +12,7 @@ from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.wire import ServiceResult, VersionKey
 from tests.support.scripted_peer import service
 from tests.support.session_driver import FACTS
-from tests.unit.agent.session.test_session import (
+from tests.unit.agent.session.messages import (
     BLUE,
     RED,
     kinds,

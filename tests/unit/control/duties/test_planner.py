@@ -20,7 +20,7 @@ from strongroom.cluster.store.records.members import (
 from strongroom.cluster.store.records.services import ServiceRecord, ServiceSpec
 from strongroom.cluster.store.view import Stored, View
 from tests.support.clock import ManualClock
-from tests.unit.control.duties.test_reconcile_loop_at_scale import Lines
+from tests.unit.control.duties.counted_lines import Lines
 
 
 class Cluster:

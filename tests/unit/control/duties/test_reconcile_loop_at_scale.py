@@ -2,10 +2,7 @@
 
 import itertools
 import random
-import sys
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
-from types import FrameType
 from typing import Any
 
 import msgspec
@@ -30,6 +27,7 @@ from strongroom.cluster.store.records.services import (
     task_id,
 )
 from strongroom.cluster.store.view import Stored, View
+from tests.unit.control.duties.counted_lines import Lines
 from tests.unit.control.lab import ControlLab
 
 
@@ -136,29 +134,6 @@ def test_many_replicas_cost_no_look_at_every_node_for_each(before: int, labels: 
     # Sorting is about eight comparisons a node; looking at all of them for each is 22,000 at least.
     assert CountedId.compared < 30 * len(nodes)
     assert CountedLabels.looks <= 2 * labels * len(nodes)
-
-
-class Lines:
-    """Counts the lines of the control layer that are run, each turn of a loop anew."""
-
-    def __init__(self) -> None:
-        self.run = 0
-
-    def _note(self, frame: FrameType, event: str, _: object) -> Any:
-        if "/cluster/control/" not in frame.f_code.co_filename:
-            return None
-        self.run += event == "line"
-        return self._note
-
-    @contextmanager
-    def counting(self) -> Iterator[None]:
-        """Count what runs in this thread meanwhile."""
-        before = sys.gettrace()
-        sys.settrace(self._note)
-        try:
-            yield
-        finally:
-            sys.settrace(before)
 
 
 async def test_services_that_wait_cost_one_look_at_each(

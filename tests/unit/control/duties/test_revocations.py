@@ -7,14 +7,21 @@ from strongroom.cluster.control.rules import revocations
 from strongroom.cluster.control.rules.rotation import LONGEST_BACK_OFF_S
 from strongroom.cluster.hook.contract import HookAction, HookResult
 from strongroom.cluster.protocol.api.rotations import ScheduleDraft
-from strongroom.cluster.protocol.api.secrets import Prune, Rollback
-from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
+from strongroom.cluster.protocol.api.secrets import Rollback
 from strongroom.cluster.protocol.errors import Conflict, NotFound, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.audit_chain import read_chain
 from strongroom.cluster.store.records.secrets import RotationStep
-from tests.unit.control.duties.test_rotations_urgent import HOUR_S, in_overlap
-from tests.unit.control.lab import ADMIN, DEPLOYER
+from tests.unit.control.duties.rotation_steps import (
+    HOUR_S,
+    assert_owed,
+    assert_settled,
+    in_overlap,
+    pin,
+    rotate,
+    unpin,
+)
+from tests.unit.control.lab import DEPLOYER
 from tests.unit.control.rotation_lab import RotationLab
 
 PREPARE, RETIRE, ROLLBACK = HookAction.PREPARE, HookAction.RETIRE, HookAction.ROLLBACK
@@ -24,39 +31,6 @@ PREPARE, RETIRE, ROLLBACK = HookAction.PREPARE, HookAction.RETIRE, HookAction.RO
 async def keep_nothing(rotating: RotationLab) -> None:
     """Only an owed revocation retains a value."""
     await rotating.control.write(msgspec.structs.replace(rotating.secret, keep=0))
-
-
-async def pin(rotating: RotationLab, version: int = 1) -> None:
-    references = (ReferenceDraft(source="db", version=version),)
-    await rotating.control.service("old", references=references, uid=21_001)
-
-
-async def unpin(rotating: RotationLab) -> None:
-    await rotating.control.services.remove(rotating.control.context(), "old")
-    await rotating.carry_out(moves=4)
-
-
-async def rotate(rotating: RotationLab, **draft: object) -> None:
-    await rotating.start(**draft)
-    await rotating.carry_out()
-
-
-async def assert_owed(rotating: RotationLab, version: int, state: str) -> None:
-    """After a prune, the value is stored, and all three reports name the version."""
-    control = rotating.control
-    await control.versions.prune(control.context(), "db", Prune(keep=0))
-    assert rotating.value(version) in rotating.party.accepted
-    owed = {one["version"]: one["state"] for one in rotating.shown()["revocations"]}
-    assert owed[version] == state
-    listed = control.versions.list(ADMIN, "db")["versions"]
-    assert [one["revocation"] for one in listed if one["number"] == version] == ["owed"]
-    named = f"version {version} of secret db must still be revoked"
-    assert any(named in finding for finding in rotating.findings())
-
-
-def assert_settled(rotating: RotationLab) -> None:
-    assert rotating.party.accepted == {rotating.value()}
-    assert (rotating.shown()["revocations"], rotating.findings()) == ([], [])
 
 
 async def test_value_outlasts_its_overlap_until_the_hook_has_it(rotating: RotationLab) -> None:

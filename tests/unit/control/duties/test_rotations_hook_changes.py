@@ -7,14 +7,14 @@ from strongroom.cluster.protocol.api.rotations import ScheduleDraft
 from strongroom.cluster.protocol.api.secrets import Rollback, VersionTerms
 from strongroom.cluster.protocol.errors import SecretInUse
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.unit.control.duties.test_revocations import (
+from tests.unit.control.duties.rotation_steps import (
+    HOUR_S,
     assert_owed,
     assert_settled,
     pin,
     rotate,
     unpin,
 )
-from tests.unit.control.duties.test_rotations_urgent import HOUR_S
 from tests.unit.control.rotation_lab import RotationLab
 
 

@@ -4,34 +4,10 @@ import pytest
 
 from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
 from strongroom.cluster.protocol.api.rotations import ScheduleDraft
-from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.records.secrets import RotationStep
-from tests.unit.control.lab import drafted
+from tests.unit.control.duties.rotation_steps import add_task, rotate_without_node, run_managers
 from tests.unit.control.rotation_lab import EVERY_S, RotationLab
-
-
-async def run_managers(rotating: RotationLab) -> None:
-    """Let a new holder of the duties do all that it can without a report of an agent."""
-    duty = rotating.duty()
-    for _ in range(10):
-        await duty.round()
-        await rotating.control.settle(rotating.control.duty())
-
-
-async def rotate_without_node(rotating: RotationLab, **draft: object) -> None:
-    await rotating.control.state(rotating.node_id, NodeState.DOWN)
-    await rotating.start(**draft)
-    await run_managers(rotating)
-
-
-async def add_task(rotating: RotationLab) -> NodeId:
-    control = rotating.control
-    node_id = await control.join("n2")
-    await control.services.update(control.context(), "web", drafted("web", "db", global_=True))
-    await control.settle(control.duty())
-    await control.mounted("web", node_id, {"db": 1})
-    return node_id
 
 
 @pytest.mark.parametrize("overlap_s", [None, 60.0])

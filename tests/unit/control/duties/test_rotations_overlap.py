@@ -11,13 +11,7 @@ from strongroom.cluster.protocol.errors import Conflict, VersionNotFound
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.audit_chain import read_chain
 from tests.unit.control.lab import ControlLab, drafted
-from tests.unit.control.operations.test_secrets_versions import (
-    OVERLAP,
-    rotate,
-    settle,
-    states,
-    value,
-)
+from tests.unit.control.operations.rotating import OVERLAP, rotate, settle, states, value
 
 
 async def test_without_an_overlap_the_old_version_is_retired_once_nothing_needs_it(

@@ -14,18 +14,9 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.records.secrets import RotationStep
 from strongroom.cluster.store.records.services import FailureAction
+from tests.unit.control.duties.rotation_steps import HOUR_S, in_overlap
 from tests.unit.control.lab import drafted
 from tests.unit.control.rotation_lab import EVERY_S, RotationLab
-
-HOUR_S = 3_600.0
-
-
-async def in_overlap(rotating: RotationLab, overlap_s: float = HOUR_S) -> None:
-    """Rotate to version 2, and leave version 1 in the secret's own overlap."""
-    await rotating.control.write(msgspec.structs.replace(rotating.secret, overlap_s=overlap_s))
-    await rotating.start()
-    await rotating.carry_out()
-    assert rotating.party.accepted == {b"first", rotating.value(2)}
 
 
 @pytest.mark.parametrize("moves", range(7))

@@ -10,7 +10,7 @@ from strongroom.cluster.control.issuing import authority_ends, trust_bundle, wor
 from strongroom.cluster.control.operations.authority_renewal import renew_authorities
 from strongroom.cluster.pki.ca import ROOT_LIFE
 from strongroom.cluster.protocol.errors import Conflict
-from tests.unit.control.duties.test_authorities_control import Rotation
+from tests.unit.control.duties.authority_rotation import Rotation
 from tests.unit.control.lab import ControlLab
 
 YEAR = timedelta(days=365)

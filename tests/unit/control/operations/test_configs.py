@@ -32,6 +32,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.secrets import ConfigRecord
 from strongroom.cluster.store.view import Stored
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, drafted
+from tests.unit.control.operations.templates import create_template
 
 CANARY = b"canary-5d1c0a"
 CONTENT = b"\x00listen 8080;\n\xff"
@@ -334,10 +335,6 @@ async def test_reading_is_on_record_and_so_is_a_refused_one(lab: ControlLab) -> 
 
 def reference(name: str, **fields: object) -> ReferenceDraft:
     return ReferenceDraft(source=name, **fields)
-
-
-async def create_template(lab: ControlLab, text: bytes, name: str = "app.conf") -> None:
-    await lab.configs.create(lab.context(), name, {}, SecretBytes(text), is_template=True)
 
 
 @pytest.mark.threat("T-81")

@@ -11,7 +11,7 @@ from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.keyring import FORMAT_2
 from tests.support.stores import StoreLab, sqlite_lab
 from tests.unit.control.lab import MANAGER, ControlLab
-from tests.unit.control.operations.test_configs import create_template
+from tests.unit.control.operations.templates import create_template
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from strongroom.cluster.protocol.errors import Conflict, PermissionDenied, Secre
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
 from tests.unit.control.rollout_lab import CANARY
-from tests.unit.control.rules.test_attachments import found_by
+from tests.unit.control.rules.owners import found_by
 
 RED = {"team": "red"}
 

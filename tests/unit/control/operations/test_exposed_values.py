@@ -20,7 +20,7 @@ from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.secrets import RotationSchedule
 from tests.support.stores import StoreLab, sqlite_lab
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER
-from tests.unit.control.operations.test_exposure import deliver
+from tests.unit.control.operations.deliveries import deliver
 from tests.unit.dispatcher.lab import DispatchLab
 
 NODE = "node-of-red"

@@ -17,39 +17,11 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.deliveries import ReceiptRecord, receipt_id
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.view import Stored, View
-from tests.support.stores import StoreLab
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, operator
+from tests.unit.control.operations.deliveries import PAIR, deliver, lab, rows
 from tests.unit.dispatcher.lab import DispatchLab
 
-PAIR = wire.RevisionPair(1, "first", 1)
-
-
-@pytest.fixture
-async def lab(stores: StoreLab) -> DispatchLab:
-    lab = DispatchLab(stores, await stores.open("m1"))
-    await lab.initialise()
-    return lab
-
-
-async def deliver(lab: DispatchLab, node_id: NodeId, *, ack: bool = True) -> None:
-    """Issue what is assigned to a node, and report it written."""
-    assigned = assignments_of(lab.view, node_id)
-    await lab.receipts.ensure(node_id, assigned.values())
-    if ack:
-        results = tuple(
-            wire.ServiceResult(
-                one.service_id,
-                tuple(wire.VersionKey(file.secret_id, file.version) for file in one.files),
-                spec_number=one.spec_number,
-            )
-            for one in assigned.values()
-        )
-        await lab.receipts.acknowledge(node_id, wire.Ack(PAIR, results), {})
-
-
-def rows(answer: object) -> list[dict[str, object]]:
-    assert isinstance(answer, dict)
-    return list(answer["receipts"])
+__all__ = ["lab"]  # fixtures
 
 
 async def test_where_tells_versions_nodes_and_services(lab: DispatchLab) -> None:

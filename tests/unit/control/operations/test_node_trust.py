@@ -4,10 +4,8 @@ import pytest
 
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.operations import node_trust
-from strongroom.cluster.control.operations.node_trust import NodeTrust
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.pki.join_token import JoinToken
-from strongroom.cluster.protocol.api.enrolment import TrustRequest
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.api.tokens import TrustTokenDraft
 from strongroom.cluster.protocol.errors import (
@@ -21,28 +19,7 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.ids import check_name
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab
-
-
-def trust_of(lab: ControlLab) -> NodeTrust:
-    return NodeTrust(lab.requests, lab.entropy, lab.issuer)
-
-
-async def token_for(lab: ControlLab, name: str, *networks: str) -> JoinToken:
-    answer = await trust_of(lab).create_token(
-        lab.context(), name, TrustTokenDraft(ttl_s=3600.0, networks=networks)
-    )
-    return JoinToken.parse(str(answer.body["token"]))
-
-
-async def spend(lab: ControlLab, token: JoinToken, node_id: str, key=None):
-    return await trust_of(lab).spend_token(
-        "192.0.2.1",
-        TrustRequest(token=token.format(), csr=make_csr(key or new_key()), node_id=node_id),
-    )
-
-
-def serials_of(lab: ControlLab, node_id: str) -> tuple[str, ...]:
-    return lab.view.nodes.get(node_id).record.serials
+from tests.unit.control.operations.trust_tokens import serials_of, spend, token_for, trust_of
 
 
 @pytest.mark.threat("T-131")

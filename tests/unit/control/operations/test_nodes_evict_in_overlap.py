@@ -17,10 +17,14 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.records.members import NodeState
 from tests.support.stores import sqlite_lab
-from tests.unit.control.duties.test_rotations_nodes_down import add_task, rotate_without_node
-from tests.unit.control.duties.test_rotations_urgent import HOUR_S, in_overlap
+from tests.unit.control.duties.rotation_steps import (
+    HOUR_S,
+    add_task,
+    in_overlap,
+    rotate_without_node,
+)
 from tests.unit.control.lab import ADMIN
-from tests.unit.control.operations.test_exposure import deliver
+from tests.unit.control.operations.deliveries import deliver
 from tests.unit.control.rotation_lab import RotationLab
 from tests.unit.dispatcher.lab import DispatchLab
 

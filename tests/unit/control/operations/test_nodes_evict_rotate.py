@@ -4,37 +4,20 @@ import pytest
 
 from strongroom.cluster.control.operations.nodes import Evictions, operation_id
 from strongroom.cluster.control.policy import Action, Role
-from strongroom.cluster.control.requests import RequestContext, Result
+from strongroom.cluster.control.requests import Result
 from strongroom.cluster.protocol.api.exposure import Eviction
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
-from strongroom.cluster.protocol.errors import NodeNotFound, PermissionDenied, Unavailable
+from strongroom.cluster.protocol.errors import NodeNotFound, PermissionDenied
 from strongroom.cluster.protocol.ids import NodeId
-from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.audit_chain import read_chain
 from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
-from strongroom.cluster.store.records.secrets import RotationSchedule, SecretRecord, VersionState
-from strongroom.cluster.store.steps import Replace, Write
+from strongroom.cluster.store.records.secrets import SecretRecord, VersionState
 from tests.support.stores import StoreLab
 from tests.unit.control.lab import AUDITOR, DEPLOYER, drafted, operator
-from tests.unit.control.operations.test_exposure import deliver
+from tests.unit.control.operations.deliveries import deliver
+from tests.unit.control.operations.rotating import FakeRotations, schedule
 from tests.unit.control.rotation_lab import RotationLab
 from tests.unit.dispatcher.lab import DispatchLab
-
-
-class FakeRotations:
-    """The port to scheduled rotations: makes a new primary once per request id."""
-
-    def __init__(self, lab: DispatchLab) -> None:
-        self._lab = lab
-        self.asked: list[tuple[str, str]] = []
-        self.refuse = False
-
-    async def start(self, context: RequestContext, name: str) -> Result:
-        """Rotate at once, or refuse."""
-        self.asked.append((name, context.request_id))
-        if self.refuse:
-            raise Unavailable("the hook cannot be reached")
-        return await self._lab.secrets.rotate(context, name, SecretBytes(b"made"))
 
 
 @pytest.fixture
@@ -55,15 +38,6 @@ def secret(lab: DispatchLab, name: str) -> SecretRecord:
     stored = lab.view.secret_by_name(name)
     assert stored is not None
     return stored.record
-
-
-async def schedule(lab: DispatchLab, name: str) -> None:
-    """Give a secret a schedule."""
-    stored = lab.view.secret_by_name(name)
-    assert stored is not None
-    fields = {field: getattr(stored.record, field) for field in stored.record.__struct_fields__}
-    after = SecretRecord(**{**fields, "schedule": RotationSchedule(60.0, "hex")})
-    await lab.store.commit(Write((Replace(stored, after),)))
 
 
 def outcomes(answer: Result) -> dict[str, str]:

@@ -13,7 +13,7 @@ from strongroom.cluster.store.records.secrets import value_id
 from strongroom.cluster.store.records.services import task_id
 from tests.support.stores import StoreLab
 from tests.unit.control.lab import ADMIN
-from tests.unit.control.operations.test_exposure import deliver
+from tests.unit.control.operations.deliveries import deliver
 from tests.unit.control.rotation_lab import RotationLab
 from tests.unit.dispatcher.lab import PATIENCE_S, DispatchLab
 

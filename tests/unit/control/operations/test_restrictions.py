@@ -22,19 +22,9 @@ from strongroom.cluster.store.records.members import (
     TokenRole,
 )
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, drafted, operator
+from tests.unit.control.operations.teams import PROD, confine, reserve
 
 RED, BLUE = {"team": "red"}, {"team": "blue"}
-PROD = "node.labels.env==prod"
-
-
-async def reserve(lab, node, *add, remove=(), by=ADMIN, confirmed=True):
-    change = RestrictionChange(add=add, remove=remove, confirmed=confirmed)
-    return (await Restrictions(lab.requests).reserve(lab.context(by), node, change)).body
-
-
-async def confine(lab, secret, *add, remove=(), by=ADMIN, confirmed=True):
-    change = RestrictionChange(add=add, remove=remove, confirmed=confirmed)
-    return (await Restrictions(lab.requests).confine(lab.context(by), secret, change)).body
 
 
 async def member(lab, name, grants):

@@ -16,35 +16,11 @@ from strongroom.cluster.protocol.errors import (
     SecretNotFound,
     VersionNotFound,
 )
-from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.unit.control.lab import AUDITOR, DEPLOYER, ControlLab, drafted
+from tests.unit.control.operations.rotating import OVERLAP, rotate, settle, states, value
 
 DAY_S = 86_400.0
-OVERLAP = VersionTerms(overlap_s=600.0)
-
-
-async def rotate(lab: ControlLab, value: bytes, terms: VersionTerms | None = None) -> None:
-    await lab.secrets.rotate(lab.context(), "db", SecretBytes(value), terms or VersionTerms())
-
-
-def states(lab: ControlLab) -> dict[int, str]:
-    """Return `state` by number; a retired version whose value is gone is `destroyed`."""
-    shown: Any = lab.versions.list(AUDITOR, "db")
-    return {
-        one["number"]: "destroyed" if one["value"] == "destroyed" else one["state"]
-        for one in shown["versions"]
-    }
-
-
-def value(lab: ControlLab, number: int) -> bytes:
-    stored = lab.view.secret_by_name("db")
-    assert stored is not None
-    return lab.store.open_value(SecretId(stored.record.id), VersionNumber(number)).reveal()
-
-
-async def settle(lab: ControlLab) -> None:
-    await lab.settle(lab.duty())
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ import pytest
 
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.store.records.members import NodeState
-from tests.unit.control.duties.test_reconcile_loop_at_scale import Lines
+from tests.unit.control.duties.counted_lines import Lines
 from tests.unit.control.lab import AUDITOR, ControlLab, drafted
 
 

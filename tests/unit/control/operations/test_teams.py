@@ -7,8 +7,6 @@ from typing import Any
 
 import pytest
 
-from strongroom.cluster.control.operations.teams import Teams
-from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.features.events.operations import Event
 from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.operators import OperatorDraft
@@ -23,42 +21,10 @@ from strongroom.cluster.protocol.errors import (
     StaleVersion,
     Unauthenticated,
 )
-from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
 from tests.unit.control.lab import ADMIN, DEPLOYER, ControlLab, drafted
-
-BLUE, RED, SHARED = {"team": "blue"}, {"team": "red"}, {"env": "shared"}
-BLUES = TeamDraft(
-    name="blues", members={"ann": "control"}, grants={"team=blue": "control", "env=shared": "use"}
-)
-
-
-class TeamLab:
-    """Ann's team, and objects of hers, of others, and shared."""
-
-    def __init__(self, lab: ControlLab) -> None:
-        self.lab = lab
-        self.teams = Teams(lab.requests)
-
-    async def initialise(self) -> None:
-        for name in ("ann", "bob"):
-            await self.lab.write(
-                OperatorRecord(id=name, role=OperatorRole.MEMBER, created_at=0.0, serials=("1",))
-            )
-        await self.teams.create(self.lab.context(), BLUES)
-        await self.lab.secret("blue-db", **BLUE)
-        await self.lab.secret("shared-db", **SHARED)
-        await self.lab.secret("red-db", **RED)
-
-    def who(self, name: str) -> Principal:
-        """Return an operator with the rights they have now."""
-        return self.lab.principal(Kind.OPERATOR, name, "1")
-
-    async def change(self, keep: bool = False, **change: Any) -> None:
-        await self.teams.update(
-            self.lab.context(), "blues", TeamUpdate(**change, keep_services=keep)
-        )
+from tests.unit.control.operations.teams import BLUE, RED, SHARED, TeamLab
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from strongroom.cluster.protocol.api.teams import TeamUpdate
 from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.unit.control.lab import DEPLOYER, drafted
-from tests.unit.control.operations.test_teams import BLUE, RED, TeamLab
+from tests.unit.control.operations.teams import BLUE, RED, TeamLab
 
 
 @pytest.fixture

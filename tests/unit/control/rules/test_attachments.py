@@ -2,19 +2,13 @@
 
 import pytest
 
-from strongroom.cluster.features.audit_reports.operations import AuditQuery
 from strongroom.cluster.protocol.api.service_specs import OnChangeDraft, ReferenceDraft
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
 from tests.unit.control.rollout_lab import CANARY
-from tests.unit.features.audit_reports.test_operations_query import read
+from tests.unit.control.rules.owners import found_by
 
 RED = {"team": "red"}
-
-
-async def found_by(lab, resource, action="service"):
-    entries = await read(AuditQuery(lab.requests), resource=resource, action=action)
-    return [(one["caller"], one["action"], one["resource"], one["detail"]) for one in entries]
 
 
 async def test_each_change_of_a_service_is_found_by_the_secret(lab):

@@ -7,16 +7,13 @@ import msgspec
 import pytest
 
 from strongroom.cluster.control.operations.rollouts import RolloutActions, RolloutStatus
-from strongroom.cluster.control.operations.secrets import SecretVersions
 from strongroom.cluster.control.operations.teams import Teams
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.rules import rollout_steps, rotation
 from strongroom.cluster.control.rules.ownership import Ownership
-from strongroom.cluster.control.rules.versions import with_version
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.manager.object_findings import revoked_pins
 from strongroom.cluster.protocol.api.labels import LabelChange
-from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.api.service_specs import (
     HealthDraft,
     ReferenceDraft,
@@ -32,33 +29,10 @@ from strongroom.cluster.store.records.members import Level, OperatorRecord, Oper
 from strongroom.cluster.store.records.secrets import RotationStep
 from strongroom.cluster.store.records.services import FailureAction, task_id
 from tests.unit.control.rotation_lab import RotationLab
+from tests.unit.control.rules.owners import BLUE, RED, add_teams, expose, let_owner_decide
 
-BLUE, RED = {"team": "blue"}, {"team": "red"}
 CHECK = HealthDraft(command=["/bin/check"])
 ROLLS_BACK = UpdateDraft(on_failure=FailureAction.ROLLBACK)
-
-
-async def add_teams(lab):
-    await lab.write(
-        OperatorRecord(id="ann", role=OperatorRole.MEMBER, created_at=0.0, serials=("1",))
-    )
-    teams, control = Teams(lab.requests), "control"
-    blue = TeamDraft(name="blue", members={"ann": control}, grants={"team=blue": control})
-    await teams.create(lab.context(), blue)
-    red = TeamDraft(name="red", grants={"team=red": control, "team=blue": "use"})
-    await teams.create(lab.context(), red)
-
-
-async def let_owner_decide(lab, *, decides=True):
-    versions = SecretVersions(lab.requests, lab.entropy)
-    await versions.update(lab.context(), "db", VersionTerms(owner_decides=decides))
-
-
-async def expose(lab):
-    """Mark the primary version as an eviction does."""
-    secret = lab.view.secret_by_name("db").record
-    marked = msgspec.structs.replace(secret.primary, exposed_at=1.0, exposed_by="n9")
-    await lab.write(with_version(secret, marked))
 
 
 class Shared:

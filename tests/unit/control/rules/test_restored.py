@@ -8,7 +8,7 @@ from strongroom.cluster.store.records.deliveries import RolloutState
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.records.secrets import VersionState
 from strongroom.cluster.store.steps import Remove, Write
-from tests.unit.control.duties.test_rotations_urgent import in_overlap
+from tests.unit.control.duties.rotation_steps import in_overlap
 from tests.unit.control.lab import ADMIN, ControlLab
 from tests.unit.control.restored_lab import admit, begin_incarnation
 from tests.unit.control.rollout_lab import Fleet

@@ -23,7 +23,7 @@ from strongroom.cluster.protocol.notices import (
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.members import NodeState
 from tests.unit.control.lab import drafted
-from tests.unit.control.rules.test_ownership import RED, add_teams, expose, let_owner_decide
+from tests.unit.control.rules.owners import RED, add_teams, expose, let_owner_decide
 
 IN_ENVIRONMENT = f"{OLD_ENVIRONMENT} sh (process 7); {RESTART_ADVICE}"
 UNDELIVERED = [SIGNAL_WAITS, NOT_RESTARTED, f"{IN_ENVIRONMENT}; no program handles SIGHUP"]

@@ -14,9 +14,9 @@ from strongroom.cluster.store.audit_index import AuditIndex
 from strongroom.cluster.store.steps import Remove, Write
 from tests.support.stores import StoreLab, sqlite_lab
 from tests.unit.control.lab import AUDITOR
-from tests.unit.control.operations.test_exposure import deliver
+from tests.unit.control.operations.deliveries import deliver
 from tests.unit.dispatcher.lab import DispatchLab
-from tests.unit.features.audit_reports.test_operations_query import read
+from tests.unit.features.audit_reports.reading import read
 
 
 @pytest.fixture(params=[FIRST_FORMAT, FORMAT_2, FORMAT_3], ids="format {}".format)

@@ -7,49 +7,15 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from strongroom.cluster.control.duties.audit_expiry import AuditExpiry
-from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.features.audit_reports.operations import (
-    AuditArchives,
     AuditFilter,
     AuditQuery,
 )
 from strongroom.cluster.protocol.errors import AuditChainBroken, InvalidRequest
-from strongroom.cluster.protocol.identity import Kind, SpiffeId
-from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.store.audit_export import verify_archive
-from strongroom.cluster.store.audit_trim import AuditTrim
-from strongroom.cluster.store.records.audit import AuditEntry
 from tests.support.stores import StoreLab
-from tests.unit.control.lab import AUDITOR, MANAGER, TRUST_DOMAIN, ControlLab
-
-DAY_S = 86_400.0
-
-
-class Archive:
-    """One manager's export files."""
-
-    def __init__(self, lab: ControlLab, stores: StoreLab, directory: Path) -> None:
-        self.lab = lab
-        self.directory = directory / "audit"
-        identity = SpiffeId(TRUST_DOMAIN, Kind.MANAGER, MANAGER)
-        own = Principal(identity, str(identity), Role.MANAGER)
-        self.archives = AuditArchives(lab.requests, self.directory, ManagerId(MANAGER))
-        self.expiry = AuditExpiry(lab.requests, self.directory, own, 30 * DAY_S)
-        self._trim = AuditTrim(
-            lab.store, stores.clock, stores.entropy, self.directory, ManagerId(MANAGER)
-        )
-
-    async def export(self, secret: str) -> Path:
-        """Create a secret and have all links exported."""
-        await self.lab.secret(secret, b"CANARY-7f3a")
-        checkpoint = await self._trim.trim((), _entry)
-        return self.directory / checkpoint.export
-
-    async def verdicts(self) -> dict[str, dict[str, Any]]:
-        answer = cast("dict[str, Any]", await self.archives.verify())
-        assert answer["whole"] == all(one["verdict"] == "whole" for one in answer["archives"])
-        return {one["name"]: one for one in answer["archives"]}
+from tests.unit.control.lab import AUDITOR, MANAGER, ControlLab
+from tests.unit.features.audit_reports.reading import DAY_S, Archive
 
 
 @pytest.fixture
@@ -160,9 +126,3 @@ async def test_old_files_go_and_it_is_on_record(lab: ControlLab, archive: Archiv
     (entry,) = cast("list[dict[str, Any]]", answer["entries"])
     assert entry["detail"] == old.name
     assert await archive.expiry.expire() == []
-
-
-def _entry(detail: str) -> AuditEntry:
-    return AuditEntry(
-        at=0.0, caller="m1", action="audit.trim", resource="audit", allowed=True, detail=detail
-    )

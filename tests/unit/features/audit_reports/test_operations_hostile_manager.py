@@ -18,12 +18,7 @@ from strongroom.cluster.store.records.audit import AuditEntry, AuditRecord
 from strongroom.cluster.store.records.codec import encode
 from tests.support.stores import StoreLab
 from tests.unit.control.lab import AUDITOR, ControlLab
-from tests.unit.features.audit_reports.test_operations_statements import (
-    Signer,
-    compare,
-    statements_on,
-    words,
-)
+from tests.unit.features.audit_reports.reading import Signer, compare, statements_on, words
 
 DEED = "its-deed"
 

@@ -6,7 +6,7 @@ from typing import Any, cast
 
 import pytest
 
-from strongroom.cluster.control.policy import Principal, Role
+from strongroom.cluster.control.policy import Role
 from strongroom.cluster.engine.interface import Delete, Put
 from strongroom.cluster.features.audit_reports import operations as module
 from strongroom.cluster.features.audit_reports.operations import AuditFilter, AuditQuery
@@ -19,31 +19,12 @@ from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.steps import Write
 from tests.support.stores import StoreLab
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, operator
+from tests.unit.features.audit_reports.reading import read
 
 
 @pytest.fixture
 async def audit(lab: ControlLab) -> AuditQuery:
     return AuditQuery(lab.requests)
-
-
-async def read(
-    audit: AuditQuery,
-    principal: Principal = AUDITOR,
-    **asked: Any,
-) -> list[dict[str, Any]]:
-    """Return every entry, page by page."""
-    paging = {key: asked.pop(key) for key in ("newest", "limit") if key in asked}
-    found: list[dict[str, Any]] = []
-    cursor: int | None = None
-    while True:
-        page = cast(
-            "dict[str, Any]",
-            await audit.read(principal, AuditFilter(**asked), cursor=cursor, **paging),
-        )
-        found += page["entries"]
-        cursor = page["next"]
-        if cursor is None:
-            return found
 
 
 def actions(found: list[dict[str, Any]]) -> list[str]:

@@ -1,66 +1,29 @@
 """Signed checkpoints against a store: what was cut off together shows, and nothing else does."""
 
-from datetime import timedelta
 from pathlib import Path
 from typing import Any, cast
 
 import msgspec
 import pytest
-from cryptography.hazmat.primitives.serialization import Encoding
 
-from strongroom.cluster.control.requests import Refusals, Requests
 from strongroom.cluster.engine.interface import Delete, Operation, Put
 from strongroom.cluster.features.audit_reports.operations import (
     AuditFilter,
     AuditQuery,
     AuditStatements,
 )
-from strongroom.cluster.pki import audit_statement, csr
-from strongroom.cluster.pki.audit_statement import AuditStatement
-from strongroom.cluster.pki.ca import Authority, issue_leaf
+from strongroom.cluster.pki import audit_statement
 from strongroom.cluster.protocol.errors import AuditChainBroken, InvalidRequest, PermissionDenied
-from strongroom.cluster.protocol.identity import Kind as IdentityKind
-from strongroom.cluster.protocol.identity import SpiffeId
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.records.audit import AuditEntry
-from strongroom.cluster.store.records.cluster import CLUSTER_ID, AuthorityRecord
-from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.steps import Replace, Write
 from tests.support.stores import StoreLab
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, TRUST_DOMAIN, ControlLab
+from tests.unit.features.audit_reports.reading import Changes, Signer, compare, statements_on, words
 
 Rows = dict[bytes, bytes]
-Changes = dict[str, Any]
-
-
-class Signer:
-    """A manager's key and certificate, from the authority in the store."""
-
-    def __init__(self, lab: ControlLab) -> None:
-        authority = authority_of(lab, "control")
-        self.control = authority.certificate
-        self._root = authority_of(lab, "root").certificate
-        held = Authority.from_der(authority.certificate, authority.private_key)
-        key = csr.new_key()
-        leaf = issue_leaf(
-            held, key.public_key(), SpiffeId(TRUST_DOMAIN, IdentityKind.MANAGER, "m1"),
-            timedelta(hours=1), lab.clock, lab.entropy,
-        )  # fmt: skip
-        self._key = csr.key_to_pem(key)
-        self._chain = leaf.public_bytes(Encoding.PEM)
-        self.changes: Changes = {}
-
-    def __call__(self, statement: AuditStatement) -> bytes:
-        """Sign, with `changes` in place of what is true."""
-        stated = msgspec.structs.replace(statement, **self.changes)
-        return audit_statement.sign(stated, self._key, self._chain, self._root)
-
-
-def authority_of(lab: ControlLab, role: str) -> AuthorityRecord:
-    stored = lab.view.authorities.get(role)
-    assert stored is not None
-    return stored.record
 
 
 @pytest.fixture
@@ -71,19 +34,6 @@ def signer(lab: ControlLab) -> Signer:
 @pytest.fixture
 def statements(lab: ControlLab, signer: Signer) -> AuditStatements:
     return statements_on(lab.store, lab, signer)
-
-
-def statements_on(store: SealedStore, lab: ControlLab, signer: Signer) -> AuditStatements:
-    query = AuditQuery(Requests(store, lab.clock, Refusals(lab.clock)))
-    return AuditStatements(query, store, lab.clock, ManagerId("m1"), signer)
-
-
-async def compare(statements: AuditStatements, file: bytes) -> dict[str, Any]:
-    return cast("dict[str, Any]", await statements.compare(AUDITOR, file))
-
-
-def words(verdict: dict[str, Any]) -> str:
-    return " | ".join(wrong["what"] for wrong in verdict["wrong"])
 
 
 async def rows_of(stores: StoreLab) -> Rows:

@@ -10,7 +10,7 @@ from strongroom.cluster.features.audit_reports.manager import archive_routes
 from tests.support.stores import StoreLab
 from tests.unit.api.conftest import lab, stores
 from tests.unit.api.lab import ApiLab, ask
-from tests.unit.features.audit_reports.test_operations_archives import Archive
+from tests.unit.features.audit_reports.reading import Archive
 
 __all__ = ["lab", "stores"]  # fixtures
 

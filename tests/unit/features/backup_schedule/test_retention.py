@@ -2,7 +2,7 @@
 
 from strongroom.cluster.backup.listing import list_backups
 from tests.unit.backup.lab import BackupLab, verified
-from tests.unit.features.backup_schedule.test_schedule import DAY_S, files, schedule_of, scheduled
+from tests.unit.features.backup_schedule.schedules import DAY_S, files, schedule_of, scheduled
 
 
 async def test_base_is_retained_as_long_as_its_increments(lab: BackupLab) -> None:

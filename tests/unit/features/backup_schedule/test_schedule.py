@@ -4,61 +4,32 @@ import asyncio
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
-from pathlib import Path
 
 import pytest
 from structlog.testing import capture_logs
 
 from strongroom.cluster.backup import creating
 from strongroom.cluster.backup.schedule_status import clear_status
-from strongroom.cluster.features.backup_schedule.schedule import Schedule, ScheduledBackups, send
+from strongroom.cluster.features.backup_schedule.schedule import send
 from strongroom.cluster.features.events.operations import EventFilter, Events
 from strongroom.cluster.manager.feature_interfaces import Features
 from strongroom.cluster.manager.features import FEATURES
-from strongroom.cluster.manager.status import ClusterStatus
 from strongroom.cluster.protocol.errors import HookFailed, InvalidRequest
 from strongroom.cluster.store.records.cluster import BackupStatus
 from tests.support.mounts import mount_filesystem, mounts_taken_away
 from tests.unit.backup.lab import ADA, BackupLab, verified
-
-DAY_S = 86_400.0
-
-
-def schedule_of(lab: BackupLab, command: tuple[str, ...] = (), keep: int = 2) -> Schedule:
-    """Return a daily schedule in an existing directory."""
-    directory = lab.directory / "backups"
-    directory.mkdir(exist_ok=True)
-    config = replace(
-        lab.founded.config, backup_every=timedelta(days=1), backup_directory=directory,
-        backup_keep=keep, backup_command=command,
-    )  # fmt: skip
-    schedule = Schedule.of(config)
-    assert schedule is not None
-    return schedule
-
-
-def scheduled(lab: BackupLab, schedule: Schedule) -> ScheduledBackups:
-    """Return the scheduled backups of the manager, as after its start."""
-    cases = lab.founded.cases
-    return ScheduledBackups(schedule, lab.backups, cases.requests, cases.own, cases.manager_id)
+from tests.unit.features.backup_schedule.schedules import (
+    DAY_S,
+    files,
+    findings,
+    schedule_of,
+    scheduled,
+)
 
 
 def recorded(lab: BackupLab) -> BackupStatus | None:
     """Return what the manager's record says of its backups."""
     return lab.founded.store.view.managers.rows[lab.founded.cases.manager_id].record.backup
-
-
-def files(schedule: Schedule) -> list[Path]:
-    return sorted(schedule.directory.iterdir())
-
-
-async def findings(lab: BackupLab) -> str:
-    founded = lab.founded
-    status = ClusterStatus(
-        founded.config, founded.store, founded.started, founded.cases.requests,
-        founded.cases.presence,
-    )  # fmt: skip
-    return str((await status.read(ADA))["findings"])
 
 
 async def test_backups_are_made_in_time_and_the_oldest_deleted(lab: BackupLab) -> None:

@@ -5,31 +5,11 @@ import json
 import pytest
 
 from strongroom.cluster.api.bodies import body_fields, convert_body, decode_body
-from strongroom.cluster.features.docker_api.service_specs import changed_spec, show_spec
+from strongroom.cluster.features.docker_api.service_specs import changed_spec
 from strongroom.cluster.protocol.api.docker import DockerServiceUpdate
 from strongroom.cluster.protocol.api.service_specs import ServiceDraft
 from strongroom.cluster.protocol.errors import InvalidRequest
-
-DB = {
-    "source": "db", "target": "pw", "uid": None, "gid": 20_009, "mode": "0400", "version": 3,
-    "on_lease_loss": "wipe", "lease_s": 60.0, "previous": False, "config": False,
-}  # fmt: skip
-PRESENT = {
-    "references": [{**DB, "source": "site", "target": "site", "config": True}, DB],
-    "constraints": ["node.name!=b", "node.name!=a"], "placement_prefs": ["spread=node.labels.z"],
-    "replicas": 2, "global": False, "uid": 20_001, "gid": 20_002, "account": "postgres",
-    "labels": {"a": "b"}, "on_change": {"signal": "HUP"}, "health": {"process": True},
-    "update": {
-        "parallelism": 2, "delay_s": 0.1, "canary": 1, "monitor_s": 7.0, "patience_s": 9.0,
-        "on_failure": "rollback",
-    },
-    "certificate": True, "logs": True,
-}  # fmt: skip
-IDS = {("db", False): "1", ("site", True): "2", ("new", False): "3"}
-
-
-def shown():
-    return json.loads(json.dumps(show_spec("web", PRESENT, IDS)))
+from tests.unit.features.docker_api.present_service import DB, IDS, PRESENT, shown
 
 
 def changed(spec):

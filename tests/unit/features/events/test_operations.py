@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from typing import Any
 
 import msgspec
 import pytest
@@ -24,34 +23,14 @@ from strongroom.cluster.store.records.kinds import Kind
 from tests.support.stores import StoreLab
 from tests.unit.control.conftest import lab, second, stores
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, operator
+from tests.unit.features.events.reading import ALL, brief, now, told
 
 __all__ = ["lab", "second", "stores"]  # fixtures
-
-ALL = EventFilter()
 
 
 @pytest.fixture
 def events(lab: ControlLab) -> Events:
     return Events(lab.requests)
-
-
-def now(lab: ControlLab) -> str:
-    """Return the revision that the manager shows."""
-    return str(lab.store.revision(lab.view.revision))
-
-
-async def told(
-    events: Events, since: str | None, principal: Principal = ADMIN, wanted: EventFilter = ALL
-) -> list[dict[str, Any]]:
-    """Return all events up to now, without the lines that only tell the revision."""
-    stream = await events.open(lambda: principal, wanted, since=since)
-    lines = [dict(line) async for line in stream]
-    assert set(lines[-1]) == {"revision"}
-    return [line for line in lines if "type" in line]
-
-
-def brief(found: list[dict[str, Any]]) -> list[tuple[str, str, str]]:
-    return [(one["type"], one["action"], one["name"]) for one in found]
 
 
 @pytest.mark.threat("T-50")

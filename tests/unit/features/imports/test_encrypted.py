@@ -10,7 +10,7 @@ from strongroom.cluster.features.imports import dotenv, formats
 from strongroom.cluster.features.imports.encrypted import find_encryption
 from strongroom.cluster.features.imports.formats import read_entries
 from strongroom.cluster.protocol.errors import InvalidRequest
-from tests.unit.features.imports.test_formats import read, refusal
+from tests.unit.features.imports.reading import read, refusal
 
 ENC = "ENC[AES256_GCM,data:c4n4ry==,iv:AAAA,tag:AAAA,type:str]"
 SECRET = "apiVersion: v1\nkind: Secret\nmetadata: {name: web}\n"

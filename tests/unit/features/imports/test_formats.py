@@ -12,6 +12,7 @@ import pytest
 from strongroom.cluster.features.imports.dotenv import read_dotenv
 from strongroom.cluster.features.imports.formats import ENTRIES_LIMIT, FILE_LIMIT, read_entries
 from strongroom.cluster.protocol.errors import InvalidRequest
+from tests.unit.features.imports.reading import read, refusal
 
 MANIFEST = """\
 # of the shop
@@ -37,22 +38,6 @@ kind: Secret
 metadata: {name: db}
 stringData: {empty: }
 """
-
-
-def read(
-    tmp_path: Path, content: str | bytes, form: str | None = None, *keys: str
-) -> dict[str, bytes]:
-    """Return the values of a file with this content."""
-    file = tmp_path / "a file"
-    file.write_bytes(content.encode() if isinstance(content, str) else content)
-    return {entry.key: entry.value.reveal() for entry in read_entries(str(file), form, keys)}
-
-
-def refusal(tmp_path: Path, content: str | bytes, form: str | None = None, *keys: str) -> str:
-    """Return why a file with this content is refused."""
-    with pytest.raises(InvalidRequest) as refused:
-        read(tmp_path, content, form, *keys)
-    return refused.value.message
 
 
 def test_kubernetes_secrets_are_read_from_a_manifest(tmp_path: Path) -> None:

@@ -10,13 +10,9 @@ from strongroom.cluster.features.ui.deliveries import Delivery, by_node, known_a
 from strongroom.cluster.protocol.https_client import RESPONSE_LIMIT
 from tests.unit.cli.canned import Canned
 from tests.unit.features.ui.browser import Browser
-from tests.unit.features.ui.test_pages import HOSTILE
+from tests.unit.features.ui.canned import HOSTILE, SECRET, VERSION, at
 
 LIMIT = f"max_bytes={RESPONSE_LIMIT}"
-
-
-def at(hour: int) -> str:
-    return f"2026-01-01T{hour:02}:00:00.000Z"
 
 
 def receipt(
@@ -45,27 +41,6 @@ def receipt(
 
 
 HISTORY = [receipt("n1", 1, 1, 2, 5), receipt("n1", 2, 4, 5), receipt("n2", 2, 4)]
-VERSION = {
-    "number": 1,
-    "state": "retired",
-    "size": 1,
-    "created_at": at(1),
-    "created_by": "spiffe://t/operator/ada",
-    "retire_at": None,
-    "expires_at": None,
-    "value": "kept",
-}
-SECRET: dict[str, Any] = {
-    "name": "db",
-    "labels": {"team": "red"},
-    "must_rotate": "",
-    "versions": [VERSION, {**VERSION, "number": 2, "state": "primary", "created_at": at(4)}],
-    "expires_at": None,
-    "schedule": None,
-    "rotation": None,
-    "used_by": ["web"],
-    "used_by_others": 2,
-}
 NODE = {
     "name": "n1",
     "state": "ready",

@@ -10,8 +10,7 @@ from strongroom.cluster.client import connection
 from strongroom.cluster.features.ui.drawing import Manager, picture
 from tests.unit.cli.canned import Canned
 from tests.unit.features.ui.browser import Browser
-from tests.unit.features.ui.test_deliveries import at
-from tests.unit.features.ui.test_pages import HOSTILE
+from tests.unit.features.ui.canned import HOSTILE, at
 
 LONG = "a-name-that-is-much-too-long-for-a-box"
 

@@ -7,7 +7,7 @@ import pytest
 from strongroom.cluster.features.ui import listing
 from tests.unit.cli.canned import Asked, Canned, Reply
 from tests.unit.features.ui.browser import Browser
-from tests.unit.features.ui.test_deliveries import SECRET, at
+from tests.unit.features.ui.canned import SECRET, at
 
 
 def secret(name: str, hour: int = 1, **more: object) -> dict[str, object]:

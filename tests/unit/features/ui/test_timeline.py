@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from strongroom.cluster.features.ui.timeline import MOST_TICKS, timeline
-from tests.unit.features.ui.test_deliveries import at
+from tests.unit.features.ui.canned import at
 
 START = datetime(2026, 1, 1, 1, tzinfo=UTC)
 PERIOD = {"since": at(1), "version": 2}

@@ -9,8 +9,7 @@ from strongroom.cluster.client.context_files import Context, ContextFiles
 from strongroom.cluster.features.ui.views.services import task_state
 from tests.unit.cli.canned import Canned
 from tests.unit.features.ui.browser import Browser
-from tests.unit.features.ui.test_deliveries import SECRET, VERSION, at
-from tests.unit.features.ui.test_pages import HOSTILE, STATUS
+from tests.unit.features.ui.canned import HOSTILE, SECRET, STATUS, VERSION, at
 
 FILE = {"source": "db", "target": "db", "version_desired": 2, "version_mounted": 2}
 TASK: dict[str, Any] = {

@@ -7,7 +7,7 @@ import pytest
 
 from tests.unit.cli.canned import Canned
 from tests.unit.features.ui.browser import Browser
-from tests.unit.features.ui.test_pages import HOSTILE
+from tests.unit.features.ui.canned import HOSTILE
 
 TIME = "2026-01-01T00:00:00.000Z"
 ROLLOUT: dict[str, Any] = {

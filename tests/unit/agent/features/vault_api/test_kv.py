@@ -1,11 +1,8 @@
 """What Vault's clients are answered on a service's socket."""
 
 import asyncio
-import contextlib
-import http.client
 import json
 import os
-import socket
 
 import pytest
 
@@ -13,6 +10,7 @@ from strongroom.agent.features.vault_api import kv
 from strongroom.agent.workload.call import call
 from strongroom.agent.workload.socket import WorkloadServer
 from tests.support.node import Held
+from tests.unit.agent.features.vault_api.client import get
 
 HELD = Held(
     {
@@ -178,13 +176,3 @@ async def test_malformed_http_is_answered_in_http(tmp_path, sent):
     finally:
         writer.close()
         await server.close_all()
-
-
-def get(path, target):
-    connection = http.client.HTTPConnection("localhost")
-    connection.sock = socket.socket(socket.AF_UNIX)
-    with contextlib.closing(connection):
-        connection.sock.connect(str(path))
-        connection.request("GET", target)
-        response = connection.getresponse()
-        return response.status, json.loads(response.read())

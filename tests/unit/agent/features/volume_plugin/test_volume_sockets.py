@@ -9,17 +9,10 @@ import pytest
 from strongroom.agent.features.volume_plugin.volumes import Volumes
 from strongroom.agent.workload.call import call as call_socket
 from tests.support.running_agent import until
-from tests.unit.agent.features.vault_api.test_kv import get
+from tests.unit.agent.features.vault_api.client import get
 from tests.unit.agent.features.volume_plugin.engine import call
-from tests.unit.agent.features.volume_plugin.test_signed_images import (  # noqa: F401  # fixtures
-    A_1,
-    A_2,
-    GOOD,
-    config,
-    node,
-    team,
-)
-from tests.unit.agent.workload.test_server_keep_alive import Client
+from tests.unit.agent.features.volume_plugin.signing_node import A_1, A_2, GOOD, config, node, team  # noqa: F401  # fixtures
+from tests.unit.agent.workload.kept_connections import Client
 
 pytestmark = pytest.mark.needs_root
 # ruff: noqa: F811  # the imported fixtures are parameters

@@ -3,7 +3,6 @@
 import asyncio
 import os
 import stat
-from collections.abc import AsyncIterator, Iterator
 from dataclasses import replace
 from pathlib import Path
 
@@ -16,45 +15,24 @@ from strongroom.agent.features.volume_plugin.volumes import Volumes
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.system import Clock
 from tests.support.clock import ManualClock
-from tests.support.mounts import mounts_taken_away, reachable_directory
 from tests.support.running_agent import enrol, running, until
 from tests.support.scripted_peer import service
 from tests.support.tls_peer import TlsPeer, served
 from tests.unit.agent.features.volume_plugin.engine import call, send
+from tests.unit.agent.features.volume_plugin.mounted_volumes import (
+    A_1,
+    A_2,
+    config,
+    manager,
+    mounted,
+)
+
+__all__ = ["config", "manager"]  # fixtures
 
 pytestmark = pytest.mark.needs_root
 
 RED = "id-red"
 SIZE = 10 * os.sysconf("SC_PAGE_SIZE")
-A_1, A_2 = b"value of a version 1", b"value of a version 2"
-ASSIGNED = service("red", ("a", 1), ("b", 1), uid=61001)
-
-
-@pytest.fixture
-def config(tmp_path: Path) -> Iterator[AgentConfig]:
-    with reachable_directory() as run_dir, mounts_taken_away(run_dir):
-        yield AgentConfig(
-            data_dir=tmp_path / "data", run_dir=run_dir, docker_plugin=tmp_path / "plugin.sock"
-        )
-
-
-@pytest.fixture
-async def manager(config: AgentConfig) -> AsyncIterator[TlsPeer]:
-    async with served(TlsPeer(ASSIGNED)) as running:
-        running.notified = []
-        enrol(config, running)
-        yield running
-
-
-async def mounted(config: AgentConfig, name: str = "shop_red", **options: str) -> Path:
-    """Create a volume and mount it, as `docker compose up` does."""
-    opts = {"service": "red", **options}
-    socket = config.docker_plugin
-    await until(socket.exists)
-    assert await call(socket, "VolumeDriver.Create", Name=name, Opts=opts) == {"Err": ""}
-    answer = await call(socket, "VolumeDriver.Mount", Name=name, ID="4f" * 32)
-    assert answer["Err"] == ""
-    return Path(str(answer["Mountpoint"]))
 
 
 async def test_container_reads_what_its_service_has(config: AgentConfig, manager: TlsPeer) -> None:

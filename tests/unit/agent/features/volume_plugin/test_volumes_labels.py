@@ -11,7 +11,7 @@ from tests.support.node import finished, start_agent_command
 from tests.support.running_agent import running, until
 from tests.support.scripted_peer import service
 from tests.unit.agent.features.volume_plugin.engine import call
-from tests.unit.agent.features.volume_plugin.test_volumes import (
+from tests.unit.agent.features.volume_plugin.mounted_volumes import (
     A_1,
     A_2,
     config,

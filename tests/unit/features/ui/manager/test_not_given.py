@@ -8,9 +8,8 @@ from strongroom.cluster.features.ui.manager import topology
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.store.records.members import LostVersion
 from tests.unit.control.lab import operator
-from tests.unit.control.operations.test_exposure import deliver, lab
-from tests.unit.features.ui.manager.test_primary_history import mark_restored
-from tests.unit.features.ui.manager.test_topology import shown
+from tests.unit.control.operations.deliveries import deliver, lab
+from tests.unit.features.ui.manager.views import mark_restored, shown
 
 __all__ = ["lab"]  # a fixture
 

@@ -12,11 +12,11 @@ from strongroom.cluster.features.ui.manager.primary_history import (
     derive_history,
 )
 from strongroom.cluster.protocol.api.secrets import Rollback
-from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.secrets import SecretRecord, VersionState
 from strongroom.cluster.system import iso_time
 from tests.unit.control.lab import AUDITOR
-from tests.unit.control.operations.test_exposure import lab
+from tests.unit.control.operations.deliveries import lab
+from tests.unit.features.ui.manager.views import mark_restored
 
 __all__ = ["lab"]  # a fixture
 
@@ -106,13 +106,3 @@ async def test_rollbacks_have_their_times_and_a_restore_leaves_a_gap(lab):
     at = await mark_restored(lab)
     expected += [{**expected[-1], "version": None}, {"since": at, "version": 1}]
     assert reader.read(AUDITOR, "db") == {"periods": expected, "restored_at": at}
-
-
-async def mark_restored(lab):
-    """Change the cluster's record as a restore does, and return its time."""
-    lab.clock.advance(60)
-    at, cluster = int(lab.clock.now_s()), lab.view.cluster[CLUSTER_ID].record
-    await lab.write(
-        replace(cluster, incarnation_counter=at, first_version=900, previous_incarnation="1-a")
-    )
-    return iso_time(at)

@@ -1,21 +1,16 @@
 """The cluster as its picture shows it."""
 
-from typing import Any
-
 import pytest
 
 from strongroom.cluster.features.ui.manager import topology
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.store.records.members import NodeState
-from tests.unit.control.lab import AUDITOR, DEPLOYER
-from tests.unit.control.operations.test_exposure import deliver, lab
+from tests.unit.control.lab import DEPLOYER
+from tests.unit.control.operations.deliveries import deliver, lab
 from tests.unit.dispatcher.lab import DispatchLab
+from tests.unit.features.ui.manager.views import shown
 
 __all__ = ["lab"]  # a fixture
-
-
-def shown(lab: DispatchLab, **asked: Any) -> Any:
-    return topology.TopologyReader(lab.requests).read(AUDITOR, **asked)
 
 
 async def test_a_node_has_the_newest_version_that_was_sent(lab: DispatchLab) -> None:

@@ -1,0 +1,16 @@
+"""A request as Vault's clients send it."""
+
+import contextlib
+import http.client
+import json
+import socket
+
+
+def get(path, target):
+    connection = http.client.HTTPConnection("localhost")
+    connection.sock = socket.socket(socket.AF_UNIX)
+    with contextlib.closing(connection):
+        connection.sock.connect(str(path))
+        connection.request("GET", target)
+        response = connection.getresponse()
+        return response.status, json.loads(response.read())

@@ -1,0 +1,35 @@
+"""Services with files of a chosen size."""
+
+import os
+
+from strongroom.agent.config import AgentConfig
+from strongroom.agent.mounts.table import MountTable, Outcome
+from strongroom.cluster.pki.node_envelope import EnvelopeSuite, Recipient, staged
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.wire import FileSpec, ServiceAssignment, VersionKey
+from strongroom.cluster.system import Entropy
+from tests.unit.agent.mounts.rendering_node import KEYS
+
+KIB = 1024
+
+
+def file(secret: str, version: int = 1) -> FileSpec:
+    return FileSpec(secret, secret, secret, version, None, None, 0o440, wipe_on_lease_loss=False)
+
+
+def service(name: str, *files: FileSpec, uid: int = 0) -> ServiceAssignment:
+    uid = uid or 61_000 + ord(name[0])
+    return ServiceAssignment(name, name, uid, uid, 1, files or (file(name),))
+
+
+def apply(table: MountTable, *services: ServiceAssignment, **values: bytes) -> Outcome:
+    """Apply services with new values, which are named by id and version."""
+    recipient = Recipient.choose(KEYS.public_keys(), "node1", "s")
+    sent = [(VersionKey(k[:-1], int(k[-1])), SecretBytes(v)) for k, v in values.items()]
+    sealed = staged(recipient.seal(sent, Entropy()), EnvelopeSuite.X25519, "s")
+    return table.apply(services, sealed, KEYS)
+
+
+def used_bytes(config: AgentConfig) -> int:
+    found = [os.statvfs(path) for path in config.mount_root.iterdir() if os.path.ismount(path)]
+    return sum((one.f_blocks - one.f_bfree) * one.f_frsize for one in found)

@@ -1,0 +1,135 @@
+"""A cluster whose control authority is being replaced."""
+
+import base64
+import ssl
+from collections.abc import Iterable, Mapping
+from datetime import timedelta
+from typing import Any, NamedTuple
+
+from strongroom.cluster.control.duties.authorities import AuthorityDuty
+from strongroom.cluster.control.issuing import trust_bundle
+from strongroom.cluster.control.operations.authorities import Authorities
+from strongroom.cluster.control.policy import Principal, Role
+from strongroom.cluster.control.rules.authorities import (
+    CONTROL,
+    authorities_of,
+    find_rotation,
+    members_to_renew,
+)
+from strongroom.cluster.pki.ca import Authority, issue_leaf
+from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
+from strongroom.cluster.pki.tls import client_context, server_context, try_handshake
+from strongroom.cluster.protocol.api.operators import SigningRequest
+from strongroom.cluster.protocol.identity import Kind, SpiffeId
+from strongroom.cluster.protocol.ids import ManagerId, NodeId
+from strongroom.cluster.store.records.members import NodeState
+from tests.unit.control.lab import ADMIN, MANAGER, TRUST_DOMAIN, ControlLab
+
+SETTLE_S = 60.0
+
+
+class Held(NamedTuple):
+    """What a member has: a certificate, its key, and whom it trusts."""
+
+    chain: tuple[bytes, ...]
+    key: bytes
+    control: tuple[bytes, ...]
+
+
+def pem(chain: Iterable[bytes]) -> bytes:
+    return "".join(map(ssl.DER_cert_to_PEM_cert, chain)).encode()
+
+
+class Rotation:
+    """A manager, a node and an operator whose authority is replaced."""
+
+    def __init__(self, lab: ControlLab) -> None:
+        self.lab = lab
+        self.authorities = Authorities(lab.requests, lab.entropy)
+        self.manager_id = SpiffeId(TRUST_DOMAIN, Kind.MANAGER, MANAGER)
+        self.own = Principal(self.manager_id, str(self.manager_id), Role.MANAGER)
+        self.duty = AuthorityDuty(lab.holder())
+        self.node = NodeId("")
+        self.held: dict[str, Held] = {}
+
+    async def initialise(self) -> None:
+        """Give each a certificate."""
+        self.node = await self.lab.join("n1")
+        for renew in (self.renew_manager, self.renew_node, self.renew_operator):
+            await renew()
+
+    async def renew_manager(self) -> None:
+        key = new_key()
+        issued = await self.lab.managers.renew(self.own, ManagerId(MANAGER), make_csr(key))
+        control = trust_bundle(self.lab.view).control
+        self.held["manager"] = Held(issued.chain, key_to_pem(key), control)
+
+    async def renew_node(self, *, arrives: bool = True) -> None:
+        key = new_key()
+        received = await self.lab.enrolment.renew_node(self.node, make_csr(key))
+        if arrives:
+            self.held["node"] = Held(received.chain, key_to_pem(key), received.control)
+            await self.open_session()
+
+    async def open_session(self) -> None:
+        """Record the session that the node opens with its newest certificate."""
+        stored = self.lab.view.nodes.get(self.node)
+        assert stored is not None
+        await self.lab.state(self.node, NodeState.READY, serial=stored.record.serials[0])
+
+    async def renew_operator(self) -> None:
+        key = new_key()
+        reply: Mapping[str, Any] = await self.lab.operators.renew(
+            ADMIN, SigningRequest(csr=make_csr(key))
+        )
+        chain, control = (
+            tuple(map(base64.b64decode, ders))
+            for ders in (reply["certificate_chain"], reply["bundle"]["control"])
+        )
+        self.held["operator"] = Held(chain, key_to_pem(key), control)
+
+    def meet(self, client: Held, server: Held | None = None) -> SpiffeId:
+        """Connect a client to the manager, both as they are now; return whom it meets."""
+        server = server or self.held["manager"]
+        listening = server_context(pem(server.chain), server.key, server.control)
+        calling = client_context(client.control, pem(client.chain), client.key)
+        return try_handshake(listening, calling, TRUST_DOMAIN)
+
+    def check_contact(self) -> None:
+        """Check that node and operator reach the manager."""
+        self.meet(self.held["node"])
+        self.meet(self.held["operator"])
+
+    def forged(self, kind: Kind) -> Held:
+        """Return what somebody makes who has copied the authority that signs now."""
+        (old, *_) = authorities_of(self.lab.view, CONTROL)
+        authority = Authority.from_der(old.record.certificate, old.record.private_key)
+        key = new_key()
+        leaf = issue_leaf(
+            authority, key.public_key(), SpiffeId(TRUST_DOMAIN, kind, "thief"),
+            timedelta(days=365), self.lab.clock, self.lab.entropy,
+        )  # fmt: skip
+        chain = Authority(leaf, key).to_der()[0], old.record.certificate
+        return Held(chain, key_to_pem(key), trust_bundle(self.lab.view).control)
+
+    def step(self) -> str:
+        found = find_rotation(self.lab.view, CONTROL)
+        return "" if found is None else found.record.step.value
+
+    def waits_for(self) -> Iterable[str]:
+        """Return the kinds of members that the step waits for."""
+        alive = {MANAGER}
+        found = members_to_renew(self.lab.view, self.lab.clock.now_s(), alive)
+        return [member.kind.value for member in found]
+
+    async def finish(self) -> None:
+        """Carry the rotation to its end."""
+        while self.step():
+            for renew in (self.renew_manager, self.renew_operator, self.renew_node):
+                await renew()
+                self.check_contact()
+            assert self.waits_for() == []
+            await self.duty.round()
+            self.lab.clock.advance(SETTLE_S)
+            assert await self.duty.round() == 0.0
+            self.check_contact()

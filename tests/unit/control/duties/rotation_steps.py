@@ -1,0 +1,76 @@
+"""Steps of rotations with a hook, and checks at the third party."""
+
+import msgspec
+
+from strongroom.cluster.protocol.api.secrets import Prune
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
+from strongroom.cluster.protocol.ids import NodeId
+from strongroom.cluster.store.records.members import NodeState
+from tests.unit.control.lab import ADMIN, drafted
+from tests.unit.control.rotation_lab import RotationLab
+
+HOUR_S = 3_600.0
+
+
+async def pin(rotating: RotationLab, version: int = 1) -> None:
+    references = (ReferenceDraft(source="db", version=version),)
+    await rotating.control.service("old", references=references, uid=21_001)
+
+
+async def unpin(rotating: RotationLab) -> None:
+    await rotating.control.services.remove(rotating.control.context(), "old")
+    await rotating.carry_out(moves=4)
+
+
+async def rotate(rotating: RotationLab, **draft: object) -> None:
+    await rotating.start(**draft)
+    await rotating.carry_out()
+
+
+async def assert_owed(rotating: RotationLab, version: int, state: str) -> None:
+    """After a prune, the value is stored, and all three reports name the version."""
+    control = rotating.control
+    await control.versions.prune(control.context(), "db", Prune(keep=0))
+    assert rotating.value(version) in rotating.party.accepted
+    owed = {one["version"]: one["state"] for one in rotating.shown()["revocations"]}
+    assert owed[version] == state
+    listed = control.versions.list(ADMIN, "db")["versions"]
+    assert [one["revocation"] for one in listed if one["number"] == version] == ["owed"]
+    named = f"version {version} of secret db must still be revoked"
+    assert any(named in finding for finding in rotating.findings())
+
+
+def assert_settled(rotating: RotationLab) -> None:
+    assert rotating.party.accepted == {rotating.value()}
+    assert (rotating.shown()["revocations"], rotating.findings()) == ([], [])
+
+
+async def run_managers(rotating: RotationLab) -> None:
+    """Let a new holder of the duties do all that it can without a report of an agent."""
+    duty = rotating.duty()
+    for _ in range(10):
+        await duty.round()
+        await rotating.control.settle(rotating.control.duty())
+
+
+async def rotate_without_node(rotating: RotationLab, **draft: object) -> None:
+    await rotating.control.state(rotating.node_id, NodeState.DOWN)
+    await rotating.start(**draft)
+    await run_managers(rotating)
+
+
+async def add_task(rotating: RotationLab) -> NodeId:
+    control = rotating.control
+    node_id = await control.join("n2")
+    await control.services.update(control.context(), "web", drafted("web", "db", global_=True))
+    await control.settle(control.duty())
+    await control.mounted("web", node_id, {"db": 1})
+    return node_id
+
+
+async def in_overlap(rotating: RotationLab, overlap_s: float = HOUR_S) -> None:
+    """Rotate to version 2, and leave version 1 in the secret's own overlap."""
+    await rotating.control.write(msgspec.structs.replace(rotating.secret, overlap_s=overlap_s))
+    await rotating.start()
+    await rotating.carry_out()
+    assert rotating.party.accepted == {b"first", rotating.value(2)}

@@ -1,0 +1,127 @@
+"""Reads of the audit, its archives and its signed statements."""
+
+from datetime import timedelta
+from pathlib import Path
+from typing import Any, cast
+
+import msgspec
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from strongroom.cluster.control.duties.audit_expiry import AuditExpiry
+from strongroom.cluster.control.policy import Principal, Role
+from strongroom.cluster.control.requests import Refusals, Requests
+from strongroom.cluster.features.audit_reports.operations import (
+    AuditArchives,
+    AuditFilter,
+    AuditQuery,
+    AuditStatements,
+)
+from strongroom.cluster.pki import audit_statement, csr
+from strongroom.cluster.pki.audit_statement import AuditStatement
+from strongroom.cluster.pki.ca import Authority, issue_leaf
+from strongroom.cluster.protocol.identity import Kind, SpiffeId
+from strongroom.cluster.protocol.identity import Kind as IdentityKind
+from strongroom.cluster.protocol.ids import ManagerId
+from strongroom.cluster.store.audit_trim import AuditTrim
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.cluster import AuthorityRecord
+from strongroom.cluster.store.sealed_store import SealedStore
+from tests.support.stores import StoreLab
+from tests.unit.control.lab import AUDITOR, MANAGER, TRUST_DOMAIN, ControlLab
+
+DAY_S = 86_400.0
+Changes = dict[str, Any]
+
+
+class Archive:
+    """One manager's export files."""
+
+    def __init__(self, lab: ControlLab, stores: StoreLab, directory: Path) -> None:
+        self.lab = lab
+        self.directory = directory / "audit"
+        identity = SpiffeId(TRUST_DOMAIN, Kind.MANAGER, MANAGER)
+        own = Principal(identity, str(identity), Role.MANAGER)
+        self.archives = AuditArchives(lab.requests, self.directory, ManagerId(MANAGER))
+        self.expiry = AuditExpiry(lab.requests, self.directory, own, 30 * DAY_S)
+        self._trim = AuditTrim(
+            lab.store, stores.clock, stores.entropy, self.directory, ManagerId(MANAGER)
+        )
+
+    async def export(self, secret: str) -> Path:
+        """Create a secret and have all links exported."""
+        await self.lab.secret(secret, b"CANARY-7f3a")
+        checkpoint = await self._trim.trim((), _entry)
+        return self.directory / checkpoint.export
+
+    async def verdicts(self) -> dict[str, dict[str, Any]]:
+        answer = cast("dict[str, Any]", await self.archives.verify())
+        assert answer["whole"] == all(one["verdict"] == "whole" for one in answer["archives"])
+        return {one["name"]: one for one in answer["archives"]}
+
+
+def _entry(detail: str) -> AuditEntry:
+    return AuditEntry(
+        at=0.0, caller="m1", action="audit.trim", resource="audit", allowed=True, detail=detail
+    )
+
+
+async def read(
+    audit: AuditQuery,
+    principal: Principal = AUDITOR,
+    **asked: Any,
+) -> list[dict[str, Any]]:
+    """Return every entry, page by page."""
+    paging = {key: asked.pop(key) for key in ("newest", "limit") if key in asked}
+    found: list[dict[str, Any]] = []
+    cursor: int | None = None
+    while True:
+        page = cast(
+            "dict[str, Any]",
+            await audit.read(principal, AuditFilter(**asked), cursor=cursor, **paging),
+        )
+        found += page["entries"]
+        cursor = page["next"]
+        if cursor is None:
+            return found
+
+
+class Signer:
+    """A manager's key and certificate, from the authority in the store."""
+
+    def __init__(self, lab: ControlLab) -> None:
+        authority = authority_of(lab, "control")
+        self.control = authority.certificate
+        self._root = authority_of(lab, "root").certificate
+        held = Authority.from_der(authority.certificate, authority.private_key)
+        key = csr.new_key()
+        leaf = issue_leaf(
+            held, key.public_key(), SpiffeId(TRUST_DOMAIN, IdentityKind.MANAGER, "m1"),
+            timedelta(hours=1), lab.clock, lab.entropy,
+        )  # fmt: skip
+        self._key = csr.key_to_pem(key)
+        self._chain = leaf.public_bytes(Encoding.PEM)
+        self.changes: Changes = {}
+
+    def __call__(self, statement: AuditStatement) -> bytes:
+        """Sign, with `changes` in place of what is true."""
+        stated = msgspec.structs.replace(statement, **self.changes)
+        return audit_statement.sign(stated, self._key, self._chain, self._root)
+
+
+def authority_of(lab: ControlLab, role: str) -> AuthorityRecord:
+    stored = lab.view.authorities.get(role)
+    assert stored is not None
+    return stored.record
+
+
+def statements_on(store: SealedStore, lab: ControlLab, signer: Signer) -> AuditStatements:
+    query = AuditQuery(Requests(store, lab.clock, Refusals(lab.clock)))
+    return AuditStatements(query, store, lab.clock, ManagerId("m1"), signer)
+
+
+async def compare(statements: AuditStatements, file: bytes) -> dict[str, Any]:
+    return cast("dict[str, Any]", await statements.compare(AUDITOR, file))
+
+
+def words(verdict: dict[str, Any]) -> str:
+    return " | ".join(wrong["what"] for wrong in verdict["wrong"])

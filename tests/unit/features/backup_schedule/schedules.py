@@ -1,0 +1,43 @@
+"""A schedule of backups, with its files and findings."""
+
+from dataclasses import replace
+from datetime import timedelta
+from pathlib import Path
+
+from strongroom.cluster.features.backup_schedule.schedule import Schedule, ScheduledBackups
+from strongroom.cluster.manager.status import ClusterStatus
+from tests.unit.backup.lab import ADA, BackupLab
+
+DAY_S = 86_400.0
+
+
+def schedule_of(lab: BackupLab, command: tuple[str, ...] = (), keep: int = 2) -> Schedule:
+    """Return a daily schedule in an existing directory."""
+    directory = lab.directory / "backups"
+    directory.mkdir(exist_ok=True)
+    config = replace(
+        lab.founded.config, backup_every=timedelta(days=1), backup_directory=directory,
+        backup_keep=keep, backup_command=command,
+    )  # fmt: skip
+    schedule = Schedule.of(config)
+    assert schedule is not None
+    return schedule
+
+
+def scheduled(lab: BackupLab, schedule: Schedule) -> ScheduledBackups:
+    """Return the scheduled backups of the manager, as after its start."""
+    cases = lab.founded.cases
+    return ScheduledBackups(schedule, lab.backups, cases.requests, cases.own, cases.manager_id)
+
+
+def files(schedule: Schedule) -> list[Path]:
+    return sorted(schedule.directory.iterdir())
+
+
+async def findings(lab: BackupLab) -> str:
+    founded = lab.founded
+    status = ClusterStatus(
+        founded.config, founded.store, founded.started, founded.cases.requests,
+        founded.cases.presence,
+    )  # fmt: skip
+    return str((await status.read(ADA))["findings"])

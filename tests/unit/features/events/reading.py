@@ -1,0 +1,28 @@
+"""The events that a caller is told."""
+
+from typing import Any
+
+from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.features.events.operations import EventFilter, Events
+from tests.unit.control.lab import ADMIN, ControlLab
+
+ALL = EventFilter()
+
+
+def now(lab: ControlLab) -> str:
+    """Return the revision that the manager shows."""
+    return str(lab.store.revision(lab.view.revision))
+
+
+async def told(
+    events: Events, since: str | None, principal: Principal = ADMIN, wanted: EventFilter = ALL
+) -> list[dict[str, Any]]:
+    """Return all events up to now, without the lines that only tell the revision."""
+    stream = await events.open(lambda: principal, wanted, since=since)
+    lines = [dict(line) async for line in stream]
+    assert set(lines[-1]) == {"revision"}
+    return [line for line in lines if "type" in line]
+
+
+def brief(found: list[dict[str, Any]]) -> list[tuple[str, str, str]]:
+    return [(one["type"], one["action"], one["name"]) for one in found]

@@ -1,0 +1,75 @@
+"""A service on nodes that respond with its lines."""
+
+import asyncio
+from dataclasses import dataclass, field
+from typing import Any, cast
+
+from strongroom.cluster.features.audit_reports.operations import AuditFilter, AuditQuery
+from strongroom.cluster.features.service_logs.operations import ServiceLogs
+from strongroom.cluster.protocol.errors import Unavailable
+from strongroom.cluster.protocol.ids import NodeId, ServiceId
+from strongroom.cluster.protocol.wire import LogChunk, LogLine
+from tests.unit.control.lab import ADMIN, ControlLab
+
+
+@dataclass
+class Nodes:
+    """A port: the nodes with a session on this manager, and what they answer."""
+
+    chunks: dict[str, LogChunk] = field(default_factory=dict)
+    asked: list[tuple[str, str, int, float | None]] = field(default_factory=list)
+    gate: asyncio.Event = field(default_factory=asyncio.Event)
+    arrived: asyncio.Queue[None] = field(default_factory=asyncio.Queue)
+
+    def is_here(self, node_id: NodeId) -> bool:
+        """Return whether a node can be asked."""
+        return node_id in self.chunks
+
+    async def fetch(
+        self, node_id: NodeId, service_id: ServiceId, tail: int, after_s: float | None
+    ) -> LogChunk:
+        """Answer when the gate is open."""
+        self.asked.append((node_id, service_id, tail, after_s))
+        self.arrived.put_nowait(None)
+        await self.gate.wait()
+        found = self.chunks[node_id]
+        if found.error == "unavailable":
+            raise Unavailable("the node does not answer")
+        return found
+
+
+class Stage:
+    """Web on two nodes, with a log, for the red team."""
+
+    def __init__(self, lab: ControlLab) -> None:
+        self.lab = lab
+        self.nodes = Nodes()
+        self.nodes.gate.set()
+        self.logs = ServiceLogs(lab.requests, self.nodes)
+        self.ids: dict[str, NodeId] = {}
+
+    async def set_up(self, count: int = 2) -> None:
+        for number in range(1, count + 1):
+            name = f"n{number}"
+            self.ids[name] = await self.lab.join(name)
+            line = LogLine(float(10 - number), "stdout", f"said on {name}")
+            self.nodes.chunks[self.ids[name]] = LogChunk(1, (line,), float(number))
+        fields: dict[str, object] = {"replicas": count, "logs": True, "labels": {"team": "red"}}
+        await self.lab.service("web", **fields)
+        await self.lab.settle(self.lab.duty())
+
+    async def recorded(self) -> list[tuple[object, object]]:
+        """Return who is on record for having read, and whether they were let."""
+        audit = AuditQuery(self.lab.requests)
+        page = await audit.read(ADMIN, AuditFilter(action="service.logs"))
+        entries = cast("list[dict[str, Any]]", dict(page)["entries"])
+        return [(entry["caller"], entry["allowed"]) for entry in entries]
+
+
+async def read(stage: Stage, **more: object) -> dict[str, object]:
+    options = {"principal": ADMIN, "name": "web", "tail": 10, "after": {}, **more}
+    return dict(await stage.logs.read(**cast("dict[str, Any]", options)))
+
+
+def texts(answer: dict[str, object]) -> list[str]:
+    return [line["text"] for line in cast("list[dict[str, Any]]", answer["lines"])]

@@ -1,0 +1,25 @@
+"""The cluster as the page's routes show it."""
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from strongroom.cluster.features.ui.manager import topology
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
+from strongroom.cluster.system import iso_time
+from tests.unit.control.lab import AUDITOR
+from tests.unit.dispatcher.lab import DispatchLab
+
+
+async def mark_restored(lab):
+    """Change the cluster's record as a restore does, and return its time."""
+    lab.clock.advance(60)
+    at, cluster = int(lab.clock.now_s()), lab.view.cluster[CLUSTER_ID].record
+    await lab.write(
+        replace(cluster, incarnation_counter=at, first_version=900, previous_incarnation="1-a")
+    )
+    return iso_time(at)
+
+
+def shown(lab: DispatchLab, **asked: Any) -> Any:
+    return topology.TopologyReader(lab.requests).read(AUDITOR, **asked)
