@@ -10,7 +10,7 @@ esac
 cat >&2 <<TEXT
 Strongroom runs only on Linux, and this is $system. With Docker, start the lab in its image:
 
-    docker compose run --rm --service-ports lab
+    docker compose run --build --rm --service-ports lab
 
 The tests need Linux: a virtual machine, or WSL 2 on Windows. See docs/how-to/install.md#supported-systems.
 TEXT
