@@ -51,7 +51,9 @@ part-package: ## The wheel, the fuzzer's view of the code, and a client generate
 	@$(MAKE) test-client
 
 ON_NEWEST_PYTHON := tests/e2e/test_chain.py tests/unit/cli/test_main*.py tests/unit/agent/cli/test_main.py
-ON_NEWEST_PYTHON += tests/unit/pki/test_ca_files.py
+ON_NEWEST_PYTHON += tests/architecture/test_private_names.py tests/unit/api/test_listener_bounded_requests.py
+ON_NEWEST_PYTHON += tests/unit/cli/test_help_pages.py tests/unit/lab/test_tasks_decoding.py
+ON_NEWEST_PYTHON += tests/unit/pki/test_ca_files.py tests/unit/protocol/test_ids.py
 
 part-newest-python: ## In a minimal root with Python 3.15: the lab, the chain, the parsers, the installed package
 	@SUITE=forky WITH_PYTHON=3.15 tools/keep_ownership.sh tools/test_fresh.sh \
