@@ -22,7 +22,7 @@ from strongroom.cluster.control.policy import (
     sees_all,
 )
 from strongroom.cluster.protocol.errors import PermissionDenied
-from strongroom.cluster.protocol.identity import Kind, SpiffeId
+from strongroom.cluster.protocol.identity import Caller, Kind, SpiffeId
 from strongroom.cluster.store.records.members import Level
 from strongroom.cluster.store.records.secrets import RotationSchedule
 from tests.support.stores import secret
@@ -374,3 +374,12 @@ def test_member_learns_what_to_do(action: Action, grants: dict, step: str) -> No
 
 def test_denial_names_no_step_if_no_operator_may() -> None:
     assert _denial(Role.ADMIN, Action.KEY_DROP).endswith(Action.KEY_DROP.value)
+
+
+def test_member_who_is_not_calling_is_advised_with_a_placeholder() -> None:
+    assert "--member NAME`" in _denial(Role.MEMBER, Action.SECRET_REMOVE, identity=None)
+
+
+def test_rights_are_the_same_whichever_certificate_was_shown() -> None:
+    admin = EVERYONE[Role.ADMIN]
+    assert replace(admin, caller=Caller(admin.identity, 1, "f", 0.0)) == admin

@@ -289,6 +289,9 @@ def test_a_template_inserts_only_what_its_service_gets_on_the_same_terms(
         wire.Inserted("db", "c", 1, False, None, True),
     )
     assert (password.wipe_on_lease_loss, password.template, other.template) == (wipes, None, None)
+    without_secrets = replace(template, template=())
+    app, *_ = assigned_with(secret, plain, without_secrets, references=references).files
+    assert [one.secret_id for one in app.template] == ["c"]
 
 
 def test_a_difference_has_what_is_new_changed_or_removed() -> None:

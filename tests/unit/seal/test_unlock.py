@@ -312,6 +312,30 @@ def test_contents_and_seal_key_do_not_show_themselves(
     assert repr(seal_key.key.reveal())[2:-1] not in shown
 
 
+def test_exactly_what_can_be_read_again_is_written(
+    path: Path, unlock_key: UnlockKey, entropy: SeededEntropy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    seal_key = create_seal_file(path, unlock_key, CONTENTS, entropy)
+    monkeypatch.setattr(unlock, "SIZE_LIMIT", path.stat().st_size)
+    rewrite_seal_file(path, seal_key, CONTENTS, entropy)
+    assert open_seal_file(path, unlock_key)[0] == CONTENTS
+    monkeypatch.setattr(unlock, "SIZE_LIMIT", path.stat().st_size - 1)
+    with pytest.raises(InvariantViolation):
+        rewrite_seal_file(path, seal_key, CONTENTS, entropy)
+    with pytest.raises(IntegrityError):
+        open_seal_file(path, unlock_key)
+
+
+@pytest.mark.parametrize("file", [bytes(1_000), b"SRSEAL\0\1".ljust(191, b"\0")], ids=len)
+def test_a_file_without_the_magic_or_a_body_is_damaged_although_its_digest_fits(
+    path: Path, unlock_key: UnlockKey, file: bytes
+) -> None:
+    """Neither another key nor another version would help."""
+    path.write_bytes(with_right_digest(file))
+    with pytest.raises(IntegrityError, match="damaged"):
+        open_seal_file(path, unlock_key)
+
+
 # --- several unlock keys ----------------------------------------------------------------------
 
 

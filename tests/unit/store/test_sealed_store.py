@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -627,3 +628,22 @@ async def test_the_owner_learns_what_has_stopped_the_store(lab: StoreLab) -> Non
     with pytest.raises(ExceptionGroup) as stopped:
         await store.failure()
     assert stopped.group_contains(ZeroDivisionError)
+
+
+async def test_updates_queue_only_after_conflicts(store: SealedStore) -> None:
+    """Otherwise those of different records wait for each other, or each round has one winner."""
+    seen = []
+
+    def create(name: str, view: View) -> Write:
+        seen.append(view.revision)
+        return Write((Create(node(name)),))
+
+    await asyncio.gather(*(store.update(partial(create, name)) for name in ("n1", "n2")))
+    assert seen[0] == seen[1]
+
+    def touch(view: View) -> Write:
+        seen.append(view.revision)
+        return Write((Replace(view.nodes["n1"], node("n1", name=str(len(seen)))),))
+
+    await asyncio.gather(*(store.update(touch) for _ in range(20)))
+    assert len(seen) < 20 * 6

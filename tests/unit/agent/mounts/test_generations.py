@@ -270,6 +270,7 @@ def test_erased_file_is_overwritten_unless_somebody_could_read_that(
 
     def note(fd: int, content: bytes) -> int:
         if os.fstat(fd).st_ino == inode:
+            assert os.fstat(fd).st_uid == UID, "without CAP_LEASE, only the owner gets the lease"
             fillers.append(bytes(content))
         return write(fd, content)
 

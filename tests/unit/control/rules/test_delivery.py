@@ -161,7 +161,7 @@ def test_task_that_has_ended_is_judged_only_on_request() -> None:
     ("node", "keeps_files"), [(NODE, None), (RESERVED, None), (EVICTED, False), (WAITING, True)]
 )
 def test_whole_node_is_refused_only_if_it_is_evicted_or_waits(node, keeps_files) -> None:
-    refusal = delivery.find_node_refusal(view(node), Path.ISSUE, "n1")
+    refusal = delivery.find_node_refusal(view(node), Path.SESSION, "n1")
     assert (refusal and refusal.keeps_files) is keeps_files
     assert delivery.find_node_refusal(view(node), Path.REPORT, "n1") is None
 
@@ -209,3 +209,9 @@ def test_only_a_service_that_needs_a_damaged_record_is_frozen() -> None:
     assert delivery.is_service_frozen(view(damaged=DB), "w1")
     assert not delivery.is_service_frozen(view(damaged=secret("other", 1)), "w1")
     assert not delivery.is_service_frozen(view(), "w1")
+
+
+def test_service_without_labels_is_not_placed_on_a_reserved_node() -> None:
+    pool = NodePool()
+    pool.add(RESERVED, True)
+    assert delivery.select_nodes(Needs(labels={}), pool, {"n1"}) == set()
