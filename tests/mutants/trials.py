@@ -13,7 +13,7 @@ from typing import Final
 
 from strongroom.agent import linux
 from tests.mutants.mutations import Mutant
-from tests.mutants.worker import Job, Outcome
+from tests.mutants.worker import COLLECT_ONLY, Job, Outcome
 
 PROCESSOR_S: Final = 30.0
 WALL_S: Final = 300.0
@@ -37,7 +37,9 @@ class Trial:
     _order: dict[str, float] = field(default_factory=dict)
 
     def check_unmutated(self) -> None:
-        """Raise CannotJudge unless every test runs and passes."""
+        """Raise CannotJudge unless every test runs and passes, in a fork like a mutant's."""
+        for files in self.groups:
+            self._run([COLLECT_ONLY, *files])
         for files in self.groups:
             with tempfile.NamedTemporaryFile("r") as log:
                 outcome = self._run(files, log.name)

@@ -24,6 +24,8 @@ import hypothesis
 import pytest
 
 OPTIONS: Final = ("-x", "-q", "--assert=plain", "-p", "no:cacheprovider", "-m", "not slow")
+COLLECT_ONLY: Final = "--collect-only"
+"""Among a job's files: run no test, and import for later jobs what these files need."""
 LARGEST_BYTES: Final = {resource.RLIMIT_DATA: 2 * 2**30, resource.RLIMIT_FSIZE: 2**28}
 """A mutant may allocate or write without end."""
 LIMITS: Final = {signal.SIGPROF: "processor time", signal.SIGALRM: "wall time"}
@@ -161,7 +163,7 @@ def main(mutated: str) -> None:
     for line in sys.stdin:
         job = Job(**json.loads(line))
         outcome = run_job(job)
-        if job.log:  # only the unmutated code is logged
+        if COLLECT_ONLY in job.files:
             preload(outcome.modules, mutated)
         print(json.dumps(asdict(outcome)), flush=True)  # noqa: T201
 
