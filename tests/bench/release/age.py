@@ -28,7 +28,7 @@ def age(extent: Extent) -> Iterator[Row]:
         added_mb = list(pool.map(_add_rotations_mb, aged, [old, old]))
         # The turns add rotations, so the young clusters reach their age in the middle of them.
         before_turns = young - TURNS * EACH_TURN // 2
-        if before_turns < 0:
+        if before_turns <= 0:
             yield Row.too_short(time_row)
         else:
             with stages("sqlite") as fresh:
