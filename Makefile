@@ -191,7 +191,7 @@ bench-peers: venv tools ## Measure beside OpenBao and Docker Swarm, turn by turn
 	@tools/keep_ownership.sh $(PY) -m tests.bench.peers.run $(ARGS)
 
 .PHONY: bench-release
-bench-release: venv tools ## Measure beside the last release, turn by turn (ARGS="--full")
+bench-release: venv tools ## Measure beside release 0.4.0, turn by turn (ARGS="--full")
 	@tools/keep_ownership.sh tools/setup_release.sh $(PY)
 	@tools/keep_ownership.sh $(PY) -m tests.bench.release.run $(ARGS)
 

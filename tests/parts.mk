@@ -29,7 +29,7 @@ part-alone: ## Tests that need the machine for themselves
 part-containers: ## The lab, a user's compose file, the small cluster and `compose adopt`, in Docker 20.10
 	@$(MAKE) test-containers ARGS="-m 'not (extended or new_docker)'"
 
-# These files share nine clusters, which use the processor until pytest ends. So the others are a part of their own.
+# These files share their clusters, which use the processor until pytest ends. So the others are a part of their own.
 SHARING := $(patsubst %,tests/release/test_%.py,agents backups commands data_directories)
 
 part-release: ## Stores and backups of every release; commands and agents of the oldest and the newest

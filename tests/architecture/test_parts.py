@@ -123,7 +123,7 @@ def test_every_test_is_in_a_part(root, listing):
 def test_ci_runs_every_test_that_is_not_exempt(root, listing):
     planted = {"tests/e2e/test_planted.py::test_in_another_file": ["slow", "alone"]}
     tests = listing["marks"] | planted
-    targets = re.findall(r'"make ([a-z-]+)"', (root / ".ci/run").read_text())
+    targets = re.findall(r'"make ([a-z0-9-]+)"', (root / ".ci/run").read_text())
     in_ci = list_tests_of(root, targets, tests)
     expected = {test for test, marks in tests.items() if NOT_IN_CI.isdisjoint(marks)}
     assert expected - in_ci == set(planted)

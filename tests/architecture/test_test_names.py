@@ -45,5 +45,6 @@ def test_nothing_imports_from_a_test_file(root: Path) -> None:
         for folder in ("tests", "tools")
         for path in (root / folder).rglob("*.py")
         for line in statement.findall(path.read_text())
+        if not line.endswith(f"{path.parent.name}.{path.stem}")  # its own subprocess
     ]
     assert found == [], "move what is shared into a module beside the tests"

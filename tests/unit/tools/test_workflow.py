@@ -32,7 +32,7 @@ def test_every_target_and_script_of_the_workflow_exists():
 
 
 def test_workflow_runs_every_part():
-    parts = re.findall(r"^part-([a-z-]+):", (ROOT / "tests/parts.mk").read_text(), re.MULTILINE)
+    parts = re.findall(r"^part-([a-z0-9-]+):", (ROOT / "tests/parts.mk").read_text(), re.MULTILINE)
     assert MATRIX["part"] == parts
 
 
