@@ -9,11 +9,11 @@ from tests.support.pages import section
 ROOT: Final = Path(__file__).parents[2]
 PAGES: Final = ROOT / "docs" / "how-to"
 FIRST: Final = "install"
-SETUP: Final = "sudo ~/strongroom/bin/strongroom setup"
+SETUP: Final = "sudo ~/strongroom-venv/bin/strongroom setup"
 
 MACHINE_ONLY: Final = {
     "python3 -m venv": "tools/test_wheel.sh",
-    "~/strongroom/bin/pip": "tools/test_wheel.sh",
+    "~/strongroom-venv/bin/pip": "tools/test_wheel.sh",
     "ln -s": "tests/e2e/test_systemd.py",
     "apt-get install": "tools/test_fresh.sh",
     "systemctl": "tests/e2e/test_systemd.py",

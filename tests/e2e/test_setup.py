@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.needs_root]
 VALUE = b"\x00s3cret\xff\r\n."
 FILE = "/run/strongroom-agent/secrets/web/db-password"
 AGENT_UNIT = "/etc/systemd/system/strongroom-agent.service"
-PACKAGE = "strongroom/lib/python*/site-packages/strongroom"
+PACKAGE = "strongroom-venv/lib/python*/site-packages/strongroom"
 WITH_PORT_TAKEN = """
 import socket, subprocess, sys
 with socket.create_server(("127.0.0.1", 7444)):
@@ -107,9 +107,9 @@ def test_what_cannot_work_changes_nothing(machine):
     before = list_files(machine)
     no_systemd = """sudo unshare -m sh -c 'mount -t tmpfs none /run/systemd && exec "$@"' -"""
     for command, way_on in {
-        setup.removeprefix("sudo "): f"`sudo {HOME}/strongroom/bin/strongroom setup --unlock",
+        setup.removeprefix("sudo "): f"`sudo {HOME}/strongroom-venv/bin/strongroom setup --unlock",
         f"{no_systemd} {setup}": "install.md#by-hand",
-        f"~/strongroom/bin/python -c '{WITH_PORT_TAKEN}' {setup}": "set join_listen",
+        f"~/strongroom-venv/bin/python -c '{WITH_PORT_TAKEN}' {setup}": "set join_listen",
         SETUP: "--unlock person or --unlock systemd",
         f"{setup} --unlock-key-file old.key": "name a new file",
         f"{setup} --unlock-key-file missing/key": "correct --unlock-key-file",
@@ -133,7 +133,7 @@ def test_one_machine_keeps_its_secret_through_reboots_and_removal(machine):
     machine.ok("strongroom secret rotate db-password", VALUE)
     assert machine.ok(r"find /opt /usr/local ! -type l \( ! -user root -o -perm /022 \)") == ""
     assert machine.ok("find ~ ! -user ada") == ""
-    machine.ok("rm -r ~/strongroom")  # nothing may depend on it
+    machine.ok("rm -r ~/strongroom-venv")  # nothing may depend on it
     unlock_key = machine.ok("sudo cat /root/unlock.key")
 
     machine.reboot()
@@ -165,7 +165,7 @@ def test_one_machine_keeps_its_secret_through_reboots_and_removal(machine):
 
 @pytest.mark.extended
 def test_a_later_run_upgrades_and_changes_who_unlocks(machine):
-    machine.ok("sudo ln -s ~/strongroom/bin/strongroom /usr/local/bin/")
+    machine.ok("sudo ln -s ~/strongroom-venv/bin/strongroom /usr/local/bin/")
     machine.ok("umask 077; sudo strongroom setup --unlock systemd --unlock-key-file key")
     machine.ok("test ! -L /usr/local/bin/strongroom && mv key moved.key")
     deliver(machine)
@@ -184,7 +184,7 @@ def test_a_later_run_upgrades_and_changes_who_unlocks(machine):
 
     machine.ok(f"""echo '__version__ = "9.0.0"' >> {PACKAGE}/__init__.py""")
     machine.ok(f"sed -i 's/^Version: .*/Version: 9.0.0/' {PACKAGE}-*/METADATA")
-    machine.ok("echo '# new' >> strongroom/share/strongroom/packaging/systemd/*agent.service")
+    machine.ok("echo '# new' >> strongroom-venv/share/strongroom/packaging/systemd/*agent.service")
     assert "--unlock-key-file" in refusal(machine, SETUP)
     assert "9.0.0" not in machine.ok("strongroom --version")
     kill_at(machine, f"{SETUP} --unlock-key-file moved.key", "] install")
@@ -201,7 +201,9 @@ def test_systemd_still_unlocks_after_a_new_key_and_after_a_restore(machine):
     deliver(machine)
     machine.ok("strongroom key unlock rotate first --output second.key")
     assert "is outdated" in refusal(machine, SETUP)
-    machine.ok("echo '# new' >> strongroom/share/strongroom/packaging/systemd/*manager.service")
+    machine.ok(
+        "echo '# new' >> strongroom-venv/share/strongroom/packaging/systemd/*manager.service"
+    )
     assert "--unlock-key-file" in refusal(machine, SETUP)
     assert names(machine, "secret") == ["db-password"]  # the upgrade has not locked it
     machine.ok(f"{SETUP} --unlock systemd --unlock-key-file second.key")
@@ -352,9 +354,9 @@ def test_advice_works_where_sudo_lacks_the_launchers_and_after_a_move(venv):
 
 def test_root_leaves_nothing_in_a_users_installation_without_bytecode(machine):
     """As uv installs it: Python loads one of its modules before any of ours."""
-    machine.ok("find strongroom -name __pycache__ -prune -exec rm -r {} +")
+    machine.ok("find strongroom-venv -name __pycache__ -prune -exec rm -r {} +")
     machine.ok(f"cd {PACKAGE}/.. && touch _virtualenv.py && echo import _virtualenv > first.pth")
-    machine.ok(f"{SETUP} --dry-run && sudo ~/strongroom/bin/strongroom-agent --help")
+    machine.ok(f"{SETUP} --dry-run && sudo ~/strongroom-venv/bin/strongroom-agent --help")
     assert machine.ok("find ~ ! -user ada") == ""
 
 
@@ -397,7 +399,7 @@ def test_a_kill_at_every_step_loses_nothing(machine, cuts_power):
 
 @pytest.mark.extended
 def test_a_kill_at_every_file_loses_nothing(machine):
-    setup = f"sudo ~/strongroom/bin/python -Bc '{KILLS_ITSELF}' COUNT setup --unlock systemd"
+    setup = f"sudo ~/strongroom-venv/bin/python -Bc '{KILLS_ITSELF}' COUNT setup --unlock systemd"
     kills = 0
     while (done := machine.run(setup.replace("COUNT", str(1 + kills % 2)))).returncode:
         assert done.stderr == b""

@@ -1,8 +1,8 @@
 """Machines that boot: systemd is process 1 of a container, and an ordinary user has sudo.
 
 A machine has this machine's /usr, read-only, and a disk of its own for everything else. Its network
-is that of a `Site`, which reaches nothing outside. Given a venv, the user has it in `~/strongroom`,
-as after the README's installation. Needs root, systemd-nspawn and sudo.
+is that of a `Site`, which reaches nothing outside. Given a venv, the user has it in
+`~/strongroom-venv`, as after the README's installation. Needs root, systemd-nspawn and sudo.
 """
 
 import contextlib
@@ -185,9 +185,9 @@ class BootedMachine:
         home = self.home
         home.mkdir(mode=0o700, parents=True)
         if venv is not None:
-            subprocess.run(["cp", "-a", venv, home / "strongroom"], check=True)
-        for script in home.glob("strongroom/bin/strongroom*"):
-            script.write_text(script.read_text().replace(str(venv), f"{HOME}/strongroom"))
+            subprocess.run(["cp", "-a", venv, home / "strongroom-venv"], check=True)
+        for script in home.glob("strongroom-venv/bin/strongroom*"):
+            script.write_text(script.read_text().replace(str(venv), f"{HOME}/strongroom-venv"))
         subprocess.run(["chown", "-hR", f"{UID}:{UID}", home], check=True)
 
 

@@ -47,8 +47,8 @@ class Installation:
         if _PACKAGES / "strongroom/__init__.py" not in self._files:
             raise Conflict(
                 "setup needs an installed package, not a checkout; run `python3 -m venv "
-                "~/strongroom && ~/strongroom/bin/pip install .`, then "
-                "`sudo ~/strongroom/bin/strongroom setup`"
+                "~/strongroom-venv && ~/strongroom-venv/bin/pip install .`, then "
+                "`sudo ~/strongroom-venv/bin/strongroom setup`"
             )
 
     def read_packaged(self, name: str) -> bytes:
