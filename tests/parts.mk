@@ -32,10 +32,10 @@ part-containers: ## The lab, a user's compose file, the small cluster and `compo
 # These files share their clusters, which use the processor until pytest ends. So the others are a part of their own.
 SHARING := $(patsubst %,tests/release/test_%.py,agents backups commands data_directories)
 
-part-release: ## Stores and backups of every release; commands and agents of the oldest and the newest
+part-release: ## Stores and backups of every release; commands and agents of the newest
 	@$(MAKE) test-release ARGS="-m 'not extended'" RELEASE_TESTS="$(SHARING)"
 
-part-upgrade: ## The API of every release; rolling upgrades, units and programs of the oldest or the newest
+part-upgrade: ## The API of every release; rolling upgrades, units and programs of the newest
 	@$(MAKE) test-release ARGS="-m 'not extended' $(addprefix --ignore ,$(SHARING))"
 
 part-stories: ## Four stories with a fixed seed
@@ -82,7 +82,7 @@ part-extended: ## Long variants of the slow tests, every scenario's page and eve
 part-extended-containers: ## Long variants in containers, with upgrades from the older releases
 	@$(MAKE) test-containers ARGS="-m 'extended and not new_docker'"
 
-part-extended-release: ## Commands, agents and rolling upgrades of the releases between
+part-extended-release: ## Commands, agents and rolling upgrades of the older releases
 	@$(MAKE) test-release ARGS="-m 'extended and not new_etcd'"
 
 part-new-docker: ## What needs Docker 26 or later

@@ -7,7 +7,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 
-from tests.release.releases import BETWEEN, NEW, V1, V2, V3, V4, V5, Release, Site
+from tests.release.releases import NEW, OLDER, V1, V2, V3, V4, V5, Release, Site
 from tests.release.story import Told, tell
 from tests.release.third_party import CredentialServer
 from tests.support.running import RunningCluster, empty_cluster
@@ -43,7 +43,7 @@ _STORIES = {
 
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Mark the variants of `mixed_releases` tests that `.ci/run` leaves out."""
-    if item.get_closest_marker("mixed_releases") and _releases_of(item) & BETWEEN:
+    if item.get_closest_marker("mixed_releases") and _releases_of(item) & OLDER:
         item.add_marker(pytest.mark.extended)
 
 

@@ -57,7 +57,7 @@ V4: Final = Release("0.4.0", REPOSITORY / "build" / "release-0.4.0", 4)
 V5: Final = Release("0.5.0", REPOSITORY / "build" / "release-0.5.0", 5)
 NEW: Final = Release("today", REPOSITORY, NEWEST_FORMAT)
 RELEASED: Final = (V1, V2, V3, V4, V5)
-BETWEEN: Final = frozenset(RELEASED[1:-1])
+OLDER: Final = frozenset(RELEASED[:-1])
 """`.ci/run` opens their stored data; only `make test-all` combines their programs with today's."""
 
 
