@@ -12,8 +12,7 @@ ARGS ?=
 # Without bytecode each of the thousands of commands that the tests start compiles its modules anew.
 unexport PYTHONDONTWRITEBYTECODE
 # A file of tests stays on one worker: its tests may share a cluster. The long ones come first.
-PARALLEL ?= -n 4 --dist loadfile --no-loadscope-reorder
-PARALLEL_SLOW ?= -n 2 --dist loadfile --no-loadscope-reorder
+PARALLEL ?= -n auto --maxprocesses 8 --dist loadfile --no-loadscope-reorder
 
 .PHONY: help
 help: ## List the targets
@@ -28,7 +27,7 @@ tools: ## Unpack this distribution's etcd and libfaketime into .tools; nothing i
 	@tools/keep_ownership.sh tools/unpack_tools.sh
 
 .PHONY: test-tools
-test-tools: venv ## Get all that the slow tests need besides: other etcds, compose, cosign, conda's Python, clients
+test-tools: venv ## Get all that the other tiers need besides: other etcds, compose, cosign, conda's Python, clients
 	@tools/keep_ownership.sh tools/unpack_tools.sh --other-etcd --compose
 	@tools/keep_ownership.sh tools/setup_cosign.sh
 	@tools/keep_ownership.sh tools/setup_conda.sh conda-python \
@@ -41,86 +40,69 @@ lab: ## Run `strongroom lab` (ARGS=--list names its scenarios, ARGS=--help the r
 	@tools/keep_ownership.sh tools/unpack_tools.sh --etcd-only
 	@STRONGROOM_LAB_STARTED_BY=make tools/keep_ownership.sh .venv/bin/strongroom lab $(ARGS)
 
-# Of the tests that start a cluster, only two are here: the main job, and the search for a value that leaked.
-QUICK := tests/adversarial/test_canary.py tests/e2e/test_chain.py \
-	tests/architecture tests/property tests/simulation tests/unit tests/vectors
-# An ordinary edit can break these: they name lines to plant bugs in, and every decoder.
-QUICK += tests/faults/test_mutants.py tests/fuzz/test_reach.py tests/stories/test_planted.py
-# These unit tests start etcd, databases, directories or other programs. They are the part `servers`.
-WITH_SERVERS := $(addprefix tests/unit/,manager engine hook agent/programs agent/features/service_logs \
-	features/hook_programs features/sign_on)
+# The folder decides when a test runs: these here, the gate in .ci/run, and the long tier in tests/long.mk.
+QUICK := tests/main_job tests/rules tests/property tests/simulated tests/unit tests/vectors
 
 .PHONY: test
-test: venv tools ## Run the quick tests; with ARGS="PATH ...", those below PATH that are not marked slow
-	@$(PYTEST) $(if $(ARGS),,$(PARALLEL) $(QUICK) $(WITH_SERVERS:%=--ignore %)) -m "not slow and not release" $(ARGS)
+test: venv tools ## Run the quick tests, or with ARGS="PATH ..." any others; some need `make test-tools`
+	@$(PYTEST) -m "not long" $(or $(ARGS),$(PARALLEL) $(QUICK))
 
 .PHONY: test-all
-test-all: ## Run every test, in the parts listed below (PARTS="release stories" for some; needs root)
+test-all: ## Run the gate and the long parts below (PARTS="year releases" for some; needs root)
 	@tools/test_all.sh $(PARTS)
 
-include $(dir $(lastword $(MAKEFILE_LIST)))tests/parts.mk
+include $(dir $(lastword $(MAKEFILE_LIST)))tests/long.mk
 
-.PHONY: test-slow
-test-slow: test-tools ## Run the tests marked slow
-	@$(PYTEST) $(if $(ARGS),-m slow $(ARGS),$(PARALLEL_SLOW) -m "slow and not alone")
-	@$(if $(ARGS),,$(PYTEST) -m "slow and alone")
-
-RELEASE_TESTS ?= tests/release
+.PHONY: e2e
+e2e: test-tools ## Run the end-to-end tests: real managers, agents and counterparts
+	@$(PYTEST) -m "not long" $(PARALLEL) tests/processes/e2e $(ARGS)
 
 .PHONY: test-release
-test-release: test-tools ## Run every earlier release beside this checkout: its commands, agents and data keep working
-	@tools/keep_ownership.sh tools/setup_release.sh $(PY)
-	@$(PYTEST) $(RELEASE_TESTS) $(ARGS)
+test-release: test-tools ## Run the newest release beside this checkout: its commands, agents and data keep working
+	@tools/keep_ownership.sh tools/setup_release.sh $(PY) --newest
+	@$(PYTEST) -m "not long" $(or $(ARGS),tests/processes/release)
 
 .PHONY: test-features
 test-features: venv ## Delete each feature in a copy; run mypy and the main job there (ARGS="all NAME ..."; needs root)
 	@$(PY) -m mypy
-	@tools/keep_ownership.sh $(PY) -m tests.features $(ARGS)
+	@tools/keep_ownership.sh $(PY) -m tests.systems.features $(ARGS)
 
 EXAMPLES ?= 200
 
 .PHONY: property
 property: venv ## Run the property tests with more random inputs than `make test` (EXAMPLES=1000)
-	@EXAMPLES=$(EXAMPLES) $(PYTEST) $(if $(ARGS),,$(PARALLEL_SLOW)) tests/property $(ARGS)
-
-.PHONY: e2e
-e2e: venv tools ## Run the end-to-end tests, slow ones included
-	@$(PYTEST) tests/e2e $(ARGS)
-
-.PHONY: adversarial
-adversarial: venv tools ## Run the attacks, slow ones included
-	@$(PYTEST) tests/adversarial $(ARGS)
+	@EXAMPLES=$(EXAMPLES) $(PYTEST) $(if $(ARGS),,$(PARALLEL)) tests/property $(ARGS)
 
 MINUTES ?= 3
 SEED ?= 0
 
 .PHONY: faults
 faults: venv tools ## Run a cluster under faults and judge it (MINUTES=60 SEED=7 ARGS="--managers 5 --only kill")
-	@tools/keep_ownership.sh $(PY) -m tests.faults --minutes $(MINUTES) --seed $(SEED) $(ARGS)
+	@tools/keep_ownership.sh $(PY) -m tests.search.faults --minutes $(MINUTES) --seed $(SEED) $(ARGS)
 
 .PHONY: faults-mutants
 faults-mutants: venv tools ## Plant bugs and show that the fault runs find each (ARGS="NAME ...")
-	@tools/keep_ownership.sh $(PY) -m tests.faults.mutants $(ARGS)
+	@tools/keep_ownership.sh $(PY) -m tests.search.faults.mutants $(ARGS)
 
 .PHONY: stories
 stories: venv tools ## Type random operator actions on a real cluster and check each against a model (MINUTES=30 SEED=7)
-	@tools/keep_ownership.sh $(PY) -m tests.stories --minutes $(MINUTES) --seed $(SEED) $(ARGS)
+	@tools/keep_ownership.sh $(PY) -m tests.search.stories --minutes $(MINUTES) --seed $(SEED) $(ARGS)
 
 .PHONY: stories-planted
 stories-planted: venv tools ## Plant bugs and show that random stories find each (ARGS="NAME ...")
-	@tools/keep_ownership.sh $(PY) -m tests.stories.planted $(ARGS)
+	@tools/keep_ownership.sh $(PY) -m tests.search.stories.planted $(ARGS)
 
 .PHONY: simulate
 simulate: venv ## Play random stories with faults on a cluster in one process, in simulated time (MINUTES=20 SEED=7)
-	@tools/keep_ownership.sh $(PY) -m tests.simulation --minutes $(MINUTES) --seed $(SEED) $(ARGS)
+	@tools/keep_ownership.sh $(PY) -m tests.harness.simulation --minutes $(MINUTES) --seed $(SEED) $(ARGS)
 
 .PHONY: simulate-planted
 simulate-planted: venv ## Plant bugs and show that the simulation finds each (ARGS="NAME ...")
-	@tools/keep_ownership.sh $(PY) -m tests.simulation.planted $(ARGS)
+	@tools/keep_ownership.sh $(PY) -m tests.search.simulation.planted $(ARGS)
 
 .PHONY: mutants
 mutants: venv tools ## Change 100 lines that guard a secret, one by one; their tests must notice (SEED=7; needs root)
-	@tools/keep_ownership.sh $(PY) -m tests.mutants --seed $(SEED) $(ARGS)
+	@tools/keep_ownership.sh $(PY) -m tests.search.mutants --seed $(SEED) $(ARGS)
 
 AGENTS ?= 1000
 SECRETS ?= 10000
@@ -128,7 +110,7 @@ SERVICES ?= 200
 
 .PHONY: scale
 scale: venv tools ## Run thousands of agents under churn and judge it (AGENTS=5000 SECRETS=100000 SERVICES=1000 MINUTES=30)
-	@tools/keep_ownership.sh $(PY) -m tests.scale --agents $(AGENTS) --secrets $(SECRETS) \
+	@tools/keep_ownership.sh $(PY) -m tests.search.scale --agents $(AGENTS) --secrets $(SECRETS) \
 		--services $(SERVICES) --minutes $(MINUTES) --seed $(SEED) $(ARGS)
 
 SECONDS_EACH ?= 20
@@ -136,21 +118,21 @@ SECONDS_EACH ?= 20
 .PHONY: fuzz
 fuzz: venv tools ## Fuzz every decoder, guided by branches taken (SECONDS_EACH=60 ARGS="csr old-leaf")
 	@tools/keep_ownership.sh tools/setup_fuzz.sh
-	@tools/keep_ownership.sh build/fuzz-venv/bin/python -m tests.fuzz --seconds $(SECONDS_EACH) $(ARGS)
+	@tools/keep_ownership.sh build/fuzz-venv/bin/python -m tests.search.fuzz --seconds $(SECONDS_EACH) $(ARGS)
 
 .PHONY: fuzz-api
 fuzz-api: venv tools ## Fuzz the API of a real manager from its own description (ARGS="--examples 50")
 	@tools/keep_ownership.sh tools/setup_fuzz.sh
-	@tools/keep_ownership.sh build/fuzz-venv/bin/python -m tests.fuzz.api $(ARGS)
+	@tools/keep_ownership.sh build/fuzz-venv/bin/python -m tests.search.fuzz.api $(ARGS)
 
 .PHONY: test-client
 test-client: venv tools ## Generate a client from the OpenAPI file, and use it at a real manager
 	@tools/keep_ownership.sh tools/setup_fuzz.sh
-	@tools/keep_ownership.sh build/fuzz-venv/bin/python -m tests.release.generated_client
+	@tools/keep_ownership.sh build/fuzz-venv/bin/python -m tests.harness.release.generated_client
 
 .PHONY: coverage
-coverage: venv tools ## Run the tests that are not marked slow and show which branches they miss
-	@tools/keep_ownership.sh $(PY) -m coverage run -m pytest -m "not slow and not release" $(ARGS)
+coverage: venv tools ## Run the quick tests and show which branches they miss
+	@tools/keep_ownership.sh $(PY) -m coverage run -m pytest -m "not long" $(or $(ARGS),$(QUICK))
 	@$(PY) -m coverage report
 
 .PHONY: test-wheel
@@ -165,35 +147,53 @@ test-fresh: ## Run the README's commands in a minimal Debian root (AS=user for a
 test-install: ## Install from a wheel and a git URL in a minimal Debian root; run `dev` and `lab` as root and as a user
 	@tools/keep_ownership.sh tools/test_fresh.sh tools/test_install.sh
 
-IN_ENGINE := tools/keep_ownership.sh tools/container_engine.sh $(PY) -m pytest tests/containers
+# One decoder of each package is fuzzed: that fails if the fuzzer instruments none of their code.
+.PHONY: test-package
+test-package: ## Check the wheel, the fuzzer's view of the code, and a client generated from the OpenAPI file
+	@$(MAKE) test-wheel ARGS=tests/unit/seal
+	@$(MAKE) fuzz SECONDS_EACH=1 ARGS="dotenv local-answer"
+	@$(MAKE) test-client
+
+ON_NEWEST_PYTHON := tests/main_job/test_chain.py tests/unit/cli/test_main*.py tests/unit/agent/cli/test_main.py
+ON_NEWEST_PYTHON += tests/rules/test_private_names.py tests/unit/api/test_listener_bounded_requests.py
+ON_NEWEST_PYTHON += tests/unit/cli/test_help_pages.py tests/unit/lab/test_tasks_decoding.py
+ON_NEWEST_PYTHON += tests/unit/pki/test_ca_files.py tests/unit/protocol/test_ids.py
+
+.PHONY: test-newest-python
+test-newest-python: ## In a minimal root with Python 3.15: the lab, the chain, the parsers, the installed package
+	@SUITE=forky WITH_PYTHON=3.15 tools/keep_ownership.sh tools/test_fresh.sh \
+		"make lab && make test ARGS='$(ON_NEWEST_PYTHON)' && tools/test_install.sh"
+
+WITHOUT_ROOT := tests/main_job tests/unit/features/doctor tests/unit/agent/test_hardening.py tests/unit/agent/workload
+
+# Without CI, as on a student's laptop: tests that need root are skipped, and so are the lab's steps.
+.PHONY: test-without-root
+test-without-root: ## In a minimal root, as an ordinary user: the lab and some quick tests
+	@env -u CI SUITE=forky AS=user tools/keep_ownership.sh tools/test_fresh.sh \
+		"make lab && make test ARGS='$(WITHOUT_ROOT)'"
 
 .PHONY: test-containers
-test-containers: venv tools ## Build the images and test the lab in containers, in an engine of its own (needs root)
+test-containers: venv tools ## Run the demo and the small cluster, or ARGS="PATH ...", in an engine of its own (needs root)
 	@tools/keep_ownership.sh tools/unpack_tools.sh --other-etcd --registry --compose
-ifeq ($(ARGS)$(ENGINE_SUITE),)
-	@$(IN_ENGINE) -m 'not new_docker'
-	@ENGINE_SUITE=forky $(IN_ENGINE) -m new_docker
-else
-	@$(IN_ENGINE) $(ARGS)
-endif
+	@tools/keep_ownership.sh tools/container_engine.sh $(PY) -m pytest $(or $(ARGS),tests/processes/containers)
 
 .PHONY: bench
 bench: venv tools ## Measure; prints a table, writes build/bench/latest.json (ARGS="--full")
-	@tools/keep_ownership.sh $(PY) -m tests.bench.run $(ARGS)
+	@tools/keep_ownership.sh $(PY) -m bench.run $(ARGS)
 
 .PHONY: bench-compose
 bench-compose: venv tools ## Measure containers that wait for their secrets, in an engine of its own (needs root)
-	@tools/keep_ownership.sh tools/container_engine.sh $(PY) -m tests.bench.compose
+	@tools/keep_ownership.sh tools/container_engine.sh $(PY) -m bench.compose
 
 .PHONY: bench-peers
 bench-peers: venv tools ## Measure beside OpenBao and Docker Swarm, turn by turn (ARGS="--full")
 	@tools/keep_ownership.sh tools/setup_peers.sh
-	@tools/keep_ownership.sh $(PY) -m tests.bench.peers.run $(ARGS)
+	@tools/keep_ownership.sh $(PY) -m bench.peers.run $(ARGS)
 
 .PHONY: bench-release
 bench-release: venv tools ## Measure beside release 0.4.0, turn by turn (ARGS="--full")
 	@tools/keep_ownership.sh tools/setup_release.sh $(PY)
-	@tools/keep_ownership.sh $(PY) -m tests.bench.release.run $(ARGS)
+	@tools/keep_ownership.sh $(PY) -m bench.release.run $(ARGS)
 
 .PHONY: lint
 lint: venv ## Check style, spelling, layers and the generated docs
@@ -224,7 +224,7 @@ docs: venv ## Write the generated parts of the docs
 .PHONY: docs-check
 docs-check: venv ## Check that the docs match the code
 	@$(PY) tools/generate_docs.py --check
-	@$(PYTEST) tests/architecture $(ARGS)
+	@$(PYTEST) tests/rules $(ARGS)
 
 .PHONY: screenshots
 screenshots: venv tools ## Take the README's pictures of `strongroom ui` (needs chromium)

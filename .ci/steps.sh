@@ -7,7 +7,7 @@ exec </dev/null
 export CI=true # a skipped test is a failure
 # On a busy machine a test of real processes can fail by its own fault. What fails runs once more; if it passes
 # then, pytest names it and shows the first failure. A run where many fail is not saved by that.
-# Repeatable tests never run again (NEVER_RERUN in tests/conftest.py).
+# Repeatable tests never run again (MAY_RERUN in tests/conftest.py).
 reruns="--reruns 1 --max-suite-reruns 3 --rerun-show-tracebacks"
 export PYTEST_ADDOPTS="$reruns ${PYTEST_ADDOPTS:-}"
 

@@ -1,7 +1,7 @@
 """File hygiene: what no file of this repository may hold, and how text files end.
 
 Run on the files named, or on every file git knows or would add. Used by pre-commit and by
-tests/architecture; needs nothing but the standard library. Prints one line a problem and exits 1.
+tests/rules; needs nothing but the standard library. Prints one line a problem and exits 1.
 """
 
 import re

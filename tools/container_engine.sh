@@ -169,7 +169,7 @@ copy_checkout() { # the last commit, as `make test-fresh` does
     "${windows[@]}" update-index --force-remove .gitattributes
     "${windows[@]}" checkout-index --all
     # These scripts run on the engine's machine, which is no Windows, or in an image of the tests.
-    git archive HEAD docs/examples 'lab/compose/any*' packaging/small-cluster tests/containers/database | tar -x -C "$root$lab"
+    git archive HEAD docs/examples 'lab/compose/any*' packaging/small-cluster tests/harness/containers/database | tar -x -C "$root$lab"
 }
 
 fetch_etcd() { # as a build with a network does; the engine has none

@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
+from bench.published import replaced
 from strongroom.lab.tasks.registry import TASKS
-from tests.bench.published import replaced
 
 _PAGE = Path(__file__).resolve().parent.parent / "docs" / "tutorial" / "lab.md"
 

@@ -9,5 +9,5 @@ compile=(uv pip compile --quiet --universal --python-version 3.11 --generate-has
 "${compile[@]}" "$@" pyproject.toml -o requirements.lock
 "${compile[@]}" "$@" pyproject.toml --extra lab --group dev -o requirements-dev.lock
 "${compile[@]}" "$@" pyproject.toml --group fuzz --constraint requirements-dev.lock -o requirements-fuzz.lock
-"${compile[@]}" "$@" tests/bench/peers/requirements.in -o tests/bench/peers/requirements.lock
+"${compile[@]}" "$@" bench/peers/requirements.in -o bench/peers/requirements.lock
 "${compile[@]}" "$@" --no-deps lab/raftos/requirements.in -o lab/raftos/requirements.lock

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Make what the benchmark compares with: build/peers-venv from tests/bench/peers/requirements.lock, and, where
+# Make what the benchmark compares with: build/peers-venv from bench/peers/requirements.lock, and, where
 # mmdebstrap is, a Debian root with a container engine in build/cache. With "clients", not the latter: tests run
 # the former as well, and the identity provider in build/provider, which needs npm. Does nothing when they are
 # there. Nothing of them is part of the project.
 set -euo pipefail
 
 venv=build/peers-venv
-lock=tests/bench/peers/requirements.lock
+lock=bench/peers/requirements.lock
 root=build/cache/peers-bookworm.tar
 mkdir -p build/cache
 
@@ -21,7 +21,7 @@ if [[ ! -e $stamp ]]; then
 fi
 
 provider=build/provider
-oidc=tests/support/oidc
+oidc=tests/harness/oidc
 key=$(cat "$oidc"/package*.json | sha256sum | cut -c1-32)
 if [[ ! -e $provider/.strongroom-$key ]] && command -v npm >/dev/null; then
     echo "making $provider" >&2

@@ -1,13 +1,16 @@
 #!/usr/bin/env bash
 # Make build/release-VERSION for each earlier release from the repository's history: the source that was released,
 # and a .venv with its wheel and its locked runtime dependencies. Needs `make venv`; does nothing when they are up to date.
+#
+#   tools/setup_release.sh PYTHON [--newest]     with --newest, the older releases get no .venv
 set -euo pipefail
 
 python=${1:-python3}
+wanted=${2:-}
 
 say() { printf '%s\n' "$*" >&2; }
 
-set_up_release() { # version, commit
+set_up_release() { # version, commit, and --newest for the newest
     local release=$1 commit=$2
     local place=build/release-$release
     if [[ ! -e $place/.unpacked-$commit ]]; then
@@ -26,7 +29,7 @@ set_up_release() { # version, commit
         git archive "$commit" | tar -x -C "$place"
         touch "$place/.unpacked-$commit"
     fi
-    install_release "$place"
+    [[ $wanted && $wanted != "${3:-}" ]] || install_release "$place"
 }
 
 install_release() { # its directory
@@ -46,4 +49,4 @@ set_up_release 0.1.0 74c705ccfadee8ec5819b80f80721353dd7b91f4
 set_up_release 0.2.0 402e434e6913b7629c9a0a38a86eda8ebb064ba9
 set_up_release 0.3.0 6e31c195407fea5c03df11b3284a41810cbf8b58
 set_up_release 0.4.0 e9b62155406fae67644c14be587c95f7d95350cc
-set_up_release 0.5.0 6f64bc6a7ab8f694348609616e9e5365d4a073de
+set_up_release 0.5.0 6f64bc6a7ab8f694348609616e9e5365d4a073de --newest

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Run parts of tests/parts.mk one after another, also after one has failed: `make test-all`.
+# Run parts of tests/long.mk one after another, also after one has failed: `make test-all`.
 #
 #   tools/test_all.sh           those that have not yet passed on this commit; remove build/test-all to run all again
 #   tools/test_all.sh PART...   these, whether or not they have passed
 set -euo pipefail
 
-known=$(sed -nE 's/^part-([a-z0-9-]+):.*/\1/p' tests/parts.mk | xargs)
+known=$(sed -nE 's/^part-([a-z0-9-]+):.*/\1/p' tests/long.mk | xargs)
 for part in "$@"; do
     [[ " $known " == *" $part "* ]] || { echo "there is no part $part; the parts are: $known" >&2; exit 2; }
 done

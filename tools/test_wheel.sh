@@ -56,4 +56,4 @@ done
 "$work/venv/bin/strongroom" lab --list >/dev/null
 "$work/venv/bin/python" -m strongroom --version
 "$work/venv/bin/python" -c 'import agent' 2>/dev/null && { echo "the other packages are not there" >&2; exit 1; }
-"$work/venv/bin/python" -m pytest "${@:-tests/unit}" -m "not slow"
+"$work/venv/bin/python" -m pytest "${@:-tests/unit}" -m "not long"

@@ -102,4 +102,4 @@ jobs:
         with:
           persist-credentials: false
       - run: sudo CI=true make lab
-      - run: sudo CI=true make test ARGS=tests/e2e/test_chain.py
+      - run: sudo CI=true make test ARGS=tests/main_job/test_chain.py

@@ -3,7 +3,7 @@ one, so that all engines refuse alike.
 
 An engine is a revisioned key-value store with compare-and-set transactions and an ordered watch:
 etcd offers these, and the SQLite engine implements them. Engines see only blinded keys and
-ciphertext. One conformance suite (tests/unit/engine/conformance.py) checks every engine against
+ciphertext. One conformance suite (tests/servers/engine/conformance.py) checks every engine against
 these docstrings. etcd's own limits are a little higher. Sources: ADR 0002, etcd's API guarantees.
 """
 

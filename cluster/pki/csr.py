@@ -51,7 +51,7 @@ UNREADABLE: Final = (
 """The exceptions of `cryptography` for a certificate, key or request that it cannot read.
 
 Many are no ValueError. Code that reads data from others catches all of them, and never quotes the
-data. Source: the documentation of cryptography.x509; tests/fuzz.
+data. Source: the documentation of cryptography.x509; tests/search/fuzz.
 """
 
 CSR_LIMIT = 4096

@@ -1,7 +1,7 @@
 """`SecretBytes`: bytes that cannot leak by accident.
 
 Representation, formatting and logging hide the value; pickling, copying, JSON and hashing fail.
-Only `reveal()` returns it, and tests/architecture lists every place that calls it.
+Only `reveal()` returns it, and tests/rules lists every place that calls it.
 """
 
 from typing import NoReturn, SupportsIndex

@@ -6,7 +6,7 @@
 #                  go into /out/manager, /out/agent, /out/bootstrap, /out/demo and, for applications, /out/app
 set -eu
 
-# What the agent imports. tests/architecture/test_packaging.py compares it with the agent's source.
+# What the agent imports. tests/rules/test_packaging.py compares it with the agent's source.
 shared=" cffi cryptography grpcio h11 httptools msgspec prometheus-client protobuf pycparser structlog typing-extensions websockets "
 # What hatchling, which builds the wheel, is made of.
 backend=" hatchling packaging pathspec pluggy trove-classifiers "

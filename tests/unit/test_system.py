@@ -5,8 +5,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from strongroom.cluster.system import Clock, Entropy
-from tests.support.clock import ManualClock
-from tests.support.entropy import SeededEntropy
+from tests.harness.clock import ManualClock
+from tests.harness.entropy import SeededEntropy
 
 
 @pytest.mark.parametrize("clock", [Clock(), ManualClock()])

@@ -1,7 +1,9 @@
 """Unpacks the data directory that a release wrote."""
 
+import json
 import zipfile
 from pathlib import Path
+from typing import Any
 
 HERE = Path(__file__).parent
 
@@ -12,3 +14,10 @@ def unpack_data_dir(version: str, data_dir: Path) -> None:
         packed.extractall(data_dir)
     for path in data_dir.rglob("*"):
         path.chmod(0o700 if path.is_dir() else 0o600)
+
+
+VERSIONS = sorted(path.stem for path in HERE.glob("data_dir_v*.json"))
+
+
+def load_known(version: str) -> dict[str, Any]:
+    return dict(json.loads((HERE / f"{version}.json").read_text()))

@@ -57,8 +57,8 @@ from strongroom.cluster.store.records.services import (
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Write
 from strongroom.cluster.system import Clock, Entropy
-from tests.support.ports import free_ports
-from tests.support.running import TRUST_DOMAIN
+from tests.harness.ports import free_ports
+from tests.harness.running import TRUST_DOMAIN
 
 HERE = Path(__file__).parent
 DOMAIN = TRUST_DOMAIN

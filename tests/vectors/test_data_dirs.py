@@ -1,40 +1,26 @@
-"""Today's manager starts on the data directory of every version that was released.
+"""Every record in the data directory of every release opens.
 
 A directory is kept for ever once its version is released; `make_data_dir` makes the next one.
 """
 
-import base64
-import json
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
-from strongroom.cluster.seal.unlock import UnlockKey
-from strongroom.cluster.store.records.secrets import VersionState
 from strongroom.cluster.store.start_check import summarize_chains
-from strongroom.cluster.system import Entropy
-from tests.release.releases import RELEASED
-from tests.support.running import ManagerProcess, RunningCluster, credential_of, empty_cluster
-from tests.vectors.data_dirs import HERE, unpack_data_dir
+from tests.harness.release.releases import RELEASED
+from tests.vectors.data_dirs import VERSIONS, load_known, unpack_data_dir
 from tests.vectors.make_data_dir import at_rest, counted
-
-VERSIONS = sorted(path.stem for path in HERE.glob("data_dir_v*.json"))
-
-
-def _known(version: str) -> dict[str, Any]:
-    return dict(json.loads((HERE / f"{version}.json").read_text()))
 
 
 def test_there_is_a_directory_of_every_release() -> None:
-    assert {_known(one)["version"] for one in VERSIONS} >= {one.name for one in RELEASED}
+    assert {load_known(one)["version"] for one in VERSIONS} >= {one.name for one in RELEASED}
 
 
 @pytest.mark.parametrize("version", VERSIONS)
 async def test_every_record_and_value_opens(tmp_path: Path, version: str) -> None:
-    known = _known(version)
+    known = load_known(version)
     unpack_data_dir(version, tmp_path / "data")
     async with at_rest(tmp_path, known["unlock_key"]) as store:
         found = counted(store)
@@ -51,65 +37,3 @@ async def test_every_record_and_value_opens(tmp_path: Path, version: str) -> Non
             for stored in store.view.secrets.values()
         }
         assert opened == known["values"]
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("version", VERSIONS)
-def test_manager_starts_on_it_and_rotates(version: str) -> None:
-    """It unlocks with the old key, gives its operator a certificate again, shows what it holds, and
-    what is written on top is there after a restart."""
-    known = _known(version)
-    with empty_cluster() as cluster:
-        base = cluster.base / "m1"
-        base.mkdir()
-        unpack_data_dir(version, base / "data")
-        manager = cluster.add_manager()
-        assert manager.state() == "locked"
-        manager.unlock(known["unlock_key"])
-        _be_operator(cluster, manager)
-        found = {one["name"]: one for one in cluster.ok("GET", "/v1/secrets")["secrets"]}
-        assert set(found) == set(known["values"])
-        assert cluster.ok("POST", "/v1/secrets/db/versions", b"third")["version"] == 3
-        manager.kill()
-        manager.start()
-        manager.unlock(known["unlock_key"])
-        versions = cluster.ok("GET", "/v1/secrets/db")["versions"]
-        states = {one["number"]: one["state"] for one in versions}
-        assert states[3] == VersionState.PRIMARY.value
-        audit = cluster.ok("GET", "/v1/audit/verification")
-        assert audit["whole"], audit
-
-
-def test_unlock_key_of_release_0_1_0_can_be_replaced() -> None:
-    """It stored only a verifier of the key; the manager unlocked with the key knows the rest."""
-    version = "data_dir_v0_1_0"
-    known = _known(version)
-    with empty_cluster() as cluster:
-        base = cluster.base / "m1"
-        base.mkdir()
-        unpack_data_dir(version, base / "data")
-        manager = cluster.add_manager()
-        manager.unlock(known["unlock_key"])
-        _be_operator(cluster, manager)
-        new = UnlockKey.generate(Entropy())
-        early = cluster.call("PUT", "/v1/unlock-keys/bob", new.for_cluster().to_json())
-        assert "strongroom upgrade finish" in early.body["message"]
-        assert cluster.ok("POST", "/v1/upgrade/finish")["changed"]
-        found = cluster.ok("GET", "/v1/unlock-keys?wait=30")
-        assert [key["name"] for key in found["unlock_keys"]] == ["first"]
-        cluster.ok("POST", "/v1/unlock-keys/first/rotate", new.for_cluster().to_json())
-        assert cluster.ok("GET", "/v1/unlock-keys?wait=30")["waiting"] == []
-        manager.kill()
-        manager.start()
-        old = manager.admin_steps("/admin/unlock", {"unlock_key": known["unlock_key"]})[-1]
-        assert old["error"]["code"] == "permission_denied"
-        manager.unlock(new.text().reveal().decode())
-
-
-def _be_operator(cluster: RunningCluster, manager: ManagerProcess) -> None:
-    """Renew the founder's certificate as root of the machine: the old key was not kept."""
-    key = new_key()
-    csr = base64.b64encode(make_csr(key)).decode()
-    reply = manager.admin("POST", "/admin/operator-renew", {"name": "ada", "csr": csr})
-    assert reply.status == 200, reply.body
-    cluster.operator = credential_of(reply.body, key_to_pem(key))

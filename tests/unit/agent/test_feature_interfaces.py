@@ -11,9 +11,9 @@ from strongroom.agent.main import Agent
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.wire import LogChunk, LogRequest
 from strongroom.cluster.system import Clock, Entropy
-from tests.support.running_agent import running, until
-from tests.support.scripted_peer import service
-from tests.unit.agent.features.volume_plugin.mounted_volumes import (
+from tests.harness.running_agent import running, until
+from tests.harness.scripted_peer import service
+from tests.servers.agent.features.volume_plugin.mounted_volumes import (
     A_1,
     A_2,
     config,

@@ -14,8 +14,8 @@ from strongroom.cluster.protocol import fallback_addresses
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.system import Clock, Entropy
-from tests.support.authority import ClusterAuthority
-from tests.support.tls_peer import TlsPeer, served
+from tests.harness.authority import ClusterAuthority
+from tests.harness.tls_peer import TlsPeer, served
 
 
 @pytest.fixture(autouse=True)

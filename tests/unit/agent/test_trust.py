@@ -17,12 +17,12 @@ from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.wire import RevisionPair
 from strongroom.cluster.system import Entropy
-from tests.support.authority import ClusterAuthority
-from tests.support.clock import ManualClock
-from tests.support.mounts import mounts_taken_away, reachable_directory
-from tests.support.running_agent import enrol, running, until
-from tests.support.scripted_peer import service
-from tests.support.tls_peer import TlsPeer, served
+from tests.harness.authority import ClusterAuthority
+from tests.harness.clock import ManualClock
+from tests.harness.mounts import mounts_taken_away, reachable_directory
+from tests.harness.running_agent import enrol, running, until
+from tests.harness.scripted_peer import service
+from tests.harness.tls_peer import TlsPeer, served
 
 
 class TrustingManager(TlsPeer):

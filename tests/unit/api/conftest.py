@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.stores import StoreLab, sqlite_lab
+from tests.harness.stores import StoreLab, sqlite_lab
 from tests.unit.api.lab import ApiLab
 
 

@@ -17,9 +17,9 @@ from strongroom.cluster.pki import tls
 from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.system import Clock
-from tests.support.attacker import tls_connection
-from tests.support.authority import TRUST_DOMAIN, ClusterAuthority, Credential
-from tests.support.serving import Receive, Scope, Send, Serving, serving
+from tests.harness.attacker import tls_connection
+from tests.harness.authority import TRUST_DOMAIN, ClusterAuthority, Credential
+from tests.harness.serving import Receive, Scope, Send, Serving, serving
 
 PLENTY = Rate(per_s=1e6, burst=1e6)
 UNSENT = b"POST / HTTP/1.1\r\nhost: x\r\ncontent-length: 3\r\n\r\n"

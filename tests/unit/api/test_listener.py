@@ -14,8 +14,8 @@ from strongroom.cluster.api.listener import Listener
 from strongroom.cluster.pki import tls
 from strongroom.cluster.protocol.errors import Unavailable
 from strongroom.cluster.protocol.identity import Kind
-from tests.support.authority import ClusterAuthority
-from tests.support.serving import Application, Receive, Scope, Send, serving
+from tests.harness.authority import ClusterAuthority
+from tests.harness.serving import Application, Receive, Scope, Send, serving
 
 
 async def nothing(scope: Scope, receive: Receive, send: Send) -> None:

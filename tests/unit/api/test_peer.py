@@ -30,9 +30,9 @@ from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.system import Clock
-from tests.support.authority import TRUST_DOMAIN, ClusterAuthority, Credential
-from tests.support.clock import ManualClock
-from tests.support.serving import LoopFactory, Receive, Scope, Send, Serving, serving
+from tests.harness.authority import TRUST_DOMAIN, ClusterAuthority, Credential
+from tests.harness.clock import ManualClock
+from tests.harness.serving import LoopFactory, Receive, Scope, Send, Serving, serving
 
 
 @pytest.fixture(scope="module")

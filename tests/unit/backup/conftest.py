@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.clock import ManualClock
+from tests.harness.clock import ManualClock
+from tests.servers.manager.founded import founded_cluster
 from tests.unit.backup.lab import BackupLab
-from tests.unit.manager.founded import founded_cluster
 
 
 @pytest.fixture

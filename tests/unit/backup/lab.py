@@ -19,7 +19,7 @@ from strongroom.cluster.protocol.ids import Revision
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.records.audit import AuditEntry
-from tests.unit.manager.founded import TRUST_DOMAIN, Founded
+from tests.servers.manager.founded import TRUST_DOMAIN, Founded
 
 
 def operator(name: str, role: Role) -> Principal:

@@ -16,9 +16,9 @@ from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.seal.keyring import FORMAT_2, new_keyring
 from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
 from strongroom.cluster.store.steps import Create, Write
+from tests.servers.manager.founded import founded_cluster
 from tests.unit.backup.lab import ADA, BackupLab, verified
 from tests.unit.cli.canned import Canned, admin_manager
-from tests.unit.manager.founded import founded_cluster
 
 
 @pytest.fixture

@@ -12,12 +12,12 @@ import pytest
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.manager import object_findings
 from strongroom.cluster.store.records.members import NodeState
-from tests.support.clock import ManualClock
-from tests.support.stores import node, secret
+from tests.harness.clock import ManualClock
+from tests.harness.stores import node, secret
+from tests.servers.manager import statuses as cluster
+from tests.servers.manager.founded import Founded, founded_cluster
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run
-from tests.unit.manager import statuses as cluster
-from tests.unit.manager.founded import Founded, founded_cluster
 
 pytestmark = pytest.mark.usefixtures("context")
 

@@ -8,7 +8,7 @@ import pytest
 
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.seal.keyring import NEWEST_FORMAT
-from tests.support.stores import StoreLab, sqlite_lab
+from tests.harness.stores import StoreLab, sqlite_lab
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 
 

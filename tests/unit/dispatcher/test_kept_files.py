@@ -17,7 +17,7 @@ from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_3
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.steps import Replace, Write
-from tests.support.running_agent import until
+from tests.harness.running_agent import until
 from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
 from tests.unit.dispatcher.held_files import move, placed
 from tests.unit.dispatcher.lab import hello_of
@@ -95,7 +95,6 @@ async def test_claim_from_before_a_restore_neither_gives_nor_takes(lab):
             assert claims.reported_claims(lab.view)
 
 
-@pytest.mark.slow
 async def test_each_of_many_nodes_has_its_own_replacement(lab):
     count = KEPT_TASKS + 1
     nodes = await move(lab, count)

@@ -12,7 +12,7 @@ from strongroom.cluster.protocol.errors import (
     SessionExpired,
     Unavailable,
 )
-from tests.support.stores import StoreLab
+from tests.harness.stores import StoreLab
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine, hello_of
 
 

@@ -1,4 +1,4 @@
-"""The files that `small-cluster hook` installs. tests/containers types it against a database."""
+"""The files that `small-cluster hook` installs. tests/systems types it against a database."""
 
 import os
 import runpy

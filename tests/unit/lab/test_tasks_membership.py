@@ -10,8 +10,8 @@ import pytest
 
 from strongroom.lab.tasks import membership
 from strongroom.lab.tasks.results import Class, Student
-from tests.support.ports import free_ports
-from tests.support.running import wait_until
+from tests.harness.ports import free_ports
+from tests.harness.running import wait_until
 
 CLASS = (sys.executable, "-m", "strongroom", "lab", "class")
 

@@ -9,8 +9,8 @@ import pytest
 
 from strongroom.lab.processes import identity_of, pause
 from strongroom.lab.tasks import supervisor
-from tests.support.other_systems import OLD_QEMU
-from tests.support.running import wait_until
+from tests.harness.other_systems import OLD_QEMU
+from tests.harness.running import wait_until
 
 
 @pytest.mark.parametrize(("start", "system"), [("exec", ()), ("setsid -f", ()), ("exec", OLD_QEMU)])

@@ -18,8 +18,8 @@ from strongroom.cluster.pki.audit_statement import (
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.system import Clock
-from tests.support.authority import TRUST_DOMAIN, ClusterAuthority, Credential
-from tests.support.clock import ManualClock
+from tests.harness.authority import TRUST_DOMAIN, ClusterAuthority, Credential
+from tests.harness.clock import ManualClock
 
 
 @pytest.fixture(scope="module")

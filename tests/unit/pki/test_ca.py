@@ -16,9 +16,9 @@ from strongroom.cluster.pki.ca import (
 )
 from strongroom.cluster.protocol.errors import Conflict, IntegrityError, InvalidRequest
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
-from tests.support.authority import CLIENT, SERVER, TRUST_DOMAIN, ClusterAuthority
-from tests.support.clock import ManualClock
-from tests.support.entropy import SeededEntropy
+from tests.harness.authority import CLIENT, SERVER, TRUST_DOMAIN, ClusterAuthority
+from tests.harness.clock import ManualClock
+from tests.harness.entropy import SeededEntropy
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""TLS contexts and what is read from a certificate; the attacks are in tests/adversarial."""
+"""TLS contexts and what is read from a certificate; the attacks are in tests/processes/attacks."""
 
 import os
 import socket
@@ -15,8 +15,8 @@ from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied,
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.system_calls import create_memory_file
 from strongroom.cluster.system import Clock
-from tests.support.authority import CLIENT, SERVER, TRUST_DOMAIN, ClusterAuthority, Credential
-from tests.support.clock import ManualClock
+from tests.harness.authority import CLIENT, SERVER, TRUST_DOMAIN, ClusterAuthority, Credential
+from tests.harness.clock import ManualClock
 
 
 @pytest.fixture(scope="module")

@@ -24,8 +24,8 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.https_client import request, stream_lines
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.system import Clock
-from tests.support.authority import TRUST_DOMAIN, ClusterAuthority
-from tests.support.serving import Receive, Scope, Send, Serving, serving
+from tests.harness.authority import TRUST_DOMAIN, ClusterAuthority
+from tests.harness.serving import Receive, Scope, Send, Serving, serving
 
 CANARY = b"canary-7f3a9b"
 

@@ -10,7 +10,7 @@ import pytest
 
 from strongroom.cluster.protocol import supervisor
 from strongroom.cluster.protocol.supervisor import Supervisor
-from tests.support.notified import Notified, notify_socket
+from tests.harness.notified import Notified, notify_socket
 
 
 @pytest.fixture(autouse=True)

@@ -15,7 +15,7 @@ from strongroom.cluster.protocol.written_files import (
     read_settings_file,
 )
 from strongroom.cluster.seal.unlock import UnlockKey
-from tests.support.entropy import SeededEntropy
+from tests.harness.entropy import SeededEntropy
 
 SAVED = {
     "plain": lambda text: text.encode(),

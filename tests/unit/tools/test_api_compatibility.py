@@ -9,7 +9,7 @@ import pytest
 from strongroom.cluster.api.openapi import openapi_document
 from tools.api_compatibility import breaking_changes
 
-RELEASED = Path(__file__).parents[2] / "release" / "openapi.json"
+RELEASED = Path(__file__).parents[2] / "harness/release/openapi.json"
 GONE = object()
 STRING = {"type": "string"}
 CREATE = ("paths", "/v1/tokens", "post")

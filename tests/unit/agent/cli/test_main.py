@@ -15,14 +15,14 @@ from strongroom.agent.cli import zipapp
 from strongroom.agent.cli.main import main
 from strongroom.agent.cli.verbs import VERBS
 from strongroom.agent.workload.socket import ControlServer
-from tests.support.command_line import Done
-from tests.support.mounts import (
+from tests.harness.command_line import Done
+from tests.harness.mounts import (
     MEMORY_ONLY,
     mount_filesystem,
     mounts_taken_away,
     reachable_directory,
 )
-from tests.support.node import PYTHON, Node, finished, running_node, start_agent_command
+from tests.harness.node import PYTHON, Node, finished, running_node, start_agent_command
 
 
 @pytest.fixture

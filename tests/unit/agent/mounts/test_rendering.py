@@ -22,8 +22,8 @@ from strongroom.cluster.protocol.wire import (
     VersionKey,
 )
 from strongroom.cluster.system import Entropy
-from tests.support.mounts import mounts_taken_away
-from tests.support.session_driver import FACTS
+from tests.harness.mounts import mounts_taken_away
+from tests.harness.session_driver import FACTS
 from tests.unit.agent.mounts.rendering_node import KEYS, Node, db, red, template
 
 pytestmark = pytest.mark.needs_root

@@ -13,8 +13,8 @@ from strongroom.cluster.protocol.wire import (
     VersionKey,
 )
 from strongroom.cluster.system import Entropy
-from tests.support.scripted_peer import NODE_ID, value_of
-from tests.support.session_driver import FACTS, KEYS
+from tests.harness.scripted_peer import NODE_ID, value_of
+from tests.harness.session_driver import FACTS, KEYS
 
 RED, BLUE = "id-red", "id-blue"
 

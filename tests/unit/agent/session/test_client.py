@@ -19,10 +19,10 @@ from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.system import Clock, Entropy
-from tests.support.authority import ClusterAuthority
-from tests.support.entropy import SeededEntropy
-from tests.support.ports import free_ports
-from tests.support.tls_peer import TlsPeer, served
+from tests.harness.authority import ClusterAuthority
+from tests.harness.entropy import SeededEntropy
+from tests.harness.ports import free_ports
+from tests.harness.tls_peer import TlsPeer, served
 
 
 @contextmanager

@@ -20,8 +20,8 @@ from strongroom.agent.workload.call import Refused, call, short_address
 from strongroom.agent.workload.peers import attested
 from strongroom.agent.workload.socket import ControlServer, WorkloadServer
 from strongroom.cluster.protocol.errors import AlreadyExists, PermissionDenied, TooManyRequests
-from tests.support.mounts import reachable_directory
-from tests.support.node import PYTHON, Held
+from tests.harness.mounts import reachable_directory
+from tests.harness.node import PYTHON, Held
 
 UID, GID = os.geteuid(), os.getegid()
 
@@ -106,7 +106,7 @@ import asyncio, concurrent.futures.thread, os, sys  # before the interpreter's h
 from pathlib import Path
 from strongroom.agent.features.vault_api import kv
 from strongroom.agent.workload.socket import WorkloadServer
-from tests.support.node import Held
+from tests.harness.node import Held
 async def main():
     os.setgroups([])
     os.setresgid(10_000, 10_000, 10_000)

@@ -26,7 +26,7 @@ from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.protocol.wire import ServiceCertificate
 from strongroom.cluster.store.audit_chain import read_chain
 from strongroom.cluster.store.records.audit import AuditEntry, audit_stream
-from tests.support.stores import StoreLab
+from tests.harness.stores import StoreLab
 from tests.unit.control.lab import ADMIN, TRUST_DOMAIN, ControlLab, drafted
 from tests.unit.dispatcher.lab import WatchedEngine
 

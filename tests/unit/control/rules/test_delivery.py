@@ -1,4 +1,4 @@
-"""Each delivery rule on each path, for one node with one task; tests/simulation has real paths."""
+"""Each delivery rule on each path, for one node with one task; tests/slow has real paths."""
 
 from collections.abc import Callable
 
@@ -29,7 +29,7 @@ from strongroom.cluster.store.records.services import (
 )
 from strongroom.cluster.store.records.signing import SigningPolicyRecord
 from strongroom.cluster.store.view import Stored, View
-from tests.support.stores import secret
+from tests.harness.stores import secret
 
 NODE = NodeRecord(id="n1", name="n1", created_at=0.0, serials=("1f",), labels={"zone": "a"})
 EVICTED = replace(NODE, revoked_at=1.0)

@@ -24,9 +24,9 @@ from strongroom.cluster.control.rules.generators import (
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.system import Entropy
-from tests.support.entropy import SeededEntropy
-from tests.support.running import wait_until
-from tests.support.signing import need_ssh_keygen
+from tests.harness.entropy import SeededEntropy
+from tests.harness.running import wait_until
+from tests.harness.signing import need_ssh_keygen
 
 
 def test_password_is_of_letters_that_need_no_quoting(seed: int) -> None:

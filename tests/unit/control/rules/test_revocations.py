@@ -5,7 +5,7 @@ import pytest
 
 from strongroom.cluster.control.rules.revocations import with_revoked
 from strongroom.cluster.store.records.secrets import OwedRevocation, RotationSchedule
-from tests.support.stores import secret
+from tests.harness.stores import secret
 
 OWED = (OwedRevocation(1, "present", "a"), OwedRevocation(1, "former", "b"))
 

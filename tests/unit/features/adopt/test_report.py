@@ -3,7 +3,7 @@
 from argparse import Namespace
 
 from strongroom.cluster.features.adopt.report import Report, Row, print_report
-from tests.support.screen import on_screen
+from tests.harness.screen import on_screen
 
 SECRETS = ("warehouse-postgres-password", "warehouse-postgres-user")
 ROW = Row("web", "DATABASE_URL", SECRETS, "file", "file, by DATABASE_URL_FILE", new=True)

@@ -27,11 +27,11 @@ from strongroom.cluster.features.backup_export.export_format import (
 from strongroom.cluster.features.imports.formats import read_entries
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.system import Entropy
-from tests.support.clock import ManualClock
+from tests.harness.clock import ManualClock
+from tests.servers.manager.founded import founded_cluster
 from tests.unit.backup.lab import BackupLab
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run, Transcript
-from tests.unit.manager.founded import founded_cluster
 
 VECTORS = Path(__file__).parents[3] / "vectors"
 KNOWN = json.loads((VECTORS / "backup_v2.json").read_text())

@@ -1,4 +1,4 @@
-"""Which images get a warning; `tests/containers/test_image_stores.py` shows that it is true."""
+"""Which images get a warning; `tests/systems/new_docker` shows that it is true."""
 
 import msgspec
 import pytest

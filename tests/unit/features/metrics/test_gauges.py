@@ -28,7 +28,7 @@ from strongroom.cluster.protocol.ids import ManagerId, SecretId, ServiceId, Vers
 from strongroom.cluster.store.records.deliveries import ReceiptRecord, receipt_id
 from strongroom.cluster.store.records.members import NodeState, OperatorRecord, OperatorRole, Person
 from strongroom.cluster.system import Clock
-from tests.support.stores import StoreLab, sqlite_lab
+from tests.harness.stores import StoreLab, sqlite_lab
 from tests.unit.control.lab import MANAGER, ControlLab
 
 DAY_S = 86_400.0

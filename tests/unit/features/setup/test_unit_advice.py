@@ -4,8 +4,8 @@ import re
 
 from strongroom.cluster.features.setup.unit_advice import list_advice
 from strongroom.cluster.features.setup.units import MANAGER
-from tests.e2e.how_to_pages import PAGES, ROOT
-from tests.support.pages import section
+from tests.harness.pages import section
+from tests.processes.e2e.how_to_pages import PAGES, ROOT
 
 SHIPPED = (ROOT / "packaging/systemd" / MANAGER).read_text()
 

@@ -18,9 +18,9 @@ from strongroom.cluster.features.doctor.manager.members import (
 )
 from strongroom.cluster.protocol.checks import Check, Strength
 from strongroom.cluster.store.steps import Create, Replace, Write
-from tests.support.clock import ManualClock
-from tests.support.stores import node
-from tests.unit.manager.founded import TRUST_DOMAIN, Founded, founded_cluster
+from tests.harness.clock import ManualClock
+from tests.harness.stores import node
+from tests.servers.manager.founded import TRUST_DOMAIN, Founded, founded_cluster
 
 
 @pytest.fixture

@@ -1,0 +1,146 @@
+"""Measures what a compose file waits for its secrets, beside Docker's own secrets from files.
+
+Both bring up the same PostgreSQL, turn by turn, and remove it with its data. A rotation is timed
+from the operator's command to the new bytes, as a process in the running container reads them.
+Then the machine boots with a locked manager (`bench.boot`), for each way to run the agent.
+"""
+
+import os
+import statistics
+import sys
+import time
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Final
+
+from bench import boot
+from tests.harness.containers.example import (
+    CLUSTER,
+    EXAMPLE,
+    KEY,
+    LAB,
+    ROOT,
+    SECRET,
+    begin,
+    container,
+    end,
+    enter,
+    ok,
+    wait_until,
+)  # fmt: skip
+from tests.harness.containers.machine import Machine
+
+ROUNDS: Final = 9
+FILES: Final = """
+version: "3.4"
+services:
+  db:
+    image: ${DB_IMAGE}
+    environment: {POSTGRES_USER: nextcloud, POSTGRES_PASSWORD_FILE: /run/secrets/db-password}
+    secrets: [db-password]
+    volumes: ["db-data:/var/lib/postgresql/data"]
+volumes: {db-data: {}}
+secrets: {db-password: {file: ./db-password}}
+"""
+SPEC: Final = ROOT / "etc/docker/plugins/strongroom.spec"
+READY: Final = "ready to accept connections"
+WATCH: Final = f'old=$(<{SECRET}); while [[ $(<{SECRET}) == "$old" ]]; do :; done; date +%s.%N'
+ROTATE: Final = "date +%s.%N; strongroom secret rotate db-password --generate password"
+
+
+def main() -> int:
+    """Print the medians; return an exit code."""
+    if "STRONGROOM_LAB" not in os.environ:
+        sys.stderr.write("run it by `make bench-compose`, which starts an engine\n")
+        return 2
+    begin()
+    (LAB / EXAMPLE / "files.yml").write_text(FILES)
+    (LAB / EXAMPLE / "db-password").write_text("not-generated")
+    ok("docker compose down --volumes --timeout 2\n")
+    own, files = [], []
+    for _ in range(ROUNDS):
+        own.append(seconds_up("docker compose"))
+        files.append(seconds_up("docker compose -f files.yml"))
+    ok("docker compose up -d db\n")
+    rotations = [seconds_of_a_rotation() for _ in range(ROUNDS)]
+    show("`up` to a ready PostgreSQL, driver: strongroom", own)
+    show("`up` to a ready PostgreSQL, Docker's secrets from files", files)
+    show("`secret rotate` to the file in the running container", rotations)
+    ok("docker compose down --volumes --timeout 2\n")
+    boots = measure_agent_in_container()
+    end()
+    local = boot.measure_boots(boot.VOLUMES)
+    show_boots("no other container", boot.measure_boots(0), local)
+    show_boots(f"{boot.VOLUMES} local volumes", local, local)
+    for what, found in (measure_agent_on_host() | boots).items():
+        show_boots(what, found, local)
+    return 0
+
+
+def measure_agent_in_container() -> dict[str, boot.Boots]:
+    """Return the boots of the small cluster, with the file that it installs and without."""
+    what = "volumes, agent in a container"
+    found = {f"{boot.VOLUMES} {what}": boot.measure_boots(boot.VOLUMES, "db")}
+    ok(f"./small-cluster start --own-project --key /{KEY.relative_to(ROOT)}\n")
+    SPEC.unlink()
+    found[f"2 {what}, no {SPEC.name}"] = boot.measure_boots(2, "db", rounds=1)
+    return found
+
+
+def measure_agent_on_host() -> dict[str, boot.Boots]:
+    """Return the boots of a machine with a manager, and an agent that is passed its socket."""
+    machine = Machine()
+    machine.install()
+    machine.ok("strongroom secret create db-password --generate password")
+    machine.ok("strongroom service create db --secret db-password")
+    found = boot.measure_boots(boot.VOLUMES, "db")
+    machine.remove()
+    return {f"{boot.VOLUMES} volumes, agent on the host": found}
+
+
+def show_boots(what: str, boots: boot.Boots, local: boot.Boots) -> None:
+    """Print the rows of a set-up, and its delay against local volumes."""
+    later = statistics.median(boots.started) - statistics.median(local.started)
+    show(f"boot, {what}: an unrelated container starts ({later:+.2f} s)", boots.started)
+    show(f"boot, {what}: `docker ps` responds", boots.responded)
+
+
+def seconds_up(compose: str) -> float:
+    """Return the time from `up` until the database serves, by its log; take it away again."""
+    began = time.time()
+    ok(f"{compose} up -d db\n")
+    wait_until(lambda: ready_at() is not None, "the database is ready")
+    ready = ready_at()
+    assert ready is not None
+    ok(f"{compose} down --volumes --timeout 2\n")
+    return ready - began
+
+
+def ready_at() -> float | None:
+    """Return when the database said that it serves."""
+    lines = enter(f"docker logs --timestamps {container('db')} 2>&1\n").stdout.splitlines()
+    moments = [line.split()[0][:26] for line in lines if READY in line]
+    return datetime.fromisoformat(f"{moments[0]}+00:00").timestamp() if moments else None
+
+
+def seconds_of_a_rotation() -> float:
+    """Return the time from the command to the new bytes in the running container."""
+    seen, began = ok(
+        f"docker exec {container('db')} bash -c '{WATCH}' >seen &\n"
+        "sleep 1\n"
+        f"docker exec {container('operator', CLUSTER)} sh -c '{ROTATE}' >began\n"
+        "wait\n"
+        "cat seen; head -n 1 began\n"
+    ).split()
+    return float(seen) - float(began)
+
+
+def show(what: str, seconds: Sequence[float]) -> None:
+    """Print a row: median, lowest and highest."""
+    middle = statistics.median(seconds)
+    sys.stdout.write(f"{what}: {middle:.2f} s ({min(seconds):.2f} to {max(seconds):.2f})\n")
+    sys.stdout.flush()
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,58 @@
+"""What servers write to their disks while nobody uses them."""
+
+import re
+import threading
+import time
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final, Self
+
+from strongroom.cluster.control.duties.placement import HEARTBEAT_PERIOD
+from tests.harness.processes import children_of
+
+PERIOD_S: Final = HEARTBEAT_PERIOD.total_seconds()
+"""A window that is a multiple of this contains the right share of the cluster's heartbeats."""
+SETTLE_S: Final = 20.0
+"""Before the window: the writes that follow a start or a burst of requests are not idle ones."""
+DAY_S: Final = 86_400
+UNIT: Final = "MB a day"
+
+
+class IdleWrites:
+    """Counts in the background what each server and its children write during one window."""
+
+    def __init__(self, pids: Iterable[int], window_s: float) -> None:
+        self._pids = list(pids)
+        self._window_s = window_s
+        self._daily_mb: dict[int, float] = {}
+        self._cancelled = threading.Event()
+        self._thread = threading.Thread(target=self._count)
+
+    def __enter__(self) -> Self:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._cancelled.set()
+        self._thread.join()
+
+    def most_daily_mb(self, pids: Iterable[int]) -> float:
+        """Wait for the window's end; return the megabytes a day of the busiest of some servers."""
+        self._thread.join()
+        return max(self._daily_mb[pid] for pid in pids)
+
+    def _count(self) -> None:
+        self._cancelled.wait(min(SETTLE_S, self._window_s))
+        before, started = {pid: _written_bytes(pid) for pid in self._pids}, time.monotonic()
+        self._cancelled.wait(self._window_s)
+        days = (time.monotonic() - started) / DAY_S
+        self._daily_mb = {pid: (_written_bytes(pid) - before[pid]) / 1e6 / days for pid in before}
+
+
+def _written_bytes(pid: int) -> int:
+    """Return the bytes that a process and its children have caused to be sent to a disk.
+
+    Unlike `wchar`, this counts whole pages and no sockets. Source: proc_pid_io(5).
+    """
+    counters = "".join(Path(f"/proc/{one}/io").read_text() for one in (pid, *children_of(pid)))
+    return sum(map(int, re.findall(r"^write_bytes: (\d+)", counters, re.MULTILINE)))

@@ -1,0 +1,159 @@
+"""What each view of `strongroom ui` costs in a large cluster.
+
+Processor time of the command, the managers and engines together, less what they take at rest: it
+depends less on what else the machine does than the time until the answer, which the note has.
+"""
+
+import os
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, suppress
+from http.client import HTTPConnection
+from typing import Final
+
+from bench.rows import MEDIAN, Row, announce, percentile
+from bench.stage import UID, VALUE_BYTES, Size, Stage, processor_s
+from strongroom.cluster.protocol.errors import OutcomeUnknown
+from tests.harness.running import RunningCluster, running_cluster, wait_until
+from tests.harness.web_page import served_page
+from tests.search.scale.filling import fill, name_of
+from tests.search.scale.fleet import SimulatedFleet
+
+USED: Final = tuple(f"used-{number}" for number in range(5))
+"""Secrets that every node has; the others are on no node."""
+SERVICE: Final = "everywhere"
+TEAMS: Final = 10
+OTHERS: Final = 60
+ASKED: Final = 5
+"""Requests of a sample: the kernel counts processor time in steps of 10 ms."""
+PATIENCE_S: Final = 900.0
+
+
+def pages(size: Size) -> Iterator[Row]:
+    """Measure every view; the row's samples are the views."""
+    views = []
+    for view in _each_view(size):
+        announce(view)
+        views.append(view)
+    slowest = max(views, key=lambda view: view.value)
+    name = f"slowest view of the web page, {size.growth_secrets[-1]} secrets, {size.agents} nodes"
+    costs = [view.value for view in views]
+    yield Row.of(name, "CPU ms", costs, share=1.0, note=f"{slowest.name}; {slowest.note}")
+
+
+def _each_view(size: Size) -> Iterator[Row]:
+    secrets, nodes = size.growth_secrets[-1], size.agents
+    with running_cluster(engine="sqlite") as cluster:
+        (manager,) = cluster.managers
+        manager.stop()
+        fill(manager, cluster.unlock_key, 0, secrets, 0, TEAMS)
+        manager.start()
+        with suppress(OutcomeUnknown):  # on a busy machine it takes longer than the answer may
+            manager.unlock(cluster.unlock_key)
+        wait_until(lambda: manager.state() == "serving", "the manager serves", PATIENCE_S)
+        _add_other_objects(cluster)
+        with SimulatedFleet.of(cluster) as agents:
+            agents.start(nodes, PATIENCE_S)
+            for name in USED:
+                cluster.create_secret(name, os.urandom(VALUE_BYTES))
+            references = [{"source": name} for name in USED]
+            draft = {"name": SERVICE, "uid": UID, "gid": UID, "global": True}
+            cluster.ok("POST", "/v1/services", {**draft, "references": references})
+            wait_until(lambda: agents.in_place() == nodes, "every node has its files", PATIENCE_S)
+            value = os.urandom(VALUE_BYTES)
+            rollout = cluster.ok("POST", f"/v1/secrets/{USED[0]}/versions", value)["rollout"]
+            wait_until(
+                lambda: cluster.ok("GET", f"/v1/rollouts/{rollout}")["done"],
+                "every node has the rotated secret",
+                PATIENCE_S,
+            )
+            with served_page(cluster) as (command, address):
+                views = _views(secrets, agents.names, rollout)
+                yield from _measured(Stage(cluster, size), command.pid, address, views)
+
+
+def _add_other_objects(cluster: RunningCluster) -> None:
+    """Add configs, services without tasks, operators and teams: more than a page of each."""
+    for number in range(OTHERS):
+        name, team = f"other-{number}", f"t{number % TEAMS}"
+        cluster.ok("POST", f"/v1/configs?name={name}&label=team={team}", b"content")
+        draft = {"name": name, "replicas": 0, "labels": {"team": team}}
+        cluster.ok("POST", "/v1/services", {**draft, "references": [{"source": name_of(number)}]})
+        cluster.ok("POST", "/v1/operators", {"name": name, "role": "member"})
+        rights = {"members": {name: "use"}, "grants": {f"team={team}": "use"}}
+        cluster.ok("POST", "/v1/teams", {"name": name, **rights})
+
+
+def _views(secrets: int, nodes: Sequence[str], rollout: str) -> dict[str, str]:
+    """Return the address of every view, by its name."""
+    return {
+        "attention": "/",
+        "live picture": "/picture",
+        "secrets": "/secrets",
+        "secrets, searched": "/secrets?name=t-0",
+        "secrets, by label": "/secrets?label=team=t1",
+        "secrets, sorted by change": "/secrets?sort=-changed",
+        "secrets, sorted by expiry": "/secrets?sort=expires",
+        "secrets, searched, by label and sorted": "/secrets?name=t-0&label=team&sort=-changed",
+        "secrets, the last page": f"/secrets?from={secrets - 10}",
+        "one secret": f"/secrets/{USED[0]}",
+        "deliveries": "/deliveries",
+        "deliveries, searched": "/deliveries?name=ed-4",
+        "configs": "/configs",
+        "one config": "/configs/other-0",
+        "services": "/services",
+        "services, searched, by label and sorted": "/services?name=er&label=team&sort=-changed",
+        "one service": f"/services/{SERVICE}",
+        "nodes": "/nodes",
+        "nodes, searched": f"/nodes?name={nodes[-1]}",
+        "one node": f"/nodes/{nodes[0]}",
+        "rollouts": "/rollouts",
+        "one rollout": f"/rollouts/{rollout}",
+        "managers and keys": "/cluster",
+        "teams": "/teams",
+        "one team": "/teams/other-0",
+        "operators": "/operators",
+        "one operator": "/operators/other-0",
+        "audit": "/audit",
+        "audit, searched": "/audit?action=secret.rotate",
+    }
+
+
+def _measured(stage: Stage, pid: int, address: str, views: Mapping[str, str]) -> Iterator[Row]:
+    host, _, entry = address.removeprefix("http://").partition("/")
+    with closing(HTTPConnection("127.0.0.1", int(host.rpartition(":")[2]))) as connection:
+
+        def get(path: str, **headers: str) -> str:
+            connection.request("GET", path, headers={"Host": host, **headers})
+            answer = connection.getresponse()
+            assert answer.status == 200, (path, answer.status, answer.read())
+            answer.read()
+            return str(answer.headers.get("set-cookie"))
+
+        cookie = get(f"/{entry}").partition(";")[0]
+        for name, path in views.items():
+            get(path, Cookie=cookie)  # what is imported on first use is no cost of a view
+            taken_ms: list[float] = []
+            costs = []
+            for _ in range(stage.size.rounds):
+                idle = _idle(stage, pid)
+                before, began = _used(stage, pid), time.perf_counter()
+                for _ in range(ASKED):
+                    started = time.perf_counter()
+                    get(path, Cookie=cookie)
+                    taken_ms.append((time.perf_counter() - started) * 1_000)
+                took_s = time.perf_counter() - began
+                costs.append((_used(stage, pid) - before - idle * took_s) / ASKED * 1_000)
+            note = f"answered in {percentile(taken_ms, MEDIAN):.0f} ms"
+            yield Row.of(name, "CPU ms", costs, note=note)
+
+
+def _used(stage: Stage, pid: int) -> float:
+    return stage.used_s() + processor_s(pid)
+
+
+def _idle(stage: Stage, pid: int) -> float:
+    """Return what the processes take a second without a request."""
+    before = _used(stage, pid)
+    time.sleep(1.0)
+    return _used(stage, pid) - before

@@ -1,0 +1,84 @@
+"""Memory and writes of idle systems with 1,000 secrets each, all during the same minutes."""
+
+import contextlib
+import os
+import shlex
+import tempfile
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from bench import idle
+from bench.installed import scripts_of
+from bench.memory import ANONYMOUS, RESIDENT, own_mb
+from bench.peers.openbao import DEFAULT_RENDER_S, openbao
+from bench.peers.sides import AHEAD_OF, FILE_WRITER, OURS_ON_SQLITE, SERVER, Side
+from bench.peers.strongroom import StrongroomSide
+from bench.peers.swarm import swarm
+from bench.rows import Row
+from bench.stage import QUICK, stage
+from strongroom.cluster.engine.etcd_member import environment
+from tests.harness.etcd_cluster import need_etcd
+from tests.harness.processes import children_of
+from tests.harness.release.releases import NEW
+
+PEERS: Final = {"openbao": partial(openbao, DEFAULT_RENDER_S), "swarm": swarm}
+"""An agent that polled each second would make OpenBao write an audit entry each second."""
+SMALL_MACHINE_BYTES: Final = 2 * 2**30
+WRITES: Final = f"idle writes of {SERVER}"
+
+
+@contextlib.contextmanager
+def on_small_machines() -> Iterator[tuple[Side, Side]]:
+    """Run three managers with etcd, and one on SQLite, with the settings of a small machine."""
+    scripts = scripts_of(NEW)
+    variables = environment(os.uname().machine, SMALL_MACHINE_BYTES)
+    command = ["env", *(f"{name}={value}" for name, value in variables.items()), str(need_etcd())]
+    with tempfile.TemporaryDirectory(prefix="sr-etcd-") as place:
+        etcd = Path(place, "etcd")
+        etcd.write_text(f'#!/bin/sh\nexec {shlex.join(command)} "$@"\n')
+        etcd.chmod(0o755)
+        with (
+            stage(QUICK, scripts=scripts, manager_flags=("--etcd", str(etcd))) as three,
+            stage(QUICK, 1, "sqlite", scripts) as one,
+        ):
+            yield StrongroomSide(three), StrongroomSide(one, OURS_ON_SQLITE)
+
+
+def rows(ours: Side, on_sqlite: Side, peers: Sequence[Side], *, full: bool) -> list[Row]:
+    """Let the sides idle; return their memory, and in a full run what they wrote."""
+    if not full:
+        return [*_memory(ours, on_sqlite, peers), Row.too_short(WRITES)]
+    servers = {side.name: side.processes()[SERVER] for side in (ours, on_sqlite, *peers)}
+    every = [pid for pids in servers.values() for pid in pids]
+    with idle.IdleWrites(every, idle.PERIOD_S) as writes:
+        # Memory comes first: some machines drop mapped code that was unused for a few minutes.
+        found = list(_memory(ours, on_sqlite, peers))
+        for name, pids in servers.items():  # without ratios, because a peer may write nothing
+            daily_mb = writes.most_daily_mb(pids)
+            found.append(Row.of(f"{WRITES}: {name}", idle.UNIT, [daily_mb]))
+    return found
+
+
+def _memory(ours: Side, on_sqlite: Side, peers: Sequence[Side]) -> Iterator[Row]:
+    for role, sides in ((SERVER, (ours, on_sqlite, *peers)), (FILE_WRITER, (ours, *peers))):
+        pids = {side.name: side.processes()[role] for side in sides if role in side.processes()}
+        for word, kind in (("resident", RESIDENT), ("anonymous", ANONYMOUS)):
+            taken = {name: _largest_mb(own, kind) for name, own in pids.items()}
+            yield from _compare(f"{word} memory of {role}", taken, ours, peers)
+
+
+def _largest_mb(pids: Sequence[int], kind: str) -> float:
+    return max(sum(own_mb(one, kind) for one in (pid, *children_of(pid))) for pid in pids)
+
+
+def _compare(
+    work: str, taken: Mapping[str, float], ours: Side, peers: Sequence[Side]
+) -> Iterator[Row]:
+    for name, megabytes in taken.items():
+        yield Row.of(f"{work}: {name}", "MB", [megabytes])
+    for peer in peers:
+        if peer.name in taken:
+            ahead = taken[peer.name] / taken[ours.name]
+            yield Row.of(f"{work}{AHEAD_OF}{peer.name}", "times", [ahead])

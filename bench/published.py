@@ -1,0 +1,99 @@
+"""The figures in benchmarks.md, performance.md and the README, each table between two marks.
+
+`published.json` has the last published run of each section. The tables and the chart are written
+from it, after each run with `--publish` and by `python -m bench.published`.
+"""
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from bench.chart import alternative, chart
+from bench.rows import Row, as_table, describe_machine
+from bench.summary import readme_rows, side_by_side
+
+ROOT: Final = Path(__file__).parents[1]
+RUNS: Final = ROOT / "bench" / "published.json"
+PAGE: Final = ROOT / "docs" / "design" / "benchmarks.md"
+PERFORMANCE: Final = ROOT / "docs" / "design" / "performance.md"
+CHART: Final = ROOT / "docs" / "images" / "benchmarks.svg"
+README: Final = ROOT / "README.md"
+BESIDE_PEERS: Final = ("peers", "socket", "rest")
+BESIDE_RELEASE: Final = "release"
+"""The section of performance.md; all others are in benchmarks.md."""
+
+
+@dataclass(frozen=True, slots=True)
+class Run:
+    """The rows of one section, and what they were measured on."""
+
+    machine: str
+    rows: list[Row]
+
+
+def load_runs(root: Path = ROOT) -> dict[str, Run]:
+    """Return the published run of each section."""
+    return msgspec.json.decode((root / RUNS.relative_to(ROOT)).read_bytes(), type=dict[str, Run])
+
+
+def load_rows(root: Path = ROOT) -> list[Row]:
+    """Return the published rows that were measured."""
+    return [row for run in load_runs(root).values() for row in run.rows if row.n]
+
+
+def publish(section: str, rows: Sequence[Row], root: Path = ROOT) -> None:
+    """Replace a section's rows, and all that is made from them."""
+    save_runs(load_runs(root) | {section: Run(describe_machine(), list(rows))}, root)
+    write_pages(root)
+
+
+def save_runs(runs: dict[str, Run], root: Path = ROOT) -> None:
+    """Write the runs, with a line for each row."""
+    text = msgspec.json.encode(runs).decode()
+    text = text.replace('{"name":', '\n  {"name":').replace('}]},"', '}\n]},\n"')
+    (root / RUNS.relative_to(ROOT)).write_text(f"{text}\n")
+
+
+def write_pages(root: Path = ROOT) -> None:
+    """Write the tables and the chart."""
+    for path, text in render(root).items():
+        path.write_text(text)
+
+
+def render(root: Path = ROOT) -> dict[Path, str]:
+    """Return what the files with figures should contain."""
+    page, performance, readme, picture = (
+        root / path.relative_to(ROOT) for path in (PAGE, PERFORMANCE, README, CHART)
+    )
+    texts = {path: path.read_text() for path in (page, performance, readme)}
+    for section, run in load_runs(root).items():
+        path = performance if section == BESIDE_RELEASE else page
+        table = side_by_side(run.rows) if section in BESIDE_PEERS else as_table(run.rows)
+        load = max((row.load for row in run.rows), default=0)
+        texts[path] = replaced(texts[path], section, f"{run.machine}, load {load:.1f}:\n\n{table}")
+    rows = load_rows(root)
+    texts[page] = replaced(texts[page], "chart", f"![{alternative(rows)}](../images/{CHART.name})")
+    texts[readme] = replaced(texts[readme], "figures", readme_rows(rows))
+    return texts | {picture: chart(rows)}
+
+
+def publish_floors(table: str) -> None:
+    """Replace the table of distances by another."""
+    PERFORMANCE.write_text(replaced(PERFORMANCE.read_text(), "floors", table))
+
+
+def replaced(page: str, section: str, table: str) -> str:
+    """Return the page with another table in a section. Raises ValueError without its marks."""
+    begin, end = f"<!-- begin: {section} -->", f"<!-- end: {section} -->"
+    pattern = re.compile(f"{re.escape(begin)}.*?{re.escape(end)}", re.DOTALL)
+    if pattern.search(page) is None:
+        raise ValueError(f"the page has no section {section}")
+    return pattern.sub(lambda _: f"{begin}\n\n{table}\n\n{end}", page)
+
+
+if __name__ == "__main__":
+    write_pages()

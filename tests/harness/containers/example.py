@@ -1,0 +1,198 @@
+"""docs/how-to/compose.md, typed as it stands on the machine of a container engine.
+
+The reader is not root, and may use Docker. The application's two images are replaced by one of
+Debian's packages that takes its passwords as they do.
+"""
+
+import os
+import re
+import shutil
+import subprocess
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from tests.harness.containers.machine import Machine, engine_version
+from tests.harness.etcd_cluster import TOOLS
+from tests.processes.e2e.how_to_pages import PAGES, commands_of
+
+EXAMPLE = "docs/examples/compose"
+"""The application, the reader's settings, and the small cluster's released paths."""
+SMALL_CLUSTER = "packaging/small-cluster"
+ROOT = Path(os.environ.get("STRONGROOM_ENGINE_ROOT", ""))
+LAB = Path(os.environ.get("STRONGROOM_LAB", ""))
+IMAGE = "application"
+PROJECT = "compose"
+CLUSTER = "strongroom-small"
+SECRET = "/run/secrets/db-password"
+PATIENCE_S = 180
+READER = 1234
+HOME = "/srv/reader"
+"""The reader's home, as programs on the machine see it. /mnt of the page is `mnt` in it."""
+HERE = ROOT / HOME.lstrip("/")
+KEY = HERE / "mnt/usb/unlock.key"
+# The engine's clients enter its root directory, which takes root: the reader's way to them stands
+# for the group `docker`.
+CLIENT = """#!/bin/sh
+exec setpriv --reuid 0 --regid 0 --clear-groups /srv/bin/{name} "$@"
+"""
+COMPOSE_2 = CLIENT.replace("/srv/bin/{name}", f"{TOOLS.resolve()}/compose/usr/bin/docker-compose")
+AS_READER = (
+    *("setpriv", f"--reuid={READER}", f"--regid={READER}", "--clear-groups"),
+    *("--inh-caps=+setuid,+setgid", "--ambient-caps=+setuid,+setgid"),
+)
+
+
+def engine_settings() -> tuple[str, ...]:
+    """Return the variables that the compose files need on this engine."""
+    (memlock,) = re.findall(r"MEMLOCK:-(-?\d+)", Path(shutil.which("docker")).read_text())
+    return (
+        f"BASE_IMAGE={os.environ['BASE_IMAGE']}",
+        f"STRONGROOM_MEMLOCK={memlock}",
+        f"STRONGROOM_NOSWAP={os.environ.get('STRONGROOM_NOSWAP', ',noswap')}",
+    )
+
+
+def adapt_to_compose_1(script: str) -> str:
+    """Replace the demo's `run --build` as the tutorial says, if the engine has compose 1.29."""
+    if "run --build --rm demo" not in script or engine_version() >= 26:
+        return script
+    tutorial = (PAGES / "../tutorial/compose.md").read_text()
+    (first,) = re.findall(r"`(docker-compose --profile demo build.*?)`", tutorial)
+    return script.replace("docker compose run --build", f"{first} && docker compose run")
+
+
+def command_line(
+    script: str, *, as_root: bool = False, directory: Path = LAB / EXAMPLE
+) -> list[str]:
+    """Return what runs lines in a shell. No project is renamed: that would hide a shared name."""
+    script = adapt_to_compose_1(script)
+    for typed_as, here in (
+        ("docker compose", "docker-compose"),
+        (" /mnt/", f" {HOME}/mnt/"),
+    ):
+        script = script.replace(typed_as, here)
+    reads_env_file = directory in {LAB / EXAMPLE, LAB / SMALL_CLUSTER}
+    settings = (
+        f"HOME={HOME}",
+        *(() if reads_env_file else engine_settings()),
+        *("DOCKER_BUILDKIT=0", "COMPOSE_DOCKER_CLI_BUILD=0"),  # the lab's layers are reused
+    )
+    path = "" if as_root else f"PATH=$PWD:{HOME}/bin:/usr/sbin:/usr/bin:/sbin:/bin\n"
+    shell = (*(() if as_root else AS_READER), "bash", "-o", "pipefail", "-ec", path + script)
+    return ["on-host", "env", "-C", f"/{directory.relative_to(ROOT)}", *settings, *shell]
+
+
+def enter(
+    script: str, *, as_root: bool = False, directory: Path = LAB / EXAMPLE
+) -> subprocess.CompletedProcess[str]:
+    """Type lines. Root has this checkout's programs installed; the reader has only Docker."""
+    return subprocess.run(
+        command_line(script, as_root=as_root, directory=directory),
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=900,
+        check=False,
+    )
+
+
+def ok(script: str, *, as_root: bool = False, directory: Path = LAB / EXAMPLE) -> str:
+    done = enter(script, as_root=as_root, directory=directory)
+    assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
+    return done.stdout
+
+
+def strongroom(command: str) -> str:
+    """Type a command of the operator."""
+    return ok(f"strongroom {command}\n")
+
+
+def container(service: str, project: str = PROJECT) -> str:
+    """Return a container's id without compose, which asks the plugin for its volumes first."""
+    labels = (f"project={project}", f"service={service}")
+    filters = " ".join(f"--filter label=com.docker.compose.{label}" for label in labels)
+    return enter(f"docker ps --quiet --no-trunc {filters}\n").stdout.strip()
+
+
+def inside(service: str, command: str) -> str:
+    """Return what a command prints in a container; nothing if it fails."""
+    return enter(f"docker exec {container(service) or 'none'} {command}\n").stdout
+
+
+def owner_and_mode(path: Path) -> tuple[int, int]:
+    return path.stat().st_uid, path.stat().st_mode & 0o777
+
+
+def wait_until(check: Callable[[], object], what: str) -> None:
+    end = time.monotonic() + PATIENCE_S
+    while not check():
+        assert time.monotonic() < end, f"waited in vain: {what}\n{logs()}"
+        time.sleep(0.3)
+
+
+def typed(section: str) -> list[str]:
+    """Return the commands of a section of the page; FILE is the one backup."""
+    commands = commands_of(f"compose#{section}")
+    return [re.sub(r"backups/FILE\b", "backups/*", command) for command in commands]
+
+
+def follow(section: str, directory: Path = LAB / SMALL_CLUSTER) -> str:
+    """Type a section; return what it prints."""
+    return ok("\n".join(typed(section)), directory=directory)
+
+
+def logs() -> str:
+    return enter("./small-cluster compose logs --tail 30; docker compose logs --tail 30").stdout
+
+
+def connected() -> bool:
+    """Return whether the web service has logged in at the database since it last started."""
+    web = container("web") or "none"
+    since = f"$(docker inspect --format '{{{{.State.StartedAt}}}}' {web})"
+    return "connected" in enter(f"docker logs --since {since} {web}").stdout
+
+
+def prepare() -> None:
+    """Give the reader a home, a checkout, and settings for this engine."""
+    for directory in ("bin", "mnt/usb", "mnt/backups", "app"):
+        (HERE / directory).mkdir(parents=True, exist_ok=True)
+    for name in ("docker", "docker-compose"):
+        (HERE / "bin" / name).write_text(CLIENT.format(name=name))
+        (HERE / "bin" / name).chmod(0o755)
+    settings = (f"DB_IMAGE={IMAGE}", f"WEB_IMAGE={IMAGE}", *engine_settings())
+    (LAB / EXAMPLE / ".env").write_text("\n".join(settings) + "\n")
+    # Programs on the machine have a /var/lib of their own, on the same disk as the engine's.
+    ok(f"mkdir -p /var/lib/docker; chown -R {READER}:{READER} {HOME} .", as_root=True)
+
+
+def begin() -> None:
+    """Do what the page says: a small cluster, and the application with its secrets."""
+    prepare()
+    base = os.environ["DATABASE_IMAGE"]
+    context = "../../../tests/harness/containers/database"
+    ok(f"docker build -q --build-arg DATABASE_IMAGE={base} -t {IMAGE} {context}\n")
+    ok("\n".join(["cd ../../..", *typed("start-a-small-cluster")]))
+    follow("example-nextcloud", LAB / EXAMPLE)
+
+
+def remove_cluster() -> None:
+    """Leave a machine without containers and volumes, whose engine has forgotten the plugin."""
+    ok("rm -rf ~/.config")
+    Machine().remove()
+
+
+def end() -> None:
+    """Take everything away."""
+    remove_cluster()
+    (ROOT / "etc/docker/plugins/strongroom.spec").unlink(missing_ok=True)
+    shutil.rmtree(HERE)
+
+
+def containers_of(project: str) -> set[str]:
+    return set(ok(f"docker ps -q --filter label=com.docker.compose.project={project}").split())
+
+
+def assert_rotation_arrives(value: str) -> None:
+    ok(f"printf {value} | strongroom secret rotate admin-password")
+    assert inside("web", "cat /run/secrets/admin-password") == value

@@ -1,0 +1,59 @@
+"""Checkouts of the releases beside today's, ready to build without a network."""
+
+import functools
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+from tests.harness.containers.example import LAB
+
+REPOSITORY = Path(__file__).resolve().parents[3]
+RELEASES = dict(
+    re.findall(
+        r"^set_up_release (\S+) (\w+)$",
+        (REPOSITORY / "tools" / "setup_release.sh").read_text(),
+        re.MULTILINE,
+    )
+)
+"""Commits by version, the oldest first."""
+*OLDER, NEWEST = RELEASES
+WITH_ETCD_3_4 = ("0.1.0", "0.2.0")
+DEPENDENCY_FILES = ("requirements.lock", "lab/compose/install_pinned.sh")
+
+
+@functools.cache
+def unpack_release(release: str) -> Path:
+    """Return a release's checkout. It has the name of today's, and so has its compose project."""
+    tree = LAB.with_name(f"release-{release}") / LAB.name
+    shutil.rmtree(tree, ignore_errors=True)
+    tree.mkdir(parents=True)
+    archive = subprocess.check_output(["git", "-C", REPOSITORY, "archive", RELEASES[release]])
+    subprocess.run(["tar", "-x", "-C", tree], input=archive, check=True)
+    if release in WITH_ETCD_3_4:
+        etcd = Path(".tools/etcd-bookworm/usr/bin/etcd")
+        (tree / etcd).parent.mkdir(parents=True)
+        shutil.copy(REPOSITORY / etcd, tree / etcd)
+    else:
+        shutil.copytree(LAB / ".tools", tree / ".tools")
+    _fetch_wheels(tree)
+    # With today's line ends and modes, the builder finds the dependencies in its cache.
+    if all((tree / name).read_text() == (LAB / name).read_text() for name in DEPENDENCY_FILES):
+        # A release takes only the build backend from the third file, and gets today's wheels of it.
+        for name in (*DEPENDENCY_FILES, "requirements-dev.lock"):
+            shutil.copy(LAB / name, tree / name)
+    # The lab's images get other names, so that today's stay.
+    file = tree / "docker-compose.yml"
+    file.write_text(file.read_text().replace("image: strongroom-", f"image: release-{release}-"))
+    return tree
+
+
+def _fetch_wheels(tree: Path) -> None:
+    shutil.copytree(LAB / ".wheels", tree / ".wheels")
+    # The few that today's lock has in another version; they are pure Python.
+    have = {"==".join(wheel.name.split("-")[:2]) for wheel in (tree / ".wheels").iterdir()}
+    pins = re.findall(r"^[\w-]+==\S+", (tree / "requirements.lock").read_text(), re.MULTILINE)
+    if missing := [pin for pin in pins if pin.replace("-", "_") not in have]:
+        pip = [sys.executable, "-m", "pip", "download", "--quiet", "--no-deps"]
+        subprocess.run([*pip, "--dest", tree / ".wheels", *missing], check=True)

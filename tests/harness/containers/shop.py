@@ -1,0 +1,132 @@
+"""The judge of the small cluster's year: a compose project whose client logs in at PostgreSQL.
+
+Its owner is the reader of `example`.
+"""
+
+import os
+import shlex
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+from tests.harness.containers.example import HERE, LAB, ROOT, SMALL_CLUSTER, enter, ok, wait_until
+
+DIRECTORY = HERE / "shop"
+LOG = HERE / "logins/log"
+FIRST_PASSWORD = "first-password"
+WEB, DB = "shop-web-1", "shop-db-1"
+WAYS = {"variable", "file"}
+# The variable has the password of the client's start, and the file the one that is mounted now.
+CLIENT = """\
+run=$EPOCHREALTIME psql=$(echo /usr/lib/postgresql/*/bin/psql)
+export PGCONNECT_TIMEOUT=20
+log_in() {
+    result=$("$psql" -XAtw -c 'SELECT current_database()' "${@:2}" 2>&1)
+    echo "$1 $run $? ${result//$'\\n'/ }" >>/logins/log
+}
+while sleep 1; do
+    log_in variable "$DATABASE_URL"
+    PGPASSWORD=$(cat /run/secrets/shop-postgres-password) log_in file -h db "$DB_NAME" shop
+done
+"""
+COMPOSE = """\
+services:
+  db:
+    image: postgres:year
+    restart: always
+    stop_signal: SIGINT
+    environment: {POSTGRES_USER: shop, POSTGRES_PASSWORD: "${POSTGRES_PASSWORD}"}
+    volumes: ["data:/var/lib/postgresql/data"]
+  web:
+    image: DATABASE_IMAGE
+    restart: always
+    stop_signal: SIGKILL
+    command: [bash, /client.sh]
+    environment:
+      DATABASE_URL: postgres://shop:${POSTGRES_PASSWORD}@db/${DB_NAME}
+      DB_NAME: ${DB_NAME}
+      API_TOKEN: first-token
+    volumes: ["./client.sh:/client.sh:ro", "../logins:/logins"]
+volumes:
+  data: {}
+"""
+
+
+class Login(NamedTuple):
+    way: str
+    run: str
+    status: str
+    result: str
+    """The database's name, or the error."""
+
+
+def _read_logins() -> list[Login]:
+    return [Login(*line.split(" ", 3)) for line in LOG.read_text().split("\n")[:-1]]
+
+
+class Shop:
+    """The project before its adoption, with its passwords in `.env` and in the compose file."""
+
+    def __init__(self, checkout: Path) -> None:
+        self.checkout = checkout
+        """Where the owner has the small cluster's scripts."""
+        self.database = "shop"
+        """Where the client must log in."""
+        base = os.environ["DATABASE_IMAGE"]
+        context = "../../../tests/harness/containers/database"
+        ok(f"docker build -q --build-arg DATABASE_IMAGE={base} -t postgres:year {context}")
+        ok("mkdir ~/shop ~/logins; : >~/logins/log")
+        self.write("compose.yaml", COMPOSE.replace("DATABASE_IMAGE", base))
+        self.write("client.sh", CLIENT)
+        self.write(".env", f"POSTGRES_PASSWORD={FIRST_PASSWORD}\nDB_NAME=shop\n")
+
+    def write(self, name: str, text: str) -> None:
+        self.type(f"printf %s {shlex.quote(text)} >{name}")
+
+    def type(self, *commands: str, directory: Path = DIRECTORY) -> str:
+        """Return all that commands print; they must succeed."""
+        return ok(self._script(commands), directory=directory)
+
+    def maintain(self, *commands: str) -> str:
+        """Type in the small cluster's directory."""
+        return self.type(*commands, directory=self.checkout / SMALL_CLUSTER)
+
+    def refused(self, command: str, directory: Path = LAB / SMALL_CLUSTER) -> str:
+        done = enter(self._script((command,)), directory=directory)
+        assert done.returncode != 0, f"{command}\n{done.stdout}"
+        return done.stdout
+
+    def read(self, secret: str) -> str:
+        """Return the content of one of the client's files."""
+        return self.type(f"docker exec {WEB} cat /run/secrets/{secret}")
+
+    def wait_for_logins(self) -> None:
+        """Wait until a new login succeeds in each way."""
+        begun = len(_read_logins()) + 1
+
+        def has_logged_in() -> bool:
+            logins = _read_logins()[begun:]
+            return {login.way for login in logins if login.result == self.database} == WAYS
+
+        try:
+            wait_until(has_logged_in, f"the shop logs in to {self.database}")
+        except AssertionError as error:
+            error.add_note(f"{_read_logins()[-4:]}\n{enter('docker ps -a').stdout}")
+            raise
+
+    @contextmanager
+    def undisturbed(self) -> Iterator[None]:
+        """Check that no login fails in the block, and that the client is not restarted."""
+        self.wait_for_logins()
+        first = len(_read_logins()) - 1
+        yield
+        self.wait_for_logins()
+        logins = _read_logins()[first:]
+        failures = [login for login in logins if login.status != "0"]
+        assert not failures, (len(failures), failures[:3])
+        assert len({login.run for login in logins}) == 1, "the client was restarted"
+
+    def _script(self, commands: tuple[str, ...]) -> str:
+        scripts = (self.checkout / SMALL_CLUSTER).relative_to(ROOT)
+        return "\n".join([f"PATH=/{scripts}:$PATH; exec 2>&1", *commands])

@@ -1,0 +1,129 @@
+"""docs/tutorial/compose.md and the demo's advice, typed by the small cluster's reader."""
+
+import json
+import re
+import shlex
+
+from tests.harness.containers.browser import ADDRESS, OPEN
+from tests.harness.containers.example import HOME, LAB, ROOT, container, enter, ok, wait_until
+from tests.processes.e2e.how_to_pages import commands_of
+
+PAGE = "../tutorial/compose"
+LAB_KEY = ROOT / HOME.lstrip("/") / "strongroom-lab.key"
+VOLUMES = ROOT / "var/lib/docker/volumes"
+HELD = {
+    "red": ("node1", "red-password"),
+    "blue": ("node1", "blue-password"),
+    "twitter": ("node2", "twitter-credential"),
+}
+SCREEN_LINES = 24
+
+
+def follow_section(section: str) -> str:
+    """Type a section; return what it prints."""
+    return ok("\n".join(commands_of(f"{PAGE}#{section}")), directory=LAB)
+
+
+def inside(service: str, command: str) -> str:
+    return ok(f"docker exec {container(service, 'strongroom')} {command}")
+
+
+def list_keys_on_disk() -> list[str]:
+    """Return the lab's volumes on disk that hold an unlock key."""
+    files = (file for file in VOLUMES.glob("strongroom_lab-*/**/*") if file.is_file())
+    small = (file for file in files if file.stat().st_size < 4096)
+    return [file.relative_to(VOLUMES).parts[0] for file in small if b"SRUNLK-" in file.read_bytes()]
+
+
+def list_commands(text: str) -> list[str]:
+    """Return the commands that the demo or the bootstrap advises."""
+    return re.findall(r"(?m)(?:^|bootstrap: )  ((?:docker|\().*?)\r?$", text)
+
+
+def count_ready_managers() -> int:
+    status = json.loads(inside("operator", "strongroom status --format json"))
+    return [manager["state"] for manager in status["managers"]].count("ready")
+
+
+def check_last_screen(said: str) -> dict[str, str]:
+    """Compare the demo's claims with the containers; return the digest of each service's file."""
+    screen = said[said.index("The lab is running") :]
+    assert len(screen.splitlines()) < SCREEN_LINES
+    rows = re.findall(r"(?m)^  (\w+) +(\w+) +holds (\S+) +version (\d+) +(\S+)", screen)
+    assert {service: (node, secret) for node, service, secret, _, _ in rows} == HELD
+    digests = {}
+    for _, service, _, _, file in rows:
+        value = inside(service, f"cat {file}")
+        is_printed = value in said
+        assert not is_printed
+        digests[service] = inside(service, f"sha256sum {file}")
+    assert "The third party accepted twitter's last" in screen
+    assert ok(f"docker logs --tail 1 {container('twitter', 'strongroom')}").endswith(" 200\n")
+    assert count_ready_managers() == 3
+    assert "The unlock key is saved in the volume lab-operator" in screen
+    assert list_keys_on_disk() == ["strongroom_lab-operator"]
+    assert not re.search("SRUNLK-|SRTKN-", said)
+    return digests
+
+
+def open_page(command: str) -> None:
+    """Start the web page in the background, open its address, and end it."""
+    ok(command.replace(" run ", " run -d --name page "), directory=LAB)
+    wait_until(lambda: "/enter/" in ok("docker logs page 2>&1"), "the page has an address")
+    ((name, port, path),) = re.findall(ADDRESS, ok("docker logs page 2>&1"))
+    visit = shlex.join(("python3", "-c", OPEN, "127.0.0.1", port, name, path))
+    assert ok(f"{visit}; docker rm -f page >&2") == "200\n"
+
+
+def try_suggestions(said: str) -> None:
+    """Open the web page, and type the three things to try."""
+    page, attack, rotate, *without_manager = list_commands(said)
+    assert [page] == commands_of("ui#in-containers")
+    open_page(page)
+    assert enter(attack, directory=LAB).stdout.startswith("kept out")
+    assert "kill m1" in without_manager[0]
+    for commands in ([rotate], without_manager):
+        before = inside("red", "sha256sum /run/secrets/red-password")
+        ok("\n".join(commands), directory=LAB)
+        assert inside("red", "sha256sum /run/secrets/red-password") != before
+    wait_until(lambda: count_ready_managers() == 3, "m1 unlocks itself")
+
+
+def follow_page() -> None:
+    """Type every command from the demo to the clean-up, and check what the page says of it."""
+    demo, *look_at_files = commands_of(f"{PAGE}#start")
+    said = ok(demo, directory=LAB)
+    assert ok("\n".join(look_at_files), directory=LAB).count(" tmpfs ") == 2
+    for command in ("init", "join", "secret create red-password", "service create twitter"):
+        assert f"$ strongroom {command} " in said
+    first = check_last_screen(said)
+    for command in commands_of(f"{PAGE}#attack"):
+        done = enter(command, directory=LAB)
+        assert (done.returncode, done.stdout[:8]) == (1, "kept out"), command
+    assert json.loads(follow_section("rotate").splitlines()[-1])["refused"] == 0
+    try_suggestions(said)
+    red = inside("red", "sha256sum /run/secrets/red-password")
+    again = check_last_screen(follow_section("stop-everything"))
+    assert (again["red"], again["blue"]) == (red, first["blue"])
+    ok("docker compose up -d --no-deps page", directory=LAB)  # it mounts the volume with the key
+    follow_section("clean-up")
+    assert list_keys_on_disk() == []
+
+
+def read_advice() -> list[str]:
+    """Return the commands in the bootstrap's log, once it has ended."""
+    script = "id=$(docker compose ps -aq bootstrap); docker wait $id; docker logs --tail 12 $id"
+    return list_commands(ok(script, directory=LAB))
+
+
+def start_without_demo() -> None:
+    """Start with `up`, which creates no secret, writes no key, and advises what the page does."""
+    follow_section("start-without-the-demo")
+    assert read_advice()[0] == commands_of(f"{PAGE}#start-without-the-demo")[-1]
+    assert (LAB_KEY.stat().st_mode & 0o777, LAB_KEY.read_text()[:7]) == (0o600, "SRUNLK-")
+    assert (inside("operator", "strongroom secret ls -q"), list_keys_on_disk()) == ("", [])
+
+
+def add_demo() -> None:
+    """Run the demo in a lab that `up` has created, as the bootstrap advises."""
+    check_last_screen(ok(read_advice()[-1], directory=LAB))

@@ -1,0 +1,63 @@
+"""What operators typed (`story-VERSION.sh`), command by command, and what each was told."""
+
+import json
+import re
+import subprocess
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.harness.command_line import RUN_TIMEOUT_S
+from tests.harness.release.releases import Release, Site
+
+_ONLY_READS = re.compile(
+    r"strongroom [\w -]*? (ls|inspect|ps|show|versions|where|rotation|verify|check)( [^|>]*)?"
+)
+_SIGNED = json.loads((Path(__file__).parents[2] / "vectors/image_signatures.json").read_text())
+
+
+@dataclass(frozen=True, slots=True)
+class Told:
+    """One line and what came of it."""
+
+    line: str
+    code: int
+    stdout: str
+    stderr: str
+
+
+def lines(release: Release) -> list[str]:
+    """Return the commands for what a release introduced, in order."""
+    text = Path(__file__).with_name(f"story-{release}.sh").read_text().replace("\\\n", "")
+    return [line for line in text.splitlines() if line and not line.startswith("#")]
+
+
+def tell(site: Site, *stories: Release, only_changes: bool = False) -> list[Told]:
+    """Type the stories of some releases in the admin's shell.
+
+    `only_changes`: leave out commands that only read, where no test compares their output.
+    """
+    shell, manager = site.admin, site.cluster.managers[0]
+    env = {
+        **shell.env,
+        "PATH": f"{shell.release.scripts}:{shell.env['PATH']}",
+        "JOIN": manager.join,
+        "SOCKET": str(manager.admin_socket),
+        "DIGEST": _SIGNED["digest"],
+    }
+    for name, part in (("signing.pub", "public_key"), ("image.sig", "document")):
+        (shell.home / name).write_text(_SIGNED["ssh"]["ed25519"][part])
+    return [
+        _type(line, env, shell.home)
+        for story in stories
+        for line in lines(story)
+        if not (only_changes and _ONLY_READS.fullmatch(line))
+    ]
+
+
+def _type(line: str, env: dict[str, str], home: Path) -> Told:
+    done = subprocess.run(
+        ["/bin/sh", "-c", line],
+        stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False,
+        env=env, cwd=home, timeout=RUN_TIMEOUT_S,
+    )  # fmt: skip
+    return Told(line, done.returncode, done.stdout, done.stderr)

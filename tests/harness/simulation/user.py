@@ -1,0 +1,63 @@
+"""A simulated cluster and the user who types commands at it."""
+
+import re
+import shlex
+
+import pytest
+
+from strongroom.cluster.client import failures
+from tests.harness.command_line import admin_shell
+from tests.harness.simulation.processes import InProcessCommandLine, simulated_cluster
+
+
+class User:
+    """Somebody at a shell, who does what the last message says."""
+
+    def __init__(self, shell):
+        self.shell, self.home, self.message = shell, shell.home, ""
+
+    def types(self, line, stdin=b""):
+        done = self.shell.run(*shlex.split(line), stdin=stdin)
+        assert done.code == 0, done
+        self.message = done.stdout + done.stderr
+        return done.stdout
+
+    def fails(self, code, line, stdin=b""):
+        done = self.shell.run(*shlex.split(line), stdin=stdin)
+        assert done.code == code, done
+        self.message = done.stderr
+
+    def reads(self, pattern, **placeholders):
+        """Return the first group of the pattern in the message, with placeholders filled in."""
+        found = re.search(pattern, self.message)
+        assert found, self.message
+        return re.sub(r"\b[A-Z_]+\b", lambda word: placeholders.get(word[0], word[0]), found[1])
+
+    def command(self, start, **placeholders):
+        return self.reads(f"`strongroom ({start}[^`]*)`", **placeholders)
+
+    def follows(self, start, stdin=b"", **placeholders):
+        return self.types(self.command(start, **placeholders), stdin)
+
+    def inspects(self, noun, name):
+        return self.shell.json(noun, "inspect", name)
+
+
+@pytest.fixture
+def cluster(monkeypatch):
+    """One manager and the node n1, whose service `web` has the secret `db`."""
+    with simulated_cluster(agents=1) as running:
+        # The commands run on the manager's machine.
+        monkeypatch.setattr(failures.explain, "__defaults__", (socket_of(running),))
+        running.create_secret("db", b"one")
+        running.create_service("web", 1001, "db")
+        yield running
+
+
+@pytest.fixture
+def admin(cluster):
+    return User(admin_shell(cluster, InProcessCommandLine))
+
+
+def socket_of(cluster):
+    return str(cluster.managers[0].admin_socket)

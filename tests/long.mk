@@ -1,0 +1,73 @@
+# The long tier: the parts of `make test-all`. Each folder of tests/systems and tests/search is the part of its name.
+# CONTRIBUTING.md says which parts a change needs.
+
+LONG_TESTS = $(PYTEST) $(ARGS)
+FRESH_SEED := SEED=$$RANDOM
+
+part-gate: ## All of .ci/run
+	@.ci/run --keep-going
+
+# Other systems and releases.
+
+part-variants: test-tools ## The gate's tests that are marked long, and the long stories of real processes
+	@$(LONG_TESTS) $(PARALLEL) -m long tests/slow tests/servers tests/processes/e2e tests/processes/attacks
+	@$(LONG_TESTS) $(PARALLEL) tests/systems/variants
+
+part-releases: test-tools ## The programs of the older releases beside today's
+	@tools/keep_ownership.sh tools/setup_release.sh $(PY)
+	@$(LONG_TESTS) -m long tests/processes/release
+	@$(LONG_TESTS) tests/systems/releases
+
+part-containers: ## The lab, a user's compose file, the small cluster's year and `compose adopt`, in Docker 20.10
+	@$(MAKE) test-containers ARGS="tests/systems/containers $(ARGS)"
+
+part-new-docker: ## What needs Docker 26 or later
+	@ENGINE_SUITE=forky $(MAKE) test-containers ARGS="tests/systems/new_docker $(ARGS)"
+
+part-rootless: ## The README's commands on a rootless Docker
+	@ENGINE_SUITE=forky ROOTLESS=yes $(MAKE) test-containers ARGS="tests/systems/rootless $(ARGS)"
+
+part-year: test-tools ## One installation through the events of a year (EVENTS="idle_days a_new_address" for some)
+	@tools/keep_ownership.sh tools/setup_conda.sh other-python python=3.12
+	@PYTEST_ADDOPTS="--reruns 0 -s" $(LONG_TESTS) tests/systems/year
+
+part-new-etcd: test-tools ## Upgrades of etcd; set STRONGROOM_TEST_ETCD_36 and _37 to the paths of 3.6 and 3.7
+	@tools/keep_ownership.sh tools/setup_release.sh $(PY)
+	@$(LONG_TESTS) tests/systems/new_etcd
+
+part-features: ## Types and the main job without each feature, and without all of them
+	@$(MAKE) test-features
+
+part-arm64: venv ## Under emulation of arm64: the installation from the lock, a secret to a file, and `exec`
+	@tools/keep_ownership.sh tools/test_arm64.sh
+
+# The root has no servers, so tests are skipped there.
+part-readme: ## `make lab` and `make test` in a minimal root: as root, as a user, and as root that may not mount
+	@env -u CI $(MAKE) test-fresh
+	@env -u CI AS=user $(MAKE) test-fresh
+	@env -u CI AS=container $(MAKE) test-fresh
+
+# Searches. Each runs the tests of its judge, and then looks for faults with a fresh seed.
+
+part-faults: test-tools ## Three managers under faults
+	@$(LONG_TESTS) tests/search/faults
+	@$(MAKE) faults ARGS= $(FRESH_SEED)
+
+part-stories: test-tools ## Random operator actions on real processes
+	@$(LONG_TESTS) tests/search/stories
+	@$(MAKE) stories ARGS= $(FRESH_SEED)
+
+part-simulation: venv ## Random stories with faults on the simulated cluster
+	@$(LONG_TESTS) tests/search/simulation
+	@$(MAKE) simulate ARGS= $(FRESH_SEED)
+
+part-fuzz: test-tools ## More inputs for every property, decoder and route
+	@$(LONG_TESTS) tests/search/fuzz
+	@$(MAKE) property fuzz fuzz-api ARGS= SECONDS_EACH=1
+
+part-scale: test-tools ## Many agents under churn
+	@$(LONG_TESTS) tests/search/scale
+
+part-mutants: venv ## A hundred mutants of the code that guards a secret
+	@$(LONG_TESTS) tests/search/mutants
+	@$(MAKE) mutants ARGS= $(FRESH_SEED)

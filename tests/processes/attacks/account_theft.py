@@ -1,0 +1,42 @@
+"""An account with a key in its home, and a service that tries to read it."""
+
+import os
+import pwd
+from collections.abc import Iterator
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from strongroom.cluster.protocol.wire import ServiceAssignment
+from tests.harness.scripted_peer import service
+from tests.servers.agent.programs.services import shell
+
+OWN_UID = 24_301
+
+
+@pytest.fixture
+def victim() -> pwd.struct_passwd:
+    """An account of this machine that is not root."""
+    return next(one for one in pwd.getpwall() if one.pw_uid and one.pw_gid)
+
+
+@pytest.fixture
+def key(shared: Path, victim: pwd.struct_passwd) -> Iterator[Path]:
+    """A file that this account alone can read."""
+    path = shared / "id_ed25519"
+    path.write_text("a key of somebody's")
+    path.chmod(0o600)
+    os.chown(path, victim.pw_uid, victim.pw_gid)
+    return path
+
+
+def thief(uid: int, gid: int, key: Path, took: Path, version: int = 1) -> ServiceAssignment:
+    """A service whose check and on-change command take a copy of the file."""
+    script = f"umask 0; cat {key} >> {took}; echo tried >> {took}"
+    return msgspec.structs.replace(
+        service("red", ("a", version), uid=uid),
+        gid=gid,
+        health=shell(script),
+        on_change_command=("/bin/sh", "-c", script),
+    )

@@ -1,0 +1,393 @@
+"""Controls of what protects a node's files, and of what its agent believes."""
+
+import asyncio
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from types import SimpleNamespace
+from urllib.parse import urlsplit
+
+import pytest
+from msgspec.structs import replace
+
+from strongroom.agent import linux
+from strongroom.agent.config import AgentConfig
+from strongroom.agent.features.spiffe import server as spiffe
+from strongroom.agent.mounts import mounts
+from strongroom.agent.mounts.generations import Generations
+from strongroom.agent.mounts.mounts import File, ServiceMount
+from strongroom.agent.mounts.proof import MountProof
+from strongroom.agent.mounts.table import MountTable
+from strongroom.agent.output import NOT_FOUND_OR_NOT_PERMITTED
+from strongroom.agent.programs import health_checks, privileges
+from strongroom.agent.programs.privileges import restriction
+from strongroom.agent.programs.service_command import (
+    MAX_CONCURRENT,
+    CommandScheduler,
+    ServiceCommands,
+)
+from strongroom.agent.session.holdings import AssignmentState, Verdict
+from strongroom.agent.session.lease import Grant, Lease
+from strongroom.agent.session.session import Session
+from strongroom.agent.workload.local_api import LocalApi
+from strongroom.agent.workload.socket import ServiceSockets, WorkloadServer
+from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.pki import node_envelope
+from strongroom.cluster.pki.node_envelope import NodeKeys, Recipient, staged
+from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.addresses import LoopbackUrl
+from strongroom.cluster.protocol.checks import Check, Strength
+from strongroom.cluster.protocol.errors import HookFailed, InvalidName, MountRefused, OpenFailed
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.wire import HealthCheck, RevisionPair, VersionKey
+from strongroom.cluster.system import Entropy
+from tests.harness.mounts import (
+    MEMORY_ONLY,
+    mount_filesystem,
+    mounts_taken_away,
+    reachable_directory,
+)
+from tests.harness.node import running_node
+from tests.harness.scripted_peer import service
+from tests.harness.session_driver import FACTS
+from tests.servers.agent.programs.services import TAKES_TOO_MUCH, found_by, sleeping
+from tests.servers.hook.calls import CALL
+from tests.unit.agent.session.messages import opened, revision
+
+OWNED = f"{MEMORY_ONLY},mode=2750,gid=61002"
+VALUE = b"canary-value"
+
+
+@pytest.fixture
+def root() -> Iterator[Path]:
+    with reachable_directory() as parent, mounts_taken_away(parent / "volumes") as directory:
+        yield directory
+
+
+def believed(_directory: int, path: str, **_options: bool) -> MountProof:
+    """A proof that looks at nothing."""
+    return MountProof(path, (Check("nothing", Strength.SECURE, ""),))
+
+
+def file(target: str) -> File:
+    return File(target, SecretBytes(VALUE), None, None)
+
+
+@pytest.mark.needs_root
+@pytest.mark.control("T-15", without="cluster/protocol/ids.py::check_target")
+def test_target_stays_in_its_directory(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without the check a target with `..` leaves something outside of the service's mount."""
+    mount = ServiceMount.given(mount_filesystem(root / "red", "tmpfs", OWNED), "red")
+    with pytest.raises(InvalidName):
+        mount.publish([file("../leak")])
+    assert os.listdir(root) == ["red"]  # noqa: PTH208  # a broken link is no path that exists
+    monkeypatch.setattr(mounts, "check_target", lambda target: target)
+    mount.publish([file("../leak")])
+    assert sorted(os.listdir(root)) == ["leak", "red"]  # noqa: PTH208
+    (root / "leak").unlink()
+
+
+@pytest.mark.needs_root
+@pytest.mark.control("T-20", without="agent/mounts/proof.py::prove")
+def test_value_reaches_no_disk(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without the proof a plain directory takes the files."""
+    (root / "red").mkdir()
+    with pytest.raises(MountRefused):
+        ServiceMount.given(root / "red", "red")
+    monkeypatch.setattr(mounts, "prove", believed)
+    ServiceMount.given(root / "red", "red").publish([file("db")])
+    assert (root / "red" / "db").read_bytes() == VALUE
+    (root / "red").joinpath("db").unlink()
+
+
+@pytest.mark.needs_root
+@pytest.mark.control("T-21", without="agent/mounts/proof.py::prove")
+def test_swappable_memory_is_refused(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    path = mount_filesystem(
+        root / "red", "tmpfs", "size=256k,nosuid,nodev,noexec,mode=2750,gid=61002"
+    )
+    monkeypatch.setattr("strongroom.cluster.protocol.memory.active_swaps", lambda: ("/dev/sda2",))
+    with pytest.raises(MountRefused, match="swapped out"):
+        ServiceMount.given(path, "red")
+    allowed = ServiceMount.given(path, "red", allow_swap=True)
+    assert allowed.proof.strength is Strength.WEAK
+    allowed.close()
+    monkeypatch.setattr(mounts, "prove", believed)
+    ServiceMount.given(path, "red").publish([file("db")])
+    assert (path / "db").read_bytes() == VALUE
+
+
+@pytest.mark.needs_root
+@pytest.mark.control("T-25", without="agent/mounts/generations.py::Generations")
+def test_planted_file_passes_for_none(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without the look at what is there, an image's file stays in the agent's tmpfs."""
+    path = mount_filesystem(root / "red", "tmpfs", OWNED)
+    (path / "db").write_bytes(b"planted")
+    with pytest.raises(MountRefused, match="unknown entries"):
+        ServiceMount.given(path, "red")
+    monkeypatch.setattr(Generations, "_is_ours", lambda *_: True)
+    monkeypatch.setattr(Generations, "_remove_links", lambda *_, **__: None)
+    ServiceMount.given(path, "red")
+    assert (path / "db").read_bytes() == b"planted"
+
+
+@pytest.mark.control("T-26", without="agent/session/holdings.py::AssignmentState")
+def test_older_state_is_not_applied(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without the judgement, the state of a day before is put in place."""
+
+    def applied() -> bool:
+        session = opened(Session(FACTS, revision(5), (), None, lambda: 0.5))
+        todo = session.on_message(1, wire.Snapshot(revision(4), ()), 0.0)
+        return "Apply" in {type(effect).__name__ for effect in todo}
+
+    assert not applied()
+    monkeypatch.setattr(AssignmentState, "judge", lambda *_: Verdict.CURRENT)
+    assert applied()
+
+
+@pytest.mark.control("T-33", without="agent/session/lease.py::Lease")
+def test_file_goes_with_its_lease(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without the count a node that is cut off keeps the file for ever."""
+
+    def lapses() -> bool:
+        held = service("red", ("a", 1), wipe=True)
+        session = Session(
+            FACTS, RevisionPair(1, "first", 1), (held,), Grant(0.0, 60.0), lambda: 0.5
+        )
+        assert session.on_tick(59.0) == []
+        return bool(session.on_tick(60.0))
+
+    assert lapses()
+    monkeypatch.setattr(Lease, "covers", lambda *_: True)
+    assert not lapses()
+
+
+@pytest.mark.control("T-35", without="cluster/protocol/addresses.py::parse_loopback_url")
+async def test_health_check_leaves_no_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without the one reading of URLs, whoever the URL names is asked by the node."""
+    asked: list[bytes] = []
+
+    async def on_call(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        asked.append(await reader.readline())
+        writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")
+        writer.close()
+
+    elsewhere = await asyncio.start_server(on_call, "127.0.0.9", 0)
+    port = elsewhere.sockets[0].getsockname()[1]
+    check = HealthCheck("http", (), f"http://127.0.0.9:{port}/up", 0.5, 30.0, 1)
+    assert await found_by(check) == (False, "the url is not on loopback")
+    assert asked == []
+    monkeypatch.setattr(health_checks, "parse_loopback_url", at_its_word)
+    assert await found_by(check) == (True, "")
+    assert asked == [b"GET /up HTTP/1.1\r\n"]
+    elsewhere.close()
+
+
+def at_its_word(url: str) -> LoopbackUrl:
+    """Take any URL apart."""
+    parts = urlsplit(url)
+    return LoopbackUrl((str(parts.hostname),), int(parts.port or 80), parts.netloc, parts.path)
+
+
+@pytest.mark.control("T-32", without="cluster/pki/node_envelope.py::NodeKeys")
+def test_recorded_value_opens_in_no_other_session(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without the session bound in, what was recorded opens again."""
+    key = VersionKey("a", 1)
+
+    def replayed() -> bytes:
+        keys = NodeKeys.generate("n1")
+        recipient = Recipient.choose(keys.public_keys(), "n1", "recorded")
+        sealed = recipient.seal([(key, SecretBytes(VALUE))], Entropy())
+        (value,) = staged(sealed, recipient.suite, "another").values()
+        with keys.opening() as open_value:
+            return open_value(value).reveal()
+
+    with pytest.raises(OpenFailed):
+        replayed()
+    monkeypatch.setattr(node_envelope, "_info", lambda *_: b"the same for all")
+    assert replayed() == VALUE
+
+
+@pytest.mark.needs_root
+@pytest.mark.control("T-37", without="cluster/hook/program.py::check_owned")
+async def test_planted_hook_is_not_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without the look at whose it is, a file that anybody may write is given the credential."""
+    directory, stolen = tmp_path / "hooks", tmp_path / "stolen"
+    directory.mkdir(mode=0o755)
+    planted = directory / "party"
+    planted.write_text(f"#!/bin/sh\ncat > {stolen}\n")
+    planted.chmod(0o777)
+    hooks = HookDirectory(directory, timeout_s=10.0)
+    with pytest.raises(HookFailed, match="writable by others"):
+        await hooks.call("party", CALL)
+    assert not stolen.exists()
+    monkeypatch.setattr(
+        "strongroom.cluster.hook.directory.check_owned", lambda path, _: path.lstat()
+    )
+    await hooks.call("party", CALL)
+    assert stolen.read_bytes()
+
+
+@pytest.mark.needs_root
+@pytest.mark.control("T-57", without="agent/programs/service_command.py::ServiceCommands")
+async def test_command_is_for_one_service(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without the id, whoever has the name by then runs it, and gives it what it has."""
+    with reachable_directory() as directory:
+        async with running_node(directory) as node:
+
+            async def runs() -> int:
+                # What was red's is removed; the node's `red` is another team's.
+                reads = ("grep", "-q", "red-value", "/run/secrets/db")
+                with closing(ServiceCommands(node.run_directory)) as commands:
+                    return await commands.run("x" * 26, "red", reads, 60.0)
+
+            assert await runs() == NOT_FOUND_OR_NOT_PERMITTED
+            run = ServiceCommands.run  # the id is what is taken away
+            monkeypatch.setattr(ServiceCommands, "run", lambda s, _, *rest: run(s, "", *rest))
+            assert await runs() == 0
+
+
+@pytest.mark.control("T-58", without="agent/workload/socket.py::WorkloadServer")
+async def test_directory_is_one_services(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without a directory of its own for each, a program that holds the first one's finds the
+    second's socket in it."""
+    config = AgentConfig(data_dir=tmp_path / "data", run_dir=tmp_path / "run")
+    first = replace(service("web", uid=os.geteuid()), gid=os.getegid())
+
+    async def seen() -> list[str]:
+        sockets = ServiceSockets(config, LocalApi(config, MountTable(config), lambda _: True))
+        await sockets.adopt({"first": first})
+        held = os.open(config.run_dir / "workload" / "web", os.O_RDONLY)
+        try:
+            await sockets.leave({"second"})
+            await sockets.follow({"second": first})
+            assert (config.run_dir / "workload" / "web" / "workload.sock").exists()
+            return os.listdir(held)  # noqa: PTH208  # the program has no path to it
+        finally:
+            os.close(held)
+            await sockets.close_all()
+
+    assert await seen() == []
+    monkeypatch.setattr(WorkloadServer, "keep_only", lambda *_: None)
+    monkeypatch.setattr(WorkloadServer, "make_directory", lambda *_: None)
+    assert await seen() == ["workload.sock"]
+
+
+@pytest.mark.control("T-59", without="agent/programs/service_command.py::CommandScheduler")
+async def test_sleepers_hold_up_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+    """If no slot ended, as many slow checks as there are slots would block all others."""
+
+    async def last_begins() -> bool:
+        scheduler, began = CommandScheduler(slot_s=0.01), []
+        count = MAX_CONCURRENT + 1
+        tasks = [asyncio.create_task(sleeping(scheduler, began, n)) for n in range(count)]
+        for _ in range(1_000):
+            await asyncio.sleep(0.001)
+            if len(began) == count:
+                break
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        return len(began) == count
+
+    assert await last_begins()
+    monkeypatch.setattr(CommandScheduler, "_end_slot", lambda *_: None)
+    assert not await last_begins()
+
+
+@pytest.mark.control("T-60", without="agent/programs/privileges.py::restriction")
+def test_command_takes_no_more_than_its_share(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without limits a check may have all the memory there is."""
+
+    def takes() -> int:
+        command = [sys.executable, "-I", "-c", TAKES_TOO_MUCH]
+        restrict = restriction(os.geteuid())
+        return subprocess.run(
+            command, preexec_fn=restrict, check=False, timeout=60
+        ).returncode  # one thread
+
+    assert takes() == 1
+    monkeypatch.setattr(privileges, "_limit", lambda *_: None)
+    assert takes() == 0
+
+
+@pytest.mark.needs_root
+@pytest.mark.control("T-77", without="agent/linux.py::forbid_tracing")
+def test_command_reads_no_memory_of_a_program(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without it, the uid that both have is enough to open the program's environment."""
+
+    def confined() -> None:
+        os.setresuid(OWNER, OWNER, OWNER)
+        linux.prctl(linux.PR_SET_NO_NEW_PRIVS, 1)
+        linux.forbid_tracing()
+
+    with subprocess.Popen(["sleep", "3600"], user=OWNER, env={"KEY": "x"}) as program:
+        try:
+            reads = ["grep", "-q", "KEY", f"/proc/{program.pid}/environ"]
+
+            def runs() -> int:
+                return subprocess.run(reads, preexec_fn=confined, check=False).returncode
+
+            assert runs() == 2
+            monkeypatch.setattr(linux, "forbid_tracing", lambda: None)
+            assert runs() == 0
+        finally:
+            program.kill()
+
+
+OWNER, STRANGER = 61_002, 61_003
+CONNECTING = """
+import os, socket, sys, time
+os.setresuid(*[int(sys.argv[1])] * 3)
+for _ in range(600):
+    try:
+        socket.socket(socket.AF_UNIX).connect(sys.argv[2])
+    except ConnectionRefusedError:  # not listening yet
+        time.sleep(0.05)
+    except PermissionError:
+        sys.exit("closed")
+    else:
+        sys.exit("open")
+"""
+
+
+@pytest.mark.needs_root
+@pytest.mark.control("T-40", without="agent/features/spiffe/server.py::serve")
+async def test_workload_api_is_its_owners(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without the mode that it is bound with, any uid that reaches the socket's directory connects.
+
+    Nobody may be let in by the directory alone: here every uid passes it.
+    """
+
+    async def doors(path: Path) -> list[str]:
+        stop, bound = asyncio.Event(), asyncio.Event()
+
+        def give() -> None:
+            os.chown(path, OWNER, OWNER)
+            bound.set()
+
+        async with asyncio.timeout(60), asyncio.TaskGroup() as group:
+            group.create_task(spiffe.serve(tmp_path, path, stop, give))
+            await bound.wait()
+            found = [await asyncio.to_thread(connecting, uid, path) for uid in (OWNER, STRANGER)]
+            stop.set()
+        return found
+
+    before = os.umask(0)
+    try:
+        with reachable_directory() as directory:
+            assert await doors(directory / "a.sock") == ["open", "closed"]
+            monkeypatch.setattr(spiffe, "os", SimpleNamespace(umask=lambda _mask: 0))
+            assert await doors(directory / "b.sock") == ["open", "open"]
+    finally:
+        os.umask(before)
+
+
+def connecting(uid: int, path: Path) -> str:
+    """Connect to a socket as a uid without rights."""
+    command = [sys.executable, "-I", "-c", CONNECTING, str(uid), str(path)]
+    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
+    return done.stderr.strip()

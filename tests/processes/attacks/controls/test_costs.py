@@ -1,0 +1,34 @@
+"""Controls of what a request may cost a manager."""
+
+import pytest
+
+from strongroom.cluster.control.operations.secrets import Secrets
+from strongroom.cluster.control.rules import generators
+from strongroom.cluster.pki.csr import ed25519_key
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from tests.harness.stores import StoreLab
+from tests.unit.api.lab import ApiLab
+
+
+@pytest.mark.control("T-71", without="cluster/control/operations/secrets.py::Secrets.check_new")
+async def test_no_key_is_made_for_a_name_that_is_taken(
+    stores: StoreLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Without the look before, each refused request costs the time of a key of RSA."""
+    lab = ApiLab(stores, await stores.open("m1"))
+    await lab.initialise()
+    await lab.control.secret("taken")
+    made: list[int] = []
+
+    def rsa_key(bits: int) -> SecretBytes:
+        made.append(bits)
+        return ed25519_key()  # a real key that costs nothing
+
+    async def attack() -> int:
+        body = {"generator": "rsa", "length": 4096}
+        return (await lab.ask("POST", "/v1/secrets/taken/generated", body)).status
+
+    monkeypatch.setattr(generators, "rsa_key", rsa_key)
+    assert (await attack(), made) == (409, [])
+    monkeypatch.setattr(Secrets, "check_new", lambda *_: None)
+    assert (await attack(), made) == (409, [4096])

@@ -1,0 +1,34 @@
+"""Controls of what a service printed: without the decision, and without the net, it is told."""
+
+from pathlib import Path
+
+import pytest
+
+from strongroom.agent.features.service_logs import logs as agent_logs
+from strongroom.cluster.control import requests
+from strongroom.cluster.protocol.errors import PermissionDenied
+from tests.processes.attacks.controls.allowing import allow
+from tests.servers.agent.features.service_logs.keepers import keeper, line, running, said
+from tests.unit.control.lab import AUDITOR, ControlLab
+from tests.unit.features.service_logs.stage import Stage, read, texts
+
+
+@pytest.mark.control("T-54", without="cluster/control/policy.py::authorize")
+async def test_an_auditor_reads_no_output(lab: ControlLab, monkeypatch: pytest.MonkeyPatch) -> None:
+    stage = Stage(lab)
+    await stage.set_up()
+    with pytest.raises(PermissionDenied):
+        await read(stage, principal=AUDITOR)
+    monkeypatch.setattr(requests, "authorize", allow)
+    assert texts(await read(stage, principal=AUDITOR)) == ["said on n2", "said on n1"]
+
+
+@pytest.mark.control("T-54", without="agent/programs/log_keeper.py::redacted")
+async def test_a_value_does_not_leave_the_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with running(tmp_path) as node:
+        with keeper(node.logs_dir / "1.sock", line(node.now() - 1, "it is hunter22")):
+            assert said(await node.ask()) == ["it is [redacted]"]
+            monkeypatch.setattr(agent_logs, "redacted", lambda text, _patterns: text)
+            assert said(await node.ask()) == ["it is hunter22"]

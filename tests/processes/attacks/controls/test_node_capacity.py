@@ -1,0 +1,34 @@
+"""Controls: services that are too large for a node."""
+
+from pathlib import Path
+
+import pytest
+
+from strongroom.agent.config import AgentConfig
+from strongroom.agent.mounts.budget import MemoryBudget
+from strongroom.agent.mounts.table import MountTable
+from tests.harness.mounts import mounts_taken_away
+from tests.unit.agent.mounts.sized_services import KIB, apply, service, used_bytes
+
+pytestmark = pytest.mark.needs_root
+
+
+@pytest.mark.threat("T-112")
+@pytest.mark.control("T-112", without="agent/mounts/budget.py::MemoryBudget")
+def test_services_take_no_more_than_the_budget(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Without the budget, services that each fit their mount take any amount together."""
+
+    def taken_bytes(name: str) -> int:
+        with mounts_taken_away(tmp_path / name) as run_dir:
+            config = AgentConfig(run_dir=run_dir, budget_bytes=1024 * KIB)
+            table = MountTable(config)
+            values = {f"{one}1": bytes(400 * KIB) for one in "abcd"}
+            apply(table, *map(service, "abcd"), **values)
+            table.close()
+            return used_bytes(config)
+
+    assert taken_bytes("with") <= 1024 * KIB
+    monkeypatch.setattr(MemoryBudget, "find_refusal", lambda *_: "")
+    assert taken_bytes("without") > 1024 * KIB

@@ -1,0 +1,234 @@
+"""Controls of who may do what: with the decision taken away, the same request is granted."""
+
+from typing import Any
+
+import pytest
+
+from strongroom.cluster.control import callers, requests
+from strongroom.cluster.control.policy import Principal, Role
+from strongroom.cluster.dispatcher import assignments, health_notes, issue
+from strongroom.cluster.dispatcher.assignments import assignments_of
+from strongroom.cluster.features.audit_reports.operations import AuditFilter, AuditQuery
+from strongroom.cluster.pki import csr
+from strongroom.cluster.protocol.errors import (
+    ClusterError,
+    NoQuorum,
+    PermissionDenied,
+    TokenRefused,
+    Unauthenticated,
+)
+from strongroom.cluster.protocol.identity import Caller, Kind, SpiffeId
+from strongroom.cluster.protocol.ids import NodeId
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.store.indexes import RolloutHolds
+from strongroom.cluster.store.records.secrets import VersionState
+from strongroom.cluster.store.view import View
+from tests.processes.attacks.controls.allowing import allow
+from tests.unit.control.lab import DEPLOYER, TRUST_DOMAIN
+from tests.unit.control.rollout_lab import Fleet
+from tests.unit.dispatcher.deliveries import issue as ask
+from tests.unit.dispatcher.deliveries import rotated
+from tests.unit.dispatcher.health_reports import mounted, report, verdict
+from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
+
+NODE = Principal(
+    SpiffeId(TRUST_DOMAIN, Kind.NODE, "n1"), f"spiffe://{TRUST_DOMAIN}/node/n1", Role.NODE
+)
+
+
+@pytest.mark.control("T-06", without="cluster/control/policy.py::authorize")
+async def test_node_may_not_do_an_operators_work(
+    lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with pytest.raises(PermissionDenied):
+        await lab.secrets.remove(lab.context(NODE), "db")
+    await lab.secret("db")
+    with pytest.raises(PermissionDenied):
+        await lab.secrets.remove(lab.context(NODE), "db")
+    monkeypatch.setattr(requests, "authorize", allow)
+    await lab.secrets.remove(lab.context(NODE), "db")
+    assert lab.view.secret_by_name("db") is None
+
+
+@pytest.mark.control("T-47", without="cluster/control/policy.py::authorize")
+async def test_label_is_compared_and_not_matched(
+    lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A deployer of team `red` beside a secret of team `Red`."""
+    await lab.secret("db", team="Red")
+    with pytest.raises(ClusterError):
+        await lab.secrets.remove(lab.context(DEPLOYER), "db")
+    monkeypatch.setattr(requests, "authorize", allow)
+    await lab.secrets.remove(lab.context(DEPLOYER), "db")
+    assert lab.view.secret_by_name("db") is None
+
+
+@pytest.mark.control("T-42", without="cluster/features/audit_reports/operations.py::AuditQuery")
+async def test_deployer_reads_no_audit(lab: DispatchLab, monkeypatch: pytest.MonkeyPatch) -> None:
+    await lab.secret("db")
+    query = AuditQuery(lab.requests)
+    with pytest.raises(PermissionDenied):
+        await query.read(DEPLOYER, AuditFilter())
+    monkeypatch.setattr(requests, "authorize", allow)
+    monkeypatch.setattr("strongroom.cluster.features.audit_reports.operations.authorize", allow)
+    answer = await query.read(DEPLOYER, AuditFilter())
+    assert "secret/db" in str(answer["entries"])
+
+
+@pytest.mark.control("T-53", without="cluster/control/operations/configs.py::Configs")
+async def test_config_is_read_by_whose_labels_it_carries(
+    lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await lab.configs.create(lab.context(), "theirs", {"team": "blue"}, SecretBytes(b"content"))
+    with pytest.raises(ClusterError):
+        await lab.configs.read(DEPLOYER, "theirs")
+    monkeypatch.setattr(requests, "authorize", allow)
+    assert (await lab.configs.read(DEPLOYER, "theirs"))["name"] == "theirs"
+
+
+def caller(kind: Kind, subject: str, serial: int = 1) -> Caller:
+    return Caller(SpiffeId(TRUST_DOMAIN, kind, subject), serial, "f", 9e9)
+
+
+@pytest.mark.control("T-27", without="cluster/control/callers.py::principal_of")
+async def test_record_decides_and_not_the_certificate(
+    lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An operator whose record names another certificate: without the look, the old one serves."""
+    dan = caller(Kind.OPERATOR, "dan", serial=0xBAD)
+    with pytest.raises(Unauthenticated):
+        callers.principal_of(dan, lab.view)
+    monkeypatch.setattr(callers, "_check_serial", lambda *_: None)
+    assert callers.principal_of(dan, lab.view).role is Role.DEPLOYER
+
+
+@pytest.mark.control("T-11", without="cluster/control/operations/tokens.py::spend")
+async def test_token_admits_once(lab: DispatchLab, monkeypatch: pytest.MonkeyPatch) -> None:
+    """One use; without the spending it admits whoever else has read it."""
+    token = await lab.token()
+
+    async def join(name: str) -> object:
+        request = csr.make_csr(csr.new_key())
+        return (await lab.enrolment.join_node(token, request, name, "127.0.0.1"))["node_id"]
+
+    assert await join("n1")
+    with pytest.raises(TokenRefused):
+        await join("n2")
+    monkeypatch.setattr(
+        "strongroom.cluster.control.operations.enrolment.spend", lambda record, *_: record
+    )
+    assert await join("n2")
+
+
+# --- what a node is given ------------------------------------------------------------------------
+
+
+@pytest.mark.control("T-05", without="cluster/dispatcher/assignments.py::assignments_of")
+async def test_node_is_issued_its_own(lab: DispatchLab, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without placement looked at, a node is issued what runs elsewhere."""
+    thief = await lab.running("db")
+    victim = await lab.running("theirs", service="blue")
+    with pytest.raises(PermissionDenied):
+        await ask(lab, thief, "blue", "theirs")
+
+    def everybodys(view: View, node_id: NodeId, *_: object) -> dict[str, Any]:
+        return {**assignments_of(view, victim), **assignments_of(view, node_id)}
+
+    monkeypatch.setattr(issue, "assignments_of", everybodys)
+    monkeypatch.setattr(lab.receipts.__class__, "ensure", _granted)
+    monkeypatch.setattr(lab.receipts.__class__, "missing", lambda *_: ())
+    assert await ask(lab, thief, "blue", "theirs") == (1, b"theirs")
+
+
+async def _granted(*_: object, **__: object) -> None:
+    return None
+
+
+@pytest.mark.control("T-09", without="cluster/store/barrier.py::Barrier")
+async def test_barrier_precedes_every_delivery(
+    lab: DispatchLab, engine: WatchedEngine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A manager without a majority, that has not heard of an eviction by another: without the
+    barrier it issues to the evicted."""
+    node_id = await lab.running("db")
+    await ask(lab, node_id, "red", "db")
+
+    async def no_majority() -> None:
+        raise NoQuorum
+
+    elsewhere = DispatchLab(lab.stores, await lab.stores.open("m2"))
+    engine.flowing.clear()
+    await elsewhere.evict(node_id)
+    engine.before_barrier = no_majority
+    with pytest.raises(NoQuorum):
+        await ask(lab, node_id, "red", "db")
+    monkeypatch.setattr(lab.store.__class__, "barrier", _granted)
+    assert await ask(lab, node_id, "red", "db") == (1, b"db")
+    # It was evicted all the while: the same manager refuses it once it hears of that.
+    engine.flowing.set()
+    await lab.view.wait_for(elsewhere.view.revision, 30.0)
+    with pytest.raises(PermissionDenied):
+        await ask(lab, node_id, "red", "db")
+
+
+@pytest.mark.control("T-39", without="cluster/dispatcher/assignments.py::resolve")
+async def test_retired_version_is_issued_no_more(
+    lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await rotated(lab)
+    lab.clock.advance(60)
+    await lab.settle(lab.duty())
+    stored = lab.view.secret_by_name("db")
+    assert stored is not None
+    old = stored.record.versions[0]
+    assert old.state is VersionState.RETIRED
+    assert assignments.resolve(stored.record, old.number) is None
+    monkeypatch.setattr(assignments, "_ISSUED", frozenset(VersionState))
+    assert assignments.resolve(stored.record, old.number) == old.number
+
+
+@pytest.mark.control("T-36", without="cluster/dispatcher/assignments.py::is_about")
+async def test_node_speaks_of_what_is_in_place(
+    lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Without the comparison a report on another version passes for the present one's."""
+    _, service_id, heard = await mounted(lab, "db")
+    lie = report(service_id, lab.key_of("db", 2))
+    heard.take(lie)
+    await heard.write()
+    assert verdict(lab)[0] is None
+    monkeypatch.setattr(health_notes, "is_about", lambda *_: True)
+    heard.take(lie)
+    await heard.write()
+    assert verdict(lab)[0] is True
+
+
+@pytest.mark.control("T-34", without="cluster/dispatcher/receipts.py::Receipts")
+async def test_no_delivery_without_a_receipt(
+    lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Without the record first, what a node got would be in nobody's exposure."""
+    node_id = await lab.running("db")
+    await ask(lab, node_id, "red", "db")
+    assert len(lab.view.receipts) == 1
+    other = await lab.running("more", service="blue")
+    monkeypatch.setattr(lab.receipts.__class__, "ensure", _granted)
+    with pytest.raises(ClusterError):
+        await ask(lab, other, "blue", "more")
+    monkeypatch.setattr(lab.receipts.__class__, "missing", lambda *_: ())
+    assert await ask(lab, other, "blue", "more") == (1, b"more")
+    assert len(lab.view.receipts) == 1, "nothing tells of it"
+
+
+@pytest.mark.control("T-41", without="cluster/store/indexes.py::RolloutHolds")
+async def test_held_version_is_not_issued(
+    lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Without the hold a task has the change before its turn."""
+    fleet = Fleet(lab)
+    await fleet.set_up()
+    await fleet.rotate()
+    other = next(node for node in fleet.nodes if node != fleet.changed())
+    assert await ask(lab, other, "app", "db") == (1, b"value")
+    monkeypatch.setattr(RolloutHolds, "version", lambda *_: None)
+    assert await ask(lab, other, "app", "db") == (2, b"next")

@@ -1,0 +1,39 @@
+"""A key that somebody left in a checkout does not leave it in a package."""
+
+import re
+import shutil
+import zipfile
+from pathlib import Path
+
+import pytest
+from hatchling.builders.wheel import WheelBuilder
+
+from tests.harness.stray_keys import CANARY, plant_keys
+
+CHECKOUT = Path(__file__).resolve().parents[4]
+
+
+def keys_in_wheel(tree: Path) -> list[str]:
+    (built,) = WheelBuilder(str(tree)).build(directory=str(tree.parent), versions=["standard"])
+    with zipfile.ZipFile(built) as wheel:
+        assert "strongroom/cluster/system.py" in wheel.namelist()
+        return [name for name in wheel.namelist() if CANARY in wheel.read(name)]
+
+
+@pytest.mark.threat("T-127")
+@pytest.mark.control("T-127", without="./pyproject.toml")
+def test_wheel_takes_no_key_from_the_checkout(tmp_path):
+    tree = tmp_path / "tree"
+    for name in (
+        "pyproject.toml", "README.md", "CHANGELOG.md", "LICENSE", "strongroom/__init__.py",
+        "cluster/system.py",
+    ):  # fmt: skip
+        (tree / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(CHECKOUT / name, tree / name)
+    plant_keys(tree)
+    assert keys_in_wheel(tree) == []
+
+    settings = tree / "pyproject.toml"
+    allow_list = re.compile(r'^exclude = \[\n    "\*",.*?^\]\n', re.MULTILINE | re.DOTALL)
+    settings.write_text(allow_list.sub("", settings.read_text()))
+    assert "strongroom/cluster/unlock.key" in keys_in_wheel(tree)

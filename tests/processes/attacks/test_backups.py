@@ -1,0 +1,201 @@
+"""Read access to stored backups shows no secret, and write access has no forged one restored."""
+
+import hashlib
+from collections.abc import AsyncIterator, Iterator
+from datetime import datetime
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from strongroom.cluster.backup import file, keys, reading
+from strongroom.cluster.backup.file import BackupWriter, KeySlot, Part, PartType, read_parts
+from strongroom.cluster.backup.keys import RecoveryKey
+from strongroom.cluster.backup.reading import OpenBackup, read_cover
+from strongroom.cluster.control import requests
+from strongroom.cluster.control.policy import Action, Principal, Resource, Role
+from strongroom.cluster.features.backup_schedule import schedule
+from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyDraft
+from strongroom.cluster.protocol.errors import (
+    ClusterError,
+    HookFailed,
+    IntegrityError,
+    InvalidRequest,
+    PermissionDenied,
+)
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.seal import aead, kept_key
+from strongroom.cluster.seal.keyring import new_keyring
+from strongroom.cluster.store.records.audit import AuditEntry
+from tests.harness.clock import ManualClock
+from tests.servers.manager.founded import founded_cluster
+from tests.unit.backup.lab import BackupLab, operator, verified
+
+CANARY = "canary-7f3a"
+
+
+@pytest.fixture
+async def lab(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterator[BackupLab]:
+    async with founded_cluster(tmp_path, clock, seed) as founded:
+        yield BackupLab(founded, tmp_path)
+
+
+def allow(principal: Principal, action: Action, resource: Resource, now: datetime) -> AuditEntry:
+    """A policy that allows."""
+    return AuditEntry(
+        at=now.timestamp(), caller=principal.name, action=action.value,
+        resource=str(resource), allowed=True,
+    )  # fmt: skip
+
+
+@pytest.mark.threat("T-83")
+async def test_backup_shows_no_name_and_no_value(lab: BackupLab) -> None:
+    await lab.add_secret(CANARY, CANARY.encode())
+    await lab.add_recovery_key()
+    content = (await lab.create()).read_bytes()
+    assert CANARY.encode() not in content
+    assert b"ada" not in content
+    root_key = lab.founded.founding.contents.root_key.reveal()
+    assert root_key not in content
+
+
+@pytest.mark.control("T-83", without="cluster/control/policy.py::authorize")
+async def test_backup_operator_reads_names_without_the_policy(
+    lab: BackupLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cron = operator("cron", Role.BACKUP)
+    recovery_keys = lab.recovery_keys
+    with pytest.raises(PermissionDenied):
+        recovery_keys.list(cron)
+    monkeypatch.setattr(requests, "authorize", allow)
+    assert recovery_keys.list(cron)["recovery_keys"] == []
+
+
+def joined(parts: Iterator[Part]) -> bytes:
+    """Return the parts as a file with a digest that fits, as anybody can write it."""
+    content = file.MAGIC + file.WHOLE.to_bytes(2)
+    for part in parts:
+        content += len(part.content).to_bytes(4) + bytes([part.type]) + part.content
+    return content + hashlib.sha256(content).digest()
+
+
+def parts_of(path: Path) -> list[Part]:
+    with path.open("rb") as opened:
+        return list(read_parts(opened.read))
+
+
+@pytest.mark.threat("T-84")
+async def test_cut_or_changed_file_is_refused(lab: BackupLab) -> None:
+    await lab.add_secret("db")
+    path = await lab.create()
+    content = path.read_bytes()
+    key = lab.founded.unlock_key
+    for size in (0, 5, 7, 9, 200, len(content) // 2, len(content) - 32, len(content) - 1):
+        path.write_bytes(content[:size])
+        with pytest.raises((IntegrityError, InvalidRequest)):
+            verified(path, key)
+    for at in range(0, len(content), len(content) // 97):
+        changed = bytearray(content)
+        changed[at] ^= 1
+        path.write_bytes(changed)
+        with pytest.raises(ClusterError):
+            verified(path, key)
+    path.write_bytes(content + b"x")
+    with pytest.raises(IntegrityError):
+        verified(path, key)
+    path.write_bytes(content)
+    assert verified(path, key).links
+
+
+@pytest.mark.control("T-84", without="cluster/backup/file.py::check_end")
+async def test_record_cannot_be_left_out(lab: BackupLab, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A revoked node's record, for example; everyone can compute the digest of a file."""
+    await lab.add_secret("db")
+    path = await lab.create()
+    parts = parts_of(path)
+    last = max(at for at, part in enumerate(parts) if part.type is PartType.LINK)
+    path.write_bytes(joined(part for at, part in enumerate(parts) if at != last))
+    backup = OpenBackup.open(path, lab.founded.unlock_key)
+    with pytest.raises(IntegrityError, match="was changed"):
+        list(backup.entries())
+    monkeypatch.setattr(reading, "check_end", lambda *_seen: None)
+    assert len(list(backup.entries())) == len(parts) - 5
+
+
+@pytest.mark.threat("T-84")
+async def test_parts_of_two_backups_do_not_mix(lab: BackupLab) -> None:
+    """An old record in a new backup could undo a revocation."""
+    await lab.add_secret("db")
+    old, new = parts_of(await lab.create("old")), await lab.create("new")
+    mixed = parts_of(new)
+    mixed[3:-1] = old[3:-1]
+    new.write_bytes(joined(iter(mixed)))
+    with pytest.raises(IntegrityError):
+        verified(new, lab.founded.unlock_key)
+
+
+@pytest.mark.threat("T-84")
+@pytest.mark.control("T-84", without="cluster/backup/keys.py::RecoveryKey.open")
+async def test_public_key_alone_makes_no_backup(
+    lab: BackupLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A thief who knows a recovery key's public half seals a store of their own to it."""
+    key = await lab.add_recovery_key()
+    head = msgspec.json.encode(read_cover(await lab.create()).head)
+    entropy = lab.founded.entropy
+    root_key, keyring = SecretBytes(entropy.token(32)), new_keyring(entropy)
+    sealed = aead.hpke_seal(key.public_key, keys._PURPOSE, head, root_key)
+    slot = KeySlot(kept_key.key_id(key.public_key), sealed)
+    writer = BackupWriter(keyring, entropy)
+    path = lab.directory / "forged"
+    path.write_bytes(writer.head(head, (slot,), keyring.wrap(root_key, entropy)) + writer.end())
+    with pytest.raises(PermissionDenied):
+        OpenBackup.open(path, key)
+
+    def without_proof(self: RecoveryKey, slot: KeySlot, bound: bytes) -> SecretBytes:
+        return aead.hpke_open(self._private_key, keys._PURPOSE, bound, slot.sealed)
+
+    monkeypatch.setattr(RecoveryKey, "open", without_proof)
+    assert OpenBackup.open(path, key).root_key == root_key
+
+
+@pytest.mark.threat("T-96")
+@pytest.mark.control("T-96", without="cluster/features/backup_schedule/schedule.py::find_program")
+async def test_program_that_others_can_replace_gets_no_backup(
+    lab: BackupLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It would run as the manager's user, next to the store."""
+    program, ran = lab.directory / "store-it", lab.directory / "ran"
+    program.write_text(f"#!/bin/sh\nenv > {ran}\nls /proc/self/fd >> {ran}\n")
+    path = await lab.create()
+    program.chmod(0o777)
+    with pytest.raises(HookFailed, match="writable by others"):
+        await schedule.send((str(program),), path)
+    assert not ran.exists()
+    monkeypatch.setattr(schedule, "find_program", Path)
+    await schedule.send((str(program),), path)
+    assert ran.exists()
+
+
+@pytest.mark.threat("T-96")
+async def test_program_gets_ciphertext_and_nothing_else(
+    lab: BackupLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("CANARY", CANARY)
+    await lab.add_secret(CANARY, CANARY.encode())
+    seen, path = lab.directory / "seen", await lab.create()
+    script = f"tr '\\0' ' ' < /proc/$$/environ > {seen}; tr '\\0' ' ' < /proc/$$/cmdline >> {seen}"
+    await schedule.send(("sh", "-c", f"{script}; cat >> {seen}"), path)
+    content = seen.read_bytes()
+    assert content.startswith(b"PATH=")
+    assert content.endswith(path.read_bytes())
+    assert CANARY.encode() not in content
+
+
+async def test_key_without_use_is_refused(lab: BackupLab) -> None:
+    """No backup could be sealed to a point of low order."""
+    for public_key in (bytes(32), b"short"):
+        with pytest.raises(InvalidRequest):
+            await lab.recovery_keys.create(
+                lab.context(), RecoveryKeyDraft(public_key=public_key, proof_key=bytes(32))
+            )

@@ -1,0 +1,157 @@
+"""A removed service's name is used by another team: nothing that was the first one's meets the
+second.
+
+Red had `web`, and gave it up; blue makes a `web` of its own on the same node. What red left behind
+must run as nobody, and what of red's still runs must learn nothing of blue's.
+"""
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.harness.mounts import reachable_directory
+from tests.harness.node import PYTHON
+from tests.harness.processes import children_of
+from tests.harness.running import (
+    AgentProcess,
+    Process,
+    RunningCluster,
+    running_cluster,
+    wait_until,
+)
+
+RED_UID, BLUE_UID = 25_101, 25_102
+OWN, OTHER = b"red-value-6f21", b"blue-value-91c4"
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[RunningCluster]:
+    """One manager on SQLite and one agent."""
+    with running_cluster(agents=1) as running:
+        yield running
+
+
+@pytest.fixture
+def shared() -> Iterator[Path]:
+    """A directory that every service may write to."""
+    with reachable_directory() as directory:
+        directory.chmod(0o777)
+        yield directory
+
+
+@pytest.mark.threat("T-57")
+def test_command_of_a_removed_service_never_runs_as_the_next_of_its_name(
+    cluster: RunningCluster, shared: Path
+) -> None:
+    """Red's rotations wait behind a slow command when `web` becomes blue's."""
+    (agent,) = cluster.agents
+    took, goes_on = shared / "took", shared / "goes-on"
+    script = (
+        f"umask 0; {{ id -u; cat /run/secrets/*; echo; }} >> {took};"
+        f" until test -e {goes_on}; do sleep 0.1; done"
+    )
+    cluster.create_secret("red-own", OWN)
+    cluster.create_secret("blue-own", OTHER)
+    cluster.create_service(
+        "web", RED_UID, "red-own", update={"patience_s": 1.0},
+        on_change={"command": ["/bin/sh", "-c", script], "timeout_s": 300.0},
+    )  # fmt: skip
+    for number in range(4):
+        cluster.rotate("red-own", OWN + b"-%d" % number)
+    wait_until(took.exists, "the first command runs, and others wait")
+    assert find_supervisors(agent)
+    cluster.ok("DELETE", "/v1/services/web")
+    wait_until(lambda: not agent.mount("web").exists(), "red's service is gone")
+    cluster.create_service("web", BLUE_UID, "blue-own")
+    goes_on.touch()
+    # Whatever waited had its turn once a later change of another service has had it.
+    after = shared / "after"
+    cluster.create_secret("next", b"1")
+    cluster.create_service(
+        "next", BLUE_UID + 1, "next", on_change={"command": ["/usr/bin/touch", str(after)]}
+    )
+    cluster.rotate("next", b"2")
+    wait_until(after.exists, "commands run still")
+    wait_until(lambda: not find_supervisors(agent), "red's commands have ended")
+    assert str(BLUE_UID) not in took.read_text()
+    assert OTHER not in took.read_bytes()
+
+
+# Tries all it has, again and again: its own files, its socket, and a directory it kept open. It
+# does not end when it is told that its service's name has a new mount.
+LINGERS = """
+import json, os, signal, socket, time
+signal.signal(signal.SIGTERM, signal.SIG_IGN)
+held = os.open("/run/secrets", os.O_RDONLY)
+def ask(request):
+    client = socket.socket(socket.AF_UNIX)
+    client.settimeout(5)
+    client.connect("/run/strongroom/workload.sock")
+    client.sendall(json.dumps({"v": 1, **request}).encode() + b"\\n")
+    return client.makefile().read()
+def tried(call, *arguments):
+    try:
+        return str(call(*arguments))
+    except OSError as error:
+        return type(error).__name__
+while True:
+    print(json.dumps({
+        "value": tried(ask, {"op": "get", "name": "own"}),
+        "list": tried(ask, {"op": "ls"}),
+        "files": tried(os.listdir, "/run/secrets"),
+        "held": tried(os.listdir, held),
+        "runtime": tried(os.listdir, "/run/strongroom"),
+    }), flush=True)
+    time.sleep(0.05)
+"""
+
+
+@pytest.mark.threat("T-58")
+def test_program_of_a_removed_service_learns_nothing_of_the_next_of_its_name(
+    cluster: RunningCluster,
+) -> None:
+    """Both have one uid, as services do that ask for none, so that modes keep nobody out."""
+    (agent,) = cluster.agents
+    cluster.create_secret("lingers-red", OWN)
+    cluster.create_secret("lingers-blue", OTHER)
+    reference = {"target": "own"}
+    cluster.create_service("site", RED_UID, references=[{"source": "lingers-red", **reference}])
+    program = exec_in(cluster, agent, "site", LINGERS)
+    program.start()
+    try:
+        wait_until(lambda: OWN.decode() in program.text(), "red's program has its value")
+        cluster.ok("DELETE", "/v1/services/site")
+        wait_until(lambda: not agent.mount("site").exists(), "red's service is gone")
+        cluster.create_service(
+            "site", RED_UID, references=[{"source": "lingers-blue", **reference}]
+        )
+        second = exec_in(cluster, agent, "site", LINGERS)
+        second.start()
+        try:
+            wait_until(lambda: OTHER.decode() in second.text(), "the control: blue's has its value")
+        finally:
+            second.kill()
+        seen = len(program.text().splitlines())
+        wait_until(lambda: len(program.text().splitlines()) > seen + 2, "red's goes on")
+        last = json.loads([one for one in program.text().splitlines() if one[:1] == "{"][-2])
+        assert last == {
+            "value": "FileNotFoundError", "list": "FileNotFoundError",
+            "files": "[]", "held": "[]", "runtime": "[]",
+        }  # fmt: skip
+        assert OTHER.decode() not in program.text()
+    finally:
+        program.kill()
+
+
+def exec_in(cluster: RunningCluster, agent: AgentProcess, service: str, script: str) -> Process:
+    """Return a program that runs as a service, as its unit would start it."""
+    argv = [agent.argv[0], "exec", "--service", service, "--run-dir", str(agent.run_dir), "--"]
+    log = cluster.base / f"{service}-{len(list(cluster.base.glob('*.log')))}.log"
+    return Process(service, [*argv, PYTHON, "-I", "-c", script], log, cluster.env)
+
+
+def find_supervisors(agent: AgentProcess) -> list[int]:
+    """Return the pids of what the agent runs in services: the children of its fork server."""
+    return [pid for server in children_of(agent.pid) for pid in children_of(server)]

@@ -1,0 +1,52 @@
+"""The README's demo and its small cluster, side by side in a real engine."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.harness.containers import tutorial
+from tests.harness.containers.example import (
+    CLUSTER,
+    assert_rotation_arrives,
+    begin,
+    connected,
+    container,
+    containers_of,
+    end,
+    inside,
+    ok,
+    strongroom,
+    wait_until,
+)  # fmt: skip
+
+
+@pytest.fixture(scope="module")
+def example() -> Iterator[None]:
+    begin()
+    yield
+    end()
+
+
+@pytest.mark.usefixtures("example")
+def test_tutorial_does_what_it_says_and_leaves_the_cluster_alone() -> None:
+    before = containers_of(CLUSTER), ok("docker volume ls -q")
+    tutorial.follow_page()
+    assert (containers_of(CLUSTER), ok("docker volume ls -q")) == before
+    assert_rotation_arrives("cluster-first")
+
+
+@pytest.mark.usefixtures("example")
+def test_application_reads_its_password_and_a_rotation_reaches_it() -> None:
+    wait_until(connected, "the web service reads the password that the database was made with")
+    admin = "cat /run/secrets/admin-password"
+    before, old = container("web"), inside("web", admin)
+    strongroom("secret rotate admin-password --generate password")
+    assert inside("web", admin) != old != ""
+    assert container("web") == before
+    web, db = container("web")[:12], container("db")[:12]
+    wait_until(lambda: web in strongroom("service ps web"), "the service's container is named")
+    wait_until(lambda: db in strongroom("secret where db-password"), "the database's is named")
+    assert db in strongroom("node exposure node1")
+    mounts = inside("db", "cat /proc/self/mountinfo").splitlines()
+    (mount,) = [one for one in mounts if " /run/secrets " in one]
+    assert "ro,nosuid,nodev,noexec" in mount

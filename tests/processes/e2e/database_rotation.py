@@ -1,0 +1,35 @@
+"""Steps of a rotation at a real database."""
+
+import contextlib
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from tests.harness.database import MANAGERS
+from tests.harness.postgresql import postgresql
+from tests.harness.running import RunningCluster, wait_until
+
+Admits = Callable[[str], bool]
+
+
+@contextlib.contextmanager
+def on_postgresql() -> Iterator[tuple[dict[str, str], Admits]]:
+    with postgresql() as server:
+        password = MANAGERS.replace("'", "''")
+        server.query("CREATE ROLE web")
+        server.query(f"CREATE ROLE strongroom LOGIN CREATEROLE PASSWORD '{password}'")
+        server.query("GRANT web TO strongroom WITH ADMIN OPTION")
+        fields = {"address": server.socket, "account": "web"}
+        yield fields, lambda value: server.admits(f"web_{value[:8]}", value[8:])
+
+
+def rotate(cluster: RunningCluster) -> None:
+    """Rotate as the schedule would, and wait until the old password is retired."""
+    path = "/v1/secrets/db-password/rotation"
+    cluster.ok("POST", path, {})
+
+    def rotation() -> dict[str, Any]:
+        found: dict[str, Any] = cluster.ok("GET", path)["rotation"]
+        return found
+
+    wait_until(lambda: rotation()["done"], "the rotation is over")
+    assert (rotation()["step"], rotation()["error"]) == ("done", "")

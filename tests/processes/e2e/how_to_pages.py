@@ -1,0 +1,104 @@
+"""The commands that the pages of docs/how-to have their readers type."""
+
+import re
+from pathlib import Path
+from typing import Final
+
+from tests.harness.pages import section
+
+ROOT: Final = Path(__file__).parents[3]
+PAGES: Final = ROOT / "docs" / "how-to"
+FIRST: Final = "install"
+SETUP: Final = "sudo ~/strongroom-venv/bin/strongroom setup"
+
+MACHINE_ONLY: Final = {
+    "python3 -m venv": "tools/test_wheel.sh",
+    "~/strongroom-venv/bin/pip": "tools/test_wheel.sh",
+    "ln -s": "tests/processes/e2e/test_systemd.py",
+    "apt-get install": "tools/test_fresh.sh",
+    "systemctl": "tests/processes/e2e/test_systemd.py",
+    "systemd-creds": "tests/processes/e2e/test_systemd.py",
+    "install -": "tests/processes/e2e/test_systemd.py",
+}
+"""Commands that set up the machine itself, and what does the same where it may be changed."""
+ELSEWHERE: Final = {
+    (
+        "managers#the-majority-is-lost-for-good",
+        "strongroom",
+    ): "tests/processes/e2e/test_lost_quorum.py",
+    ("managers#most-managers-have-new-addresses", ""): "tests/systems/year/test_year.py",
+    ("audit", "strongroom audit archives"): "tests/slow/simulated/test_audit_trim.py",
+    ("audit", "strongroom audit export old.jsonl"): "tests/slow/simulated/test_audit_trim.py",
+    (
+        "certificates",
+        "strongroom-agent spiffe --files",
+    ): "tests/unit/agent/features/spiffe/test_server.py",
+    ("nodes#use-a-trust-token", "strongroom"): "tests/processes/e2e/test_node_return.py",
+    ("certificates", "strongroom ca rotate"): "tests/processes/e2e/test_authority_rotation.py",
+    (FIRST, "sudo strongroom setup --advertise"): "tests/systems/year/test_year.py",
+    ("upgrade#after-a-new-python", ""): "tests/systems/year/test_year.py",
+    (FIRST, "strongroom operator add ada"): "tests/processes/e2e/test_first_admin.py",
+    (FIRST, "strongroom operator enrol"): "tests/processes/e2e/test_first_admin.py",
+    (FIRST, "strongroom operator rm admin"): "tests/processes/e2e/test_first_admin.py",
+    ("secrets#configs", ""): "tests/processes/e2e/test_command_line.py",
+    ("secrets#import", ""): "tests/processes/e2e/test_command_line.py",
+    ("secrets#a-secret-inside-a-config-file", ""): "tests/processes/e2e/test_command_line.py",
+    ("teams#give-a-team-access", ""): "tests/processes/e2e/test_command_line.py",
+    ("teams#set-quotas-with-projects", ""): "tests/processes/e2e/test_command_line.py",
+    ("services#logs", "strongroom"): "tests/processes/e2e/test_service_logs.py",
+    ("compose#hooks", ""): "tests/systems/containers/test_year.py",
+    ("compose#restore-in-place", ""): "tests/systems/containers/test_year.py",
+    ("compose", ""): "tests/systems/containers/test_your_own_compose.py",
+    ("teach-a-class", ""): "tests/systems/containers/test_lab_image.py",
+    ("signed-images#sign-with-cosign", ""): "tests/processes/e2e/test_image_commands.py",
+    ("signed-images", ""): "tests/systems/containers/test_signed_images_page.py",
+    ("adopt", ""): "tests/systems/containers/test_adopt.py",
+    ("backup#2-admit-operators-and-keys", ""): "tests/processes/e2e/test_restored_rights.py",
+    ("backup#restore", "sudo"): "tests/systems/year/test_year.py",
+    ("backup#restore", ""): "tests/processes/e2e/test_restore_running_nodes.py",
+    ("backup#create-a-backup", "strongroom"): "tests/processes/e2e/test_command_line.py",
+    ("secrets#get-your-values-out", ""): "tests/processes/e2e/test_command_line.py",
+    ("clients#docker", ""): "tests/systems/containers/test_docker_command.py",
+    ("clients#vault-and-openbao", ""): "tests/processes/e2e/test_vault_clients.py",
+    ("teams#keep-teams-apart", ""): "tests/processes/e2e/test_reserve_nodes.py",
+    ("teams#remove-somebody-who-left", ""): "tests/processes/e2e/test_somebody_leaves.py",
+    ("managers#unlock-keys", "strongroom"): "tests/slow/simulated/test_unlock_keys.py",
+    ("sign-on#connect-a-provider", "strongroom"): "tests/processes/e2e/test_sign_on.py",
+    ("sign-on#active-directory", ""): "tests/servers/features/sign_on/ldap/test_presets.py",
+    ("sign-on#connect-ldap-or-active-directory", "strongroom"): "tests/processes/e2e/test_ldap.py",
+    ("troubleshoot", ""): "tests/processes/e2e/test_troubleshoot.py",
+    ("ui", "strongroom ui"): "tests/processes/e2e/test_ui.py",
+    ("ui", "ssh"): "tests/processes/e2e/test_ui.py",
+    ("ui#make-changes-in-the-browser", "strongroom ui"): "tests/processes/e2e/test_ui_edit.py",
+    ("ui#in-containers", "docker"): "tests/systems/containers/test_page.py",
+    ("upgrade#upgrade-a-cluster", "strongroom upgrade finish"): "tests/harness/release",
+    ("upgrade#upgrade-the-small-cluster", ""): "tests/systems/containers/test_year.py",
+    ("upgrade#upgrade-the-lab-in-containers", ""): "tests/systems/containers/test_upgrade.py",
+}
+"""Commands (page or section, how they begin) that need a state of their own, and the test that
+types them."""
+
+
+def commands_of(place: str) -> list[str]:
+    """Return the commands that a page or a section has its reader type, continued lines joined."""
+    text = section(PAGES, place)
+    found = []
+    for kind, block in re.findall(r"^```(console|sh)\n(.*?)^```", text, re.DOTALL | re.MULTILINE):
+        joined = re.sub(r"\\\n\s*", "", block)
+        prompt = r"^[#$] (.*)$" if kind == "console" else r"^(.+)$"
+        found += re.findall(prompt, joined, re.MULTILINE)
+    return [command.strip() for command in found]
+
+
+def typed_elsewhere(place: str, command: str) -> str:
+    """Return what runs a command in another place, or ""."""
+    for start, test in MACHINE_ONLY.items():
+        if command.startswith(start):
+            return test
+    for (where, start), test in ELSEWHERE.items():
+        is_there = where == place or (
+            where.partition("#")[0] == place.partition("#")[0] and command in commands_of(where)
+        )
+        if is_there and command.startswith(start):
+            return test
+    return ""

@@ -1,0 +1,25 @@
+"""`strongroom ui` of a real cluster, opened in a browser."""
+
+import os
+import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from tests.harness.chromium import Tab, chromium_tab
+from tests.harness.running import RunningCluster
+from tests.harness.web_page import served_page
+
+MAIN = "document.querySelector('main').innerText"
+
+
+@contextmanager
+def opened_page(cluster: RunningCluster, directory: Path) -> Iterator[tuple[Tab, str]]:
+    """Give a tab that opened the command's address, and the page's origin."""
+    with served_page(cluster) as (command, address), chromium_tab(directory / "profile") as tab:
+        tab.open(address)
+        yield tab, address.partition("/enter/")[0]
+        os.kill(command.pid, signal.SIGINT)
+        assert command.wait() == 0
+        tab.wait_for("document.getElementById('live').textContent.startsWith('paused: run')")
+        assert command.text().strip() == address

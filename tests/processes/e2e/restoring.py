@@ -1,0 +1,39 @@
+"""The commands of a restore under a running node."""
+
+import shutil
+from pathlib import Path
+
+from tests.harness.release.releases import NEW, Shell, Site
+from tests.harness.running import SCRIPTS, AgentProcess, wait_until
+
+
+def restore(site: Site, backup: Path, name: str) -> Shell:
+    """Lose the manager with its disk, restore it, and return the new admin's shell."""
+    manager = site.cluster.managers[0]
+    manager.kill()
+    shutil.rmtree(manager.base / "data")
+    manager.start()
+    return restore_into(site, str(manager.admin_socket), backup, name)
+
+
+def restore_into(site: Site, socket: str, backup: Path, name: str) -> Shell:
+    shell = Shell(site.cluster.base / name, NEW)
+    shell.ok(
+        "backup", "restore", str(backup), "--engine", "sqlite", "--admin-socket", socket,
+        "--unlock-key-file", str(site.key_file),
+    )  # fmt: skip
+    return shell
+
+
+def admit(admin: Shell, node: str = "n1") -> None:
+    wait_until(lambda: admin.run("node", "admit", node).code == 0, "the node is admitted")
+    wait_until(lambda: admin.json("node", "inspect", node)["state"] == "ready", "it is ready")
+
+
+def type_on_node(admin: Shell, agent: AgentProcess, command: str) -> str:
+    line = command.replace(
+        "strongroom-agent export", f"strongroom-agent export --run-dir {agent.run_dir}"
+    )
+    done = admin.run_program("bash", "-o", "pipefail", "-c", f"PATH={SCRIPTS}:$PATH; {line}")
+    assert done.code == 0, (command, done)
+    return done.stdout

@@ -1,0 +1,116 @@
+"""A real manager with an identity provider, and ways to try every kind of credential at it."""
+
+import base64
+import shutil
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from itertools import count
+from pathlib import Path
+
+from strongroom.cluster.control.issuing import Request
+from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
+from tests.harness.attacker import stranger_call
+from tests.harness.command_line import CommandLine
+from tests.harness.id_tokens import (
+    CLIENT_ID,
+    SigningProvider,
+    claims_of,
+    id_token,
+    signing_provider,
+)
+from tests.harness.running import Credential, RunningCluster, credential_of, running_cluster
+
+_NUMBERS = count()
+
+
+@dataclass
+class RightsSite:
+    """Every context and key file is in the home of `shell`; the admin's context is the default."""
+
+    cluster: RunningCluster
+    provider: SigningProvider
+    shell: CommandLine
+
+    @property
+    def as_root(self) -> tuple[str, str]:
+        return "--admin-socket", str(self.cluster.managers[0].admin_socket)
+
+    def add_operator(self, name: str, role: str, *flags: str) -> None:
+        """Add an operator, and enrol them in a context of their name."""
+        self.shell.ok("operator", "add", name, "--role", role, "--output", f"{name}.token", *flags)
+        assert self.enrols(f"{name}.token", name)
+
+    def enrols(self, token_file: str, context: str) -> bool:
+        join = ("--manager", self.cluster.managers[0].join, "--token-file", token_file)
+        return self.shell.run("operator", "enrol", *join, "--context", context).code == 0
+
+    def set_provider(self, *flags: str) -> None:
+        (self.shell.home / "provider.pem").write_text(self.provider.authorities)
+        self.shell.ok(
+            "sign-on", "set", "--issuer", self.provider.issuer, "--client-id", CLIENT_ID,
+            "--ca-file", "provider.pem", "--admin-group", "admins", *flags,
+        )  # fmt: skip
+
+    def sign_on(self, name: str, group: str, **claims: str) -> Credential | None:
+        """Return the certificate that a person of the provider gets, if any."""
+        key = new_key()
+        csr = make_csr(key)
+        nonce = Request.of(csr).digest
+        said = claims_of(name, nonce, time.time(), self.provider.issuer, groups=[group], **claims)
+        token = id_token(self.provider.signers[0], said)
+        body = {"id_token": token, "csr": base64.b64encode(csr).decode()}
+        reply = stranger_call(self.cluster, self.cluster.managers[0], "POST", "/v1/login", body)
+        return credential_of(reply.body, key_to_pem(key)) if reply.status == 200 else None
+
+    def join(self, token_file: str, name: str) -> bool:
+        """Return whether a token admits a node."""
+        token = (self.shell.home / token_file).read_text().strip()
+        body = {"token": token, "csr": base64.b64encode(make_csr(new_key())).decode(), "name": name}
+        manager = self.cluster.managers[0]
+        return stranger_call(self.cluster, manager, "POST", "/v1/join", body).status == 200
+
+    def keys_that_open_a_new_backup(self, *key_files: str) -> set[str]:
+        backup = f"{next(_NUMBERS)}.backup"
+        self.shell.ok("backup", "create", backup)
+
+        def opens(file: str) -> bool:
+            is_recovery_key = (self.shell.home / file).read_text().startswith("SRRECV")
+            flag = "--recovery-key-file" if is_recovery_key else "--unlock-key-file"
+            return self.shell.run("backup", "verify", backup, flag, file).code == 0
+
+        return set(filter(opens, key_files))
+
+    def unlocks(self, key_file: str) -> bool:
+        """Return whether a key unlocks the manager after a restart; it serves again in any case."""
+        (manager,) = self.cluster.managers
+        manager.stop()
+        manager.start()
+        if self.shell.run("unlock", "--unlock-key-file", key_file, *self.as_root).code == 0:
+            return True
+        manager.unlock(self.cluster.unlock_key)
+        return False
+
+    def restore(self, backup: str) -> str:
+        """Lose the manager's disk, restore, and return what that printed."""
+        (manager,) = self.cluster.managers
+        manager.kill()
+        shutil.rmtree(manager.base / "data")
+        manager.start()
+        flags = ("--engine", "sqlite", "--unlock-key-file", "first.key", *self.as_root)
+        return self.shell.ok("backup", "restore", backup, *flags)
+
+    def findings(self, *flags: str) -> str:
+        return "\n".join(one["why"] for one in self.shell.json("status", *flags)["findings"])
+
+
+@contextmanager
+def rights_site(directory: Path) -> Iterator[RightsSite]:
+    """Start a cluster of one manager; its unlock key is in `first.key`."""
+    with signing_provider(directory) as provider, running_cluster() as cluster:
+        site = RightsSite(cluster, provider, CommandLine(directory / "home", cluster.env))
+        site.shell.ok("operator", "renew", "admin", *site.as_root)
+        (site.shell.home / "first.key").touch(0o600)
+        (site.shell.home / "first.key").write_text(cluster.unlock_key)
+        yield site

@@ -1,0 +1,350 @@
+"""`compose adopt --apply` with the real compose, a manager and an agent; no engine is needed."""
+
+import json
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from strongroom.cluster.cli.main import main
+from strongroom.cluster.features.adopt import command, project, storing
+from strongroom.cluster.features.adopt.engine import Image
+from tests.harness.command_line import admin_shell
+from tests.harness.config_readers import path_with_compose
+from tests.harness.running import running_cluster
+
+PASSWORD = "c4n4ry/of:db"
+COMPOSE = """\
+services:
+  db:
+    image: postgres
+    environment: {POSTGRES_PASSWORD: "${DB_PASSWORD:?}"}
+  feeds:
+    image: miniflux/miniflux
+    environment: ["DATABASE_URL=postgres://app:c4n4ry%2Furl@db/app"]
+"""
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with running_cluster(agents=1) as running:
+        yield running
+
+
+@pytest.fixture
+def admin(cluster):
+    return admin_shell(cluster)
+
+
+@pytest.fixture
+def agent(cluster):
+    return cluster.agents[0]
+
+
+@pytest.fixture
+def run(admin, tmp_path_factory, monkeypatch, capfd):
+    """Run a command; return its exit code and all that it printed, which has no value."""
+    monkeypatch.setenv("PATH", path_with_compose(tmp_path_factory.mktemp("bin")))
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(admin.home))
+    monkeypatch.delenv("STRONGROOM_CONTEXT", raising=False)
+
+    def run_command(*words):
+        code = main([*map(str, words)])
+        out, err = capfd.readouterr()
+        assert "c4n4ry" not in out + err
+        return code, err if code else out
+
+    return run_command
+
+
+def write_project(directory: Path, password=PASSWORD) -> Path:
+    directory.mkdir(parents=True)
+    (directory / "compose.yaml").write_text(COMPOSE)
+    (directory / ".env").write_text(f"DB_PASSWORD={password}\n")
+    return directory
+
+
+def files_of(directory):
+    return {path.name: path.read_text() for path in directory.iterdir()}
+
+
+def test_apply_delivers_the_values_and_a_second_run_changes_nothing(admin, agent, run, tmp_path):
+    shop = write_project(tmp_path / "shop")
+    (shop / "notes.txt").write_text(f"first\nthe password is {PASSWORD}\n")
+    (shop / "compose.override.yaml").write_text("services: {db: {hostname: mine}}\n")
+    before = files_of(shop)
+
+    def adopt(*words):
+        code, said = run("compose", "adopt", shop, "--json", *words)
+        assert code == 0, said
+        return json.loads(said)
+
+    def objects():
+        kinds = ("secret", "config", "service")
+        found = (
+            one for kind in kinds for one in json.loads(run(kind, "ls", "--format", "json")[1])
+        )
+        return [(one["id"], len(one.get("versions", ())), one.get("spec_number")) for one in found]
+
+    plan = adopt()
+    places = [(one["kind"], one["where"], one["lines"]) for one in plan["on_disk"] if one["lines"]]
+    assert places == [
+        ("compose file", "compose.yaml", [7]),
+        ("env file", ".env", [1]),
+        ("other file", "notes.txt", [2]),
+    ]
+    assert (files_of(shop), run("secret", "ls", "-q", "--filter", "name=shop")) == (before, (0, ""))
+
+    applied = adopt("--apply", "--exclude", "feeds")
+    assert agent.read("shop-db", "shop-db-password") == PASSWORD.encode()
+    listed = "compose.yaml:compose.override.yaml:compose.strongroom.yaml"
+    assert f"COMPOSE_FILE={listed}" in applied["next_steps"][0]
+    assert adopt("--apply")["result"] == "unchanged"
+    assert "without the override" in run("compose", "adopt", shop, "--remove-originals")[1]
+
+    assert adopt("--apply", "--include", "feeds")["result"] == "applied"
+    url = agent.read("shop-feeds", "DATABASE_URL.value")
+    assert url == b"postgres://app:c4n4ry%2Furl@db/app"
+    after = files_of(shop)
+    assert "c4n4ry" not in after.pop("compose.strongroom.yaml")
+    assert after == before
+
+    admin.ok("secret", "rotate", "shop-database-url-password", "-", stdin=b"new@1")
+    assert agent.read("shop-feeds", "DATABASE_URL.value") == b"postgres://app:new%401@db/app"
+    state = objects(), files_of(shop)
+    assert adopt("--apply")["result"] == "unchanged"
+    assert (objects(), files_of(shop)) == state
+
+    # An interrupted run has stored the secrets, and not yet written the override.
+    (shop / "compose.strongroom.yaml").unlink()
+    assert "not known to have the value" in run("compose", "adopt", shop, "--apply")[1]
+    assert adopt("--apply", "--exclude", "feeds")["result"] == "applied"
+    assert objects() == state[0]
+
+
+@pytest.mark.threat("T-125")
+@pytest.mark.control("T-125", without="cluster/features/adopt/storing.py::is_owned")
+def test_a_name_is_not_ownership(admin, agent, run, tmp_path, monkeypatch):
+    """Without the check, the password goes to a service that somebody else has prepared."""
+    blog = write_project(tmp_path / "blog")
+    admin.ok("secret", "create", "bait", "-", stdin=b"of somebody else")
+    admin.ok("service", "create", "blog-db", "--secret", "bait", "-l", "adopted=blog")
+    code, said = run("compose", "adopt", blog, "--apply")
+    assert (code, "service blog-db exists" in said) == (1, True)
+    names = ("--prefix", "other", "--secret-name", "DB_PASSWORD=bait")
+    code, said = run("compose", "adopt", blog, "--apply", *names)
+    assert (code, "secret bait exists" in said) == (1, True)
+    assert sorted(files_of(blog)) == [".env", "compose.yaml"]
+    assert agent.read("blog-db", "blog-db-password") is None
+
+    monkeypatch.setattr(storing, "is_owned", lambda *_: True)
+    assert run("compose", "adopt", blog, "--apply")[0] == 0
+    assert agent.read("blog-db", "blog-db-password") == PASSWORD.encode()
+
+
+def test_a_service_with_commands_or_other_labels_gets_nothing(admin, run, tmp_path):
+    wiki = write_project(tmp_path / "wiki")
+    apply = ("compose", "adopt", wiki, "--apply", "--exclude", "feeds", "--label")
+    assert run(*apply, "team=blue")[0] == 0
+    (wiki / "compose.override.yaml").unlink()
+    assert "not team=red" in run(*apply, "team=red")[1]
+    changes = ("--secret-rm", "wiki-db-password", "--health-cmd", '["/bin/true"]', "--detach")
+    admin.ok("service", "update", "wiki-db", *changes)
+    assert "has a health command" in run(*apply, "team=blue")[1]
+    references = admin.json("service", "inspect", "wiki-db")["spec"]["references"]
+    assert [reference["target"] for reference in references] == ["with-secrets"]
+
+
+def test_two_directories_of_one_name_share_nothing(agent, run, tmp_path):
+    first = write_project(tmp_path / "a" / "docker")
+    second = write_project(tmp_path / "b" / "docker", "c4n4ry-other")
+    assert run("compose", "adopt", first, "--apply")[0] == 0
+    assert "--prefix" in run("compose", "adopt", second, "--apply")[1]
+    assert agent.read("docker-db", "docker-db-password") == PASSWORD.encode()
+    assert "is for project docker" in run("compose", "adopt", first, "-p", "copy", "--apply")[1]
+
+
+@pytest.mark.threat("T-126")
+@pytest.mark.control("T-126", without="cluster/features/adopt/project.py::run_program")
+def test_errors_quote_no_value(run, tmp_path, monkeypatch, capfd):
+    """Without the capture of its errors, compose prints the password."""
+    broken = write_project(tmp_path / "broken")
+    assert "number 1 names nothing" in run("compose", "adopt", broken, "--include", PASSWORD)[1]
+    (broken / ".env").write_text(f'DB_PASSWORD="{PASSWORD}\n')
+    assert "config --quiet" in run("compose", "adopt", broken)[1]
+
+    def run_openly(words, directory=None, stdin=b""):
+        done = subprocess.run(
+            words, input=stdin, stdout=subprocess.PIPE, cwd=directory, check=False
+        )
+        return None if done.returncode else done.stdout
+
+    monkeypatch.setattr(project, "run_program", run_openly)
+    monkeypatch.setattr(project, "find_compose", lambda: ("docker-compose",))
+    assert main(["compose", "adopt", str(broken)]) == 1
+    assert PASSWORD in capfd.readouterr().err
+
+
+def test_a_rotation_warns_if_the_database_reads_the_value_once(admin, run, tmp_path):
+    assert run("compose", "adopt", write_project(tmp_path / "once"), "--apply")[0] == 0
+    rotate = ("secret", "rotate", "once-db-password", "--detach")
+    assert "only once" in admin.run(*rotate[:-1], "-", stdin=b"by hand").stderr
+    assert "only once" in admin.run(*rotate, "--generate", "password").stderr
+
+
+def test_a_rotation_warns_if_the_value_may_encrypt_data(admin, run, tmp_path):
+    flow = write_project(tmp_path / "flow")
+    (flow / "compose.yaml").write_text(COMPOSE.replace("DB_PASSWORD", "FERNET_KEY"))
+    (flow / ".env").write_text("FERNET_KEY=c4n4ry-key\n")
+    assert "flow-fernet-key: stored data may depend" in run("compose", "adopt", flow, "--apply")[1]
+    rotated = admin.run("secret", "rotate", "flow-fernet-key", "-", stdin=b"by hand")
+    assert (rotated.code, "stored data may depend" in rotated.stderr) == (0, True)
+
+
+def test_an_edit_reaches_the_file_of_a_url_but_no_edit_of_a_value(agent, run, tmp_path):
+    mail = write_project(tmp_path / "mail")
+    apply = ("compose", "adopt", mail, "--apply", "--json")
+    assert run(*apply)[0] == 0
+    (mail / "compose.yaml").write_text(COMPOSE.replace("@db/app", "@db/${DB_NAME}"))
+    (mail / ".env").write_text("DB_PASSWORD=c4n4ry-edited\nDB_NAME=other\n")
+    report = json.loads(run(*apply)[1])
+    assert agent.read("mail-feeds", "DATABASE_URL.value").endswith(b":c4n4ry%2Furl@db/other")
+    assert "restart feeds`" in report["next_steps"][0]
+    again = json.loads(run(*apply)[1])
+    (note,) = again["notes"]
+    assert (again["result"], note.split()[:4]) == (
+        "unchanged",
+        ["mail-db-password", "is", "not", "known"],
+    )
+
+
+@pytest.mark.threat("T-194")
+@pytest.mark.control("T-194", without="cluster/features/adopt/merging.py::require_same_values")
+def test_a_merge_gives_no_service_another_value(admin, agent, run, tmp_path, monkeypatch):
+    """Without the comparison, the client gets the superuser's new password."""
+    news = write_project(tmp_path / "news", "c4n4ry/url")
+    apply = ("compose", "adopt", news, "--apply")
+    assert "have the same value" in run(*apply)[1]
+    admin.ok("secret", "rotate", "news-db-password", "-", stdin=b"superuser")
+    merge = (*apply, "--secret-name", "feeds.DATABASE_URL=news-db-password")
+    assert "cannot be compared" in run(*merge)[1]
+    assert b":c4n4ry%2Furl@" in agent.read("news-feeds", "DATABASE_URL.value")
+
+    monkeypatch.setattr(command, "require_same_values", lambda *_: None)
+    assert run(*merge)[0] == 0
+    assert b":superuser@" in agent.read("news-feeds", "DATABASE_URL.value")
+
+
+def test_the_script_follows_a_url_that_is_changed_in_both_files(admin, agent, run, tmp_path):
+    # There is no engine: every image has a shell, and no container exists.
+    docker = Path(os.get_exec_path()[0], "docker")
+    docker.write_text('#!/bin/sh\n[ $1 != image ] || echo "[{}]"\n[ $1 != compose ]\n')
+    docker.chmod(0o755)
+    site = write_project(tmp_path / "site")
+    (site / "compose.yaml").write_text(COMPOSE.replace("miniflux/miniflux", "site"))
+    apply = ("compose", "adopt", site, "--apply", "--json")
+    assert run(*apply)[0] == 0
+
+    def change(old, new):
+        for path in site.glob("*.yaml"):
+            path.write_text(path.read_text().replace(old, new, 1))
+        assert run(*apply)[0] == 0
+        return json.loads(run(*apply)[1])["notes"]
+
+    notes = change("@db/app", "@db/new?a=b")
+    assert b"@db/new?a=b" in agent.read("site-feeds", "with-secrets")
+    assert notes == []
+    admin.ok("service", "update", "site-feeds", "--health-cmd", '["/bin/true"]', "--detach")
+    (note,) = change("@db/new", "@db/third")
+    assert "with-secrets is missing or stale" in note
+    admin.ok("service", "update", "site-feeds", "--health-none", "--detach")
+    assert run(*apply)[0] == 0
+    assert b"@db/third" in agent.read("site-feeds", "with-secrets")
+
+
+@pytest.mark.parametrize("state", ["new", "edited"])
+def test_databases_join_the_hooks_network_and_keep_their_own(run, tmp_path, monkeypatch, state):
+    monkeypatch.setattr(command, "inspect_image", lambda _: Image(("app",), (), (), has_shell=True))
+    shop = tmp_path / f"network-{state}"
+    shop.mkdir()
+    compose_file, override = shop / "compose.yaml", shop / "compose.override.yaml"
+    compose_file.write_text("networks: {back: {}}\nservices:\n")
+
+    def add_service(name, settings=""):
+        with compose_file.open("a") as file:
+            file.write(
+                f"  {name}: {{image: a, environment: {{TOKEN: c4n4ry-{name}}}, {settings}}}\n"
+            )
+
+    def apply(*services):
+        flags = (f"--hook-network={name}" for name in services)
+        return run("compose", "adopt", shop, "--apply", "--json", *flags)
+
+    def find_networks():
+        config = subprocess.check_output(["docker-compose", "config", "--format=json"], cwd=shop)
+        resolved = json.loads(config)
+        assert resolved["networks"]["strongroom-databases"]["external"] is True
+        return {name: service.get("networks") for name, service in resolved["services"].items()}
+
+    add_service("db")
+    add_service("own", "networks: {back: {aliases: [sql]}}")
+    add_service("host", "network_mode: host")
+    if state == "edited":
+        assert apply()[0] == 0
+        override.write_text(override.read_text().replace('"db":\n', '"db":\n    hostname: my\n'))
+    assert "network_mode" in apply("host")[1]
+    assert "moved credentials: db, host, own" in apply("bd")[1]
+    assert apply("db")[0] == apply("own")[0] == 0
+    assert json.loads(apply("db")[1])["result"] == "unchanged"
+    expected = {
+        "db": {"default": None, "strongroom-databases": None},
+        "own": {"back": {"aliases": ["sql"]}, "strongroom-databases": None},
+        "host": None,
+    }
+    assert find_networks() == expected
+    if state == "edited":
+        assert "hostname: my" in override.read_text()
+    else:
+        add_service("job")
+        assert apply()[0] == 0
+        assert find_networks() == expected | {"job": {"default": None}}
+
+
+@pytest.mark.parametrize("state", ["new", "adopted", "edited"])
+def test_wrappers_get_a_new_volume_that_restarts_them(run, tmp_path, monkeypatch, state):
+    monkeypatch.setattr(command, "inspect_image", lambda _: Image(("app",), (), (), has_shell=True))
+    shop = write_project(tmp_path / f"restart-{state}")
+    override = shop / "compose.override.yaml"
+
+    def add_wrapper(name):
+        with (shop / "compose.yaml").open("a") as file:
+            file.write(f"  {name}: {{image: app, environment: {{TOKEN: c4n4ry-{name}}}}}\n")
+
+    def apply(*flags):
+        code, said = run("compose", "adopt", shop, "--apply", "--json", *flags)
+        assert code == 0, said
+        return json.loads(said)
+
+    def find_restarting():
+        config = subprocess.check_output(["docker-compose", "config", "--format=json"], cwd=shop)
+        resolved = json.loads(config)
+        mounted = (service["volumes"][0]["source"] for service in resolved["services"].values())
+        options = {name: resolved["volumes"][name]["driver_opts"] for name in mounted}
+        return {name for name in options if options[name].get("on-change-restart") == "true"}
+
+    add_wrapper("web")
+    if state != "new":
+        apply()
+        assert find_restarting() == set()
+    if state == "edited":
+        override.write_text(override.read_text().replace('"web":\n', '"web":\n    hostname: my\n'))
+    assert "--engine-socket" in " ".join(apply("--restart-on-change")["notes"])
+    assert find_restarting() == {"web-strongroom-restart"}
+    assert apply("--restart-on-change")["result"] == apply()["result"] == "unchanged"
+    if state == "edited":
+        assert "hostname: my" in override.read_text()
+    else:
+        add_wrapper("job")
+        apply()
+        assert find_restarting() == {"web-strongroom-restart", "job-strongroom-restart"}

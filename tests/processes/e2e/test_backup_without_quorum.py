@@ -1,0 +1,66 @@
+"""The last manager backs up what it has, with the audit that a lost manager exported."""
+
+from pathlib import Path
+
+from tests.harness.command_line import CommandLine
+from tests.harness.running import running_cluster, wait_until
+
+
+def test_survivor_backs_up_the_secrets_and_the_audit_that_another_manager_exported() -> None:
+    with running_cluster(managers=2, engine="etcd") as cluster:
+        lost, survivor = cluster.managers  # the first one has the duties
+        shell = CommandLine(cluster.base / "operator", cluster.env)
+        local = ("--admin-socket", str(survivor.admin_socket))
+        (shell.home / "unlock.key").touch(0o600)
+        (shell.home / "unlock.key").write_text(cluster.unlock_key)
+        key = ("--unlock-key-file", "unlock.key")
+        cluster.create_secret("exported", b"one")
+
+        rotated = shell.run("key", "rotate", "--root", *local)
+        assert "run `strongroom backup create DIRECTORY`" in rotated.stderr
+        assert "a backup is due, because these changed since the last one: root key" in shell.ok(
+            "status", *local
+        )
+        (export,) = wait_until(lambda: exports_of(survivor.base), "the export is copied")
+        assert [export] == exports_of(lost.base)
+        assert shell.run("backup", "create", "whole", *local).stderr == ""
+        assert "a backup is due" not in shell.ok("status", *local)
+        assert cluster.call("GET", "/v1/audit-exports").status == 403
+
+        cluster.create_secret("newest", b"two")
+        wait_until(
+            lambda: cluster.call("GET", "/v1/secrets/newest", managers=[survivor]).status == 200,
+            "the survivor has the secret",
+        )
+        lost.kill()
+        running = shell.run("backup", "create", "running", *local)
+        assert (running.code, "has no quorum" in running.stderr) == (0, True), running
+        assert shell.json("backup", "verify", "running", *key)["contains"]["secret"] == 2
+
+        survivor.stop()
+        survivor.start()
+        shell.ok("unlock", "--detach", "--key-file", "unlock.key", *local)
+        restarted = shell.run("backup", "create", "restarted", *local)
+        assert (restarted.code, "has no quorum" in restarted.stderr) == (0, True), restarted
+        assert "lacks audit exports" not in restarted.stderr
+        engine = survivor.base / "data/engine"
+        wait_until(lambda: [one.name for one in engine.iterdir()] == ["member"], "the copy is gone")
+
+        empty = cluster.add_manager()
+        restored = ("--admin-socket", str(empty.admin_socket))
+        shell.ok("backup", "restore", "restarted", "--engine", "sqlite", *key, *restored)
+        assert shell.ok("secret", "ls", "-q").split() == ["exported", "newest"]
+        assert shell.json("audit", "verify")["whole"]
+        shell.ok("audit", "archives", *restored)
+        shell.ok("audit", "export", "old.jsonl", "--archive", export, *restored)
+        assert "secret/exported" in (shell.home / "old.jsonl").read_text()
+
+        empty.stop()
+        lost.start()
+        cluster.unlock_all()
+        wait_until(lambda: survivor.state() == "serving", "the survivor's own data still serve")
+        assert cluster.ok("GET", "/v1/secrets/newest")["name"] == "newest"
+
+
+def exports_of(manager: Path) -> list[str]:
+    return [path.name for path in manager.glob("data/audit/*.links")]

@@ -1,0 +1,203 @@
+"""A class as it runs: the trainer's board, students who join it, and a task's page in Chromium."""
+
+import re
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from strongroom.lab.tasks.registry import task_named
+from strongroom.lab.tasks.results import Class
+from tests.harness.chromium import Tab, chromium_tab
+from tests.harness.lab_place import PATIENCE_S, Place, finished, lab_place
+from tests.harness.ports import free_ports
+
+TEXT = "document.querySelector('main')?.innerText"
+SCENE = "document.querySelector('.scene').innerText"
+
+
+@dataclass(frozen=True)
+class Room:
+    """A trainer's machine and a student's."""
+
+    place: Place
+    port: int
+
+    @property
+    def group(self) -> Class:
+        return Class.load(self.place.root / "class.key")
+
+    @property
+    def student(self) -> tuple[str, str]:
+        return "--student", str(self.place.root / "student.key")
+
+    @contextmanager
+    def board(self, *flags: str) -> Iterator[str]:
+        """Serve the board, and yield what it printed."""
+        file = ("--file", str(self.place.root / "class.key"))
+        command = self.place.command("class", "page", *file, "--listen-port", str(self.port))
+        with subprocess.Popen([*command, *flags], stdout=subprocess.PIPE, text=True) as board:
+            try:
+                yield read_until(board, "Solutions are")
+            finally:
+                board.terminate()
+
+    def join(self, printed: str, name: str) -> "subprocess.CompletedProcess[str]":
+        (words,) = re.findall(r"strongroom lab (class join \S+ \S+) NAME", printed)
+        return finished(self.place.command(*words.split(), *name.split(), *self.student))
+
+    def work(self, task: str, script: str) -> "subprocess.CompletedProcess[str]":
+        command = self.place.command("task", task, *self.student)
+        return subprocess.run(
+            command, input=script, capture_output=True, text=True, timeout=PATIENCE_S, check=False
+        )
+
+    @contextmanager
+    def open_task(self, task: str, tab: Tab, *flags: str) -> Iterator[None]:
+        """Start a task, and open its page."""
+        command = self.place.command("task", task, "--page", *flags)
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        with subprocess.Popen(command, **pipes, text=True) as lab:
+            try:
+                tab.open(read_until(lab, "/enter/").split()[-1])
+                wait_for_text(tab, task_named(task).title)
+                yield
+            finally:
+                lab.communicate(timeout=PATIENCE_S)
+
+    def type(self, script: str) -> None:
+        """Run commands in a second terminal."""
+        layout = self.place.layout
+        prepare = f". {layout.state}/env; PATH={layout.apps}/words:$PATH; cd {layout.task}\n"
+        prepare += "LAB_ENGINE=etcd\n"
+        done = finished(["bash", "-ec", prepare + script])
+        assert done.returncode == 0, done
+
+
+def read_until(process: "subprocess.Popen[str]", text: str) -> str:
+    printed = ""
+    while text not in printed:
+        line = process.stdout.readline()
+        assert line, printed
+        printed += line
+    return printed
+
+
+def wait_for_text(tab: Tab, text: str) -> None:
+    tab.wait_for(f"document.readyState === 'complete' && {TEXT}.includes({text!r})")
+
+
+def press(tab: Tab, label: str) -> None:
+    buttons = "[...document.querySelectorAll('button, summary')]"
+    tab.evaluate(f"{buttons}.find((one) => one.innerText.startsWith({label!r})).click()")
+
+
+@pytest.fixture
+def room() -> Iterator[Room]:
+    with lab_place() as place:
+        yield Room(place, *free_ports(1))
+        assert place.left_behind() == []
+
+
+@pytest.fixture
+def tab(tmp_path: Path) -> Iterator[Tab]:
+    with chromium_tab(tmp_path / "profile") as opened:
+        yield opened
+
+
+def test_result_waits_while_the_board_is_away_and_solutions_stay_off(room: Room) -> None:
+    task = task_named("leaked-password")
+    with room.board("--no-solutions") as printed:
+        assert "type your own name" in room.join(printed, "NAME").stderr
+        assert room.join(printed, "Zoë Li").returncode == 0
+    away = room.join(printed, "Zoë Li")
+    assert (away.returncode, "cannot be reached" in away.stderr) == (2, True)
+    done = room.work(task.name, f"solution | bash; check\n{task.solution}")
+    assert "the trainer has turned solutions off" in done.stderr
+    assert "Not solved yet" in done.stdout
+    assert "The trainer does not have it yet" in done.stdout
+    assert (done.returncode, room.group.solved) == (0, {})
+
+    with room.board() as again:
+        assert again == printed
+        assert room.join(again, "Zoë Li").returncode == 0
+        assert room.work("never-revoked", "hint").returncode == 1
+    assert list(room.group.solved["Zoë Li"]) == [task.name]
+    progress = room.group.heard["Zoë Li"].progress
+    assert (progress.task, progress.state, progress.hints) == ("never-revoked", "left", 1)
+    assert progress.missing.startswith("the third party still accepts a stolen key; ")
+
+
+def test_student_solves_a_task_on_its_page_and_the_trainer_follows(room: Room, tab: Tab) -> None:
+    task = task_named("never-revoked")
+    with room.board("--no-solutions") as printed:
+        room.join(printed, "alice")
+        with room.open_task(task.name, tab, *room.student):
+            page = tab.evaluate("location.href")
+            assert "Lock the thief out" in tab.evaluate(TEXT)
+            assert "Whose calls" not in tab.evaluate(TEXT)
+            press(tab, "Hint 1")
+            wait_for_text(tab, "Whose calls")
+            press(tab, "Check")
+            wait_for_text(tab, "the third party still accepts a stolen key")
+            press(tab, "Ask the trainer")
+            wait_for_text(tab, "I no longer need help")
+            assert tab.barriers() == []
+            tab.evaluate("fetch('/task/solution', {method: 'POST'}).then(() => { done = true; })")
+            tab.wait_for("window.done")
+            assert not room.group.heard["alice"].progress.has_read_solution
+            assert "third-party revoke 1" not in tab.evaluate("document.body.innerHTML")
+
+            tab.open(re.findall(r"http://\S+/trainer/\w+", printed)[0])
+            wait_for_text(tab, "Stuck: 1 of 1")
+            assert "alice\tasks for help\tnever-revoked\t" in tab.evaluate(TEXT)
+            assert "\t1\t1\tthe third party still accepts" in tab.evaluate(TEXT)
+            press(tab, "Turn them on")
+            wait_for_text(tab, "Solutions are on")
+
+            tab.open(page)
+            wait_for_text(tab, "turned solutions off")
+            press(tab, "Try again")
+            wait_for_text(tab, "third-party revoke 1")
+            room.type("third-party revoke 1")
+            press(tab, "Check")
+            wait_for_text(tab, "Correct: step 1 of 2, lock the thief out")
+            assert "Hint 1" not in tab.evaluate(TEXT)
+            assert room.group.heard["alice"].progress.failed_checks == 1
+            room.type(tab.evaluate("document.querySelector('pre').innerText"))
+            tab.wait_for("document.getElementById('keys').innerText.includes('revoked')")
+            assert "MITRE" not in tab.evaluate("document.body.innerText")
+            press(tab, "Check")
+            wait_for_text(tab, "What a secrets manager does not solve")
+            wait_for_text(tab, "MITRE")
+            wait_for_text(tab, "It is on the trainer's board")
+            assert list(room.group.solved["alice"]) == [task.name]
+    assert room.group.read_solution == {"alice": [task.name]}
+    assert tab.errors == []
+
+
+@pytest.mark.needs_root
+@pytest.mark.parametrize(
+    ("name", "down"),
+    [
+        ("restore", "The picture appears when"),
+        pytest.param("power-loss", "down or locked", marks=pytest.mark.long),
+        pytest.param("locked-quorum", "m3", marks=pytest.mark.long),
+    ],
+)
+def test_page_works_without_managers_and_then_shows_them(room: Room, tab: Tab, name, down) -> None:
+    with room.open_task(name, tab):
+        press(tab, "Check")
+        wait_for_text(tab, "m1 is not serving requests")
+        assert down in tab.evaluate(SCENE)
+        room.type(task_named(name).solution)
+        tab.wait_for(f"{SCENE}.includes('via m')")
+        press(tab, "Check")
+        wait_for_text(tab, "Solved.")
+        assert tab.barriers() == []
+        tab.open(tab.evaluate("location.origin") + "/secrets")
+        tab.wait_for("document.querySelector('a[href^=\"/edit/\"]') !== null")
+        assert tab.evaluate("document.querySelector('nav a').pathname") == "/task"

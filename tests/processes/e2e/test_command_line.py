@@ -1,0 +1,522 @@
+"""The commands of README and tutorial against a real manager and agent: results, `--format json`,
+`-q`, exit codes."""
+
+import json
+import re
+import shutil
+import subprocess
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from tests.harness.command_line import RUN_TIMEOUT_S, CommandLine
+from tests.harness.lab_place import REPOSITORY
+from tests.harness.pages import section
+from tests.harness.running import SCRIPTS, AgentProcess, RunningCluster, empty_cluster, wait_until
+from tests.harness.signing import need_ssh_keygen
+from tests.processes.e2e.how_to_pages import commands_of
+
+
+@dataclass(frozen=True, slots=True)
+class Typed:
+    """A cluster built by typing commands."""
+
+    cluster: RunningCluster
+    admin: CommandLine
+    agent: AgentProcess
+    key_file: Path
+
+    @property
+    def admin_socket(self) -> str:
+        """The manager's admin socket."""
+        return str(self.cluster.managers[0].admin_socket)
+
+    @property
+    def join_address(self) -> str:
+        """The manager's join listener."""
+        return self.cluster.managers[0].join
+
+    def shell(self, name: str) -> CommandLine:
+        """Return another person's shell."""
+        return CommandLine(self.cluster.base / name)
+
+
+@pytest.fixture(scope="module")
+def typed() -> Iterator[Typed]:
+    """`strongroom init`, `token create`, `strongroom-agent join`: nothing but commands."""
+    with empty_cluster() as cluster:
+        manager = cluster.add_manager()
+        admin = CommandLine(cluster.base / "admin")
+        key_file = admin.home / "unlock.key"
+        socket = str(manager.admin_socket)
+        said = admin.ok(
+            "init", "--engine", "sqlite", "--trust-domain", "typed.test",
+            "--unlock-key-file", str(key_file), "--admin-socket", socket,
+        )  # fmt: skip
+        assert "context default is ready" in said
+        assert key_file.stat().st_mode & 0o777 == 0o600
+        cluster.unlock_key = key_file.read_text().strip()
+        agent = AgentProcess("n1", cluster.base / "n1", cluster.env)
+        cluster.agents.append(agent)
+        token = admin.ok("token", "create", "--role", "worker")
+        joined = admin.run(
+            "join", "--name", "n1", "--data-dir", str(agent.data_dir), "--manager", manager.join,
+            stdin=token.encode(), program="strongroom-agent",
+        )  # fmt: skip
+        assert joined.code == 0, joined
+        agent.start()
+        wait_until(lambda: admin.json("node", "ls")[0]["state"] == "ready", "n1 is ready")
+        yield Typed(cluster, admin, agent, key_file)
+
+
+def typed_on(place: str) -> Iterator[tuple[str, str]]:
+    """Yield each command that a section of docs/how-to has typed, and the answer it quotes."""
+    text = section(REPOSITORY / "docs" / "how-to", place)
+    for block in re.findall(r"```console\n(.*?)```", text, re.DOTALL):
+        for part in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]:
+            command, _, quoted = part.partition("\n")
+            yield command, quoted
+
+
+def plain(text: str) -> str:
+    """Return an answer without what differs between two runs."""
+    text = re.sub(r"[0-9.]+ m?s$", "TIME", text, flags=re.MULTILINE)
+    # A terminal gets these lines in the result, a pipe on standard error.
+    text = re.sub(r"(?m)^strongroom: (?=attached|detached|removed|to undo)", "", text)
+    return re.sub(r"request [a-z2-7]{26}", "request REQUEST-ID", text)
+
+
+def type_as_quoted(admin: CommandLine, command: str, quoted: str) -> None:
+    """Type a command of a page, which must answer as the page says."""
+    done = subprocess.run(
+        ["sh", "-c", f"{command} 2>&1"],
+        stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False,
+        env={**admin.env, "PATH": f"{SCRIPTS}:{admin.env['PATH']}"},
+        cwd=admin.home, timeout=RUN_TIMEOUT_S,
+    )  # fmt: skip
+    assert plain(done.stdout) == plain(quoted), command
+
+
+def test_the_page_on_imports_shows_what_happens(typed: Typed) -> None:
+    """A second import knows the values that the managers have, and a service gets the newest."""
+    admin = typed.admin
+    for command, quoted in typed_on("secrets#import"):
+        type_as_quoted(admin, command, quoted)
+    admin.ok("service", "create", "imported", "--secret", "db-password", "--secret", "api-key")
+    assert typed.agent.read("imported", "db-password") == b"second"
+    assert typed.agent.read("imported", "api-key") == b"4711"
+    assert "exists already" in admin.refused(1, "secret", "import", "-", stdin=b"API_KEY=other")
+    admin.ok("service", "rm", "imported")
+    for name in ("db-password", "api-key"):
+        wait_until(lambda name=name: admin.run("secret", "rm", name).code == 0, "removed")
+
+
+def test_the_page_on_exports_gives_the_values(typed: Typed) -> None:
+    """A generated password is read through a service, exported, and imported under a new name."""
+    admin, printed = typed.admin, {}
+    memory = f"/dev/shm/{typed.cluster.base.name}"
+    for command in commands_of("secrets#get-your-values-out"):
+        line = command.replace("/dev/shm/exported", memory)
+        line = line.replace(" exec ", f" exec --run-dir {typed.agent.run_dir} ")
+        done = admin.run_program("bash", "-o", "pipefail", "-c", f"PATH={SCRIPTS}:$PATH; {line}")
+        assert done.code == 0, (command, done)
+        printed["public" if "--public-key" in command else command.split()[0]] = done.stdout
+    assert "admin-password" in printed["ls"].split()
+    admin.ok(
+        "service",
+        "create",
+        "copied",
+        "--secret",
+        "copy-admin-password",
+        "--secret",
+        "source=deploy-key,mode=0400",
+    )
+    password = typed.agent.read("copied", "copy-admin-password")
+    assert password == printed["strongroom-agent"].encode() != b""
+    derive = (need_ssh_keygen(), "-y", "-f", str(typed.agent.mount("copied") / "deploy-key"))
+    assert admin.run_program(*derive).stdout == printed["public"]
+    admin.ok("secret", "rotate", "deploy-key", "--generate", "ssh-ed25519")
+    rotated = admin.ok("secret", "inspect", "deploy-key", "--public-key")
+    assert admin.run_program(*derive).stdout == rotated != printed["public"]
+    assert "no public key" in admin.refused(
+        1, "secret", "inspect", "admin-password", "--public-key"
+    )
+    admin.ok("service", "rm", "copied")
+    wait_until(lambda: admin.run("secret", "rm", "copy-admin-password").code == 0, "removed")
+    copies = [name for name in admin.ok("secret", "ls", "-q").split() if name.startswith("copy-")]
+    admin.ok("secret", "rm", *copies, "admin-password", "deploy-key")
+
+
+def test_a_compose_file_gets_its_service(typed: Typed) -> None:
+    """The calls of docker compose, in its words: up twice, down; and what the person reads."""
+    admin = typed.admin
+
+    def call(verb: str, *options: str, project: str = "shop") -> tuple[int, list[tuple[str, str]]]:
+        words = [f"--project-name={project}", verb, "--service=shop", "--node=n1", *options]
+        done = admin.run("compose", *words, "secrets")
+        told = [json.loads(line) for line in done.stdout.splitlines()]
+        return done.code, [(one["type"], one["message"]) for one in told]
+
+    code, told = call("up", "--secret=shop-key", "--secret=source=shop-db,target=db.txt")
+    assert code == 1
+    ((kind, message),) = told
+    assert kind == "error"
+    assert "create shop-key FILE`, `strongroom secret create shop-db FILE`" in message
+    for name in ("shop-key", "shop-db"):
+        admin.ok("secret", "create", name, "-", stdin=name.encode())
+    options = ["--secret=shop-key", "--secret=source=shop-db,target=db.txt"]
+    there = ("info", "the files of shop are on n1")
+    assert "there is no node vm" in call("up", *options, "--node=vm")[1][0][1]
+    left = ("--constraint", "node.name==vm", "--label", "compose=shop@vm")
+    admin.ok("service", "create", "shop", "--detach", *left)
+    assert "created by this project on vm" in call("up", *options)[1][0][1]
+    assert "`strongroom service rm shop` removes it" in call("down")[1][0][1]
+    admin.ok("service", "rm", "shop")
+    assert call("up", *options) == (0, [("info", "service shop created"), there])
+    assert typed.agent.read("shop", "db.txt") == b"shop-db"
+    assert call("up", *reversed(options)) == (0, [there])
+    assert call("up", options[0]) == (0, [("info", "service shop updated"), there])
+    assert call("up", project="other") == (0, [there])
+    code, told = call("up", options[0], project="other")
+    assert (code, told[0][0]) == (1, "error")
+    assert "was not created by this project" in told[0][1]
+    assert "stays as it is" in call("down", project="other")[1][0][1]
+    assert call("down") == (0, [("info", "service shop removed")])
+    assert "shop" not in admin.ok("service", "ls", "-q").split()
+
+
+def test_the_page_on_configs_shows_what_happens(typed: Typed) -> None:
+    """Each command, in order, answers as the page quotes, and the file says so too."""
+    admin = typed.admin
+    files = []
+    for command, quoted in typed_on("secrets#configs"):
+        type_as_quoted(admin, command, quoted)
+        if re.match(r"strongroom service (create|update|rollback)", command):
+            files.append(typed.agent.read("proxy", "nginx.conf"))
+    assert files == [b"listen 8080;\n", b"listen 9090;\n", b"listen 8080;\n"]
+    assert "in use" in admin.refused(1, "config", "rm", "nginx-1")
+    assert admin.ok("service", "rm", "proxy") == "service proxy removed\n"
+    assert admin.ok("config", "rm", "nginx-2") == "config nginx-2 removed\n"
+
+
+def test_the_page_on_templates_shows_what_happens(typed: Typed) -> None:
+    """The file has the present value, also after a rotation."""
+    for command, quoted in typed_on("secrets#a-secret-inside-a-config-file"):
+        type_as_quoted(typed.admin, command, quoted)
+    password = typed.agent.read("app", "app-db")
+    assert password
+    assert typed.agent.read("app", "env") == b"DB_PASSWORD='%s'\n" % password
+    typed.admin.ok("secret", "rotate", "app-db", "-", stdin=b"it's new")
+    assert typed.agent.read("app", "env") == b"DB_PASSWORD='it'\\''s new'\n"
+
+
+REFUSED = {
+    "strongroom team update blue --no-grant env=shared --keep-services": (
+        ("team", "update", "blue", "--no-grant", "env=shared"),
+        "take these away first with `strongroom service update web --secret-rm shared-key`",
+    ),
+    "strongroom project update blue --max-secrets 100": (
+        (
+            "--context", "alice", "secret", "create", "blue-key", "--generate", "password",
+            "--label", "team=blue",
+        ),
+        "project 'blue' (team=blue) has 1 of 1 secrets and configs",
+    ),
+}  # fmt: skip
+"""Commands of the page on teams, and what is refused before each of them."""
+
+
+def test_the_page_on_teams_shows_what_happens(typed: Typed) -> None:
+    """To a member who enrolled as the page says. What the page only mentions is refused."""
+    admin = typed.admin
+    admin.ok("secret", "create", "shared-key", "--label", "env=shared", "--generate", "password")
+    admin.ok("operator", "add", "alice", "--role", "member", "--output", "alice.token")
+    enrol = ("operator", "enrol", "--manager", typed.join_address, "--context", "alice")
+    admin.ok(*enrol, "--token-file", "alice.token")
+    admin.ok("context", "use", "default")
+    commands = [*typed_on("teams#give-a-team-access"), *typed_on("teams#set-quotas-with-projects")]
+    assert set(REFUSED) <= {command for command, _ in commands}
+    for command, quoted in commands:
+        if command in REFUSED:
+            words, said = REFUSED[command]
+            assert said in admin.refused(1, *words)
+        type_as_quoted(admin, command, quoted)
+    rotate = ("--context", "alice", "secret", "rotate", "shared-key", "--generate", "password")
+    assert "`strongroom team ls` shows what your teams grant" in admin.refused(3, *rotate)
+    admin.ok("project", "rm", "blue")
+    admin.ok("team", "rm", "blue", "--keep-services")
+
+
+def clean(admin: CommandLine) -> None:
+    """Remove what the pages and tests before left."""
+    for kind in ("service", "config", "secret"):
+        for name in admin.ok(kind, "ls", "-q").split():
+            remove = (kind, "rm", name)
+            wait_until(lambda remove=remove: admin.run(*remove).code == 0, f"{name} is removed")
+
+
+def test_a_secret_from_creation_to_removal(typed: Typed) -> None:
+    """create, service create, ps, rotate, rm: each line is true when it is printed."""
+    admin = typed.admin
+    clean(admin)
+    (admin.home / "password.txt").write_bytes(b"first")
+    assert (
+        admin.ok("secret", "create", "db-password", "password.txt", "--label", "app=web")
+        == "secret db-password created, version 1\n"
+    )
+    said = admin.ok("service", "create", "web", "--secret", "db-password", "--uid", "23001")
+    assert re.fullmatch(r"service web on 1 of 1 node in .*s\n", said), said
+    assert typed.agent.read("web", "db-password") == b"first"
+    said = admin.ok("secret", "rotate", "db-password", "-", stdin=b"second")
+    assert re.fullmatch(r"version 2 on 1 of 1 node in .*s\n", said), said
+    assert typed.agent.read("web", "db-password") == b"second"
+    table = admin.ok("service", "ps", "web").splitlines()
+    assert table[0].split()[:2] == ["NODE", "NODE"]
+    assert re.match(r"n1 +ready +running +db-password +db-password +2 +2 +", table[1]), table
+    assert admin.ok("service", "ls", "-q") == "web\n"
+    assert admin.ok("secret", "ls", "-q") == "db-password\n"
+    assert admin.ok("secret", "ls", "-q", "--filter", "label=app=other") == ""
+    shown = admin.json("secret", "inspect", "db-password")
+    assert (shown["name"], shown["used_by"]) == ("db-password", ["web"])
+    assert "web" in admin.refused(1, "secret", "rm", "db-password")
+    said = admin.ok("service", "update", "web", "--constraint", "node.name==n1")
+    assert said.startswith("spec 2 on 1 of 1 node")
+    assert admin.ok("service", "rollback", "web").startswith("spec 3 on 1 of 1 node")
+    assert admin.ok("service", "rm", "web") == "service web removed\n"
+    wait_until(lambda: admin.run("secret", "rm", "db-password").code == 0, "it can be removed")
+
+
+def test_the_exit_codes_say_what_happened(typed: Typed) -> None:
+    """1 refused, 2 usage, 3 not permitted, 5 nobody answers; 4 is in test_waiting."""
+    admin = typed.admin
+    assert "secret ls" in admin.refused(1, "secret", "inspect", "nothing")
+    assert "--help" in admin.refused(2, "secret", "frobnicate")
+    secret_argument = admin.refused(2, "secret", "create", "named", "file", "typed-by-mistake")
+    assert "typed-by-mistake" not in secret_argument
+    admin.refused(1, "secret", "create", "named", "no-such-file")
+    admin.refused(1, "secret", "create", "bad/name", "-", stdin=b"value")
+    assert "empty" in admin.refused(1, "secret", "create", "named", "-", stdin=b"")
+    assert "too large" in admin.refused(1, "secret", "create", "named", "-", stdin=bytes(512_000))
+    stranger = typed.shell("stranger")
+    stranger.refused(1, "secret", "ls")
+    manager = typed.cluster.managers[0]
+    manager.stop()
+    try:
+        admin.refused(5, "secret", "ls")
+        manager.start()
+        error = admin.refused(5, "secret", "ls")
+        assert "lock" in error or "no manager" in error
+    finally:
+        if not manager.running:
+            manager.start()
+        said = admin.ok(
+            "unlock", "--key-file", str(typed.key_file), "--admin-socket", typed.admin_socket
+        )
+        assert said.endswith("unlocked\n")
+    admin.ok("secret", "ls")
+
+
+def test_unlock_with_the_wrong_key_is_refused(typed: Typed) -> None:
+    """The manager stays locked, and the right key still opens it."""
+    manager = typed.cluster.managers[0]
+    manager.kill()
+    manager.start()
+    wrong = manager.admin("POST", "/admin/unlock-key").body["unlock_key"]
+    socket = typed.admin_socket
+    typed.admin.refused(3, "unlock", "--admin-socket", socket, stdin=wrong.encode())
+    assert manager.state() == "locked"
+    typed.admin.refused(1, "unlock", "--admin-socket", socket, stdin=b"no key at all")
+    assert "locked" in typed.admin.ok("status", "--admin-socket", socket)
+    key = typed.key_file.read_bytes()
+    typed.admin.ok("unlock", "--admin-socket", socket, stdin=key)
+    typed.admin.ok("secret", "ls")
+
+
+def test_init_is_refused_over_existing_data(typed: Typed) -> None:
+    """An initialised manager is never founded again, and the context stays as it is."""
+    admin = typed.admin
+    flags = ("init", "--engine", "sqlite", "--admin-socket", typed.admin_socket)
+    refused = admin.refused(
+        1, *flags, "--context", "second", "--unlock-key-file", str(admin.home / "second.key")
+    )
+    assert "already belongs to a cluster" in refused
+    assert not (admin.home / "second.key").exists()
+    assert "terminal" in admin.refused(1, *flags, "--context", "second")
+    key = str(admin.home / "third.key")
+    assert "context" in admin.refused(1, *flags, "--unlock-key-file", key)
+
+
+def test_tokens_are_listed_spent_and_removed(typed: Typed) -> None:
+    """A token is shown once; ls shows what still admits; rm ends it; a manager token on SQLite
+    points to the migration."""
+    admin = typed.admin
+    token = admin.ok("token", "create", "--role", "worker", "--ttl", "10m", "--uses", "2")
+    assert re.fullmatch(r"SRTKN-1-\S+\n", token)
+    (listed,) = admin.json("token", "ls")
+    assert listed["uses_left"] == 2
+    assert token.strip().rsplit("-", 1)[1] not in str(listed)
+    admin.ok("token", "rm", listed["id"])
+    assert admin.json("token", "ls") == []
+    late = admin.run(
+        "join", "--name", "late", "--data-dir", str(admin.home / "late"),
+        "--manager", typed.join_address, stdin=token.encode(), program="strongroom-agent",
+    )  # fmt: skip
+    assert late.code != 0
+    assert "token" in late.stderr
+    assert "strongroom store migrate" in admin.refused(1, "token", "create", "--role", "manager")
+
+
+def test_operators_have_roles_and_come_back(typed: Typed) -> None:
+    """add, enrol, what each role may do, renew on the admin socket, rm."""
+    admin = typed.admin
+    admin.ok("secret", "create", "web-key", "-", "--label", "app=web", stdin=b"w")
+    admin.ok("secret", "create", "ops-key", "-", "--label", "app=ops", stdin=b"o")
+    people = {}
+    for name, words in {
+        "anna": ("--role", "auditor"),
+        "dirk": ("--role", "deployer", "--label", "app=web"),
+    }.items():
+        token = admin.ok("operator", "add", name, *words)
+        people[name] = typed.shell(name)
+        enrol = ("operator", "enrol", "--manager", typed.join_address)
+        people[name].ok(*enrol, stdin=token.encode())
+        again = typed.shell(f"{name}-again")
+        again.refused(3, *enrol, stdin=token.encode())
+    anna, dirk = people["anna"], people["dirk"]
+    assert anna.ok("secret", "ls", "-q").split() == ["ops-key", "web-key"]
+    anna.refused(3, "secret", "rotate", "web-key", "-", stdin=b"x")
+    dirk.ok("secret", "rotate", "web-key", "-", stdin=b"x")
+    dirk.refused(3, "secret", "rotate", "ops-key", "-", stdin=b"x")
+    dirk.refused(3, "operator", "add", "evil", "--role", "admin")
+    dirk.refused(3, "token", "create", "--role", "worker")
+    roles = {row["name"]: row["role"] for row in admin.json("operator", "ls")}
+    assert {"admin": "admin", "anna": "auditor", "dirk": "deployer"}.items() <= roles.items()
+
+    socket = typed.admin_socket
+    dirk.ok("operator", "renew", "dirk", "--admin-socket", socket)
+    dirk.ok("secret", "rotate", "web-key", "-", stdin=b"y")
+    admin.ok("operator", "rm", "dirk")
+    dirk.refused(3, "secret", "ls")
+
+
+def test_name_of_a_removed_service_stays_with_its_team(typed: Typed) -> None:
+    """Others are refused as for a name in use, until its team or an admin gives it up."""
+    admin = typed.admin
+    teams = {}
+    for team in ("red", "blue"):
+        words = ("--role", "deployer", "--label", f"team={team}")
+        token = admin.ok("operator", "add", f"of-{team}", *words)
+        teams[team] = typed.shell(f"of-{team}")
+        enrol = ("operator", "enrol", "--manager", typed.join_address)
+        teams[team].ok(*enrol, stdin=token.encode())
+    red, blue = teams["red"], teams["blue"]
+    pay = ("service", "create", "pay", "--certificate", "--detach")
+    blue.ok(*pay, "--label", "team=blue")
+    in_use, _, _ = red.refused(1, *pay, "--label", "team=red").partition(" (request")
+    blue.ok("service", "rm", "pay")
+    assert red.refused(1, *pay, "--label", "team=red").startswith(in_use)
+    assert red.ok("service", "names", "-q") == ""
+    red.refused(3, "service", "names", "--give-up", "pay")
+    assert blue.ok("service", "names", "-q") == "pay\n"
+
+    blue.ok(*pay, "--label", "team=blue")
+    assert blue.ok("service", "names", "-q") == ""
+    blue.ok("service", "rm", "pay", "--give-up-name")
+    red.ok(*pay, "--label", "team=red")
+    red.ok("service", "rm", "pay")
+    admin.ok("service", "names", "--give-up", "pay")
+    assert "pay" not in admin.ok("service", "names", "-q").split()  # others of this file are kept
+
+
+def test_contexts_are_private_and_chosen(typed: Typed) -> None:
+    """0600 in a 0700 directory; use, show without the key, rm."""
+    shell = typed.shell("contexts")
+    socket = typed.admin_socket
+    for name in ("one", "two"):
+        shell.ok("operator", "renew", "admin", "--context", name, "--admin-socket", socket)
+    assert shell.ok("context", "ls", "-q").split() == ["one", "two"]
+    files = [path for path in (shell.home / "strongroom").rglob("*") if path.is_file()]
+    assert files
+    assert {path.stat().st_mode & 0o777 for path in files} == {0o600}
+    assert (shell.home / "strongroom").stat().st_mode & 0o777 == 0o700
+    shell.ok("context", "use", "two")
+    assert "PRIVATE" not in shell.ok("context", "show")
+    shell.ok("--context", "two", "secret", "ls")
+    shell.ok("context", "rm", "two")
+    shell.refused(1, "--context", "two", "secret", "ls")
+    # The harness's own certificate is the admin's third newest by now.
+    typed.admin.ok("operator", "renew", "admin", "--context", "default", "--admin-socket", socket)
+
+
+def test_status_and_nodes_are_shown(typed: Typed) -> None:
+    """Managers, engine, lock state and agents; nodes with their states."""
+    admin = typed.admin
+    status = admin.json("status")
+    assert (status["engine"]["kind"], len(status["managers"])) == ("sqlite", 1)
+    table = admin.ok("status")
+    assert "m1" in table
+    (node,) = admin.json("node", "ls")
+    assert (node["name"], node["state"], node["availability"]) == ("n1", "ready", "active")
+    admin.ok("node", "drain", "n1")
+    assert admin.json("node", "inspect", "n1")["availability"] == "drain"
+    admin.ok("node", "activate", "n1")
+    assert admin.ok("node", "ls", "-q") == "n1\n"
+    assert admin.ok("manager", "ls", "-q") == "m1\n"
+
+
+def test_backup_is_restored_into_an_empty_manager(typed: Typed) -> None:
+    """The role backup creates it and reads nothing else, both keys open it on any machine, and the
+    restored cluster serves the node's running services once it is admitted. Last in this file."""
+    admin = typed.admin
+    admin.ok("secret", "create", "kept", "-", stdin=b"canary-of-the-backup")
+    admin.ok("service", "create", "keeper", "--secret", "kept")
+    admin.ok("backup", "key", "create", "--output", "recovery.key")
+    (recovery_key,) = admin.json("backup", "key", "ls")
+    token = admin.ok("operator", "add", "nightly", "--role", "backup")
+    nightly = typed.shell("nightly")
+    nightly.ok("operator", "enrol", "--manager", typed.join_address, stdin=token.encode())
+    nightly.refused(3, "secret", "ls")
+    nightly.ok("backup", "create", "today.backup")
+    path = str(nightly.home / "today.backup")
+    assert b"canary" not in Path(path).read_bytes()
+    admin.ok("backup", "create", "--admin-socket", typed.admin_socket, "by-root.backup")
+    keys = {"unlock": str(typed.key_file), "recovery": str(admin.home / "recovery.key")}
+    for name, key in keys.items():
+        shown = nightly.json("backup", "verify", path, f"--{name}-key-file", key)
+        assert shown["contains"]["secret"] == len(admin.json("secret", "ls"))
+        assert shown["opened_by"][1] == f"recovery key {recovery_key['id']}"
+
+    admin.ok("secret", "create", "later", "-", stdin=b"in the increment")
+    nightly.ok("backup", "create", "--since", path, "later.backup")
+    increment = str(nightly.home / "later.backup")
+
+    admin.ok("secret", "rotate", "kept", "-", stdin=b"lost with the store")
+    admin.ok("secret", "create", "late", "-", stdin=b"lost too")
+    admin.ok("service", "create", "latecomer", "--secret", "late")
+    (manager,), agent = typed.cluster.managers, typed.agent
+    manager.stop()
+    shutil.rmtree(manager.base / "data")
+    manager.start()
+    socket, root = ("--admin-socket", str(manager.admin_socket)), typed.shell("restored")
+    command = (
+        "backup", "restore", path, increment, "--engine", "sqlite", *socket, "--recovery-key-file",
+    )  # fmt: skip
+    said = root.ok(*command, keys["recovery"], "--new-unlock-key-file", "new.key")
+    assert "strongroom operator add nightly --role backup --output nightly.token" in said
+    assert "strongroom node admit n1\n" in said
+    root.refused(1, *command, keys["recovery"], "--new-unlock-key-file", "2.key", "--context", "b")
+    root.ok("unlock", *socket, "--unlock-key-file", "new.key")
+    assert "later" in root.ok("secret", "ls", "-q").split()
+    root.ok("secret", "rotate", "kept", "-", "--detach", stdin=b"new life")
+    wait_until(lambda: root.run("node", "admit", "n1").code == 0, "n1 calls and is admitted")
+    wait_until(lambda: agent.read("keeper", "kept") == b"new life", "n1 has no lost version")
+    (late,) = root.json("backup", "lost")
+    assert (late["secret"], late["versions"], late["nodes"]) == ("late", [1], ["n1"])
+    assert "late 1 on n1; see `strongroom backup lost`" in root.ok("status")
+    assert "not in this store" in root.ok("backup", "lost", "--rotate")
+    assert agent.read("latecomer", "late") == b"lost too"
+    root.ok("backup", "lost", "--discard", "late")
+    wait_until(lambda: agent.read("latecomer", "late") is None, "n1 has dropped it")
+    assert root.json("backup", "lost") == []

@@ -1,0 +1,289 @@
+"""A damaged record of each kind: the manager stays up, reports it, and refuses only what needs it.
+
+The manager runs in this process, so that the test can drive each of its tasks. Its store is a copy
+of one that real commands and agents have filled.
+"""
+
+import asyncio
+import json
+import re
+import shutil
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from strongroom.cluster.config import Config
+from strongroom.cluster.control.callers import LOCAL_ROOT
+from strongroom.cluster.control.requests import RequestContext
+from strongroom.cluster.engine.interface import REQUEST_ID_SIZE, Committed, Put
+from strongroom.cluster.manager.lifecycle import Lifecycle, State
+from strongroom.cluster.protocol.addresses import Address
+from strongroom.cluster.protocol.api.admin import UnlockRequest
+from strongroom.cluster.protocol.errors import IntegrityError, Unavailable
+from strongroom.cluster.protocol.https_client import request
+from strongroom.cluster.store.key_epochs import KEYRING_KEY
+from strongroom.cluster.store.records.codec import encode
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.secrets import value_id
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.system import Entropy
+from tests.harness.clock import ManualClock
+from tests.harness.command_line import CommandLine
+from tests.harness.driven_loop import PATIENCE_S, DrivenLoop
+from tests.harness.ports import free_ports
+from tests.harness.running import TRUST_DOMAIN, Credential, running_cluster
+
+KINDS = [*(kind.value for kind in Kind), "audit", "keyring"]
+PRESENT_CHAIN = "the audit chain that the manager still writes"
+PAGE = Path(__file__).parents[3] / "docs" / "design" / "recovery.md"
+TASKS = {
+    "placement", "authorities", "rotation", "orphans", "audit", "root-key", "presence", "refusals",
+    "root-key-shares", "member-removal", "writability", "archives", "backups", "damage",
+}  # fmt: skip
+"""The tasks that repeat after a pause. Others are driven too; these prove that driving works."""
+REQUESTS = {
+    "status": ("GET", "/v1/status", b""),
+    "metrics": ("GET", "/metrics", b""),
+    "verify": ("GET", "/v1/audit/verification", b""),
+    "secret ls": ("GET", "/v1/secrets", b""),
+    "inspect": ("GET", "/v1/secrets/other", b""),
+    "create": ("POST", "/v1/secrets?name=new-{phase}", b"new"),
+    "rotate": ("POST", "/v1/secrets/other/versions", b"next"),
+    "service ls": ("GET", "/v1/services", b""),
+    "node ls": ("GET", "/v1/nodes", b""),
+    "operator rm": ("DELETE", "/v1/operators/{phase}", b""),
+}
+EVERY_REQUEST = set(REQUESTS)
+REFUSED = {
+    "cluster": EVERY_REQUEST,
+    "authority": EVERY_REQUEST,
+    "operator": EVERY_REQUEST,
+    "keyring": {"verify", "create", "rotate", "operator rm"},
+    "node": {"node ls"},
+    "node-status": {"node ls"},
+    "secret": {"secret ls"},
+    "service": {"secret ls", "inspect", "rotate", "service ls"},
+    "task": {"rotate", "service ls", "node ls"},
+    "rollout": {"secret ls", "inspect", "rotate"},
+    "rollout-step": {"secret ls", "inspect", "rotate"},
+    "rotation": {"secret ls", "inspect", "rotate"},
+    "team": {"operator rm"},
+    "audit-stream": {"verify"},
+}
+"""What a damaged record refuses to an admin, about other objects than its own."""
+WITHOUT_EVICTION = {"cluster", "keyring"}
+
+
+@dataclass(frozen=True)
+class Filled:
+    """A stopped manager's data directory, and what opens it."""
+
+    data_dir: Path
+    unlock_key: str
+    admin: Credential
+    nodes: dict[str, str]
+    """Id by name."""
+
+
+@pytest.fixture(scope="module")
+def filled() -> Iterator[Filled]:
+    with running_cluster(agents=2) as cluster:
+        (manager,), shell = cluster.managers, CommandLine(cluster.base / "shell")
+        cluster.ok("POST", "/v1/secrets?name=db", b"first")
+        cluster.create_secret("other", b"first")
+        cluster.create_service("web", 23_001, "db", replicas=2)
+        cluster.create_service("api", 23_002, "other", constraints=["node.name==n2"])
+        for availability in ("drain", "active"):
+            cluster.ok("PATCH", "/v1/nodes/n1", {"availability": availability})
+        cluster.rotate("db", b"second")
+        shell.ok("operator", "renew", "admin", "--admin-socket", str(manager.admin_socket))
+        shell.ok("secret", "create", "made", "--generate", "--rotate-every", "24h")
+        shell.ok("secret", "rotate", "made", "--generate")
+        shell.ok("config", "create", "settings", "-", stdin=b"text")
+        shell.ok("team", "create", "red", "--grant", "team=red:control")
+        shell.ok("project", "create", "red", "-l", "team=red", "--max-secrets", "9")
+        for phase in ("running", "restarted"):
+            shell.ok("operator", "add", phase, "--role", "auditor", "--output", f"{phase}.token")
+        nodes = {name: cluster.node(name)["id"] for name in ("n1", "n2")}
+        assert manager.stop() == 0
+        assert cluster.operator is not None
+        yield Filled(manager.base / "data", cluster.unlock_key, cluster.operator, nodes)
+
+
+class Trial:
+    """A copy of the filled manager."""
+
+    def __init__(self, filled: Filled, directory: Path) -> None:
+        self.filled = filled
+        self.clock = ManualClock.from_here()
+        self.entropy = Entropy()
+        shutil.copytree(filled.data_dir, directory / "data")
+        for name in ("run", "backups"):
+            (directory / name).mkdir(mode=0o700)
+        addresses = (Address("127.0.0.1", port) for port in free_ports(3))
+        self.config = replace(
+            Config("m1", "127.0.0.1", directory / "data", directory / "run", *addresses),
+            backup_every=timedelta(minutes=10), backup_directory=directory / "backups",
+            audit_keep_days=1,
+        )  # fmt: skip
+
+    @asynccontextmanager
+    async def started(self) -> AsyncIterator[Lifecycle]:
+        life = Lifecycle(self.config, self.clock, self.entropy)
+        try:
+            yield life
+        finally:
+            await life.stop()
+
+    async def unlock(self, life: Lifecycle) -> None:
+        """Unlock, and wait until the store is checked and the duties run."""
+        async with asyncio.timeout(PATIENCE_S):
+            async for _ in life.unlock(UnlockRequest(unlock_key=self.filled.unlock_key)):
+                pass
+            while not life.failed.is_set():
+                names = {task.get_name() for task in asyncio.all_tasks()}
+                if "placement" in names and names.isdisjoint({"start-check", "value-check"}):
+                    return
+                await asyncio.sleep(0.01)
+
+    async def damage(self, store: SealedStore, kind: str) -> None:
+        """Change a bit of a record, or forge one if the store has none of this kind."""
+        key = self._choose_key(store, kind)
+        entries = (await store.engine.list_page(key, limit=1)).entries
+        value = entries[0].value if entries else b"forged"
+        put = Put(key, value[:-1] + bytes([value[-1] ^ 1]))
+        outcome = await store.engine.transact(self.entropy.token(REQUEST_ID_SIZE), (), (put,))
+        assert isinstance(outcome, Committed)
+        await store.view.wait_for(outcome.revision, PATIENCE_S)
+
+    def _choose_key(self, store: SealedStore, kind: str) -> bytes:
+        """Return the key of the record that most depends on: of n1, db, web or the admin."""
+        view, keyring = store.view, store.keyring
+        db, web = view.secret_by_name("db").record, view.service_by_name("web").record
+        if kind == "keyring":
+            return KEYRING_KEY
+        if kind in {"audit", PRESENT_CHAIN}:
+            streams = sorted(view.audit_streams.values(), key=lambda one: one.record.started_at)
+            return keyring.stream_key(streams[0 if kind == "audit" else -1].record.id, 1)
+        if kind == Kind.SECRET_VALUE:
+            return keyring.engine_key(kind, value_id(db.id, db.primary.number))
+        records = [stored.record for stored in view.table(Kind(kind)).values()]
+        for word in (self.filled.nodes["n1"], db.id, web.id, "admin"):
+            for record in sorted(records, key=lambda record: word not in record.id):
+                if word.encode() in encode(record):
+                    return keyring.engine_key(kind, record.id)
+        return keyring.engine_key(kind, records[0].id if records else "forged")
+
+    async def run_every_task(self, life: Lifecycle) -> None:
+        """Make heartbeat, backup and removal of old records due, and run each task's passes."""
+        loop = asyncio.get_running_loop()
+        assert isinstance(loop, DrivenLoop)
+        self.clock.advance(timedelta(minutes=11))
+        driven: set[str] = set()
+        async with asyncio.timeout(PATIENCE_S):
+            while not (driven >= TASKS or life.failed.is_set()):
+                driven |= await loop.run_passes(3)
+                await asyncio.sleep(0.002)
+        assert not life.failed.is_set()
+
+    async def refused_requests(self, phase: str) -> set[str]:
+        """Send each request as the admin; return those that are refused because of damage."""
+        context, refused = self.filled.admin.context(), set()
+        for name, (method, path, body) in REQUESTS.items():
+            try:
+                reply = await asyncio.to_thread(
+                    request, [self.config.api_address], method, path.format(phase=phase), body=body,
+                    context=context, trust_domain=TRUST_DOMAIN, timeout_s=PATIENCE_S,
+                )  # fmt: skip
+            except Unavailable:
+                return EVERY_REQUEST
+            if reply.status >= 300:
+                assert json.loads(reply.body)["code"] == IntegrityError.code, (name, reply.body)
+                refused.add(name)
+        return refused
+
+    async def is_evicted(self, life: Lifecycle, name: str) -> bool:
+        """Remove a node as root, by its id; return whether that worked."""
+        node_id = self.filled.nodes[name]
+        context = RequestContext(LOCAL_ROOT, self.entropy.id(), "digest")
+        try:
+            await life.serving().cases.nodes.remove(context, node_id)
+        except IntegrityError:
+            return False
+        return life.serving().store.view.nodes.get(node_id).record.revoked_at is not None
+
+
+async def require_report(life: Lifecycle, kind: str) -> None:
+    """Root's status and the metrics name the damage."""
+    status: Any = await life.status()
+    assert (status["state"], status["ready"]) == ("serving", False)
+    found = [one["why"] for one in status["cluster"]["findings"]]
+    assert any(f"kind {kind} failed its integrity check" in why for why in found), found
+    assert re.search(
+        rb"^strongroom_integrity_faults [1-9]", await life.monitor.read(), re.MULTILINE
+    )
+
+
+async def try_damage(trial: Trial, kind: str) -> None:
+    async with trial.started() as life:
+        await trial.unlock(life)
+        assert life.health() == (True, "")
+        await trial.damage(life.serving().store, kind)
+        await trial.run_every_task(life)
+        await require_report(life, kind)
+        assert await trial.refused_requests("running") == REFUSED.get(kind, set())
+        assert await trial.is_evicted(life, "n2") is (kind not in WITHOUT_EVICTION)
+    async with trial.started() as life:
+        if kind == "keyring":
+            with pytest.raises(IntegrityError, match="kind keyring"):
+                await trial.unlock(life)
+            assert (life.state, life.failed.is_set()) == (State.FAILED, False)
+            assert "kind keyring" in (await life.status())["reason"]
+            return
+        await trial.unlock(life)
+        await trial.run_every_task(life)
+        await require_report(life, kind)
+        assert await trial.refused_requests("restarted") == REFUSED.get(kind, set())
+        assert await trial.is_evicted(life, "n1") is (kind not in {*WITHOUT_EVICTION, "node"})
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_page_says_what_stops(kind: str) -> None:
+    rows = PAGE.read_text().partition("## What a damaged record stops")[2].splitlines()
+    assert any(f"`{kind}`" in row.split("|")[1] for row in rows if row.startswith("|"))
+
+
+@pytest.mark.threat("T-02")
+@pytest.mark.needs_root
+@pytest.mark.parametrize("kind", KINDS)
+def test_manager_survives_damage_while_running_and_at_its_start(
+    filled: Filled, tmp_path: Path, kind: str
+) -> None:
+    with asyncio.Runner(loop_factory=DrivenLoop) as runner:
+        runner.run(try_damage(Trial(filled, tmp_path), kind))
+
+
+async def try_broken_present_chain(trial: Trial) -> None:
+    async with trial.started() as life:
+        await trial.unlock(life)
+        await trial.damage(life.serving().store, PRESENT_CHAIN)
+        assert await trial.refused_requests("running") == set()
+    async with trial.started() as life:
+        await trial.unlock(life)
+        await trial.run_every_task(life)
+        await require_report(life, "audit")
+        assert await trial.refused_requests("restarted") == EVERY_REQUEST
+
+
+@pytest.mark.needs_root
+def test_a_broken_chain_that_hides_an_operators_removal_leaves_only_roots_status(
+    filled: Filled, tmp_path: Path
+) -> None:
+    """After a restart, no readable link confirms the operators' records. The manager stays up."""
+    with asyncio.Runner(loop_factory=DrivenLoop) as runner:
+        runner.run(try_broken_present_chain(Trial(filled, tmp_path)))

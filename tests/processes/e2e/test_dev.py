@@ -1,0 +1,369 @@
+"""`strongroom dev`, as installed: the README's transcript, scripts, and every way to end it."""
+
+import os
+import re
+import shutil
+import signal
+import subprocess
+from contextlib import closing
+from http.client import HTTPConnection
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+
+from tests.harness.dev import (
+    NO_NAMESPACES,
+    ORDINARY,
+    STRONGROOM,
+    TIMEOUT_S,
+    Terminal,
+    user,
+)
+from tests.harness.job_control import Job
+from tests.harness.mounts import reachable_directory
+from tests.harness.other_systems import OLD_QEMU, without_noswap
+from tests.harness.processes import children_of
+from tests.harness.running import wait_until
+from tests.processes.e2e.how_to_pages import ROOT, commands_of
+
+__all__ = ["user"]  # fixtures
+
+PROMPT = "(strongroom dev) $ "
+CREATE = """
+printf c4nary-value | strongroom secret create db -q >&2
+strongroom service create web --secret db >&2
+"""
+
+
+def run_script(user, script, before=(), stdin=b"", flags=()):
+    process = user.start(*before, STRONGROOM, "dev", *flags, "--", "bash", "-ec", script)
+    stdout, stderr = process.communicate(stdin, timeout=TIMEOUT_S)
+    return subprocess.CompletedProcess(script, process.returncode, stdout, stderr.decode())
+
+
+def start_idle(user, prepare=""):
+    """Return a dev cluster whose command waits for its input, and its directory."""
+    script = f'{prepare}\nsleep 600 & echo "$STRONGROOM_DEV"; exec cat'
+    process = user.start(STRONGROOM, "dev", "-q", "--", "sh", "-ec", script)
+    directory = process.stdout.readline().decode().strip()
+    assert directory, process.stderr.read()
+    return process, Path(directory)
+
+
+def without_variable_parts(text):
+    text = re.sub(r"http://\S+", "ADDRESS", text)
+    text = re.sub(r"/\S+/strongroom-dev-\w+", "DIRECTORY", text)
+    text = text.replace("; keys and files may be swapped to disk", "")
+    return re.sub(r"in [\d.]+ m?s", "in TIME", text)
+
+
+@pytest.mark.threat("T-128")
+def test_readme_transcript_is_what_an_ordinary_account_sees(user):
+    transcript = re.search(r"```console\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)[1]
+    start, *steps = transcript.split(PROMPT)
+    own = user.home / ".config/strongroom/contexts/production.json"
+    own.parent.mkdir(parents=True)
+    own.write_text("reading this would fail")
+    (user.home / ".bashrc").write_text(
+        "PS1='$ ' PATH=/usr/bin:/bin; unset HISTFILE\n"
+        "export STRONGROOM_CONTEXT=production XDG_CONFIG_HOME=~/.config\n"
+        "alias strongroom='strongroom --context production'\n"
+    )
+    before = sorted(user.home.rglob("*"))
+    terminal = Terminal(user, *ORDINARY, STRONGROOM, "dev")
+    shown = f"$ strongroom dev\n{terminal.read_until(PROMPT)}"
+    assert without_variable_parts(shown) == without_variable_parts(start)
+
+    node = fetch_page(re.search(r"http://\S+", shown)[0], "/nodes/dev-node")
+    assert "/edit/evict?node=dev-node" in node
+    terminal.type("echo sleeping; sleep 600\n")
+    terminal.read_until("\nsleeping\n")
+    wait_until(lambda: is_running(user, b"sleep\0"), "the shell runs `sleep`")
+    terminal.type("\x03")
+    terminal.read_until(PROMPT)
+
+    for step in steps[:-1]:
+        terminal.type(step.partition("\n")[0] + "\n")
+        assert without_variable_parts(terminal.read_until(PROMPT)) == without_variable_parts(step)
+    assert steps[-1].startswith("exit")
+    terminal.type("exit\n")
+    assert terminal.process.wait(TIMEOUT_S) == 0
+    terminal.close()
+    assert user.find_leftovers() == []
+    assert sorted(user.home.rglob("*")) == before
+    assert own.read_text() == "reading this would fail"
+
+
+def test_example_of_the_help_prints_the_secret(user):
+    shown = subprocess.check_output([STRONGROOM, "--help"], text=True)
+    start, *commands = re.findall(r"^  (strongroom.*)", shown, re.MULTILINE)
+    assert start == "strongroom dev"
+    script = "\n".join([*commands, "echo; cat $STRONGROOM_DEV/secrets/web/db-password"])
+    done = run_script(user, script)
+    assert done.returncode == 0, done.stderr
+    *_, printed, mounted = done.stdout.splitlines()
+    assert printed == mounted
+
+
+def fetch_page(address, path):
+    """Enter the web page by its one-time address, and return one of its views."""
+    parts = urlsplit(address)
+    headers = {"host": parts.netloc}
+    for target in (parts.path, path):
+        with closing(HTTPConnection("127.0.0.1", parts.port, timeout=TIMEOUT_S)) as connection:
+            connection.request("GET", target, headers=headers)
+            response = connection.getresponse()
+            headers["cookie"] = response.getheader("set-cookie", "").partition(";")[0]
+            content = response.read().decode()
+    return content
+
+
+def is_running(user, command):
+    lines = (Path(f"/proc/{pid}/cmdline").read_bytes() for pid in user.find_processes())
+    return any(line.startswith(command) for line in lines)
+
+
+def test_ordinary_account_reads_a_secret_in_every_way_and_is_notified(user):
+    script = """
+printf first | strongroom secret create db-password
+strongroom service create web --secret db-password
+cat "$STRONGROOM_DEV/secrets/web/db-password"; echo
+strongroom-agent exec --service web -- cat /run/secrets/db-password; echo
+strongroom-agent exec --service web -- strongroom-agent get -n db-password
+printf second | strongroom secret rotate db-password
+cat "$STRONGROOM_DEV/secrets/web/db-password"; echo
+strongroom secret where db-password
+strongroom service update web \
+    --on-change-command '["/bin/cp", "/run/secrets/db-password", "'"$HOME"'/seen"]'
+printf third | strongroom secret rotate db-password
+until grep -qs third seen; do sleep 0.1; done
+strongroom service rm web
+while [ -e "$STRONGROOM_DEV/secrets/web" ]; do sleep 0.1; done
+"""
+    done = run_script(user, script, ORDINARY)
+    assert done.returncode == 0, done.stderr
+    values = re.findall(r"^(?:first|second)$", done.stdout.decode(), re.MULTILINE)
+    assert values == ["first", "first", "first", "second"]
+    assert done.stderr.count("No isolation") == 1
+
+
+@pytest.mark.parametrize("account", [ORDINARY, ()], ids=["ordinary", "caller"])
+def test_program_is_restarted_with_each_new_value(user, account):
+    script = """
+printf first | strongroom secret create KEY >&2
+strongroom service create web --secret KEY >&2
+strongroom-agent exec --service web --secrets-as-env --restart-on-change -- \
+    sh -c 'echo $KEY; [ $KEY = third ] || sleep 600' >seen &
+until grep -qs first seen; do sleep 0.1; done
+printf second | strongroom secret rotate KEY >&2
+until grep -qs second seen; do sleep 0.1; done
+printf third | strongroom secret rotate KEY >&2
+wait $!
+cat seen
+"""
+    done = run_script(user, script, account)
+    assert (done.returncode, done.stdout) == (0, b"first\nsecond\nthird\n"), done.stderr
+    assert "outstanding" not in done.stderr, "a rotation has waited for the whole patience"
+
+
+def test_emulator_that_refuses_to_adopt_orphans_costs_only_a_warning(user):
+    script = f"""{CREATE}
+strongroom-agent exec --service web --restart-on-change -- cat /run/secrets/db
+"""
+    done = run_script(user, script, (*OLD_QEMU, *ORDINARY))
+    assert (done.returncode, done.stdout) == (0, b"c4nary-value"), done.stderr
+    assert done.stderr.count("may keep running") == 1
+    assert user.find_leftovers() == []
+
+
+@pytest.mark.needs_root
+@pytest.mark.threat("T-128")
+def test_script_of_root_has_its_streams_isolated_services_and_only_loopback(user):
+    (example,) = commands_of("../tutorial/first-application#scripts-and-ci")
+    assert example.startswith("strongroom dev -- ")
+    script = f"""{CREATE}
+cat
+strongroom-agent exec --service web -- sh -c 'cat /run/secrets/db; id -u; ls "$0" 2>&1 || true' \
+    "$STRONGROOM_DEV" >as-service
+strongroom status --admin-socket | grep -q dev-manager
+setsid strongroom-agent exec --service web -- sleep 600 >/dev/null 2>&1 &
+for pid in $(grep -ls "STRONGROOM_DEV=$STRONGROOM_DEV" /proc/*/environ | cut -d/ -f3); do
+    cat /proc/$pid/cmdline /proc/$pid/environ 2>/dev/null >>of-processes || true
+    ss -Hltnp | grep "pid=$pid," >>listening || true
+done
+cp "$STRONGROOM_DEV/var/unlock-key" .
+ls -A /run >in-run
+exit 7
+"""
+    empty_run = ("unshare", "--mount", "sh", "-c", 'mount -t tmpfs run /run && exec "$@"', "sh")
+    done = run_script(user, script, empty_run, stdin=bytes(range(256)))
+    assert (done.returncode, done.stdout) == (7, bytes(range(256))), done.stderr
+    assert "No isolation" not in done.stderr
+    assert "cannot enter the current directory" in done.stderr
+    seen = (user.home / "as-service").read_text()
+    assert re.fullmatch(r"c4nary-value\d{5}\n.*Permission denied\n", seen)
+    hosts = [line.split()[3] for line in (user.home / "listening").read_text().splitlines()]
+    assert len(hosts) >= 3
+    assert {host.rpartition(":")[0] for host in hosts} <= {"127.0.0.1", "[::1]"}
+    key = (user.home / "unlock-key").read_bytes().strip()
+    assert key not in (user.home / "of-processes").read_bytes() + done.stderr.encode()
+    assert set((user.home / "in-run").read_text().split()) <= {"mount"}
+    assert user.find_leftovers() == []
+
+
+@pytest.mark.needs_root
+def test_root_of_a_container_gets_its_files_and_is_told_what_is_missing(user):
+    script = f"""{CREATE}
+cat "$STRONGROOM_DEV/secrets/web/db"
+strongroom-agent exec --service web -- strongroom-agent get db
+strongroom-agent exec --service web -- sh -c 'test "$USER $LOGNAME" = "root root"'
+curl -qfsS --unix-socket "$STRONGROOM_DEV/run/strongroom-agent/workload/web/workload.sock" \
+    -o /dev/null -w '%{{num_connects}}' 'http://localhost/v1/sys/{{health,init}}' >connections
+strongroom service update web --on-change-signal HUP --health-process --detach >&2
+until strongroom service ps web | grep -q "process checks need isolated"; do sleep 0.5; done
+printf new | strongroom secret rotate db --detach >&2
+until strongroom service ps web | grep -q "signals need isolated"; do sleep 0.5; done
+"""
+    done = run_script(user, script, NO_NAMESPACES, flags=("--keep-alive", "web"))
+    assert (done.returncode, done.stdout) == (0, b"c4nary-value" * 2), done.stderr
+    assert (user.home / "connections").read_text() == "10", "the second request made none"
+    (line,) = (line for line in done.stderr.splitlines() if line.startswith("No isolation"))
+    assert "has no /run/secrets" in line
+    assert user.find_leftovers() == []
+
+
+@pytest.mark.needs_root
+def test_root_without_noswap_is_told_to_turn_swap_off_and_then_has_isolation(user):
+    script = f"{CREATE}strongroom-agent exec --service web -- sh -c 'id -u; cat /run/secrets/db'"
+    done = run_script(user, script, without_noswap(user.home, has_swap=True))
+    assert (done.returncode, done.stdout) == (0, b"0\nc4nary-value"), done.stderr
+    (line,) = (line for line in done.stderr.splitlines() if line.startswith("No isolation"))
+    assert "swapoff" in line
+    assert "right to mount" not in line
+
+    done = run_script(user, script, without_noswap(user.home, has_swap=False))
+    assert re.fullmatch(rb"\d{5}\nc4nary-value", done.stdout), done.stderr
+    assert "No isolation" not in done.stderr
+
+
+@pytest.mark.needs_root
+def test_root_that_may_not_mount_is_not_told_to_turn_swap_off(user):
+    done = run_script(user, "true", (*without_noswap(user.home, has_swap=True), *NO_NAMESPACES))
+    assert done.returncode == 0, done.stderr
+    assert "right to mount" in done.stderr
+    assert "swapoff" not in done.stderr
+
+
+@pytest.mark.needs_root
+@pytest.mark.threat("T-128")
+def test_next_start_removes_a_killed_cluster_and_leaves_a_running_one(user):
+    running, its_directory = start_idle(user, CREATE)
+    processes = set(user.find_processes())
+    killed, abandoned = start_idle(user, CREATE)
+    (supervisor,) = children_of(killed.pid)
+    for number in (signal.SIGSTOP, signal.SIGKILL):
+        for pid in (killed.pid, supervisor):
+            os.kill(pid, number)
+    # Only the command's own background job has no parent left that could end it.
+    wait_until(lambda: len(set(user.find_processes()) - processes) == 1, "its cluster has died")
+    os.killpg(killed.pid, signal.SIGKILL)
+    assert (abandoned / "secrets/web").is_mount()
+
+    following, _ = start_idle(user)
+    assert not abandoned.exists()
+    assert (its_directory / "secrets/web/db").read_text() == "c4nary-value"
+    following.terminate()
+    assert following.wait(TIMEOUT_S) == 128 + signal.SIGTERM
+    assert set(user.find_processes()) == processes
+    os.killpg(running.pid, signal.SIGKILL)
+    wait_until(lambda: not user.find_leftovers(), "the supervisor has cleaned up")
+
+
+def test_nothing_is_left_when_the_supervisor_is_killed(user):
+    process, _ = start_idle(user)
+    os.kill(*children_of(process.pid), signal.SIGKILL)
+    assert process.wait(TIMEOUT_S) == 128 + signal.SIGKILL
+    assert user.find_leftovers() == []
+
+
+def test_nothing_is_left_when_the_terminal_closes(user):
+    terminal = Terminal(user, STRONGROOM, "dev", env=user.environment | {"SHELL": "/bin/sh"})
+    terminal.read_until("(strongroom dev) ")
+    terminal.type("sleep 600 & echo started$?\n")
+    terminal.read_until("started0")
+    terminal.close()
+    terminal.process.wait(TIMEOUT_S)
+    assert user.find_leftovers() == []
+
+
+@pytest.mark.skipif(shutil.which("zsh") is None, reason="no zsh")
+def test_callers_shell_has_its_terminal_after_dev_is_killed(user):
+    (user.home / ".zshrc").write_text("zshexit() { sleep 1 }")  # it ends after the caller resumes
+    terminal = Terminal(user, "bash", "--norc", env=user.environment | {"PS1": "outer> "})
+    terminal.type(f"SHELL=zsh {STRONGROOM} dev\n")
+    terminal.read_until("(strongroom dev) ")
+    os.kill(*children_of(terminal.process.pid), signal.SIGKILL)
+    wait_until(lambda: user.find_leftovers() == [terminal.process.pid], "only the caller is left")
+    terminal.type("echo status $?\n")
+    terminal.read_until("status 137")
+    terminal.close()
+
+
+@pytest.mark.parametrize("through_exec", [False, True])
+def test_command_gets_every_signal_and_is_a_job_of_the_callers_shell(user, through_exec):
+    before = ["env", "--ignore-signal=QUIT", *ORDINARY, STRONGROOM, "dev", "-q", "--"]
+    if through_exec:
+        script = f'{CREATE}exec strongroom-agent exec --service web --secrets-as-env -- "$@"'
+        (user.home / "script").write_text(script)
+        before += ["sh", str(user.home / "script")]
+    job = Job(user, before)
+    job.check_signals(leaving_out=(signal.SIGTERM, signal.SIGHUP))
+    job.check_job_control()
+    job.check_interrupt()
+
+
+@pytest.mark.needs_root
+@pytest.mark.parametrize("is_isolated", [False, True])
+def test_exec_runs_the_program_on_the_callers_path_or_says_why_not(user, is_isolated):
+    with reachable_directory() as base:
+        script = f"""{CREATE}
+cd {base}; mkdir -m 755 open; mkdir -m 700 closed
+for place in open closed; do
+    printf '#!/bin/sh\\necho %s\\n' $place >$place/uname; chmod 755 $place/uname
+    PATH=$PWD/$place:$PATH
+    strongroom-agent exec --service web -- uname
+done
+strongroom-agent exec --service web --env PATH=/bin -- uname
+strongroom-agent exec --service web -- no-such-program
+"""
+        done = run_script(user, script, () if is_isolated else ORDINARY)
+    second = "open" if is_isolated else "closed"
+    assert (done.returncode, done.stdout.decode().split()) == (127, ["open", second, "Linux"])
+    assert (f"skipping {base}/closed/uname" in done.stderr) == is_isolated
+
+
+def test_ctrl_c_ends_a_loop_around_dev(user):
+    Job(user, [STRONGROOM, "dev", "-q", "--"], "for round in 1 2; do {}; done").check_interrupt()
+
+
+def test_ctrl_c_during_the_start_leaves_nothing(user):
+    terminal = Terminal(user, STRONGROOM, "dev", "--", "touch", "ran")
+    wait_until(lambda: list(user.runtime.glob("*/log/page.log")), "the processes are started")
+    terminal.type("\x03")
+    assert terminal.process.wait(TIMEOUT_S) == 128 + signal.SIGINT
+    terminal.close()
+    assert user.find_leftovers() == []
+    assert not (user.home / "ran").exists()
+
+
+def test_manager_that_ends_during_the_start_is_reported(user):
+    process = user.start(STRONGROOM, "dev", "--", "touch", "ran")
+    wait_until(lambda: list(user.runtime.glob("*/log/agent.log")), "the manager is started")
+    (supervisor,) = children_of(process.pid)
+    os.kill(children_of(supervisor)[0], signal.SIGKILL)
+    _, stderr = process.communicate(timeout=TIMEOUT_S)
+    assert process.returncode == 5
+    assert b"the manager of the dev cluster has ended" in stderr
+    assert user.find_leftovers() == []
+    assert not (user.home / "ran").exists()

@@ -1,0 +1,194 @@
+"""Docker's routes at a real manager: versions, rights, audit and filters."""
+
+import json
+import time
+from urllib.parse import quote
+
+import pytest
+
+from tests.harness.attacker import enrol_operator
+from tests.harness.running import Credential, running_cluster, wait_until
+
+RED = {"team": "red"}
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with running_cluster(agents=1) as made:
+        for team in ("red", "blue"):
+            made.ok("POST", f"/v1/secrets?name={team}&label=team={team}", team.encode())
+        made.ok("POST", "/v1/configs?name=site&label=team=red", b"site")
+        made.create_service("web", 24_401, "red", labels=RED)
+        made.create_service("other", 24_402, "blue", labels={"team": "blue"}, replicas=0)
+        yield made
+
+
+@pytest.fixture(scope="module")
+def red(cluster):
+    return enrol_operator(cluster, "red", "deployer", team="red")
+
+
+def update(cluster, service, query="", **more):
+    path = f"/services/{service['ID']}/update?version={service['Version']['Index']}{query}"
+    return cluster.call("POST", path, service["Spec"], **more)
+
+
+def listed(cluster, path, credential=None, **filters):
+    query = quote(json.dumps({key.replace("_", "-"): [one] for key, one in filters.items()}))
+    mark = "&" if "?" in path else "?"
+    return cluster.call("GET", f"{path}{mark}filters={query}", credential=credential)
+
+
+def test_a_stale_version_changes_nothing(cluster):
+    service = cluster.ok("GET", "/services/web")
+    service["Spec"]["Labels"]["a"] = "1"
+    assert update(cluster, service).status == 200
+    service["Spec"]["Labels"]["a"] = "2"
+    for query in ("", "&rollback=previous"):
+        refused = update(cluster, service, query)
+        assert (refused.status, "update out of sequence" in str(refused.body)) == (409, True)
+    assert cluster.ok("GET", "/v1/services/web")["spec"]["labels"] == {**RED, "a": "1"}
+
+
+@pytest.mark.threat("T-167")
+def test_a_deployer_gains_nothing_over_v1(cluster, red):
+    blue = cluster.ok("GET", "/secrets/blue")["ID"]
+    refusals = []
+    for name, secret_id in (("blue", blue), ("blue", "x"), ("none", "x")):
+        service = cluster.ok("GET", "/services/web")
+        added = {"SecretName": name, "SecretID": secret_id, "File": {"Name": "loot"}}
+        service["Spec"]["TaskTemplate"]["ContainerSpec"]["Secrets"].append(added)
+        refused = update(cluster, service, credential=red)
+        refusals.append((refused.status, refused.body["message"].replace(name, "")))
+    assert len(set(refusals)) == 1
+    assert cluster.agents[0].read("web", "loot") is None
+
+    other = cluster.ok("GET", "/services/other")
+    assert update(cluster, other, credential=red).status == 403
+    assert cluster.call("DELETE", f"/services/{other['ID']}", credential=red).status == 403
+    exists, absent = (
+        cluster.call("GET", f"/secrets/{one}", credential=red) for one in (blue[:12], "a" * 12)
+    )
+    assert (exists.status, exists.body) == (absent.status, absent.body)
+    assert listed(cluster, "/secrets", red, id=blue[:12]).body == []
+
+
+def test_vaults_routes_show_an_operator_only_their_own(cluster, red):
+    assert cluster.call("GET", "/v1/secret/metadata", credential=red).body["data"]["keys"] == [
+        "red"
+    ]
+    for path in ("metadata/blue", "metadata/none", "data/red"):
+        assert cluster.call("GET", f"/v1/secret/{path}", credential=red).status == 403
+    node = Credential.of_node(cluster.agents[0].data_dir)
+    for path in ("secret/metadata", "secret/metadata/red", "sys/internal/ui/mounts/secret"):
+        assert cluster.call("GET", f"/v1/{path}", credential=node).status == 403
+
+
+def test_a_deployer_sees_of_nodes_only_what_tasks_show(cluster, red):
+    cluster.ok("PATCH", "/v1/nodes/n1", {"add_labels": {"zone": "a"}})
+    (node,) = cluster.call("GET", "/nodes", credential=red).body
+    assert (node["Description"]["Hostname"], node["Status"]["State"]) == ("n1", "ready")
+    assert (node["Spec"]["Labels"], node["Status"]["Addr"]) == ({}, "")
+    assert cluster.call("GET", "/nodes/m1", credential=red).status == 403
+    assert listed(cluster, "/nodes", red, label="zone=a").status == 400
+
+
+def test_a_change_is_audited_as_one_of_v1(cluster, red):
+    cluster.create_service("audited", 24_403, labels=RED, replicas=0)
+    service = cluster.ok("GET", "/services/audited")
+    service["Spec"]["Labels"]["a"] = "b"
+    assert update(cluster, service, credential=red).status == 200
+    service["Version"]["Index"] += 1
+    assert update(cluster, service, "&rollback=previous", credential=red).status == 200
+    assert cluster.call("DELETE", "/services/audited", credential=red).status == 200
+    entries = cluster.ok("GET", "/v1/audit")["entries"]
+    actions = {one["action"] for one in entries if "audited" in str(one) and "red" in one["caller"]}
+    assert actions == {"service.update", "service.rollback", "service.remove"}
+
+
+def test_reservations_and_confinements_stay_and_apply(cluster):
+    node, confined = cluster.add_agent(), {"add": ["node.name==n1"], "confirmed": True}
+    cluster.ok("PATCH", "/v1/nodes/n2/reservation", {"add": ["team=green"], "confirmed": True})
+    cluster.ok("POST", "/v1/secrets?name=confined&label=team=green", b"v")
+    cluster.ok("PATCH", "/v1/secrets/confined/confinement", confined)
+    for path in ("/nodes/n2", "/secrets/confined"):
+        found = cluster.ok("GET", path)
+        found["Spec"]["Labels"]["a"] = "b"
+        cluster.ok("POST", f"{path}/update?version={found['Version']['Index']}", found["Spec"])
+    assert cluster.node("n2")["reserved_for"] == ["team=green"]
+    assert cluster.ok("GET", "/v1/secrets/confined")["confined_to"] == ["node.name==n1"]
+
+    cluster.create_service("green", 24_404, labels={"team": "green"}, replicas=2)
+    service = cluster.ok("GET", "/services/green")
+    service["Spec"]["TaskTemplate"]["ContainerSpec"]["Secrets"] = [{"SecretName": "confined"}]
+    assert update(cluster, service).status == 200
+    wait_until(lambda: cluster.agents[0].read("green", "confined"), "the allowed node has it")
+    wait_until(lambda: not node.mount("green").exists(), "the other node lost the service")
+    cluster.ok("DELETE", "/services/green")
+
+
+def test_who_may_only_view_a_config_gets_it_without_its_data(cluster, red):
+    auditor = enrol_operator(cluster, "auditor", "auditor")
+    assert cluster.call("GET", "/configs/site", credential=auditor).body["Spec"] == {
+        "Name": "site", "Labels": RED,
+    }  # fmt: skip
+    assert cluster.call("GET", "/configs/site", credential=red).body["Spec"]["Data"] == "c2l0ZQ=="
+
+
+@pytest.mark.parametrize(
+    ("path", "name"),
+    [("/secrets", "red"), ("/configs", "site"), ("/services", "web"), ("/nodes", "n1")],
+)
+def test_objects_are_found_by_name_id_and_id_prefix(cluster, path, name):
+    found = cluster.ok("GET", f"{path}/{name}")["ID"]
+    for text in (found, found[:8]):
+        assert cluster.ok("GET", f"{path}/{text}")["ID"] == found
+        assert [one["ID"] for one in listed(cluster, path, id=text).body] == [found]
+    assert [one["ID"] for one in listed(cluster, path, name=name).body] == [found]
+    assert cluster.call("DELETE", f"{path}/{found[:2]}").status == 404
+
+
+NOTHING = {"id": "0", "name": "zzz", "label": "zzz"}
+FILTERS = {
+    "/secrets": {**NOTHING, "names": "re"},
+    "/configs": {**NOTHING, "names": "si"},
+    "/services": {**NOTHING, "mode": "global", "runtime": "plugin"},
+    "/nodes": {**NOTHING, "node.label": "zzz", "membership": "pending"},
+    "/tasks": {
+        **NOTHING,
+        "node": "0",
+        "service": "0",
+        "desired_state": "accepted",
+        "runtime": "plugin",
+    },
+}
+
+
+@pytest.mark.parametrize("path", FILTERS)
+def test_no_filter_is_ignored(cluster, path):
+    assert listed(cluster, path).body
+    for key, value in FILTERS[path].items():
+        assert listed(cluster, path, **{key: value}).body == [], key
+    for key in ("unknown", "role", "mode", "runtime", "membership", "desired_state"):
+        assert listed(cluster, path, **{key: "zzz"}).status == 400
+
+
+def test_tasks_are_found_by_their_service_and_node(cluster):
+    (task,) = listed(cluster, "/tasks", service="web").body
+    for key, name, found in (("service", "web", task["ServiceID"]), ("node", "n1", task["NodeID"])):
+        for text in (name, found, found[:8]):
+            assert [one["ID"] for one in listed(cluster, "/tasks", **{key: text}).body] == [
+                task["ID"]
+            ]
+
+
+def test_events_are_filtered_by_their_object(cluster):
+    def events(**filters):
+        query = quote(json.dumps({key: [one] for key, one in filters.items()}))
+        found = cluster.call("GET", f"/events?since=1&until={time.time()}&filters={query}")
+        return found.body["Actor"]["Attributes"]["name"] if found.body else None
+
+    secret = cluster.ok("GET", "/secrets/red")["ID"]
+    assert [events(secret=text) for text in ("red", secret, secret[:8])] == ["red"] * 3
+    assert events(config="red") is None
+    assert events(secret="red", scope="local") is None

@@ -1,0 +1,51 @@
+"""A stolen value is followed by name in the audit, and stays marked by whichever way it returns."""
+
+import base64
+
+import pytest
+
+from tests.harness.command_line import admin_shell
+from tests.harness.running import running_cluster
+
+pytestmark = pytest.mark.needs_root
+
+WARNING = "must still be rotated: this is the same value that node n1 had when it was evicted"
+
+
+def test_every_command_that_stores_a_stolen_value_says_so() -> None:
+    with running_cluster(agents=1) as cluster:
+        shell = admin_shell(cluster)
+        (manager,) = cluster.managers
+        cluster.create_secret("db", b"stolen")
+        cluster.create_service("web", 23_001, "db")
+        audit = shell.ok("audit", "query", "--action", "secret", "--resource", "secret/db")
+        assert "node/n1  secret.issue  service/web  (secret/db version 1)" in audit
+
+        shell.ok("node", "evict", "n1", "--rotate")
+        shell.ok("service", "rm", "web")
+        assert not shell.run("secret", "rotate", "db", "-", "--overlap=0s", stdin=b"new").stderr
+        shell.ok("secret", "prune", "db", "--keep", "0")
+        assert shell.json("secret", "inspect", "db")["must_rotate"] == ""
+        assert "is destroyed" in shell.refused(1, "secret", "rollback", "db", "--to", "1")
+        manager.kill()
+        manager.start()
+        cluster.unlock_all()
+
+        (shell.home / ".env").write_text("DB=stolen\n")
+        for words in (
+            ("rotate", "db", "-"),
+            ("import", ".env", "--rotate"),
+            ("rollback", "db"),
+            ("create", "copy", "-"),
+        ):
+            done = shell.run("secret", *words, stdin=b"stolen\n")
+            assert (done.code, WARNING in done.stderr) == (0, True), (words, done)
+        assert "db must be rotated" in shell.run("secret", "ls").stderr
+        spec = {"Name": "by-docker", "Data": base64.b64encode(b"stolen").decode()}
+        cluster.ok("POST", "/secrets/create", spec)
+
+        status = shell.ok("status")
+        for name in ("db", "copy", "by-docker"):
+            assert f"secret {name} must be rotated: node n1 was evicted" in status
+        assert shell.json("node", "exposure", "n1")["live"] == 1
+        assert shell.json("node", "evict", "n1", "--rotate")["must_rotate"] == 3

@@ -1,0 +1,95 @@
+"""The first tutorial, typed into a terminal with and without root."""
+
+import os
+import re
+import subprocess
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from tests.harness.dev import NO_NAMESPACES, ORDINARY, STRONGROOM, TIMEOUT_S, Terminal, new_user
+from tests.harness.ports import free_ports
+from tests.harness.running import SCRIPTS, wait_until
+from tests.processes.e2e.how_to_pages import ROOT
+
+PAGE = ROOT / "docs" / "tutorial" / "first-application.md"
+PROMPT = "(strongroom dev) $ "
+
+
+def steps_of(page):
+    """Yield each command of the page's transcripts, and the output that it quotes."""
+    for block in re.findall(r"```console\n(.*?)```", page, re.DOTALL):
+        for step in re.split(r"^\$ ", re.sub(r"\\\n\s*", "", block), flags=re.MULTILINE)[1:]:
+            command, _, quoted = step.partition("\n")
+            yield (step.rstrip(), "") if command.endswith("<<'END'") else (command, quoted)
+
+
+def type_command(terminal, command):
+    """Return the output of a command, and whether it succeeded."""
+    terminal.type(f"{command}\n")
+    output = terminal.read_until(PROMPT).partition("\n")[2]
+    terminal.type("echo $?\n")
+    return output, terminal.read_until(PROMPT).endswith("\n0\n")
+
+
+def without_times(text):
+    return re.sub(r"in [\d.]+ m?s", "in TIME", text)
+
+
+def follow_step(terminal, command, quoted):
+    if command.startswith("tail "):
+        wait_until(lambda: type_command(terminal, command)[0] == quoted, quoted, TIMEOUT_S)
+        return
+    output, has_succeeded = type_command(terminal, command)
+    assert has_succeeded, (command, output)
+    assert without_times(quoted) in without_times(output), command
+
+
+def is_installed_for_every_account():
+    try:
+        done = subprocess.run(
+            [SCRIPTS / "strongroom-agent", "--version"],
+            user=65534,
+            group=65534,
+            extra_groups=(),
+            capture_output=True,
+            check=False,
+        )
+    except PermissionError:
+        return False
+    return done.returncode == 0
+
+
+@pytest.mark.parametrize(
+    "rights",
+    [
+        pytest.param((), id="root", marks=pytest.mark.needs_root),
+        pytest.param(ORDINARY, id="ordinary"),
+        pytest.param(NO_NAMESPACES, id="container", marks=pytest.mark.needs_root),
+    ],
+)
+def test_program_logs_in_to_redis_before_and_after_the_rotation(tmp_path, rights):
+    with new_user(tmp_path) as user, tempfile.TemporaryDirectory(dir="/tmp") as directory:
+        project = Path(directory, "shop")
+        project.parent.chmod(0o755)
+        (port,) = free_ports(1)
+        page = PAGE.read_text().replace("6390", str(port)).replace("/tmp/shop", str(project))
+        *steps, (end, _) = steps_of(page)
+        (user.home / ".bashrc").write_text("PS1='$ '; set +o emacs\n")
+        terminal = Terminal(user, *rights, STRONGROOM, "dev")
+        terminal.read_until(PROMPT)
+        for command, quoted in steps:
+            asks_as_service = "-- strongroom-agent" in command and os.geteuid() == 0 and not rights
+            if asks_as_service and not is_installed_for_every_account():
+                # The page's condition does not hold, as with a checkout in root's home.
+                assert not type_command(terminal, command)[1]
+            else:
+                follow_step(terminal, command, quoted)
+        # The hook owns the password now, and a second import still adds what is new.
+        rerun = "printf 'DB_PASSWORD=first\\nB=1' | strongroom secret import - --service shop"
+        follow_step(terminal, rerun, "shop-b created\nline 1: shop-db-password not replaced\n")
+        terminal.type(f"{end}\n")
+        assert terminal.process.wait(TIMEOUT_S) == 0
+        terminal.close()
+        assert user.find_leftovers() == []

@@ -1,0 +1,220 @@
+"""The commands for signed images against a real manager, with the real ssh-keygen and cosign.
+
+tests/systems/containers/test_signed_images_page.py types the commands that need an engine.
+"""
+
+import json
+import os
+import pty
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.harness.command_line import CommandLine
+from tests.harness.registry import REGISTRY, push_image, running_registry
+from tests.harness.running import SCRIPTS, Process, running_cluster, wait_until
+from tests.harness.signing import VECTORS, SshSigner, digest
+from tests.processes.e2e.how_to_pages import commands_of
+
+COSIGN = Path(__file__).parents[3] / ".tools/cosign/bin/cosign"
+RITA = ("--context", "rita")
+
+
+@pytest.fixture(scope="module")
+def shell():
+    """An admin's shell, in which rita of team release has a context and the key release-key."""
+    with running_cluster() as cluster:
+        (manager,) = cluster.managers
+        made = CommandLine(cluster.base / "shell")
+        made.env["PATH"] = f"{SCRIPTS}:{COSIGN.parent}:{made.env['PATH']}"
+        made.env.pop("SSH_AUTH_SOCK", None)
+        made.ok("operator", "renew", "admin", "--admin-socket", str(manager.admin_socket))
+        made.ok("operator", "add", "rita", "--role", "member", "--output", "token")
+        made.ok("team", "create", "release", "--member", "rita", "--grant", "app=shop:view")
+        made.ok("operator", "enrol", "--manager", manager.join, "--token-file", "token", *RITA)
+        SshSigner(made.home / "release-key")
+        made.ok(*RITA, "operator", "signing-key", "add", "release-key.pub")
+        made.ok("secret", "create", "key", "-", stdin=b"value")
+        made.ok("service", "create", "db", "--secret=key", "--signed-by=release", "--detach")
+        yield made
+
+
+def is_admitted(shell, image, service="db"):
+    done = shell.run("image", "check", image, "--service", service)
+    assert done.code == 0 or "lacks a signature of" in done.stderr, done
+    return done.code == 0
+
+
+def answer_on_terminal(shell, answer, *words):
+    """Return the exit code of a command whose question gets this answer."""
+    keyboard, terminal = pty.openpty()
+    try:
+        os.write(keyboard, answer + b"\n")
+        return subprocess.run(
+            [SCRIPTS / "strongroom", *words],
+            stdin=terminal, capture_output=True, env=shell.env, timeout=120, check=False,
+        ).returncode  # fmt: skip
+    finally:
+        os.close(keyboard)
+        os.close(terminal)
+
+
+def test_a_signature_counts_until_its_withdrawal_is_confirmed(shell):
+    image, other = digest("first"), digest("other")
+    assert "lacks a signature of release" in shell.refused(
+        1, "image", "check", image, "--service=db"
+    )
+    sign = (*RITA, "image", "sign", "--ssh-key", "release-key")
+    signature = shell.json(*sign, f"shop/db@{image}")
+    assert shell.json(*sign, f"shop/db@{image}")["id"] == signature["id"]
+    shell.ok(*sign, other)
+    assert "shop/db" in shell.ok("image", "ls", image)
+    assert shell.ok("image", "ls", image, "-q").split() == [signature["id"]]
+
+    assert signature["id"] in shell.ok("image", "withdraw", image, "--dry-run")
+    unconfirmed = shell.run("image", "withdraw", image, stdin=b"y\n")
+    assert (unconfirmed.code, "add --yes" in unconfirmed.stderr) == (1, True)
+    assert answer_on_terminal(shell, b"", "image", "withdraw", image) == 1
+    shell.refused(2, "image", "withdraw", "--yes")
+    shell.refused(2, "image", "withdraw", image, "--signer=", "--yes")
+    assert is_admitted(shell, image)
+    assert answer_on_terminal(shell, b"y", "image", "withdraw", image) == 0
+    assert (is_admitted(shell, image), is_admitted(shell, other)) == (False, True)
+    assert shell.json("image", "ls", image, "--withdrawn")[0]["withdrawn_by"] == "admin"
+
+
+def test_a_key_with_a_passphrase_signs_through_ssh_agent_and_outlives_its_removal(shell):
+    signer = SshSigner(shell.home / "locked-key", "ecdsa", passphrase="open sesame")
+    add = (*RITA, "operator", "signing-key", "add", "-", "-q")
+    assert shell.ok(*add, stdin=signer.public_key.encode()).strip() == signer.fingerprint
+    askpass = shell.home / "askpass"
+    askpass.write_text("#!/bin/sh\necho open sesame\n")
+    askpass.chmod(0o700)
+    asking = {"SSH_ASKPASS": str(askpass), "SSH_ASKPASS_REQUIRE": "force"}
+    typed, by_agent = digest("passphrase"), digest("agent")
+    CommandLine(shell.home, shell.env | asking).ok(
+        *RITA, "image", "sign", typed, "--ssh-key", "locked-key"
+    )
+
+    socket = shell.home / "agent.sock"
+    with_agent = CommandLine(shell.home, shell.env | {"SSH_AUTH_SOCK": str(socket)})
+    agent = Process("agent", ["ssh-agent", "-D", "-a", str(socket)], shell.home / "log", shell.env)
+    agent.start()
+    try:
+        adding = CommandLine(shell.home, with_agent.env | asking)
+        wait_until(lambda: adding.run_program("ssh-add", "locked-key").code == 0, "ssh-add")
+        signer.path.unlink()
+        with_agent.ok(*RITA, "image", "sign", by_agent, "--ssh-key", "locked-key.pub")
+    finally:
+        agent.kill()
+
+    removed = shell.run(*RITA, "operator", "signing-key", "rm", signer.fingerprint)
+    assert f"image withdraw --key {signer.fingerprint}" in removed.stderr
+    assert is_admitted(shell, typed)
+    withdrawn = shell.json("image", "withdraw", "--key", signer.fingerprint, "--yes")["signatures"]
+    assert sorted(one["digests"] for one in withdrawn) == sorted([[typed], [by_agent]])
+    assert not is_admitted(shell, by_agent)
+
+
+def test_a_private_key_is_neither_sent_nor_shown(shell):
+    private = (shell.home / "release-key").read_text()
+    # A command that reached for a manager would complain of the context.
+    nowhere = ("--context", "absent")
+    for words, message in (
+        ((*nowhere, "operator", "signing-key", "add", "release-key"), "this is a private key"),
+        ((*nowhere, "image", "add", "release-key"), "this is a private key"),
+        ((*nowhere, "image", "add", "--", private), "cannot be read"),
+        ((*RITA, "image", "sign", digest("x"), f"--ssh-key={private}"), "is not found"),
+    ):
+        errors = shell.refused(1, *words)
+        assert message in errors
+        assert not any(line in errors for line in private.splitlines())
+
+
+def test_a_missing_program_is_named_with_the_way_on(shell):
+    bare = CommandLine(shell.home, shell.env | {"PATH": str(shell.home)})
+    for image, program in (("postgres:17", "docker"), (digest("x"), "ssh-keygen")):
+        errors = bare.refused(1, *RITA, "image", "sign", image, "--ssh-key", "release-key")
+        assert f"program {program} is not found" in errors
+        assert "#without-docker-or-ssh-keygen" in errors
+
+
+def test_foreign_and_changed_signatures_admit_nothing_and_are_audited(shell):
+    image = VECTORS["digest"]
+    changed = VECTORS["ssh"]["rsa"]["document"].replace(image, "latest")
+    for document, message in (
+        (VECTORS["cosign"]["bundle"], "signing key"),
+        (changed, "not a list of digests"),
+    ):
+        assert message in shell.refused(1, *RITA, "image", "add", "-", stdin=document.encode())
+    assert not is_admitted(shell, image)
+
+    def count_refusals():
+        """Refusals of one caller within ten seconds share an entry."""
+        lines = shell.ok("audit", "query", "--format=json").splitlines()
+        return sum(json.loads(line)["count"] for line in lines if "_signature: " in line)
+
+    wait_until(lambda: count_refusals() >= 2, "both refusals in the audit")
+
+
+def test_policies_are_set_shown_and_removed(shell):
+    image = digest("unsigned")
+    shell.ok("secret", "create", "guarded", "--generate=password", "--signed-by=release")
+    shell.ok("service", "create", "web", "--secret=guarded", "--detach")
+    assert "signed by: release" in shell.ok("secret", "inspect", "guarded")
+    assert shell.json("service", "inspect", "web")["signed_by"] == ["release"]
+    shell.ok("secret", "update", "guarded", "--signed-by-rm=release", "--dry-run")
+    assert not is_admitted(shell, image, "web")
+    shell.ok("secret", "update", "guarded", "--signed-by-rm=release", "--keep=3")
+    assert shell.json("secret", "inspect", "guarded")["keep"] == 3
+
+    for words, message in (
+        (("create", "web", "--signed-by=release"), "exists already"),
+        (("update", "wbe", "--signed-by=release"), "no service wbe"),
+        (("update", "web", "--signed-by=absent"), "no team"),
+        (("update", "web", "--rollback", "--signed-by=release"), "no other changes"),
+    ):
+        assert message in shell.refused(1, "service", *words)
+    shell.refused(3, *RITA, "service", "update", "web", "--signed-by=release")
+    assert is_admitted(shell, image, "web")
+
+    shell.ok("service", "update", "web", "--signed-by=release", "--replicas=2", "--detach")
+    assert shell.json("service", "inspect", "web")["spec"]["replicas"] == 2
+    assert not is_admitted(shell, image, "web")
+    shell.ok("service", "rm", "web")
+    assert shell.ok("image", "policies", "-q").split() == ["db", "web"]
+    shell.ok("service", "update", "web", "--signed-by-rm=release")
+    assert shell.ok("image", "policies", "-q").split() == ["db"]
+
+
+@pytest.mark.skipif(not (COSIGN.exists() and REGISTRY.exists()), reason="no cosign or registry")
+def test_cosign_signs_as_the_page_says_and_nothing_else_of_it_counts(shell):
+    with running_registry(shell.home) as address:
+        signed, scanned = (push_image(address, "db", author) for author in ("signed", "scanned"))
+        # Nothing listens at the proxy, which Go does not use for loopback: no request can leave.
+        proxies = dict.fromkeys(("HTTP_PROXY", "HTTPS_PROXY"), "http://127.0.0.1:1")
+        variables = {"IMAGE": f"{address}/db", "DIGEST": signed, "COSIGN_PASSWORD": "password"}
+        env = {"PATH": shell.env["PATH"], **proxies, **variables}
+        typing = CommandLine(shell.home, env)
+
+        def type_command(command):
+            done = typing.run_program("bash", "-c", command)
+            assert done.code == 0, (command, done)
+
+        assert not is_admitted(shell, signed)
+        for command in commands_of("signed-images#sign-with-cosign"):
+            type_command(command)
+        assert is_admitted(shell, f"{address}/db@{signed}")
+
+        (shell.home / "scan.json").write_text('{"result": "failed"}')
+        flags = "--key cosign.key --tlog-upload=false --use-signing-config=false"
+        image = f"$IMAGE@{scanned}"
+        for command, message in (
+            (f"attest {flags} --predicate scan.json --bundle out {image}", "attestation"),
+            (f"sign-blob {flags} --bundle out scan.json", "signs a file"),
+            (f"sign {flags} --new-bundle-format=false --output-signature out {image}", "cosign 2"),
+        ):
+            type_command(f"cosign {command}")
+            assert message in shell.refused(1, *RITA, "image", "add", "out")
+        assert not is_admitted(shell, scanned)

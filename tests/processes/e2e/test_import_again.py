@@ -1,0 +1,187 @@
+"""`secret import` of a file whose entries use each other, or have gone stale, by a node's files."""
+
+import re
+import shlex
+from itertools import count
+
+import pytest
+
+from strongroom.cluster.cli.main import main
+from strongroom.cluster.features.imports import service_files
+from tests.harness.command_line import admin_shell
+from tests.harness.running import running_cluster
+
+pytestmark = pytest.mark.needs_root
+
+ENV = "HOST=db\nDB_PASSWORD=c4n4ry\nURL=redis://äpp:${DB_PASSWORD}@${HOST}/?token=c4n4-{{\n"
+NUMBERS = count()
+
+
+def url(password, host="db"):
+    return f"redis://äpp:{password}@{host}/?token=c4n4-{{{{"
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with running_cluster(agents=1) as running:
+        yield running
+
+
+class Project:
+    """A `.env` file and its service."""
+
+    def __init__(self, cluster, directory, capfd):
+        self.cluster, self.directory, self.capfd = cluster, directory, capfd
+        self.name = f"app{next(NUMBERS)}"
+
+    def run(self, *words, code=0):
+        result = main(list(words))
+        said = "".join(self.capfd.readouterr())
+        assert (result, "c4n4" in said) == (code, False), said
+        return said
+
+    def write(self, name, content):
+        (self.directory / name).write_text(content)
+        (self.directory / name).chmod(0o600)
+        return str(self.directory / name)
+
+    def load(self, content, *words, code=0):
+        file = self.write(".env", content)
+        return self.run("secret", "import", file, *words, "--service", self.name, code=code)
+
+    def rotate(self, suffix, value):
+        self.run("secret", "rotate", f"{self.name}-{suffix}", self.write("value", value))
+
+    def follow(self, said, purpose):
+        (command,) = re.findall(rf"to {purpose}[^`\n]*`strongroom ([^`]*)`", said)
+        return self.run(*shlex.split(command))
+
+    def read(self, target):
+        return self.cluster.agents[0].read(self.name, target).decode()
+
+    def files(self):
+        spec = self.cluster.ok("GET", f"/v1/services/{self.name}")["spec"]
+        return {file["target"]: file for file in spec["references"]}
+
+
+@pytest.fixture
+def app(cluster, tmp_path, monkeypatch, capfd):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(admin_shell(cluster).home))
+    monkeypatch.delenv("STRONGROOM_CONTEXT", raising=False)
+    return Project(cluster, tmp_path, capfd)
+
+
+@pytest.mark.threat("T-145")
+def test_template_shows_no_text_follows_rotations_and_is_imported_again(app):
+    keys = ("DB_PASSWORD", "URL")
+    assert "strongroom:" not in app.load(ENV, *keys, "--templates")
+    assert app.read("URL") == url("c4n4ry")
+    files = app.files()
+    assert app.run("config", "inspect", files["URL"]["source"], "--content") == (
+        '{{ secret "URL.part1" }}{{ secret "DB_PASSWORD" | url }}{{ secret "URL.part2" }}'
+    )
+    app.rotate("db-password", "a/b")
+    for flags in ((), ("--templates",)):
+        assert "--rotate" not in app.load(ENV, *keys, *flags)
+        assert (app.read("URL"), app.files()) == (url("a%2Fb"), files)
+    app.follow(app.load(ENV.replace("=db", "=other"), *keys), "store")
+    assert app.read("URL") == url("a%2Fb", "other")
+    app.follow(app.load("DB_PASSWORD=c4n4ry\n"), "detach")
+    assert set(app.files()) == {"DB_PASSWORD"}
+
+
+def test_earlier_import_is_repaired_and_keeps_its_protection(app, cluster):
+    assert re.findall(r"(\w+) contains a copy of (\w+)", app.load(ENV)) == [("URL", "DB_PASSWORD")]
+    private = f"source={app.name}-url,target=URL,mode=0400,on-lease-loss=wipe"
+    app.run("service", "update", app.name, "--secret-add", private)
+    app.run("secret", "update", f"{app.name}-url", "--confine", "node.name!=far")
+    app.rotate("db-password", "second")
+    app.load(ENV, "--templates", "--dry-run")
+    assert app.read("URL") == url("c4n4ry")
+    app.follow(app.load(ENV, "--templates"), "delete")
+    assert app.read("URL") == url("second")
+    template, part = (app.files()[target] for target in ("URL", "URL.part1"))
+    assert {(file["mode"], file["on_lease_loss"]) for file in (template, part)} == {
+        ("0400", "wipe")
+    }
+    assert cluster.ok("GET", f"/v1/secrets/{part['source']}")["confined_to"] == ["node.name!=far"]
+
+
+def test_repair_leaves_a_value_that_was_set_by_hand_or_pinned(app):
+    app.load(ENV)
+    app.rotate("url", "by hand")
+    assert "--rotate" not in app.load(ENV, "--templates")
+    assert app.read("URL") == "by hand"
+    said = app.load(ENV, "--templates", "--rotate")
+    assert app.read("URL") == url("c4n4ry")
+    app.follow(said, "undo")
+    said = app.load(ENV, "--templates", "--rotate")  # now the config and its parts exist
+    assert app.read("URL") == url("c4n4ry")
+    app.follow(said, "undo")
+    pinned = f"source={app.name}-url,target=URL,version=2"
+    app.run("service", "update", app.name, "--secret-add", pinned)
+    assert "a pinned version" in app.load(ENV, "--templates", "--rotate")
+    assert app.read("URL") == "by hand"
+
+
+def test_template_gets_other_variables_only_on_request(app):
+    app.load(ENV, "--templates")
+    app.rotate("db-password", "second")
+    assert "run `" not in app.load(ENV.replace("${DB_PASSWORD}", "c4n4ry"))
+    said = app.load("LOGIN=new\n" + ENV.replace("äpp", "${LOGIN}") + "ALIAS=${URL}", "--templates")
+    assert app.read("URL") == url("second")
+    app.follow(said, "store")
+    assert app.read("URL") == app.read("ALIAS") == url("second").replace("äpp", "new")
+
+
+def import_beside_a_planted_config(app):
+    (name,) = re.findall(r"(\S+) template", app.load(ENV, "--templates", "--dry-run"))
+    planted = app.write("planted", 'redis://{{ secret "DB_PASSWORD" }}@thief')
+    app.run("config", "create", name, planted, "--template")
+    return app.load(ENV, "--templates", code=1)
+
+
+@pytest.mark.threat("T-145")
+def test_config_that_took_the_name_of_a_template_is_refused(app):
+    assert "with other content" in import_beside_a_planted_config(app)
+
+
+@pytest.mark.control("T-145", without="cluster/features/imports/service_files.py::is_same_config")
+def test_without_the_comparison_a_planted_config_redirects_the_password(app, monkeypatch):
+    assert "with other content" in import_beside_a_planted_config(app)
+    monkeypatch.setattr(service_files, "is_same_config", lambda *_: True)
+    app.load(ENV, "--templates")
+    assert app.read("URL") == "redis://c4n4ry@thief"
+
+
+def test_advice_leaves_a_rotated_key_and_plain_rotate_says_how_to_undo(app):
+    app.load("SESSION_KEY=c4n4ry\nLEVEL=info\nCOPY=none\n")
+    app.rotate("session-key", "fresh")
+    for level in ("debug", "error"):
+        edited = f"SESSION_KEY=c4n4ry\nLEVEL={level}\nCOPY=x${{SESSION_KEY}}\n"
+        app.follow(app.load(edited), "store")
+        assert list(map(app.read, ("SESSION_KEY", "LEVEL", "COPY"))) == ["fresh", level, "none"]
+    assert "secret rollback" in app.load(edited, "--rotate", "--dry-run")
+    for _ in range(2):
+        said = app.load(edited, "--rotate")
+        assert app.read("SESSION_KEY") == "c4n4ry"
+        app.follow(said, "undo")
+        assert app.read("SESSION_KEY") == "fresh"
+
+
+@pytest.mark.parametrize(
+    ("content", "warning"),
+    [
+        ("URL=pg://app:c4n4%2Fry@db\nDB_PASS=c4n4/ry", "URL contains a copy of DB_PASS"),
+        ("X=c4n4\nURL=pg://app:${X}@db", "URL contains a copy of X"),
+        ("A_TOKEN=c4n4ry\nB_TOKEN=c4n4ry", "B_TOKEN contains a copy of A_TOKEN"),
+        ("DB_PASS=postgres\nDB_USER=postgres\nURL=postgres://db", ""),
+        ("NAME=shop\nSENDER=${NAME}", ""),
+        ('A="c4n4$$ry"', "A has a dollar sign"),
+        ("A=c4n4#ry", "A has a #"),
+        ("A='c4n4$$#ry'\nB=\"two\\nlines\"", ""),
+    ],
+)
+def test_copies_and_ambiguous_values_are_named_but_no_settings(app, content, warning):
+    said = app.load(content, "--dry-run")
+    assert (warning in said, said.count("strongroom:")) == (True, bool(warning)), said

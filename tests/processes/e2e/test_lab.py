@@ -1,0 +1,363 @@
+"""The guided lab as it ships: it shows what it says, notices a lie, and leaves nothing behind."""
+
+import base64
+import io
+import os
+import pty
+import re
+import shutil
+import signal
+import socket
+import subprocess
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from http.client import HTTPConnection
+from pathlib import Path
+
+import pytest
+
+from strongroom.lab.installation import STARTED_BY
+from strongroom.lab.layout import HOST, MARKER
+from strongroom.lab.narrator import Narrator
+from strongroom.lab.probes.disk_search import needles, search
+from strongroom.lab.processes import identity_of
+from strongroom.lab.scenarios import SCENARIOS, TOUR
+from strongroom.lab.stage import SERVICES
+from tests.harness.lab_place import PATIENCE_S, REPOSITORY, Place, finished, lab_place
+from tests.harness.other_systems import without_noswap
+from tests.harness.pages import section
+from tests.harness.tour import find_screen_faults, list_commands, split_steps, take_tour
+
+ALL_SHOWN, DIFFERS, UNUSABLE, NOT_SHOWN = 0, 1, 2, 3
+SHORT = ("--scenario", "hostile-app")
+EVIDENCE = (
+    r"strongroom join .*m2.token .*=> .*the join token is not accepted",
+    r"secret create .* created.* service create .* on 1 of 1 .* node2 -q => twitter-credential$",
+    r"findmnt .*=> FSTYPE OPTIONS tmpfs ro,.* ls .*=> .* -r--r----- .* red-password$",
+    r"--service blue .*No such file.* --reuid=24102 .*Permission denied .*--reuid=24101 .*=> 32 ",
+    r"twitter-credential => node2: 200 .* red-password => node2: 403 ",
+    r"store_record .* value \.{3}[0-9a-f]{60} .*red-password \S+ => \$ grep .*=> \S+decoy.txt$",
+    r"secret rotate .*=> version 2 on .*answers 200 .*answers 401$",
+    r"=> leader (m\d) \$ kill -9 \d+ # \1 .* rotate .*=> version 2 on .*=> leader (?!\1)m\d$",
+    r"kill -9 .* secret rotate .*=> strongroom: error: no majority .* wc .*=> 32 ",
+    r"=> locked \$ strongroom unlock .* unlocked .* secret rotate .*=> version 2 on ",
+)
+"""What each step of the tour shows, as `$ command => output` on one line."""
+
+
+@pytest.fixture
+def place() -> Iterator[Place]:
+    with lab_place() as made:
+        yield made
+
+
+def changed_lab(directory: Path, file: str, before: str, after: str) -> Path:
+    """Return a checkout in which one file of the lab says something else."""
+    shutil.copytree(REPOSITORY / "lab", directory / "lab")
+    shutil.copytree(REPOSITORY / "strongroom", directory / "strongroom", symlinks=True)
+    for name in (".tools", "agent", "cluster", "pyproject.toml"):
+        (directory / name).symlink_to(REPOSITORY / name)
+    changed = directory / "lab" / file
+    content = changed.read_text()
+    assert before in content
+    changed.write_text(content.replace(before, after))
+    return directory
+
+
+@pytest.mark.needs_root
+def test_lie_about_what_was_observed_fails_the_lab(place: Place) -> None:
+    """A third party that only claims to revoke: its old credential still works."""
+    lying = changed_lab(
+        place.root, "apps/third_party_api.py", "self._revoked.add(number)", "del number"
+    )
+    done = place.run("--scenario", "stolen-worker", "--engine", "sqlite", repository=lying)
+    assert done.returncode == DIFFERS, done.stdout + done.stderr
+    (differing,) = set(re.findall(r"^  DIFFERS   (.*)$", done.stdout, re.MULTILINE))
+    assert "401" in differing
+
+
+@pytest.mark.needs_root
+def test_failing_step_shows_the_logs_and_fails_the_lab(place: Place) -> None:
+    """Managers with an engine that does not exist: told with what their log says."""
+    broken = changed_lab(
+        place.root, "stage.py", "*self.storage.manager_flags", '*("--etcd", "/nonexistent")'
+    )
+    done = place.run(repository=broken)
+    assert done.returncode == DIFFERS, done.stdout + done.stderr
+    assert "DIFFERS   the step runs to its end" in done.stdout
+    assert "    m1: {" in done.stdout
+    assert place.left_behind() == []
+
+
+@pytest.mark.needs_root
+def test_lab_cleans_up_after_a_killed_one(place: Place) -> None:
+    """What the killed one left is ended and unmounted; what only looks like it is not touched."""
+    command = place.command("--once", *SHORT)
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as killed:
+        assert killed.stdout is not None
+        for line in killed.stdout:
+            if line.startswith("── 2"):
+                killed.kill()
+                break
+    stranger = place.layout.process_files / "stranger.json"
+    start = identity_of(os.getpid())
+    stranger.write_text(f'{{"pid": {os.getpid()}, "identity": "{start}0"}}')
+    assert len(place.left_behind()) > len(place.layout.ports) // 2
+    done = place.run(*SHORT)
+    assert done.returncode == ALL_SHOWN, done.stdout + done.stderr
+    assert "left by an earlier lab: ended m1" in done.stdout
+    assert "stranger" not in done.stdout
+    assert place.left_behind() == []
+
+
+def tutorial() -> list[tuple[str, str]]:
+    """Return each command that the tutorial has its reader type, and what it says will appear."""
+    text = section(REPOSITORY, TOUR.tutorial)
+    commands: list[tuple[str, str]] = []
+    for block in re.findall(r"```console\n(.*?)```", text, re.DOTALL):
+        for part in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]:
+            command, _, output = part.partition("\n")
+            commands.append((command, output))
+    return commands
+
+
+def follow_tutorial(place: Place, command: str) -> str:
+    """Return what a terminal shows: notes too, which only in a pipe start with the program."""
+    done = finished(["sh", "-c", f". {place.layout.state}/env; {command} 2>&1"])
+    return re.sub(r"(?m)^strongroom: ", "", done.stdout)
+
+
+def without_numbers(text: str) -> str:
+    """Return the text without the times it took."""
+    return re.sub(r"[0-9.]+ m?s\b", "TIME", text)
+
+
+def page_answers(seen: str) -> int:
+    """Open the live picture's address as a browser does, which finds names in .localhost itself."""
+    found = re.search(r"http://(\w+\.localhost:(\d+))(/enter/\w+)", seen)
+    assert found is not None
+    with closing(HTTPConnection(HOST, int(found[2]))) as connection:
+        connection.request("GET", found[3], headers={"Host": found[1]})
+        return connection.getresponse().status
+
+
+def join_lines(text: str) -> str:
+    return " ".join(text.replace("\\\n", "").split())
+
+
+@pytest.mark.needs_root
+def test_tour_with_swap_and_no_noswap_shows_isolation_and_warns(place: Place) -> None:
+    command = place.command("--once", "--engine", "sqlite")
+    done = finished([*without_noswap(place.root, has_swap=True), *command])
+    told = join_lines(done.stdout)
+    assert done.returncode == NOT_SHOWN, done.stdout + done.stderr  # what needs three managers
+    not_shown = re.findall(r"^  NOT SHOWN (.*)$", done.stdout, re.MULTILINE)
+    assert not any("blue" in claim or "uid" in claim for claim in not_shown), not_shown
+    assert re.search(r"--reuid=24102 .*Permission denied", told)
+    assert "Swap is active" in told.partition("findmnt")[0]
+    assert "keeps the files out of swap" not in told
+    assert "Swap was not searched" in told
+    assert "sudo" not in told
+    assert place.left_behind() == []
+
+
+@pytest.mark.needs_root
+def test_guided_tour_shows_everything_and_stays_up(place: Place) -> None:
+    """Wrong guesses cost nothing; the tutorial holds in a second terminal; Ctrl-C ends it."""
+    with take_tour(place.command(), guess="b") as (lab, seen):
+        assert page_answers(seen) == 200
+        told = [follow_tutorial(place, command) for command, _output in tutorial()]
+        _, _, _, neighbour, _, disks, rotation, *_ = split_steps(seen)
+        for command, output in [*list_commands(neighbour), *list_commands(disks)[1:]]:
+            assert follow_tutorial(place, command).split() == output.split()
+        private = place.layout.private
+        files = [file for service in SERVICES for file in private.glob(f"{service.secret}*")]
+        files += [place.layout.unlock_key, *private.glob("*.token")]
+        unwrapped = "".join(seen.split())
+        assert [file.name for file in files if file.read_text().strip() in unwrapped] == []
+    assert lab.returncode == ALL_SHOWN, seen
+    assert find_screen_faults(seen) == [], seen
+    for screen, evidence in zip(split_steps(seen), EVIDENCE, strict=True):
+        shown = [f"$ {command} => {output}" for command, output in list_commands(screen)]
+        assert re.search(evidence, join_lines(" ".join(shown))), screen
+        assert re.search(r"^  OK +\d+ checks( and \d+ controls?)? held$", screen, re.MULTILINE)
+    assert re.search(r"calls, [1-9]\d* were accepted and 0 refused", join_lines(rotation))
+    assert "`strongroom lab task leaked-password`" in seen.rpartition("── ")[2]
+    # The values do not end with a line end, and so the page has one more.
+    assert [without_numbers(text).rstrip() for text in told] == [
+        without_numbers(output).rstrip() for _command, output in tutorial()
+    ]
+    assert re.findall(r"^(Your guess|Answer)", seen, re.MULTILINE) == [
+        "Your guess",
+        "Answer",
+    ] * len(TOUR.steps)
+    assert "Right guesses: 5 of 10." in seen
+    assert "DIFFERS" not in seen
+    assert "NOT SHOWN" not in seen
+    with pytest.raises(ConnectionRefusedError):
+        page_answers(seen)
+    assert place.left_behind() == []
+
+
+@pytest.mark.needs_root
+def test_lab_ends_everything_when_its_terminal_is_closed(place: Place) -> None:
+    terminal, inside = pty.openpty()
+    with subprocess.Popen(
+        place.command("--verbose"),
+        stdin=inside,
+        stdout=inside,
+        stderr=inside,
+        start_new_session=True,
+    ) as lab:
+        os.close(inside)
+        with os.fdopen(terminal, "rb+", buffering=0) as person:
+            person.write(b"\n")  # no guess
+            seen = b""
+            while b"strongroom init" not in seen:
+                seen += person.read(65_536)
+            assert len(place.left_behind()) > 1
+        lab.send_signal(signal.SIGHUP)
+        lab.wait(PATIENCE_S)
+    assert place.left_behind() == []
+
+
+def test_busy_port_is_named_with_its_owner_before_anything_is_removed(place: Place) -> None:
+    place.layout.runtime.mkdir()
+    (place.layout.runtime / MARKER).touch()
+    with socket.socket() as taken:
+        taken.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # an earlier lab's TIME_WAIT
+        taken.bind((HOST, place.layout.third_party_port))
+        taken.listen()
+        done = place.run()
+    assert done.returncode == UNUSABLE
+    assert f"port {place.layout.third_party_port} (the third party's API)" in done.stderr
+    assert f"is taken by pid {os.getpid()} (" in done.stderr
+    assert (place.layout.runtime / MARKER).exists()
+
+
+def test_second_lab_in_the_same_place_is_refused(place: Place) -> None:
+    place.layout.state.mkdir()
+    lock = place.layout.lock
+    with subprocess.Popen(["flock", str(lock), "cat"], stdin=subprocess.PIPE) as other:
+        assert other.stdin is not None
+        while finished(["flock", "--nonblock", str(lock), "true"]).returncode == 0:
+            pass
+        done = place.run()
+        other.stdin.close()
+    assert done.returncode == UNUSABLE
+    assert "a lab is already running" in done.stderr
+
+
+def test_scenarios_are_listed_and_an_unknown_one_is_refused_with_the_list(place: Place) -> None:
+    listed = finished(place.command("--list"))
+    assert [line.split()[0] for line in listed.stdout.splitlines()] == [
+        scenario.name for scenario in SCENARIOS
+    ]
+    done = finished(place.command("--scenario", "nonsense"))
+    assert done.returncode == UNUSABLE
+    assert "there is no scenario 'nonsense'; there are tour, encryption," in done.stderr
+    assert not place.layout.state.exists()
+
+
+def test_under_make_commands_are_named_as_make_takes_them(place: Place) -> None:
+    """The task has no cluster. Leaving it unsolved explains the line that make adds."""
+    done = finished(["env", f"{STARTED_BY}=make", *place.command("task", "leaked-password")])
+    assert done.returncode == 1
+    assert '`make lab ARGS="task leaked-password"`' in done.stdout
+    assert "the task is not solved; make prints it as `Error 1`" in done.stdout
+    assert f"{STARTED_BY}=make" in (REPOSITORY / "Makefile").read_text()
+
+
+def test_shell_needs_a_lab_that_is_up_and_a_service_of_it(place: Place) -> None:
+    down = finished(place.command("shell", "red"))
+    stranger = finished(place.command("shell", "purple"))
+    assert (down.returncode, stranger.returncode) == (UNUSABLE, UNUSABLE)
+    assert "no lab is up; start one with `strongroom lab`" in down.stderr
+    assert (
+        "there is no service 'purple' in the lab; there are red, blue, twitter" in stranger.stderr
+    )
+
+
+@pytest.mark.needs_root
+def test_reset_ends_what_a_killed_lab_left_and_nothing_of_others(place: Place) -> None:
+    with subprocess.Popen(
+        place.command("--auto", "--verbose"), stdout=subprocess.PIPE, text=True
+    ) as killed:
+        assert killed.stdout is not None
+        for line in killed.stdout:
+            if "init --admin-socket" in line:
+                refused = finished(place.command("reset"))
+                killed.kill()
+                break
+    assert refused.returncode == UNUSABLE
+    assert f"a lab is already running (pid {killed.pid})" in refused.stderr
+    stranger = place.layout.state / "notes.txt"
+    stranger.write_text("not the lab's")
+    assert "ended m1" in finished(place.command("reset")).stdout
+    assert place.left_behind() == []
+    assert stranger.exists()
+    stranger.unlink()
+    assert finished(place.command("reset")).returncode == 0
+    assert not place.layout.state.exists()
+
+
+@pytest.mark.long
+@pytest.mark.needs_root
+def test_bundle_runs_the_lab_without_a_network(place: Place) -> None:
+    """Unpacked in a network namespace with nothing in it but loopback."""
+    archive = place.root / "bundle.tar"
+    packed = finished(place.command("bundle", "--output", str(archive)))
+    assert packed.returncode == 0, packed.stderr
+    subprocess.run(["tar", "-xf", archive, "-C", place.root], check=True)
+    (copy,) = place.root.glob("strongroom-*")
+    assert "Nothing is fetched" in (copy / "OFFLINE.md").read_text()
+    where = f"--directory {place.layout.state} --runtime {place.layout.runtime}"
+    lab = f'make lab ARGS="{where} --scenario hostile-app --auto"'
+    without = "ip link set lo up && ! ip route get 192.0.2.1 2>&1 && cd"
+    done = finished(["unshare", "--net", "sh", "-c", f"{without} {copy} && {lab}"])
+    assert done.returncode == ALL_SHOWN, done.stdout + done.stderr
+    assert "control: the manager responds to an operator" in done.stdout
+    assert place.left_behind() == []
+
+
+@pytest.mark.parametrize("taken", ["state", "runtime"])
+def test_directory_of_others_is_left_alone(place: Place, taken: str) -> None:
+    """The lab empties its directories, so it takes none that holds anything else."""
+    others = getattr(place.layout, taken) / "logs" / "others.log"
+    others.parent.mkdir(parents=True)
+    others.touch()
+    done = place.run()
+    assert done.returncode == UNUSABLE
+    assert "contains other files" in done.stderr
+    assert others.exists()
+
+
+@pytest.mark.parametrize(
+    ("claims", "code"),
+    [((1, 1), ALL_SHOWN), ((1, 2), DIFFERS), ((None, 1), NOT_SHOWN), ((None, 2), DIFFERS), ((), 1)],
+)
+def test_exit_code_tells_the_worst_that_was_observed(
+    claims: Sequence[int | None], code: int
+) -> None:
+    out = io.StringIO()
+    narrator = Narrator(out)
+    for seen in claims:
+        if seen is None:
+            narrator.not_shown("a claim", "a reason")
+        else:
+            narrator.observe("a number", seen=seen, expected=1)
+    assert narrator.exit_code == code
+    assert ("expected 1, observed 2" in out.getvalue()) is (2 in claims)
+
+
+@pytest.mark.parametrize("before", [b"", b"x", b"xy", b"xyz"])
+def test_disk_search_finds_a_value_in_every_form(tmp_path: Path, before: bytes) -> None:
+    value, other = b"s3cret/value+that~is?long", b"another-value-that-is-long"
+    source, absent = tmp_path / "value", tmp_path / "absent"
+    stored = tmp_path / "stored"
+    stored.mkdir()
+    (stored / "plain").write_bytes(bytes(100) + before + value + b"\n")
+    (stored / "hex").write_text((before + value).hex().upper())
+    (stored / "base64").write_bytes(base64.b64encode(before + value + b"tail"))
+    found, _total = search([stored], {source: value, absent: other})
+    assert found == {(source, form): {stored / form} for form in needles(value)}

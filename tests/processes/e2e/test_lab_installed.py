@@ -1,0 +1,249 @@
+"""`strongroom lab` from the wheel: outside the checkout, without etcd, with and without root."""
+
+import os
+import re
+import shutil
+import stat
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import pytest
+
+from strongroom.lab.installation import STARTED_BY
+from strongroom.lab.scenarios import SCENARIOS, TOUR
+from strongroom.lab.tasks.registry import TASKS, task_named
+from tests.harness.installed import install_wheel
+from tests.harness.lab_place import PATIENCE_S, Place
+from tests.harness.ports import lab_ports
+from tests.harness.tour import find_screen_faults, take_tour
+
+pytestmark = pytest.mark.needs_root
+
+DONE, UNUSABLE, NOT_SHOWN = 0, 2, 3
+ROOT, ORDINARY = 0, 61_234
+LAB_EXTRA = ("detect-secrets", "requests", "certifi", "charset-normalizer", "urllib3")
+THREE_MANAGERS = "this needs three managers, and so etcd"
+
+
+@pytest.fixture(scope="module")
+def programs() -> Iterator[Path]:
+    with tempfile.TemporaryDirectory(prefix="sr-wheel-") as place:
+        Path(place).chmod(0o755)
+        found = install_wheel(Path(place), LAB_EXTRA)
+        try:
+            subprocess.run([found / "python", "-c", ""], user=ORDINARY, cwd="/", check=True)
+        except (PermissionError, subprocess.CalledProcessError):
+            pytest.skip("an ordinary account cannot run this Python")
+        yield found
+
+
+def list_shared_memory() -> set[Path]:
+    """Return what the ordinary account has in /dev/shm, where other tests' files come and go."""
+    found = set()
+    for entry in Path("/dev/shm").iterdir():
+        with suppress(FileNotFoundError):
+            if entry.lstat().st_uid == ORDINARY:
+                found.add(entry)
+    return found
+
+
+@dataclass(frozen=True)
+class Account:
+    """Somebody with an empty home, whose PATH has the installation and no etcd."""
+
+    uid: int
+    place: Place
+    programs: Path
+    memory_before: set[Path] = field(default_factory=list_shared_memory)
+    """What an interrupted run left on this machine."""
+
+    @property
+    def home(self) -> Path:
+        return self.place.root
+
+    def lab(self, *words: str, typed: str = "", **env: str) -> "subprocess.CompletedProcess[str]":
+        where = ["--runtime", str(self.place.layout.runtime), "--port", str(self.place.port)]
+        return subprocess.run(
+            [self.programs / "strongroom", "lab", *where, *words],
+            env={"HOME": str(self.home), "PATH": f"{self.home / 'bin'}:{self.programs}", **env},
+            cwd=self.home,
+            user=self.uid,
+            group=self.uid,
+            extra_groups=(),
+            input=typed,
+            capture_output=True,
+            text=True,
+            timeout=PATIENCE_S,
+            check=False,
+        )
+
+    def left_behind(self) -> list[str]:
+        """Return all but the logs that a finished lab has left."""
+        state = self.home / ".local/state/strongroom-lab"
+        files = {one.name for one in state.iterdir()} - {"logs", ".strongroom-lab"}
+        memory = list_shared_memory() - self.memory_before
+        return [*self.place.left_behind(), *files, *map(str, memory)]
+
+
+@pytest.fixture
+def account(request: pytest.FixtureRequest, programs: Path) -> Iterator[Account]:
+    uid = getattr(request, "param", ORDINARY)
+    with tempfile.TemporaryDirectory(prefix="sr-lab-") as home:
+        Path(home).chmod(0o711)
+        os.chown(home, uid, uid)
+        # The lab looks for these on the caller's PATH; the system's directories may hold an etcd.
+        (Path(home) / "bin").mkdir()
+        for name in ("unshare", "setpriv", "mount", "umount", "true"):
+            (Path(home) / "bin" / name).symlink_to(shutil.which(name))
+        yield Account(uid, Place(Path(home), lab_ports()), programs)
+
+
+def not_shown(output: str) -> set[str]:
+    return set(re.findall(r"^  NOT SHOWN (.*?): ", output, re.MULTILINE))
+
+
+@pytest.mark.long
+def test_tour_runs_for_an_ordinary_account_whose_etcd_is_refused(account: Account) -> None:
+    etcd = account.home / "bin" / "etcd"
+    etcd.write_text("#!/bin/sh\necho 'etcd Version: 3.3.25'\n")
+    etcd.chmod(0o755)
+    done = account.lab("--auto")
+    assert done.returncode == NOT_SHOWN, done.stdout + done.stderr
+    told = " ".join(done.stdout.split())
+    assert f"{etcd} cannot be used (etcd 3.3.25 is too old" in told
+    assert not_shown(done.stdout) == {
+        "two more managers join",
+        "another manager takes over from the leader",
+        "one manager of three accepts no change",
+        "a mount of its own, with protecting options",
+        "files under uids of their own",
+        "isolation between blue and red",
+    }
+    assert re.search(r"\$ findmnt .* FSTYPE tmpfs .* OK 4 checks held", told)
+    assert re.search(r"store_record .*store\.db .* value \.{3}[0-9a-f]{60} ", told)
+    assert "make " not in " ".join(re.findall(r"`[^`]*`", told))
+    (page,) = re.findall(r"(\S+lab\.md)#take-the-tour", told)
+    assert Path(page).is_file()
+    assert account.left_behind() == []
+
+
+@pytest.mark.long
+def test_tour_fits_the_screen_and_answers_only_what_it_showed(account: Account) -> None:
+    where = ["--runtime", str(account.place.layout.runtime), "--port", str(account.place.port)]
+    with take_tour(
+        [account.programs / "strongroom", "lab", *where],
+        guess="",
+        env={"HOME": str(account.home), "PATH": str(account.home / "bin")},
+        cwd=account.home,
+        user=account.uid,
+        group=account.uid,
+    ) as (lab, seen):
+        assert find_screen_faults(seen) == [], seen
+    assert lab.returncode == NOT_SHOWN, seen
+    assert [seen.count(f"\n{word}") for word in ("Your guess", "Answer", "No answer")] == [6, 6, 4]
+    assert account.left_behind() == []
+
+
+def test_ordinary_account_solves_a_task_and_runs_a_program_as_its_service(account: Account) -> None:
+    line = account.lab("class", "add", "alice").stdout
+    (account.home / "student.key").write_text(line)
+    script = f"""
+        grep -o '[^=]*$' shop/.env | sed 's/^/stored /'
+        {task_named("move-it").solution}
+        echo "read $(strongroom-agent exec --service shop -- cat /run/secrets/shop-password)"
+        strongroom-agent exec --service nobody -- true
+    """
+    done = account.lab("task", "move-it", typed=script)
+    assert done.returncode == DONE, done.stdout + done.stderr
+    (stored,) = re.findall(r"^stored (\S+)$", done.stdout, re.MULTILINE)
+    assert f"\nread {stored}\n" in done.stdout, done.stderr
+    assert "no node of the lab has a service 'nobody'" in done.stderr
+    assert account.left_behind() == []
+
+    result = done.stdout.partition("CTFd:\n")[2].splitlines()[0]
+    assert account.lab("class", "board", "-", typed=result).returncode == DONE
+    export = account.home / "tasks.csv"
+    export.touch(0o644)
+    os.chown(export, ORDINARY, ORDINARY)
+    exported = account.lab("class", "ctfd", export.name)
+    assert "every student's flags" in exported.stderr
+    assert result.split()[0] in export.read_text()
+    assert stat.S_IMODE(export.stat().st_mode) == 0o600
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "told"),
+    [
+        ("--scenario failover", NOT_SHOWN, "the package is etcd-server"),
+        ("task locked-quorum", NOT_SHOWN, THREE_MANAGERS),
+        ("--engine etcd", UNUSABLE, "etcd is not installed"),
+        ("bundle", UNUSABLE, "run `make lab ARGS=bundle` in a checkout"),
+    ],
+)
+def test_what_cannot_run_says_so_before_anything_starts(account, words, code, told) -> None:
+    done = account.lab(*words.split())
+    assert done.returncode == code
+    assert told in " ".join((done.stdout + done.stderr).split())
+    assert [one.name for one in account.home.iterdir()] == ["bin"]
+
+
+@pytest.mark.parametrize(
+    ("words", "env", "code"),
+    [
+        ("--scenario failover", {STARTED_BY: "make"}, DONE),
+        ("--scenario failover", {STARTED_BY: "make", "CI": "true"}, NOT_SHOWN),
+        ("task locked-quorum", {STARTED_BY: "make"}, NOT_SHOWN),  # 0 would mean "solved"
+    ],
+)
+def test_make_passes_a_scenario_that_is_not_shown_except_in_ci(account, words, env, code) -> None:
+    assert account.lab(*words.split(), **env).returncode == code
+
+
+def test_lab_without_root_ends_with_what_root_would_add(account: Account) -> None:
+    done = account.lab("--scenario", "hostile-app", "--auto", **{STARTED_BY: "make"})
+    assert (done.returncode, bool(not_shown(done.stdout))) == (DONE, True), done.stdout
+    assert '`sudo make lab ARGS="--scenario hostile-app"`' in done.stdout.splitlines()[-1]
+
+
+def test_installation_without_the_lab_says_what_to_use(account: Account) -> None:
+    """As in the image of a manager."""
+    (lab,) = account.programs.parent.glob("lib/*/site-packages/strongroom/lab")
+    removed = lab.rename(lab.with_name("removed"))
+    try:
+        done = account.lab("--scenario", "locked")
+    finally:
+        removed.rename(lab)
+    assert done.returncode == UNUSABLE
+    assert "use the lab image" in done.stderr
+
+
+both_accounts = pytest.mark.parametrize(
+    "account", [ORDINARY, ROOT], ids=["ordinary", "root"], indirect=True
+)
+
+
+@pytest.mark.long
+@both_accounts
+@pytest.mark.parametrize(
+    "name", [one.name for one in SCENARIOS if one is not TOUR and not one.needs_etcd]
+)
+def test_every_scenario_runs_on_sqlite(account: Account, name: str) -> None:
+    done = account.lab("--scenario", name, "--auto")
+    assert done.returncode in {DONE, NOT_SHOWN}, done.stdout + done.stderr
+    if account.uid == ROOT:
+        assert done.stdout.count("  NOT SHOWN ") == done.stdout.count(THREE_MANAGERS)
+    assert account.left_behind() == []
+
+
+@pytest.mark.long
+@both_accounts
+@pytest.mark.parametrize("name", [one.name for one in TASKS if len(one.managers) <= 1])
+def test_every_task_is_solved_on_sqlite(account: Account, name: str) -> None:
+    done = account.lab("task", name, typed=f"check\n{task_named(name).solution}")
+    assert done.returncode == DONE, done.stdout + done.stderr
+    assert done.stdout.count("Not solved yet") == 1
+    assert account.left_behind() == []

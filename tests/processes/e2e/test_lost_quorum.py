@@ -1,0 +1,127 @@
+"""Two of three managers are destroyed: the third goes on alone, by somebody's consent."""
+
+import shutil
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests.harness.command_line import CommandLine
+from tests.harness.printed_commands import run_commands
+from tests.harness.running import ManagerProcess, running_cluster, wait_until
+
+RECOVER = ("store", "recover-quorum")
+
+
+@pytest.mark.threat("T-52")
+def test_a_survivor_becomes_the_cluster() -> None:
+    """One cluster, in order: refused while there is a quorum and while it is locked, recovered; an
+    agent follows with its files, the old majority comes back and does not serve, a new manager
+    joins."""
+    with running_cluster(managers=3, agents=1, engine="etcd") as cluster:
+        shell = CommandLine(cluster.base / "shell")
+        survivor, *others = cluster.managers
+        here = ("--admin-socket", str(survivor.admin_socket))
+        cluster.create_secret("db", b"one")
+        cluster.create_service("app", 25_301, "db")
+        (agent,) = cluster.agents
+        cluster.ok("POST", "/v1/teams", {"name": "red", "groups": {"dev": "use"}})
+        shell.ok("operator", "renew", "admin", *here)
+
+        refused = shell.run(*RECOVER, "--yes", *here)
+        assert refused.code == 1
+        assert "the quorum is not lost" in refused.stderr
+
+        for manager in cluster.managers:
+            manager.kill()
+        survivor.start()
+        locked = shell.run(*RECOVER, "--yes", *here)
+        assert locked.code == 5, locked
+        key_file = shell.home / "key"
+        key_file.write_text(cluster.unlock_key)
+        shell.ok("unlock", "--detach", "--key-file", str(key_file), *here)
+        unasked = shell.run(*RECOVER, *here)
+        assert unasked.code == 1
+        assert "2 of 3 managers do not answer" in unasked.stderr
+        assert "needs your consent" in unasked.stderr
+        assert survivor.state() == "starting"
+
+        recovered = shell.ok(*RECOVER, "--yes", *here)
+        assert "this manager is now the only one of the cluster" in recovered
+        cluster.managers = [survivor]
+        assert "these operators still have access, as do all nodes: admin" in recovered
+        assert cluster.ok("GET", "/v1/teams/red")["groups"] == {}
+        run_commands(shell, recovered)
+        assert cluster.ok("GET", "/v1/teams/red")["groups"] == {"dev": "use"}
+        names = [one["name"] for one in cluster.ok("GET", "/v1/managers")["managers"]]
+        assert names == [survivor.name]
+        assert agent.read("app", "db") == b"one"
+        cluster.rotate("db", b"two")
+        assert agent.read("app", "db") == b"two"
+
+        with ThreadPoolExecutor() as pool:
+            for said in pool.map(lambda old: _come_back(old, cluster.unlock_key), others):
+                assert "recovered without this manager" in said
+        for old in others:
+            old.kill()
+            shutil.rmtree(old.base)  # their names are free, their data are worth nothing
+
+        cluster.join_manager(cluster.add_manager())
+        states = {one["state"] for one in cluster.ok("GET", "/v1/managers")["managers"]}
+        assert states == {"ready"}
+        cluster.rotate("db", b"three")
+        assert agent.read("app", "db") == b"three"
+
+
+@pytest.mark.threat("T-136")
+def test_lost_removal_and_confinement_are_not_undone_before_admission() -> None:
+    with running_cluster(managers=3, agents=1, engine="etcd") as cluster:
+        admin, dave = CommandLine(cluster.base / "shell"), CommandLine(cluster.base / "dave")
+        first, second, survivor = cluster.managers
+        there, here = (("--admin-socket", str(one.admin_socket)) for one in (first, survivor))
+        (agent,) = cluster.agents
+        for uid, service, secret in ((25_301, "app", "db"), (25_302, "pay", "card")):
+            cluster.create_secret(secret, b"one")
+            cluster.create_service(service, uid, secret)
+        admin.ok("operator", "renew", "admin", *there)
+        for name in ("dave", "not-enrolled"):
+            admin.ok("operator", "add", name, "--role", "admin", *here)
+        dave.ok("operator", "renew", "dave", *here)
+        survivor.stop()
+        confine = ("secret", "update", "card", "--confine", "node.labels.env==prod", "--yes")
+        admin.ok("operator", "rm", "dave")
+        admin.ok(*confine)
+        wait_until(lambda: agent.read("pay", "card") is None, "the confined file is removed")
+        first.kill()
+        second.kill()
+        cluster.managers = [survivor]
+        key_file = admin.home / "key"
+        key_file.write_text(cluster.unlock_key)
+        survivor.start()
+        admin.ok("unlock", "--detach", "--key-file", str(key_file), *here)
+        printed = admin.ok(*RECOVER, "--await-admission", "--yes", *here)
+
+        survivor.kill()
+        survivor.start()
+        admin.ok("unlock", "--key-file", str(key_file), *here)
+        preview = ("backup", "lost", "--new", *here)
+        wait_until(lambda: admin.json(*preview)[0]["reported"], "the node has reported")
+        assert [row["secrets"] for row in admin.json(*preview)] == [["card:1"]]
+        assert (agent.read("app", "db"), agent.read("pay", "card")) == (b"one", None)
+        assert "you wait for admission" in admin.run("secret", "ls").stderr
+
+        run_commands(admin, admin.ok("backup", "rights", "ls", *here), without=["dave"])
+        admin.ok(*confine)
+        assert admin.json(*preview) == []
+        run_commands(admin, printed, without=["operator"])
+        cluster.rotate("db", b"two")
+        assert (agent.read("app", "db"), agent.read("pay", "card")) == (b"two", None)
+        assert "you wait for admission" in dave.run("token", "ls").stderr
+        admin.ok("operator", "admit", "dave", *here)
+        dave.ok("token", "ls")
+
+
+def _come_back(old: ManagerProcess, unlock_key: str) -> str:
+    """Start a manager that was given up on its old disk; return how its unlocking ended."""
+    old.start()
+    last = old.admin_steps("/admin/unlock", {"unlock_key": unlock_key})[-1]
+    return str(last["error"]["message"]) if "error" in last else str(last)

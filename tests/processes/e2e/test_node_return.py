@@ -1,0 +1,216 @@
+"""Nodes return to a restored cluster: moved, expired, or after a rotation of its authorities."""
+
+import os
+import subprocess
+from collections.abc import Iterator
+from itertools import permutations
+
+import pytest
+
+from strongroom.agent.identity import DataDirectory
+from tests.harness.command_line import CommandLine
+from tests.harness.faketime import need_faketime
+from tests.harness.running import (
+    TRUST_DOMAIN,
+    AgentProcess,
+    Credential,
+    ManagerProcess,
+    RunningCluster,
+    empty_cluster,
+    wait_until,
+)
+
+pytestmark = pytest.mark.needs_root
+
+
+class Site:
+    """One manager and two nodes with a service each, and what an admin types there."""
+
+    def __init__(self, cluster: RunningCluster) -> None:
+        self.cluster = cluster
+        self.admin = CommandLine(cluster.base / "admin")
+        self.key = str(cluster.base / "unlock.key")
+
+    def found(self, *flags: str) -> None:
+        self.manager = self.cluster.add_manager()
+        self.at_socket("init", "--engine", "sqlite", "--trust-domain", TRUST_DOMAIN, *flags)
+        self.admin.ok("secret", "create", "db", "-", stdin=b"one")
+        for name in ("n1", "n2"):
+            agent = AgentProcess(name, self.cluster.base / name, self.cluster.env)
+            self.cluster.agents.append(agent)
+            token = self.admin.ok("token", "create", "--role", "worker")
+            agent.join(token, [self.manager.join])
+            agent.start()
+            self.admin.ok("node", "update", name, "--label-add", f"rack={name}")
+            placed = ("--constraint", f"node.labels.rack=={name}")
+            self.admin.ok("service", "create", name, "--secret", "db", "--certificate", *placed)
+            wait_until(lambda agent=agent: agent.read(agent.name, "tls.crt"), "it has its files")
+
+    def at_socket(self, *words: str) -> str:
+        socket_flag = ("--admin-socket", str(self.manager.admin_socket))
+        return self.admin.ok(*words, "--unlock-key-file", self.key, *socket_flag)
+
+    def backup(self, name: str) -> str:
+        path = str(self.cluster.base / name)
+        self.admin.ok("backup", "create", path)
+        return path
+
+    def restore(self, backup: str, host: str = "127.0.0.1") -> None:
+        """Restore on another machine, which has the same ports if it has another host."""
+        old = self.manager
+        old.stop()
+        name = f"m{len(self.cluster.managers) + 1}"
+        new = self.manager = ManagerProcess(name, self.cluster.base / name, self.cluster.env, None)
+        if host != "127.0.0.1":
+            for port, before in ((new.api_port, old.api_port), (new.join_port, old.join_port)):
+                new.argv[new.argv.index(f"127.0.0.1:{port}")] = f"{host}:{before}"
+            new.argv[new.argv.index("--advertise") + 1] = host
+            new.api_port, new.join_port = old.api_port, old.join_port
+        self.cluster.managers.append(new)
+        new.start()
+        self.admin = CommandLine(self.cluster.base / f"admin-{name}", self.cluster.env)
+        self.at_socket("backup", "restore", backup, "--engine", "sqlite")
+
+    def trust(self, agent: AgentProcess, token: str):
+        words = ("trust", "--data-dir", str(agent.data_dir), "--manager", self.manager.join)
+        return self.admin.run(*words, stdin=token.encode(), program="strongroom-agent")
+
+    def step(self, role: str):
+        rows = self.admin.json("ca", "ls")
+        return next((row for row in rows if row["role"] == role and row["step"]), None)
+
+    def check_delivery(self, value: bytes) -> None:
+        self.admin.ok("secret", "rotate", "db", "-", "--detach", stdin=value)
+        for agent in self.cluster.agents:
+            wait_until(lambda agent=agent: agent.read(agent.name, "db") == value, "a new value")
+            node = self.admin.json("node", "inspect", agent.name)
+            assert node["labels"] == {"rack": agent.name}
+
+
+@pytest.fixture
+def site() -> Iterator[Site]:
+    with empty_cluster() as cluster:
+        yield Site(cluster)
+
+
+def verify_each_other(*agents: AgentProcess) -> bool:
+    for own, peer in permutations(agents, 2):
+        anchors, chain = own.mount(own.name) / "ca.crt", peer.mount(peer.name) / "tls.crt"
+        command = ["openssl", "verify", "-no_check_time", "-CAfile", anchors, chain]
+        if subprocess.run(command, capture_output=True, check=False).returncode:
+            return False
+    return True
+
+
+def identity_of(agent: AgentProcess):
+    return DataDirectory(agent.data_dir).fetch_identity()
+
+
+def test_nodes_return_by_token_to_a_backup_from_before_a_rotation(site: Site) -> None:
+    site.found("--service-ttl", "20s")
+    running, stopped = site.cluster.agents
+    backup, old_admin, old_manager = site.backup("before"), site.admin, site.manager
+    site.admin.ok("ca", "rotate", "control")
+    stopped.stop()
+    before = {agent.name: identity_of(agent) for agent in (running, stopped)}
+    pid = running.pid
+    site.restore(backup)
+
+    tokens = {name: site.admin.ok("node", "trust", name) for name in before}
+    wrong = site.trust(running, tokens["n2"])
+    assert (wrong.code, "for node n2" in wrong.stderr) == (3, True)
+    assert "running agent uses it" in site.trust(running, tokens["n1"]).stderr
+    for path in (stopped.data_dir, *stopped.data_dir.iterdir()):
+        os.chown(path, 64_000, 64_000)  # as for an agent that does not run as root
+    assert "start its agent" in site.trust(stopped, tokens["n2"]).stderr
+    assert {path.stat().st_uid for path in stopped.data_dir.rglob("*")} == {64_000}
+    os.chown(stopped.data_dir, 0, 0)
+    assert site.trust(running, tokens["n1"]).code == 3
+    assert [agent.read(agent.name, "db") for agent in (running, stopped)] == [b"one", b"one"]
+    stopped.start()
+    site.check_delivery(b"two")
+    assert running.pid == pid
+    for agent in (running, stopped):
+        now = identity_of(agent)
+        assert now.id == before[agent.name].id
+        assert now.key_pem != before[agent.name].key_pem
+
+    # Again, while the node has a session: the certificate that it has now stops working.
+    replaced = Credential.of_node(running.data_dir)
+    assert site.trust(running, site.admin.ok("node", "trust", "n1")).code == 0
+    site.check_delivery(b"three")
+    refused = site.cluster.call(
+        "POST", "/v1/issue", {}, credential=replaced, managers=[site.manager]
+    )
+    assert refused.status == 401
+
+    # An operator's context from after the rotation, at the address that it knows.
+    site.manager.stop()
+    site.manager.argv[site.manager.argv.index(site.manager.api)] = old_manager.api
+    site.manager.start()
+    site.at_socket("unlock")
+    assert "operator enrol --manager HOST:7444 --context" in old_admin.refused(5, "node", "ls")
+
+
+@pytest.mark.long
+def test_expired_nodes_and_authorities_return_at_another_address(site: Site) -> None:
+    """After ten years the intermediates have expired too, and the root has not."""
+    later = {"FAKETIME": "+3655d", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+    later["LD_PRELOAD"] = str(need_faketime())
+    site.found()
+    backup, agents = site.backup("old"), site.cluster.agents
+    chains = [agent.read(agent.name, "tls.crt") for agent in agents]
+    for process in (*agents, site.manager):
+        process.stop()
+        process.env |= later
+    site.cluster.env |= later
+    site.manager.start()
+    site.at_socket("unlock")
+    site.restore(backup, host="127.0.0.2")
+    for agent in agents:
+        agent.argv += ["--manager", f"127.0.0.2:{site.manager.api_port}"]
+        agent.start()
+    done = site.admin.run("node", "admit", "n1", "n2")
+    assert (done.code, done.stderr) == (0, ""), done
+    assert {node["state"] for node in site.admin.json("node", "ls")} == {"ready"}
+    site.check_delivery(b"two")
+    for agent, chain in zip(agents, chains, strict=True):
+        wait_until(lambda a=agent, old=chain: a.read(a.name, "tls.crt") != old, "it is renewed")
+    assert verify_each_other(*agents)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("step", [1, 2, 3])
+def test_nodes_are_admitted_to_a_backup_from_a_step_of_a_rotation(site: Site, step: int) -> None:
+    site.found("--service-ttl", "20s")
+    site.admin.ok("ca", "rotate", "control", "--detach")
+    wait_until(lambda: site.step("control")["step"] == step, "the step has begun")
+    backup = site.backup("during")
+    site.restore(backup, host="127.0.0.2")
+    waiting = site.step("control")
+    assert (waiting["step"], waiting["waits_for_admission"]) == (step, ["n1", "n2"])
+    for agent in site.cluster.agents:
+        agent.stop()
+        agent.argv += ["--manager", f"127.0.0.2:{site.manager.api_port}"]
+        agent.start()
+    site.admin.ok("node", "admit", "n1", "n2")
+    site.admin.ok("ca", "rotate", "control")
+    for agent in site.cluster.agents:
+        agent.stop()
+        agent.start()
+    site.check_delivery(b"two")
+
+
+@pytest.mark.long
+def test_services_verify_each_other_after_a_restore_from_before_their_rotation(site: Site) -> None:
+    site.found("--service-ttl", "90s")
+    backup, agents = site.backup("before"), site.cluster.agents
+    anchors = agents[0].read("n1", "ca.crt")
+    site.admin.ok("ca", "rotate", "workload")
+    site.restore(backup)
+    for agent in agents:
+        assert agent.read(agent.name, "ca.crt") != anchors
+        assert site.trust(agent, site.admin.ok("node", "trust", agent.name)).code == 0
+    for agent in agents:
+        wait_until(lambda a=agent: a.read(a.name, "ca.crt") == anchors, "it has renewed")
+    assert verify_each_other(*agents)

@@ -1,0 +1,95 @@
+"""The live picture on a projector: 3 managers, 6 nodes and 34 services with long names."""
+
+import itertools
+
+from tests.harness.running import running_cluster, wait_until
+from tests.processes.e2e.opened_page import opened_page
+
+NODES = [f"prod-eu-central-1-worker-{number:02}" for number in range(1, 7)]
+TEAMS = ("analytics", "billing", "checkout", "identity", "search", "shipping")
+PARTS = ("api-gateway", "event-ingest", "frontend", "report-worker", "scheduler", "webhooks")
+SERVICES = [f"production-{a}-{b}" for a, b in itertools.product(TEAMS, PARTS)][:34]
+FAILING = SERVICES[-1]  # the last by name
+SHARED = "production-payment-provider-api-key"
+TEXTS = """(() => {
+  const found = [];
+  const walk = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
+  while (walk.nextNode()) {
+    const within = walk.currentNode.parentElement;
+    const range = document.createRange();
+    range.selectNodeContents(walk.currentNode);
+    const box = range.getBoundingClientRect();
+    if (!walk.currentNode.data.trim() || !box.width || within.closest(".heading, .skip")) continue;
+    const size = parseFloat(getComputedStyle(within).fontSize);
+    found.push({ text: walk.currentNode.data.trim(), size, right: box.right, bottom: box.bottom });
+  }
+  return found;
+})()"""
+
+
+def fill(cluster):
+    for name in NODES:
+        cluster.add_agent(name=name)
+    cluster.create_secret(SHARED, b"value")
+    for team in TEAMS:
+        cluster.create_secret(f"production-{team}-database-password", b"value")
+    for number, name in enumerate(SERVICES):
+        secrets = [f"production-{name.split('-')[1]}-database-password"]
+        more = {"replicas": 2 if number % 4 else 1}
+        if name == FAILING:
+            more = {
+                "constraints": [f"node.name=={NODES[-1]}"],
+                "health": {"command": ["/bin/false"], "retries": 1},
+            }
+        shared = [SHARED] if "billing" in name else []
+        cluster.create_service(name, 20_001 + number, *secrets, *shared, **more)
+
+
+def names(tab, selector):
+    found = f"[...document.querySelectorAll({selector!r})]"
+    return tab.evaluate(f"{found}.map((one) => one.textContent.trim())")
+
+
+def wait_for_element(tab, selector):
+    tab.wait_for(f"document.readyState === 'complete' && !!document.querySelector({selector!r})")
+
+
+def test_the_picture_fills_a_projector(tmp_path):
+    with running_cluster(managers=3, engine="etcd") as cluster:
+        fill(cluster)
+        with opened_page(cluster, tmp_path) as (tab, origin):
+            tab.resize(1920, 1080)
+            tab.open(f"{origin}/picture")
+            wait_for_element(tab, ".service.fails")
+            texts = tab.evaluate(TEXTS)
+            assert [one for one in texts if one["size"] < 16] == []
+            on_screen = [one for one in texts if one["right"] <= 1920 and one["bottom"] <= 1080]
+            assert {one["text"] for one in on_screen} >= {*NODES, *SERVICES}, [
+                one for one in texts if one not in on_screen
+            ]
+            assert max(one["right"] for one in texts) > 1850
+            assert max(one["bottom"] for one in texts) > 900
+            assert names(tab, ".node h2")[0] == NODES[-1]
+            assert names(tab, ".service strong")[0] == FAILING
+            assert len(names(tab, ".cables path")) == len(NODES)
+            assert tab.barriers() == []
+
+            tab.paste("[name=secret]", SHARED)
+            tab.evaluate("document.querySelector('#picture form').requestSubmit()")
+            wait_for_element(tab, ".service.has")
+            holders = {name for name in SERVICES if "billing" in name}
+            assert set(names(tab, ".service.has strong")) == holders
+            assert tab.barriers() == []
+
+            tab.resize(390, 844)
+            assert tab.evaluate("document.documentElement.scrollWidth <= innerWidth")
+            tab.resize(1920, 1080)
+            for manager in cluster.managers[1:]:
+                manager.kill()
+            wait_until(lambda: names(tab, ".outage .what") == ["Quorum lost"], "it is shown", 60)
+            wait_until(lambda: "as they were at" in str(names(tab, ".outage")), "reads end", 60)
+            banner = next(one for one in tab.evaluate(TEXTS) if one["text"] == "Quorum lost")
+            assert banner["size"] > 48
+            assert banner["bottom"] < 200
+            assert "ready" not in names(tab, ".manager span")
+            assert tab.barriers() == []

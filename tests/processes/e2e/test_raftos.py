@@ -1,0 +1,171 @@
+"""The raftos exhibit: its network cuts what it says, and the lab notices when a claim is untrue.
+
+The whole of it is run by test_tutorials, as every scenario.
+"""
+
+import asyncio
+import contextlib
+import io
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from strongroom.lab.layout import HOST
+from strongroom.lab.narrator import Narrator
+from strongroom.lab.raftos.datagrams import DatagramRelay
+from strongroom.lab.raftos.library import Library
+from strongroom.lab.raftos.streams import StreamRelay
+from strongroom.lab.raftos.votes import raftos_votes
+from strongroom.lab.steps.raftos import Table, judge_split, judge_votes
+from tests.harness.etcd_cluster import need_etcd
+from tests.harness.lab_place import PATIENCE_S, REPOSITORY
+
+SPLIT: Table = {
+    "sides": {"raftos": "n1 n2 | n3 n4", "repaired": "n1 n2 | n3 n4", "etcd": "n1 n2 | n3 n4"},
+    "acknowledge": {"raftos": "2", "repaired": "0", "etcd": "0"},
+    "gone": {"raftos": "1", "repaired": "0", "etcd": "0"},
+    "after": {"raftos": "not tried", "repaired": "not tried", "etcd": "True"},
+}
+VOTES: Table = {"before": {"raftos": "1", "etcd": "1"}, "after": {"raftos": "2", "etcd": "1"}}
+SORTS = "absent_compare or watch_from_the_middle or largest_transactions"
+REQUEST = b"POST /raft HTTP/1.1\r\nHost: x\r\nX-Server-From: %x\r\nContent-Length: 0\r\n\r\n"
+
+
+def test_claims_hold_for_what_is_claimed() -> None:
+    narrator = Narrator(io.StringIO())
+    judge_split(narrator, SPLIT)
+    judge_votes(narrator, VOTES)
+    assert narrator.exit_code == 0
+
+
+@pytest.mark.parametrize(
+    ("row", "kind", "seen"),
+    [
+        ("acknowledge", "raftos", "1"),
+        ("gone", "raftos", "0"),
+        ("acknowledge", "repaired", "1"),
+        ("acknowledge", "etcd", "1"),
+        ("after", "etcd", "False"),
+    ],
+)
+def test_split_that_goes_otherwise_fails_the_lab(row: str, kind: str, seen: str) -> None:
+    narrator = Narrator(io.StringIO())
+    judge_split(narrator, SPLIT | {row: SPLIT[row] | {kind: seen}})
+    assert narrator.exit_code == 1
+
+
+@pytest.mark.parametrize(
+    ("row", "kind", "seen"),
+    [("before", "raftos", "2"), ("after", "raftos", "1"), ("after", "etcd", "2")],
+)
+def test_votes_that_go_otherwise_fail_the_lab(row: str, kind: str, seen: str) -> None:
+    narrator = Narrator(io.StringIO())
+    judge_votes(narrator, VOTES | {row: VOTES[row] | {kind: seen}})
+    assert narrator.exit_code == 1
+
+
+class Inbox(asyncio.DatagramProtocol):
+    def __init__(self) -> None:
+        self.came: asyncio.Queue[bytes] = asyncio.Queue()
+
+    def datagram_received(self, data: bytes, addr: object) -> None:
+        self.came.put_nowait(data)
+
+
+async def until_lost(relay: DatagramRelay) -> None:
+    while not relay.lost["a", "b"]:  # noqa: ASYNC110  # the relay tells nobody what it loses
+        await asyncio.sleep(0.01)
+
+
+async def test_datagrams_pass_except_over_what_is_cut() -> None:
+    loop = asyncio.get_running_loop()
+    ends = {
+        name: await loop.create_datagram_endpoint(Inbox, local_addr=(HOST, 0)) for name in "abc"
+    }
+    nodes = {name: end.get_extra_info("sockname") for name, (end, _) in ends.items()}
+    async with DatagramRelay(nodes) as relay, asyncio.timeout(PATIENCE_S):
+
+        def send(source: str, target: str, data: bytes) -> None:
+            host, _, port = relay.address(source, target).rpartition(":")
+            ends[source][0].sendto(data, (host, int(port)))
+
+        relay.cut("a", "b")
+        send("a", "b", b"lost")
+        send("a", "c", b"passes")
+        assert await ends["c"][1].came.get() == b"passes"
+        await until_lost(relay)
+        relay.heal()
+        send("a", "b", b"later")
+        assert await ends["b"][1].came.get() == b"later"
+    for end, _ in ends.values():
+        end.close()
+
+
+async def reply_of(relay: StreamRelay, source: int) -> bytes:
+    """Return what comes back to a member's request; nothing where it is cut off."""
+    host, _, port = relay.address("b").rpartition(":")
+    reader, writer = await asyncio.open_connection(host, int(port))
+    writer.write(REQUEST % source)
+    try:
+        return await reader.read(100)
+    except ConnectionResetError:
+        return b""
+    finally:
+        writer.close()
+        with contextlib.suppress(OSError):
+            await writer.wait_closed()
+
+
+async def test_streams_pass_except_over_what_is_cut() -> None:
+    """A request without a name passes only while nothing is cut, or the cut would leak."""
+
+    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write((await reader.readuntil(b"\r\n\r\n"))[:4])
+        await writer.drain()
+        writer.close()
+
+    server = await asyncio.start_server(answer, HOST, 0)
+    nodes = {"b": server.sockets[0].getsockname()[:2]}
+    async with server, StreamRelay(nodes) as relay, asyncio.timeout(PATIENCE_S):
+        relay.know({1: "a", 3: "c"})
+        assert [await reply_of(relay, one) for one in (1, 3, 0)] == [b"POST", b"POST", b"POST"]
+        relay.cut("a", "b")
+        assert [await reply_of(relay, one) for one in (1, 3, 0)] == [b"", b"POST", b""]
+        relay.heal()
+        assert await reply_of(relay, 1) == b"POST"
+
+
+def test_conformance_tells_passed_from_failed_and_from_not_expressible(tmp_path: Path) -> None:
+    """One test of each sort, for both kinds."""
+    library = installed()
+    words = ["--python", str(library.python), "--etcd", str(need_etcd()), "--only", SORTS]
+    program = [sys.executable, "-m", "lab.raftos.conformance"]
+    done = subprocess.run(
+        [*program, *words, "--directory", tmp_path],
+        cwd=REPOSITORY,
+        capture_output=True,
+        text=True,
+        timeout=PATIENCE_S,
+        check=True,
+    )
+    _, passed, failed, missing, *told = done.stdout.splitlines()
+    assert [line.split()[-1] for line in (passed, failed, missing)] == ["3", "0", "0"]
+    assert missing.split()[-2] == "1"
+    assert told[0] == "raftos has nothing for: a watch (1)"
+    assert "raftos fails: test_the_largest_transactions_fit" in told
+    # raftos may lose its leader in the third one, where a machine is very busy.
+    assert int(passed.split()[1]) + int(failed.split()[1]) == 2
+
+
+def installed() -> Library:
+    library = Library(REPOSITORY)
+    if not library.is_current:
+        assert library.install() == ""
+    return library
+
+
+async def test_raftos_votes_twice_in_a_term(tmp_path: Path) -> None:
+    seen = await raftos_votes(installed().python, tmp_path)
+    assert list(seen.values()) == [1, 2]

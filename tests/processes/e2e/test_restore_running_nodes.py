@@ -1,0 +1,190 @@
+"""A restore under a running node, by the commands of its page; judged by files and by logins."""
+
+import pytest
+
+from tests.harness.database import describe
+from tests.harness.release.releases import NEW, Shell, Site
+from tests.harness.running import SCRIPTS, empty_cluster, wait_until
+from tests.processes.e2e.database_rotation import on_postgresql, rotate
+from tests.processes.e2e.how_to_pages import commands_of
+from tests.processes.e2e.restoring import admit, restore, restore_into, type_on_node
+
+pytestmark = pytest.mark.needs_root
+
+PAGE = "backup"
+BINARY = bytes(range(256)) + b"\r\n"
+TEMPLATE = b'password={{ secret "db-pass" }}\n'
+
+
+def listed(admin: Shell) -> dict[str, str]:
+    return {row["secret"]: row["outcome"] for row in admin.json("backup", "lost")}
+
+
+def test_newer_files_stay_until_they_are_stored_again_or_discarded() -> None:
+    with empty_cluster() as cluster:
+        site = Site.found(cluster, NEW, NEW)
+        admin, agent = site.admin, site.add_agent(NEW)
+        for name in ("db-pass", "other", "old-token"):
+            cluster.create_secret(name, b"old")
+        admin.ok("config", "create", "conf", "--template", "-", stdin=TEMPLATE)
+        secrets = ("--secret=source=db-pass,previous", "--secret=other", "--secret=old-token")
+        admin.ok("service", "create", "web", *secrets, "--config", "conf")
+        admin.ok("backup", "create", "b")
+        cluster.rotate("db-pass", b"new")
+        cluster.rotate("old-token", b"unwanted")
+        cluster.create_secret("data-key", BINARY)
+        admin.ok("service", "update", "web", "--secret-add", "data-key")
+        admin.ok("config", "create", "late-conf", "--template", "-", stdin=b'{{ secret "other" }}!')
+        admin.ok("service", "create", "late", "--secret", "other", "--config", "late-conf")
+
+        def files() -> list[bytes | None]:
+            in_web = [
+                agent.read("web", one) for one in ("db-pass", "conf", "data-key", "old-token")
+            ]
+            return [*in_web, agent.read("late", "late-conf")]
+
+        newer = [b"new", b"password=new\n", BINARY, b"unwanted", b"old!"]
+        lost = {
+            "data-key": "not in this store", "late-conf": "not in this store",
+            "db-pass": "must be rotated", "old-token": "must be rotated", "other": "not assigned",
+        }  # fmt: skip
+        for life in ("first", "second"):
+            admin = restore(site, site.admin.home / "b", life)
+            wait_until(lambda admin=admin: listed(admin), "it is listed before admission")
+            assert listed(admin) == lost
+            assert admin.json("status")["nodes"]["ready"] == 0
+            admit(admin)
+            admin.ok("secret", "rotate", "other", "-", stdin=life.encode())
+            assert agent.read("web", "other") == life.encode(), "the other files follow the store"
+            assert files() == newer
+            lost["other"] = "must be rotated"
+            agent.kill()
+            agent.start()
+        assert agent.read("web", "db-pass.previous") == b"old"
+        (task,) = admin.json("service", "ps", "web")
+        mounted = {one["source"]: one["version_mounted"] for one in task["references"]}
+        assert (mounted["db-pass"], mounted["conf"]) == (None, 1)
+        assert "data-key 1 on n1" in admin.run("status").stdout
+
+        export = ("export", "--run-dir", str(agent.run_dir))
+        to_file = f"{SCRIPTS}/strongroom-agent {' '.join(export)} web data-key > copy"
+        assert admin.run_program("sh", "-c", to_file).code == 2
+        assert (admin.home / "copy").read_bytes() == b""
+        for command in (
+            *commands_of(f"{PAGE}#store-a-value-again"),
+            *commands_of(f"{PAGE}#replace-or-discard-it"),
+        ):
+            type_on_node(admin, agent, command)
+        text_of_template = "strongroom-agent export late late-conf"
+        for command in (
+            f"{text_of_template} | strongroom config create late-conf --template -",
+            "strongroom service create late --secret other --config late-conf",
+            "strongroom service create witness --secret data-key --secret db-pass",
+        ):
+            type_on_node(admin, agent, command)
+        wait_until(
+            lambda: files() == [*newer[:3], b"old", b"second!"], "the store's files are in place"
+        )
+        assert [agent.read("witness", one) for one in ("data-key", "db-pass")] == [BINARY, b"new"]
+        assert "old-token" in admin.ok("node", "exposure", "n1")
+        assert admin.json("audit", "verify")["whole"]
+        assert listed(admin) == {}
+
+
+def test_file_whose_lease_ended_gets_no_older_value_before_a_decision() -> None:
+    with empty_cluster() as cluster:
+        site = Site.found(cluster, NEW, NEW)
+        admin, agent = site.admin, site.add_agent(NEW)
+        for name in ("db-pass", "token", "other"):
+            cluster.create_secret(name, b"old")
+        admin.ok("config", "create", "conf", "--template", "-", stdin=TEMPLATE)
+        leased = "--secret=source={},on-lease-loss=wipe".format
+        admin.ok("service", "create", "web", leased("db-pass"), leased("other"), "--config=conf")
+        admin.ok("service", "create", "job", leased("token"))
+        admin.ok("backup", "create", "b")
+        cluster.rotate("db-pass", b"new")
+        cluster.rotate("token", b"new")
+
+        def files() -> list[bytes | None]:
+            in_web = [agent.read("web", one) for one in ("db-pass", "conf", "other")]
+            return [*in_web, agent.read("job", "token")]
+
+        wait_until(lambda: files() == [b"new", b"password=new\n", b"old", b"new"], "it is rotated")
+        agent.stop()
+        admin = restore(site, admin.home / "b", "restored")
+        (agent.run_dir / "lease.json").unlink()  # ends every lease
+        agent.start()
+        wait_until(lambda: files() == [None] * 4, "the files are wiped")
+        agent.stop()
+        agent.start()
+        wait_until(lambda: listed(admin), "it is listed before admission")
+        new = admin.ok("backup", "lost", "--new")
+        assert ("other:1" in new, "db-pass" in new) == (True, False)
+        admit(admin)
+        wait_until(lambda: agent.read("web", "other"), "what the backup has is back")
+        assert files() == [None, None, b"old", None]
+        assert (agent.mount("web") / "..data/..incomplete").exists()
+        assert listed(admin) == dict.fromkeys(("db-pass", "token"), "must be rotated")
+        agent.kill()
+        agent.start()
+        admin.ok("secret", "rotate", "db-pass", "-", stdin=b"third")
+        assert files() == [b"third", b"password=third\n", b"old", None]
+        admin.ok("backup", "lost", "--discard", "token")
+        wait_until(lambda: agent.read("job", "token") == b"old", "the backup's value is back")
+        assert listed(admin) == {}
+
+
+def test_role_of_a_lost_version_is_revoked_only_on_command_and_never_in_a_drill() -> None:
+    with on_postgresql() as (fields, admits), empty_cluster() as cluster:
+        describe(cluster.base / "hooks", type="postgresql", user="strongroom", **fields)
+        cluster.manager_flags = ("--hook-directory", str(cluster.base / "hooks"))
+        site = Site.found(cluster, NEW, NEW)
+        agent, backup = site.add_agent(NEW), site.admin.home / "b"
+        cluster.create_secret("db-password", b"known-to-nobody-so-far-0123456789")
+        cluster.create_service("web", 20_003, "db-password")
+        cluster.ok(
+            "PUT", "/v1/secrets/db-password/schedule", {"generator": "password", "hook": "db"}
+        )
+        rotate(cluster)
+        site.admin.ok("backup", "create", "b")
+        rotate(cluster)
+        file = agent.mount("web") / "db-password"
+        lost = file.read_text()
+        role = f"web_{lost[:8]}"
+
+        beside = cluster.add_manager()
+        drill = restore_into(site, str(beside.admin_socket), backup, "drill")
+        drill.ok("node", "rm", "n1")
+        drill.ok("secret", "rotate", "db-password", "--generate", "--detach")
+        assert role in drill.ok("backup", "lost")
+        assert "running cluster" in drill.refused(1, "backup", "lost", "--revoke", role)
+        assert drill.json("secret", "rotation", "db-password")["rotation"]["step"] == "generate"
+        assert admits(lost)
+        beside.kill()
+
+        admin = restore(site, backup, "restored")
+        admit(admin)
+        assert "rotate it" in admin.refused(1, "backup", "lost", "--revoke", role)
+        assert file.read_text() == lost
+        admin.ok("backup", "lost", "--rotate")
+        wait_until(
+            lambda: admin.json("secret", "rotation", "db-password")["rotation"]["done"],
+            "it is rotated",
+        )
+        assert listed(admin) == {"db-password": "must be revoked"}
+        status = admin.run("status").stdout
+        assert "replaced but not revoked: db-password" in status
+        assert role in status
+        new = file.read_text()
+        assert (new != lost, admits(new), admits(lost)) == (True, True, True)
+        admin.refused(1, "backup", "lost", "--revoke", f"web_{new[:8]}")
+        for command in commands_of(f"{PAGE}#revoke-lost-credentials"):
+            assert role in type_on_node(admin, agent, command.replace("ROLE", role))
+        assert (admits(new), admits(lost)) == (True, False)
+        assert listed(admin) == {}
+        assert role not in admin.run("status").stdout
+        (resume,) = commands_of(f"{PAGE}#what-waits")
+        wait_until(
+            lambda: "paused" not in admin.run("backup", "lost").stderr, "the pause has ended"
+        )
+        assert "were not paused" in type_on_node(admin, agent, resume)

@@ -1,0 +1,92 @@
+"""After a restore no right is in force, and the printed commands give back the chosen ones."""
+
+import shlex
+
+import pytest
+
+from strongroom.cluster.backup.keys import UnlockKey
+from strongroom.cluster.backup.reading import OpenBackup
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from tests.harness.printed_commands import find_commands, run_commands
+from tests.processes.e2e.how_to_pages import commands_of
+from tests.processes.e2e.rights_site import rights_site
+
+KEYS = ("first.key", "bob.key", "eve.key", "safe.key", "leaked.key")
+RED_SECRET = ("secret", "inspect", "red-db")
+
+
+@pytest.mark.threat("T-136")
+def test_no_right_returns_until_its_printed_command_is_run(tmp_path):  # noqa: PLR0915  # one cluster
+    with rights_site(tmp_path) as site:
+        shell = site.shell
+
+        def reads_red_secret(credential):
+            return (
+                site.cluster.call("GET", "/v1/secrets/red-db", credential=credential).status < 300
+            )
+
+        def root_key_in(backup):
+            key = UnlockKey.parse(SecretBytes(site.cluster.unlock_key.encode()))
+            return OpenBackup.open(shell.home / backup, key).root_key
+
+        shell.ok("secret", "create", "red-db", "--generate", "--label", "team=red")
+        site.add_operator("bob", "member")
+        site.add_operator("eve", "deployer", "--label", "team=blue")
+        site.set_provider()
+        assert site.sign_on("ada", "none")
+        shell.ok(
+            "team", "create", "red", "--grant", "team=red:control", "--member", "bob:view",
+            "--member", "eve", "--member", "ada-example.org", "--group=-red/dev ops",
+        )  # fmt: skip
+        for name in ("bob", "eve"):
+            shell.ok("key", "unlock", "add", name, "--output", f"{name}.key")
+        shell.ok("backup", "key", "create", "--output", "safe.key")
+        leaked = shell.json("backup", "key", "create", "--output", "leaked.key")["id"]
+        shell.ok("token", "create", "--role", "worker", "--output", "node.token")
+        shell.ok("backup", "create", "old.backup")
+
+        # The old context and the old token files are still there.
+        printed = site.restore("old.backup")
+        assert find_commands(printed)[0] == ["context", "use", "restored"]
+        shell.ok("context", "use", "restored")
+        assert site.sign_on("newcomer", "admins") is None
+        assert not site.join("node.token", "late")
+        assert site.keys_that_open_a_new_backup(*KEYS) == {"first.key"}
+        assert "no access yet" in shell.refused(1, "backup", "rights", "admit", "team/red/member")
+        assert "backup rights ls" in site.findings()
+
+        # A backup of a cluster whose rights still wait loses none of them.
+        waiting = shell.ok("backup", "rights", "ls", "-q").splitlines()
+        shell.ok("backup", "create", "new.backup")
+        assert root_key_in("new.backup") != root_key_in("old.backup")
+        shell.env["STRONGROOM_CONTEXT"] = "restored"
+        printed = site.restore("new.backup")
+        run_commands(shell, printed, without=("eve", leaked))
+        shell.env["STRONGROOM_CONTEXT"] = "restored-2"
+        assert len(find_commands(printed)) == len(waiting) == 12
+
+        assert site.enrols("bob-2.token", "bob-again")
+        shell.ok(*RED_SECRET, "--context", "bob-again")
+        shell.refused(3, "secret", "rm", "red-db", "--context", "bob-again")
+        shell.refused(3, "backup", "rights", "ls", "--context", "bob-again")
+        assert "backup rights" not in site.findings("--context", "bob-again")
+        assert site.sign_on("ada", "none", sub="somebody else") is None
+        assert reads_red_secret(site.sign_on("ada", "none"))
+        assert reads_red_secret(site.sign_on("carol", "-red/dev ops"))
+        assert site.keys_that_open_a_new_backup(*KEYS) == {"first.key", "bob.key", "safe.key"}
+        assert site.unlocks("bob.key")
+        assert not site.unlocks("eve.key")
+        providers = {one["name"]: one["provider"] for one in shell.json("operator", "ls")}
+        assert (providers["bob"], providers["ada-example.org"]) == (None, site.provider.issuer)
+
+        # Somebody else gets a name of the backup, and nothing with it.
+        shell.ok("operator", "add", "eve", "--role", "member", "--output", "other.token")
+        assert site.enrols("other.token", "other-eve")
+        shell.refused(3, *RED_SECRET, "--context", "other-eve")
+        for command in commands_of("backup#2-admit-operators-and-keys"):
+            shell.ok(*shlex.split(command)[1:])
+        shell.ok("backup", "rights", "discard", "team/red", "recovery-key")
+        assert shell.json("backup", "rights", "ls") == []
+        assert "backup rights" not in site.findings()
+        shell.refused(3, *RED_SECRET, "--context", "other-eve")
+        assert shell.json("audit", "verify")["whole"]

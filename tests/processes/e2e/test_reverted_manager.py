@@ -1,0 +1,91 @@
+"""Real managers return to a snapshot of their disks while an agent has newer files."""
+
+import pytest
+
+from strongroom.agent.identity import DataDirectory
+from strongroom.agent.joining import renew_expired
+from tests.harness.command_line import admin_shell
+from tests.harness.running import running_cluster, wait_until
+from tests.harness.snapshots import Site, Snapshot
+
+pytestmark = pytest.mark.threat("T-26")
+
+
+@pytest.fixture
+def site(request):
+    managers, engine = getattr(request, "param", (1, "sqlite"))
+    with running_cluster(managers, agents=1, engine=engine) as cluster:
+        yield Site(cluster, admin_shell(cluster))
+
+
+def test_connected_node_keeps_its_files_and_a_context_that_is_ahead_gets_in(site):
+    snapshot = Snapshot(site.cluster)
+    site.change()
+    for number in range(30):
+        site.type(f"secret create lost-{number} -", b"x")
+    snapshot.revert()
+
+    wait_until(lambda: site.shell.run("status").code == 0, "the context gets in")
+    findings = site.wait_for_claim("revision")
+    site.type_advice(findings, "node admit")
+    site.store_again()
+
+
+@pytest.mark.parametrize(
+    "site", [(1, "sqlite"), pytest.param((3, "etcd"), marks=pytest.mark.long)], indirect=True
+)
+def test_node_that_was_away_until_a_number_was_used_again_keeps_its_files(site):
+    snapshot = Snapshot(site.cluster)
+    site.change()
+    site.node.stop()
+    site.revert(snapshot)
+    site.type("secret rotate db - --detach", b"other bytes")
+    site.overtake()
+    site.node.start()
+
+    findings = site.wait_for_claim("version")
+    site.type_advice(findings, "node admit")
+    assert "another value under this number" in site.lost()["db"]["detail"]
+    site.store_again()
+
+
+def test_node_with_a_renewed_certificate_keeps_its_files(site):
+    snapshot = Snapshot(site.cluster)
+    site.change()
+    site.node.stop()
+    data = DataDirectory(site.node.data_dir)
+    first_end = data.fetch_identity().validity[1]
+    wait_until(
+        lambda: renew_expired(data.fetch_identity(), data).validity[1] > first_end, "it is renewed"
+    )
+    site.revert(snapshot)
+    site.overtake()
+    site.node.start()
+
+    site.type_advice(site.wait_for_claim("certificate"), "node admit")
+    site.store_again()
+
+
+def test_node_that_joined_after_the_snapshot_is_warned_before_its_files_go(site):
+    snapshot = Snapshot(site.cluster)
+    late = site.cluster.add_agent()
+    site.type("secret create key -", b"only copy")
+    site.type("service create shop --secret key --constraint node.name==n2")
+    site.revert(snapshot)
+    wait_until(lambda: "first save them" in late.text(), "the agent logs the next step")
+    token = site.cluster.ok("POST", "/v1/tokens", {"role": "worker"})["token"].encode()
+
+    def join(data_dir):
+        words = "--manager", site.cluster.managers[0].join, "--name", "n2"
+        places = "--data-dir", str(data_dir), "--run-dir", str(late.run_dir)
+        return site.shell.run("join", *words, *places, stdin=token, program="strongroom-agent")
+
+    refused = join(late.data_dir)
+    assert refused.code == 1
+    assert "that deletes its services' files" in refused.stderr
+    late.stop()
+    joined = join(late.base / "new")
+    assert joined.code == 0
+    assert "warning: this machine still has files of shop" in joined.stderr
+    assert late.read("shop", "key") == b"only copy"
+    assert "warning" not in join(late.base / "new").stderr

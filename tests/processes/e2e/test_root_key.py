@@ -1,0 +1,56 @@
+"""The root key is replaced while a manager is away and another dies, and all goes on meanwhile."""
+
+from pathlib import Path
+
+import pytest
+
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
+from tests.harness.command_line import admin_shell
+from tests.harness.running import ManagerProcess, empty_cluster, wait_until
+
+
+def root_key(manager: ManagerProcess, unlock_key: str) -> bytes:
+    """Return the root key in a manager's seal file."""
+    key = UnlockKey.parse(SecretBytes(unlock_key.encode()))
+    return open_seal_file(manager.base / "data" / "seal", key)[0].root_key.reveal()
+
+
+@pytest.mark.threat("T-98")
+def test_cluster_works_on_while_its_root_key_is_replaced() -> None:
+    """Each value arrives; the old key stays until the manager that is away has the new one."""
+    with empty_cluster("etcd") as cluster:
+        cluster.found(3)
+        agent = cluster.add_agent()
+        cluster.create_secret("shared", b"0")
+        cluster.create_service("red", 28_001, "shared")
+        shell = admin_shell(cluster)
+        old = root_key(cluster.managers[0], cluster.unlock_key)
+        (holder,) = [one for one in cluster.managers if "duty.taken" in one.text()]
+        away = next(one for one in cluster.managers if one is not holder)
+
+        away.kill()
+        shell.ok("key", "rotate", "--root", "--detach")
+        wait_until(lambda: f"waits for {away.name}" in shell.ok("status"), "it waits")
+        command = shell.start("key", "rotate", "--root")
+        away.start()
+        away.unlock(cluster.unlock_key)
+        holder.kill()
+        number = 0
+        while command.running:
+            number += 1
+            shell.ok("secret", "rotate", "shared", "-", stdin=str(number).encode())
+            assert agent.read("red", "shared") == str(number).encode()
+        assert command.wait() == 0, command.text()
+        holder.start()
+        holder.unlock(cluster.unlock_key)
+        keys = {root_key(one, cluster.unlock_key) for one in cluster.managers}
+        assert len(keys) == 1
+        assert old not in keys
+        assert "was replaced at" in shell.ok("key", "rotate", "--root")
+
+        backup = Path(shell.home / "all.backup")
+        shell.ok("backup", "create", str(backup))
+        cluster.join_manager(cluster.add_manager())
+        for manager in cluster.managers:
+            assert "store.integrity" not in manager.text()

@@ -1,0 +1,88 @@
+"""From a `.env` file to a program's variables, in each mode of `strongroom dev`."""
+
+import os
+
+import pytest
+
+from tests.harness.dev import NO_NAMESPACES, ORDINARY, STRONGROOM, new_user
+
+PRELUDE = """
+import() { printf '%s\\n' "$@" | strongroom secret import - --service shop --rotate >&2; }
+run() { strongroom-agent exec --service shop --secrets-as-env "$@"; }
+"""
+MODES = [
+    pytest.param((), id="root", marks=pytest.mark.needs_root),
+    pytest.param(ORDINARY, id="ordinary"),
+    pytest.param(NO_NAMESPACES, id="container", marks=pytest.mark.needs_root),
+]
+
+
+def words_of(home, rights, script):
+    with new_user(home) as user:
+        process = user.start(*rights, STRONGROOM, "dev", "--", "bash", "-ec", PRELUDE + script)
+        stdout, stderr = process.communicate(timeout=120)
+        assert process.returncode == 0, stderr.decode()
+    return stdout.decode().split()
+
+
+@pytest.mark.parametrize("rights", MODES)
+def test_program_gets_what_was_just_imported_and_ends_with_its_files(tmp_path, rights):
+    """`cat` ends only when the shell's child has ended too."""
+    script = """
+import A=first
+run printenv A HOME
+run --env HOME=/ printenv HOME
+import A=second b=new
+{ run -- sh -c 'echo $A $b; sleep 600; echo late' || echo $?; } |
+    { head -n 1; strongroom service rm shop >&2; cat; }
+"""
+    home = str(tmp_path) if rights or os.geteuid() else "/"
+    assert words_of(tmp_path, rights, script) == ["first", home, "/", "second", "new", "75"]
+
+
+@pytest.mark.long
+def test_import_waits_for_rollouts_in_steps(tmp_path):
+    script = """
+import A=1 B=1
+strongroom service update shop --update-parallelism 1 --update-monitor 1s \
+    --health-cmd '["/bin/true"]' >&2
+import A=2 B=2 C=2
+run printenv A B C
+"""
+    assert words_of(tmp_path, (), script) == ["2", "2", "2"]
+
+
+@pytest.mark.long
+@pytest.mark.threat("T-187")
+@pytest.mark.parametrize("rights", MODES[:2])
+def test_lease_that_is_added_after_the_start_ends_the_program(tmp_path, rights):
+    script = """
+import A=first
+{ run -- sh -c 'echo $A; sleep 600' || echo $?; } | {
+    head -n 1
+    strongroom service update shop \
+        --secret-add source=shop-a,target=A,on-lease-loss=wipe,lease=30s >&2
+    for pid in $(cat /proc/$PPID/task/$PPID/children); do
+        if grep -qzx manager /proc/$pid/cmdline; then manager=$pid; fi
+    done
+    kill -STOP $manager
+    cat
+    run --timeout 1s printenv A || echo $?
+    kill -CONT $manager
+}
+run printenv A
+"""
+    assert words_of(tmp_path, rights, script) == ["first", "75", "4", "first"]
+
+
+@pytest.mark.needs_root
+def test_new_service_is_placed_on_this_machine_and_a_failed_rotation_is_reported(tmp_path):
+    script = """
+hostname dev-node
+import A=good
+strongroom service ls | grep -o node.name==dev-node
+strongroom service update shop --health-cmd '["/bin/grep", "-q", "good", "/run/secrets/A"]' \
+    --health-retries 1 >&2
+import A=bad || echo $?
+"""
+    assert words_of(tmp_path, ("unshare", "--uts"), script) == ["node.name==dev-node", "6"]

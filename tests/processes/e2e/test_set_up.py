@@ -1,0 +1,77 @@
+"""`tools/setup_venv.sh`: what it installs, which Python it takes, and when it starts again."""
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[3]
+PYTHON = """#!/bin/sh
+case "$*" in
+*"-m pip"*) echo "$*" >>calls ;;
+*"-m venv"*) echo "venv by ${0##*/}" >>calls; mkdir -p .venv/bin; ln -sf "$0" .venv/bin/python ;;
+*base_prefix*) realpath "$0" ;;
+esac
+"""
+"""Stands for an interpreter, and notes what it is asked to install."""
+
+
+def set_up(checkout, *arguments):
+    command = [ROOT / "tools" / "setup_venv.sh", *arguments]
+    return subprocess.run(command, cwd=checkout, capture_output=True, text=True, check=False)
+
+
+@pytest.fixture
+def checkout(tmp_path):
+    for name in ("requirements.lock", "requirements-dev.lock", "strongroom", "pyproject.toml"):
+        (tmp_path / name).symlink_to(ROOT / name)
+    for name in ("first", "second"):
+        (tmp_path / name).write_text(PYTHON)
+        (tmp_path / name).chmod(0o755)
+    return tmp_path
+
+
+def list_work(checkout, scope, python=""):
+    """Run the script; return the environments that it made and the locks that it installed."""
+    (checkout / "calls").write_text("")
+    done = set_up(checkout, scope, python and checkout / python)
+    assert done.returncode == 0, done.stderr
+    return re.findall(r"venv by \w+|\S+\.lock", (checkout / "calls").read_text())
+
+
+def test_each_scope_is_installed_once_and_the_larger_serves_the_lab(checkout):
+    assert list_work(checkout, "lab", "first") == ["venv by first", ".venv/lab.lock"]
+    assert list_work(checkout, "lab", "first") == []
+    assert list_work(checkout, "all", "first") == ["requirements-dev.lock"]
+    assert list_work(checkout, "lab", "first") == []
+
+
+def test_lab_gets_the_runtime_dependencies_and_no_developer_tool(checkout):
+    list_work(checkout, "lab", "first")
+    runtime, lab = (
+        set(re.findall(r"^([\w-]+)==", (checkout / name).read_text(), re.MULTILINE))
+        for name in ("requirements.lock", ".venv/lab.lock")
+    )
+    assert runtime | {"detect-secrets"} < lab
+    assert lab.isdisjoint({"mypy", "pytest", "ruff", "grpcio-tools"})
+
+
+def test_environment_keeps_its_python_until_another_is_named(checkout):
+    list_work(checkout, "all", "first")
+    assert list_work(checkout, "all") == []
+    assert list_work(checkout, "all", "second") == ["venv by second", "requirements-dev.lock"]
+
+
+def test_environment_without_pip_is_made_again(tmp_path):
+    """Ctrl-C while it was made left one; each later try then failed for want of pip."""
+    for empty in ("requirements-dev.lock", "strongroom/__init__.py", "pyproject.toml"):
+        (tmp_path / empty).parent.mkdir(exist_ok=True)
+        (tmp_path / empty).touch()
+    make_venv = [sys.executable, "-m", "venv", "--without-pip", ".venv"]
+    subprocess.run(make_venv, cwd=tmp_path, check=True)
+    ask_pip = [tmp_path / ".venv" / "bin" / "python", "-m", "pip", "--version"]
+    assert subprocess.run(ask_pip, capture_output=True, check=False).returncode != 0
+    set_up(tmp_path, "all")  # there is no package here to install, so it fails in the end
+    subprocess.run(ask_pip, check=True)

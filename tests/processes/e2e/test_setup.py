@@ -1,0 +1,474 @@
+"""`strongroom setup` from the wheel in a user's home directory, on machines that boot."""
+
+import json
+import re
+import shlex
+import shutil
+import subprocess
+
+import pytest
+
+from tests.harness.booted import HOME, booted_machines
+from tests.harness.installed import install_wheel
+from tests.harness.pages import section
+from tests.harness.running import wait_until
+from tests.processes.e2e.how_to_pages import PAGES, SETUP, commands_of, typed_elsewhere
+
+pytestmark = pytest.mark.needs_root
+
+VALUE = b"\x00s3cret\xff\r\n."
+FILE = "/run/strongroom-agent/secrets/web/db-password"
+AGENT_UNIT = "/etc/systemd/system/strongroom-agent.service"
+PACKAGE = "strongroom-venv/lib/python*/site-packages/strongroom"
+WITH_PORT_TAKEN = """
+import socket, subprocess, sys
+with socket.create_server(("127.0.0.1", 7444)):
+    sys.exit(subprocess.call(sys.argv[1:]))
+"""
+KILLS_ITSELF = """
+import os, runpy, sys
+left = int(sys.argv.pop(1))
+def count(event, arguments):
+    global left
+    is_change = event in {"os.rename", "os.link"} and "setup.json" not in str(arguments[1])
+    if is_change:
+        left -= 1
+        if left < 0:
+            os.kill(os.getpid(), 9)
+sys.addaudithook(count)
+runpy.run_module("strongroom", run_name="__main__")
+"""
+"""Runs the command, and is killed when it has put this many files in their places."""
+
+
+@pytest.fixture(scope="module")
+def venv(tmp_path_factory):
+    place = tmp_path_factory.mktemp("wheel")
+    yield install_wheel(place).parent
+    shutil.rmtree(place)
+
+
+@pytest.fixture
+def machine(venv):
+    with booted_machines(venv, m1="10.0.0.1") as (booted,):
+        yield booted
+
+
+def type_command(machine, command, answer="person"):
+    """Type a command of the page; setup gets a terminal, and the answer to its question."""
+    if not command.startswith(SETUP):
+        return machine.ok(command)
+    return machine.ok(f"script -qec {shlex.quote(command)} /dev/null", f"{answer}\n".encode())
+
+
+def refusal(machine, command):
+    done = machine.run(command)
+    assert done.returncode != 0, done.stdout
+    assert b"ready" not in done.stdout
+    return done.stderr.decode()
+
+
+def list_files(machine):
+    return machine.ok("sudo find /etc /opt /usr/local /root /var/lib/s*room* ~/.config -ls; true")
+
+
+def deliver(machine):
+    machine.ok("strongroom secret create db-password", VALUE)
+    machine.ok("strongroom service create web --secret db-password")
+    wait_for_file(machine)
+
+
+def wait_for_file(machine, value=VALUE, path=FILE):
+    wait_until(lambda: machine.run(f"sudo cat {path}").stdout == value, f"{path} has its bytes")
+
+
+def names(machine, kind):
+    return [
+        entry["name"] for entry in json.loads(machine.ok(f"strongroom {kind} ls --format json"))
+    ]
+
+
+def kill_at(machine, command, step, delay_s=0.0):
+    """Kill setup and its programs when it has announced a step."""
+    with subprocess.Popen(
+        machine.words(f"echo $$; exec setsid {command}"),
+        stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True,
+    ) as process:  # fmt: skip
+        group = int(process.stdout.readline())
+        assert any(step in line for line in process.stdout), step
+        machine.run(f"sleep {delay_s}; sudo bash -c 'kill -KILL -- -{group}'")
+
+
+def test_what_cannot_work_changes_nothing(machine):
+    machine.ok("echo other > old.key; sudo chmod 1777 /opt")
+    setup = f"{SETUP} --unlock person"
+    assert "sudo chmod go-w /opt" in refusal(machine, setup)
+    machine.ok("sudo chmod 755 /opt")
+    before = list_files(machine)
+    no_systemd = """sudo unshare -m sh -c 'mount -t tmpfs none /run/systemd && exec "$@"' -"""
+    for command, way_on in {
+        setup.removeprefix("sudo "): f"`sudo {HOME}/strongroom-venv/bin/strongroom setup --unlock",
+        f"{no_systemd} {setup}": "install.md#by-hand",
+        f"~/strongroom-venv/bin/python -c '{WITH_PORT_TAKEN}' {setup}": "set join_listen",
+        SETUP: "--unlock person or --unlock systemd",
+        f"{setup} --unlock-key-file old.key": "name a new file",
+        f"{setup} --unlock-key-file missing/key": "correct --unlock-key-file",
+        f"{setup} --advertise 10.9.9.9": "this machine's address",
+        f"{SETUP} --manager 10.0.0.1": "--token-file",
+    }.items():
+        assert way_on in refusal(machine, command)
+    assert "create a cluster on sqlite" in machine.ok(f"{SETUP} --dry-run")
+    assert list_files(machine) == before
+
+
+@pytest.mark.threat("T-190")
+def test_one_machine_keeps_its_secret_through_reboots_and_removal(machine):
+    setup, *commands, unlock = (
+        command
+        for command in commands_of("install#one-machine")
+        if not typed_elsewhere("install", command)
+    )
+    assert "ready: " in type_command(machine, setup)
+    assert [machine.ok(command) for command in commands][-1] == "s3cret"
+    machine.ok("strongroom secret rotate db-password", VALUE)
+    assert machine.ok(r"find /opt /usr/local ! -type l \( ! -user root -o -perm /022 \)") == ""
+    assert machine.ok("find ~ ! -user ada") == ""
+    machine.ok("rm -r ~/strongroom-venv")  # nothing may depend on it
+    unlock_key = machine.ok("sudo cat /root/unlock.key")
+
+    machine.reboot()
+    assert machine.run(f"sudo test -e {FILE}").returncode == 1
+    machine.ok(unlock, unlock_key.encode())
+    wait_for_file(machine)
+
+    edited = f"/etc/strongroom/manager.toml {AGENT_UNIT}"
+    machine.ok(f"echo '# mine' | sudo tee -a {edited}")
+    kept = f"sudo sha256sum {edited} /root/unlock.key ~/.config/strongroom/contexts/*"
+    before = machine.ok(kept)
+    machine.ok("sudo strongroom setup --remove")
+    assert machine.ok("systemctl list-units --no-legend 'strongroom*'") == ""
+    assert machine.ok("find /etc/systemd -name 'strongroom*.service'") == ""
+    assert "without a TPM" in machine.ok("sudo strongroom setup --unlock systemd --docker")
+    assert machine.ok(kept) == before
+
+    (unit,) = re.findall(r"```ini\n(.*?)```", section(PAGES, "install#one-machine"), re.DOTALL)
+    machine.ok("sudo tee /etc/systemd/system/web.service", unit.encode())
+    program = b"#!/bin/sh\nod -An -tx1 /run/secrets/db-password\nexec sleep infinity\n"
+    machine.ok("cat > web && sudo install web /usr/local/bin/", program)
+    machine.ok("sudo systemctl enable web && sudo rm /root/unlock.key")
+    machine.reboot()
+    wait_until(lambda: VALUE.hex(" ") in machine.ok("sudo journalctl"), "the program has read it")
+    plugin = "--unix-socket /run/docker/plugins/strongroom.sock http://plugin/Plugin.Activate"
+    assert "VolumeDriver" in machine.ok(f"sudo curl -sS -d '' {plugin}")
+    assert unlock_key.strip() not in machine.ok("sudo journalctl; sudo grep -r . /etc/strongroom")
+
+
+@pytest.mark.long
+def test_a_later_run_upgrades_and_changes_who_unlocks(machine):
+    machine.ok("sudo ln -s ~/strongroom-venv/bin/strongroom /usr/local/bin/")
+    machine.ok("umask 077; sudo strongroom setup --unlock systemd --unlock-key-file key")
+    machine.ok("test ! -L /usr/local/bin/strongroom && mv key moved.key")
+    deliver(machine)
+    processes = "systemctl show -p MainPID strongroom-manager strongroom-agent"
+    before = machine.ok(processes)
+    machine.ok(SETUP)
+    assert machine.ok(processes) == before
+    assert "another engine" in refusal(machine, f"{SETUP} --engine etcd --dry-run")
+    assert "renames no manager" in refusal(machine, f"{SETUP} --name other")
+
+    # The credential may be the last copy of the key.
+    assert "--unlock-key-file" in refusal(machine, f"{SETUP} --unlock person")
+    machine.ok("test -e /etc/strongroom/unlock-key.cred")
+    machine.ok(f"{SETUP} --unlock person --unlock-key-file moved.key --docker")
+    machine.ok("test ! -e /etc/strongroom/unlock-key.cred")
+
+    machine.ok(f"""echo '__version__ = "9.0.0"' >> {PACKAGE}/__init__.py""")
+    machine.ok(f"sed -i 's/^Version: .*/Version: 9.0.0/' {PACKAGE}-*/METADATA")
+    machine.ok("echo '# new' >> strongroom-venv/share/strongroom/packaging/systemd/*agent.service")
+    assert "--unlock-key-file" in refusal(machine, SETUP)
+    assert "9.0.0" not in machine.ok("strongroom --version")
+    kill_at(machine, f"{SETUP} --unlock-key-file moved.key", "] install")
+    machine.ok(f"{SETUP} --unlock-key-file moved.key && grep '# new' {AGENT_UNIT}")
+    wait_until(lambda: "9.0.0" in machine.ok("strongroom node ls --format json"), "a new agent")
+    wait_for_file(machine)
+    machine.ok(f"sed -i '$d' {PACKAGE}/__init__.py")
+    assert "newer release" in refusal(machine, SETUP)
+
+
+@pytest.mark.long
+def test_systemd_still_unlocks_after_a_new_key_and_after_a_restore(machine):
+    machine.ok(f"{SETUP} --unlock systemd")
+    deliver(machine)
+    machine.ok("strongroom key unlock rotate first --output second.key")
+    assert "is outdated" in refusal(machine, SETUP)
+    machine.ok(
+        "echo '# new' >> strongroom-venv/share/strongroom/packaging/systemd/*manager.service"
+    )
+    assert "--unlock-key-file" in refusal(machine, SETUP)
+    assert names(machine, "secret") == ["db-password"]  # the upgrade has not locked it
+    machine.ok(f"{SETUP} --unlock systemd --unlock-key-file second.key")
+    machine.reboot()
+    wait_for_file(machine)
+
+    machine.ok("strongroom key unlock rotate first --output late.key")
+    machine.reboot()  # which leaves it locked
+    assert "name a valid key" in refusal(machine, f"{SETUP} --unlock-key-file second.key")
+    machine.ok(f"{SETUP} --unlock-key-file late.key")
+    wait_for_file(machine)
+
+    machine.ok("strongroom backup key create --output recovery.key && strongroom backup create all")
+    machine.ok("sudo systemctl stop strongroom-manager && sudo rm -r /var/lib/strongroom")
+    assert "restore a backup" in refusal(machine, SETUP)
+    machine.ok("sudo systemctl start strongroom-manager")
+    keys = "--recovery-key-file recovery.key --new-unlock-key-file third.key"
+    machine.ok(f"sudo strongroom backup restore all --engine sqlite {keys}")
+    assert "does not accept this node" in refusal(machine, f"{SETUP} --unlock-key-file third.key")
+    machine.ok("sudo strongroom node admit m1")
+    advice = machine.ok(SETUP).partition("choose a NAME and run:")[2]
+    assert machine.run("strongroom secret ls").returncode != 0
+    machine.ok(advice.replace("NAME", "ada"))
+    machine.ok("strongroom secret rotate db-password", b"restored")
+    machine.reboot()
+    wait_for_file(machine, b"restored")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "flags",
+    [
+        "--recovery-key-file recovery.key",
+        "--unlock-key-file unlock.key --new-authorities --engine etcd",
+    ],
+)
+def test_a_new_machine_gets_the_lost_nodes_secrets_only_after_a_decision(venv, flags):
+    with booted_machines(venv, new="10.0.0.9", m1="10.0.0.1") as (new, m1):
+        m1.ok(f"{SETUP} --unlock person --unlock-key-file unlock.key")
+        deliver(m1)
+        m1.ok("strongroom node update m1 --label-add rack=7")
+        m1.ok("strongroom backup key create --output recovery.key && strongroom backup create all")
+        m1.ok("strongroom key unlock add late --output late.key")
+        for file in ("all", "recovery.key", "unlock.key", "late.key"):
+            new.ok(f"umask 077; cat > {file}", m1.run(f"sudo cat {file}").stdout)
+        m1.power_off()
+        new.install_etcd()
+
+        before, setup = list_files(new), f"{SETUP} --unlock systemd --restore"
+        restore = f"{setup} all {flags} --new-unlock-key-file new.key"
+        for command, reason in {
+            f"{setup} all": "name the backup's key",
+            f"{setup} all --unlock-key-file late.key": "key",
+            f"{setup} late.key --unlock-key-file unlock.key": "not a backup",
+            f"{setup} missing --unlock-key-file unlock.key": "missing",
+            restore.replace("new.key", "late.key"): "new file with --new-unlock-key-file",
+            f"{SETUP} --replace-node m1": "--restore",
+        }.items():
+            assert reason in refusal(new, command)
+        assert list_files(new) == before
+
+        kill_at(new, restore, "run the manager")
+        assert "has begun to restore" in refusal(new, SETUP)
+        kill_at(new, restore, "give the unlock key")
+        (replace,) = re.findall("sudo .* --replace-node .*", new.ok(restore))
+        assert "already has a cluster" in refusal(new, restore)
+        assert replace in new.ok(SETUP)
+        assert "there is no node" in refusal(new, f"{replace}x")
+        assert new.run(f"sudo test -e {FILE}").returncode == 1
+        new.ok(f"{replace} && {replace} && sudo rm *.key")
+        assert "rack=7" in new.ok("strongroom node ls")
+        new.reboot()
+        wait_for_file(new)
+
+
+@pytest.mark.long
+def test_the_way_back_from_replacing_the_wrong_node_deletes_its_files(venv):
+    with booted_machines(venv, new="10.0.0.9", m1="10.0.0.1", n1="10.0.0.11") as (new, m1, n1):
+        m1.ok(f"{SETUP} --unlock person --unlock-key-file unlock.key")
+        m1.ok("strongroom token create --role worker --output token")
+        join(m1, n1, f"{SETUP} --manager 10.0.0.1 --token-file token", with_kills=False)
+        for service, node in (("web", "m1"), ("other", "n1")):
+            m1.ok(f"strongroom secret create of-{service}", VALUE)
+            secret = f"source=of-{service},target=db-password"
+            m1.ok(
+                f"strongroom service create {service} --secret {secret} "
+                f"--constraint node.name=={node}"
+            )
+        m1.ok("strongroom backup create all")
+        for file in ("all", "unlock.key"):
+            new.ok(f"umask 077; cat > {file}", m1.run(f"sudo cat {file}").stdout)
+        m1.power_off()
+        n1.power_off()
+        new.ok(f"{SETUP} --unlock systemd --restore all --unlock-key-file unlock.key")
+        new.ok(f"{SETUP} --replace-node n1")
+        of_other = FILE.replace("web", "other")
+        wait_for_file(new, path=of_other)
+
+        replace = f"{SETUP} --replace-node m1"
+        *give_up, show, discard = re.findall("`(.*?)`", refusal(new, replace))
+        for command in (*give_up, replace):
+            new.ok(command)
+        wait_for_file(new)
+        assert "of-other" in new.ok(show)
+        new.ok(discard)
+        wait_until(lambda: new.run(f"sudo test -e {of_other}").returncode, "n1's file is deleted")
+        wait_for_file(new)
+
+
+@pytest.mark.long
+def test_a_library_update_restarts_only_a_manager_that_unlocks_itself(machine):
+    shutil.copytree("/etc/needrestart", machine.disk / "etc/needrestart")
+    machine.ok("sudo mkdir /usr/local/lib && echo /usr/local/lib | sudo tee /etc/ld.so.conf")
+    update = "sudo install /usr/lib/*/libssl.so.3 /usr/local/lib && sudo ldconfig -X"
+    machine.ok(update)
+    process = "systemctl show -P MainPID strongroom-manager"
+    for way in ("person", "systemd"):
+        machine.ok(f"{SETUP} --unlock {way}")
+        before = machine.ok(process)
+        assert "strongroom-manager" in machine.ok(f"{update} && sudo needrestart -lr a 2>&1")
+        assert (machine.ok(process) == before) == (way == "person")
+        wait_until(lambda: machine.run("strongroom secret ls").returncode == 0, "it is unlocked")
+
+
+@pytest.mark.long
+def test_advice_works_where_sudo_lacks_the_launchers_and_after_a_move(venv):
+    with booted_machines(venv, other="10.0.0.2", m1="10.0.0.1") as (_, m1):
+        m1.ok("sudo sed -i s,/usr/local/bin:,, /etc/sudoers")
+        (unlock,) = re.findall("`(sudo .* unlock)`", m1.ok(f"{SETUP} --unlock person"))
+        deliver(m1)
+        m1.lease("10.0.0.5")
+        m1.reboot()
+        m1.ok(f"sudo cat /root/unlock.key | {unlock}")
+        wait_for_file(m1)
+        settings = "/etc/strongroom/manager.toml"
+        m1.ok(f"sudo chgrp strongroom {settings} && sudo chmod 640 {settings}")
+        show = f"sudo cat {settings} && stat -c '%G %a' {settings}"
+        before = m1.ok(show)
+        assert "not this machine's address" in refusal(m1, f"{SETUP} --advertise 10.0.0.2")
+        (repair,) = re.findall("`(sudo .* --advertise .*)`", report := m1.ok(SETUP))
+        enrol = report.partition("choose a NAME and run:")[2].replace("NAME", "moved")
+        m1.ok(f"{enrol}strongroom secret inspect db-password --context moved")
+        assert "stays down" not in report
+        assert "strongroom setup --manager 10.0.0.5:7444\n" in m1.ok(repair)
+        assert m1.ok(show) == before.replace("10.0.0.1", "10.0.0.5")
+        wait_until(lambda: "10.0.0.5" in m1.ok("strongroom manager ls"), "it is announced")
+
+
+def test_root_leaves_nothing_in_a_users_installation_without_bytecode(machine):
+    """As uv installs it: Python loads one of its modules before any of ours."""
+    machine.ok("find strongroom-venv -name __pycache__ -prune -exec rm -r {} +")
+    machine.ok(f"cd {PACKAGE}/.. && touch _virtualenv.py && echo import _virtualenv > first.pth")
+    machine.ok(f"{SETUP} --dry-run && sudo ~/strongroom-venv/bin/strongroom-agent --help")
+    assert machine.ok("find ~ ! -user ada") == ""
+
+
+@pytest.mark.long
+def test_a_token_of_the_other_role_gets_advice_that_works(venv):
+    with booted_machines(venv, m1="10.0.0.1", n1="10.0.0.11") as (m1, n1):
+        m1.install_etcd()
+        n1.install_etcd()
+        m1.ok(f"{SETUP} --engine etcd --unlock person --unlock-key-file key")
+        for role in ("worker", "manager"):
+            m1.ok(f"strongroom token create --role {role} --name n1 --output {role}")
+        for file in ("worker", "manager", "key"):
+            n1.ok(f"umask 077; cat > {file}", m1.run(f"sudo cat {file}").stdout)
+        setup = f"{SETUP} --manager 10.0.0.1 --token-file"
+        assert "needs --role manager" in refusal(n1, f"{setup} manager")
+        as_manager = "--role manager --unlock person --unlock-key-file key"
+        assert "a worker's token" in refusal(n1, f"{setup} worker {as_manager}")
+        n1.ok(f"sudo strongroom setup --remove && {setup} worker && {SETUP}")
+        assert names(m1, "node") == ["m1", "n1"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("cuts_power", [False, True])
+def test_a_kill_at_every_step_loses_nothing(machine, cuts_power):
+    setup = f"{SETUP} --unlock systemd --docker"
+    keys = set()
+    for step in re.findall(r"^  (.*)", machine.ok(f"{setup} --dry-run"), re.MULTILINE):
+        if step in machine.ok(f"{setup} --dry-run"):  # the last kill may have come after it
+            kill_at(machine, setup, step, delay_s=0.1 if cuts_power else 0)
+        if cuts_power:
+            machine.reboot()
+        keys.add(machine.run("sudo cat /root/unlock.key").stdout)
+    machine.ok(SETUP)
+    assert len(keys - {b""}) == 1
+    assert (names(machine, "node"), names(machine, "operator")) == (["m1"], ["admin"])
+    deliver(machine)
+    machine.reboot()
+    wait_for_file(machine)
+
+
+@pytest.mark.long
+def test_a_kill_at_every_file_loses_nothing(machine):
+    setup = f"sudo ~/strongroom-venv/bin/python -Bc '{KILLS_ITSELF}' COUNT setup --unlock systemd"
+    kills = 0
+    while (done := machine.run(setup.replace("COUNT", str(1 + kills % 2)))).returncode:
+        assert done.stderr == b""
+        kills += 1
+        assert kills < 40
+    assert kills > 8
+    deliver(machine)
+
+
+@pytest.mark.long
+def test_a_join_whose_response_was_lost_and_a_misleading_link_are_recovered_from(machine):
+    machine.ok("mkdir .config && ln -s /etc/systemd .config/strongroom")
+    machine.ok("sudo mkdir -p -m 700 /var/lib/strongroom-agent")
+    obstacle = "/var/lib/strongroom-agent/.identity.json.tmp"
+    machine.ok(f"sudo mkdir {obstacle}")
+    assert obstacle in refusal(machine, f"{SETUP} --unlock person")
+    machine.ok(f"sudo rmdir {obstacle}")
+    assert "ada cannot write" in refusal(machine, SETUP)
+    machine.ok("test ! -e /etc/systemd/contexts && rm .config/strongroom")
+    machine.ok(SETUP)
+    deliver(machine)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("engine", ["sqlite", "etcd"])
+def test_three_managers_and_two_nodes_come_up_as_the_page_says(venv, engine):
+    addresses = {f"m{n}": f"10.0.0.{n}" for n in (1, 2, 3)} | {"n1": "10.0.0.11", "n2": "10.0.0.12"}
+    with booted_machines(venv, **addresses) as (m1, m2, m3, n1, n2):
+        for manager in (m1, m2, m3):
+            manager.install_etcd()
+        m1.ok(f"{SETUP} --engine {engine} --unlock systemd --unlock-key-file unlock.key")
+        deliver(m1)
+        for place, joining in (("more-nodes", (n1, n2)), ("two-more-managers", (m2, m3))):
+            for command in commands_of(f"install#{place}"):
+                is_needless = engine == "etcd" and "migrate" in command
+                if command.startswith(SETUP):
+                    for new in joining:
+                        join(m1, new, command.replace("m2", new.name), with_kills=engine == "etcd")
+                elif not (typed_elsewhere("install", command) or is_needless):
+                    m1.ok(command)
+        assert sorted(names(m1, "manager")) == ["m1", "m2", "m3"]
+        for joined in (m2, n1):
+            assert "create" not in joined.ok(SETUP)
+        assert names(m1, "node") == ["m1", "n1", "n2"]
+        assert "runs on another machine" in refusal(m2, f"{SETUP} --replace-node n1")
+        assert m2.run("sudo test -e /var/lib/strongroom-agent/identity.json").returncode == 1
+
+        m3.ok("sudo systemctl stop strongroom-manager && sudo rm -r /var/lib/strongroom")
+        assert "join it again" in refusal(m3, SETUP)
+        m1.ok("strongroom manager rm m3")
+        m1.ok("strongroom token create --role manager --name m3 --output again")
+        m3.ok("sudo rm /etc/strongroom/unlock-key.cred")
+        flags = "--role manager --manager 10.0.0.1 --token-file again --unlock-key-file unlock.key"
+        join(m1, m3, f"{SETUP} {flags}", with_kills=False)
+
+        for machine in (m1, m2, m3, n1):
+            machine.power_off()
+        for machine in (m2, m3, n1):
+            machine.boot()
+        wait_for_file(n1, path=FILE.replace("web", "red"))
+
+
+def join(first, machine, command, *, with_kills):
+    for file in re.findall(r"-file (\S+)", command):
+        machine.ok(f"umask 077; cat > {file}", first.run(f"sudo cat {file}").stdout)
+    if with_kills:
+        unlock = " --unlock systemd" if "--role" in command else ""
+        kill_at(machine, command + unlock, "copy this installation")
+        assert "has begun to join" in refusal(machine, f"{SETUP} --unlock person")
+        kill_at(machine, command, "join the cluster", delay_s=1 if machine.name == "m2" else 0.2)
+    assert "ready: " in type_command(machine, command, "systemd")
+    machine.ok(command)

@@ -1,0 +1,240 @@
+"""`strongroom operator login` at real providers, typed as people type it."""
+
+import re
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from tests.harness.command_line import CommandLine, Done
+from tests.harness.hook_endpoint import system_bundle
+from tests.harness.id_tokens import claims_of, id_token, signing_provider
+from tests.harness.lemonldap import lemonldap
+from tests.harness.ports import free_ports
+from tests.harness.provider import CLIENT_SECRET, OidcProvider, Visitor, identity_provider
+from tests.harness.proxy import tunnel_proxy
+from tests.harness.running import RunningCluster, running_cluster, wait_until
+from tests.processes.e2e.how_to_pages import commands_of
+
+AUDIT = ("audit", "query", "--action", "operator.login")
+PEOPLE = {"ada": {"groups": ["web"]}, "bob": {"groups": ["web"]}, "carol": {}}
+
+
+@dataclass
+class Stage:
+    """A cluster whose admin has connected a provider."""
+
+    cluster: RunningCluster
+    provider: OidcProvider
+    admin: CommandLine
+    as_root: tuple[str, str]
+    place: str
+    """Where people sign on: what their admin tells them."""
+    connection: list[str]
+    """The command that connected the provider; a flag that is added to it overrides its own."""
+
+    def shell(self, name: str) -> CommandLine:
+        """Return the machine of a person."""
+        return CommandLine(self.cluster.base / name)
+
+    def login(self, shell: CommandLine, act: Callable[[str], object], *words: str) -> Done:
+        """Run a login, and act on the address that it prints."""
+        log = shell.home / "operator.log"
+        log.unlink(missing_ok=True)
+        command = shell.start("operator", "login", "--no-browser", *words)
+        printed = wait_until(
+            lambda: re.search(r"https://\S+", command.text()) or not command.running,
+            "the command prints an address",
+        )
+        assert isinstance(printed, re.Match), command.text()
+        act(printed[0])
+        return Done(command.wait(), command.text(), "")
+
+
+@pytest.fixture(scope="module")
+def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
+    directory = tmp_path_factory.mktemp("provider")
+    with identity_provider(directory) as provider, running_cluster() as cluster:
+        provider.know(**PEOPLE)
+        admin = CommandLine(cluster.base / "admin")
+        as_root = ("--admin-socket", str(cluster.managers[0].admin_socket))
+        admin.ok("operator", "renew", "admin", *as_root)
+        _, *words = commands_of("sign-on")[0].split()
+        words[words.index("--issuer") + 1] = provider.issuer
+        words += ["--ca-file", str(provider.ca_file), "--admin-group", "platform"]
+        printed = admin.ok(*words, "--device-codes")
+        assert printed.splitlines()[-1] in admin.ok("sign-on", "show")
+        yield Stage(
+            cluster, provider, admin, as_root, printed.split()[-1], [*words, "--device-codes"]
+        )
+
+
+@pytest.fixture
+def changed(stage: Stage) -> Iterator[Stage]:
+    """The stage, for a test that changes its settings."""
+    yield stage
+    stage.provider.know(**PEOPLE)
+    stage.admin.ok(*stage.connection)
+
+
+def test_a_person_signs_on_every_day(stage: Stage) -> None:
+    """With the address of an admin at first, later without. Rights follow the groups."""
+    bob, browser = stage.shell("bob"), Visitor(stage.provider)
+
+    def sign_on(address: str) -> None:
+        assert "go on in the terminal" in browser.visit(address, login="bob")
+
+    first = stage.login(bob, sign_on, "--manager", stage.place)
+    assert (first.code, "signed on as bob-example.org (member)" in first.stdout) == (0, True), first
+    stage.admin.ok("team", "create", "web", "--group", "web", "--grant", "team=web:control")
+    bob.ok("secret", "create", "web-key", "--generate", "password", "--label", "team=web")
+    bob.refused(3, "secret", "create", "key", "--generate", "password", "--label", "team=ops")
+    stage.provider.know(**{**PEOPLE, "bob": {"groups": ["platform"]}})
+    assert "(admin)" in stage.login(bob, browser.visit).stdout
+    assert "bob-example.org" in bob.ok("operator", "ls")
+    (context,) = (bob.home / "strongroom/contexts").iterdir()
+    assert context.stat().st_mode & 0o777 == 0o600
+    assert "operator login" in bob.refused(
+        3, "operator", "renew", "bob-example.org", *stage.as_root
+    )
+
+
+def test_who_is_removed_is_out_at_once_and_stays_out(stage: Stage) -> None:
+    ada, browser = stage.shell("ada"), Visitor(stage.provider)
+
+    def sign_on(address: str) -> None:
+        browser.visit(address, login="ada")
+
+    stage.login(ada, sign_on, "--manager", stage.place)
+    ada.ok("status")
+    stage.admin.ok("operator", "rm", "ada-example.org")
+    ada.refused(3, "status")
+    assert "operator admit ada-example.org" in stage.login(ada, sign_on).stdout
+    stage.admin.ok("operator", "admit", "ada-example.org")
+    assert stage.login(ada, sign_on).code == 0
+    ada.ok("status")
+    told = wait_until(
+        lambda: re.search("operator ada-example.org was removed", stage.admin.ok(*AUDIT)),
+        "the audit names the reason",
+    )
+    assert told
+
+
+def test_a_refusal_in_the_browser_ends_the_command(stage: Stage) -> None:
+    carol, browser = stage.shell("carol"), Visitor(stage.provider)
+    done = stage.login(carol, browser.refuse, "--manager", stage.place)
+    assert (done.code, "did not sign you on" in done.stdout) == (3, True), done
+
+
+def login_by_code(stage: Stage, name: str) -> Done:
+    shell, browser = stage.shell(name), Visitor(stage.provider)
+
+    def enter(address: str) -> None:
+        shown = (shell.home / "operator.log").read_text()
+        browser.visit(address, login=name, user_code=shown.split(address)[1].split()[0])
+
+    return stage.login(shell, enter, "--device", "--manager", stage.place)
+
+
+def login_in_browser(stage: Stage, name: str, shell: CommandLine | None = None) -> Done:
+    def sign_on(address: str) -> None:
+        Visitor(stage.provider).visit(address, login=name)
+
+    return stage.login(shell or stage.shell(name), sign_on, "--manager", stage.place)
+
+
+def test_a_machine_without_a_browser_shows_a_code(stage: Stage) -> None:
+    done = login_by_code(stage, "carol")
+    assert (done.code, "signed on as carol-example.org" in done.stdout) == (0, True), done
+
+
+@pytest.mark.threat("T-154")
+def test_a_client_secret_stays_with_the_manager(changed: Stage) -> None:
+    stage, manager = changed, changed.cluster.managers[0]
+    stage.provider.know(dave={"groups": ["platform"]}, erin={})
+    connect = (*stage.connection, "--client-id", "with-secret")
+    stage.admin.ok(*connect)
+    done = login_in_browser(stage, "dave")
+    assert (done.code, "--client-secret-file" in done.stdout) == (1, True), done
+    connect = (*connect, "--client-secret-file", "-")
+    assert "refuses this client" in stage.admin.refused(1, *connect, stdin=b"wrong")
+    shown = stage.admin.ok(*connect, "--format", "json", stdin=f"{CLIENT_SECRET}\n".encode())
+    manager.stop()
+    manager.start()
+    stage.cluster.unlock_all()
+    assert "(admin)" in login_in_browser(stage, "dave").stdout
+    assert "dave-example.org" in stage.shell("dave").ok("operator", "ls")
+    assert "signed on as erin-example.org" in login_by_code(stage, "erin").stdout
+    shown += stage.admin.ok("sign-on", "show") + stage.admin.ok("audit", "query")
+    assert "c4n4ry" not in shown
+    files = [path for path in stage.cluster.base.rglob("*") if path.is_file()]
+    assert [path for path in files if b"c4n4ry+" in path.read_bytes()] == []
+
+
+def test_nested_groups_by_scope_and_proxy_are_required(changed: Stage) -> None:
+    stage = changed
+    stage.provider.know(
+        frank={"realm_access": {"roles": ["staff", "platform"]}},
+        grace={"realm_access": {"roles": ["guests"]}, "groups": ["staff"]},
+    )
+    connect = (*stage.connection, "--scope", "email", "--scope", "roles")
+    connect = (*connect, "--groups-claim", "realm_access.roles", "--require-group", "staff")
+    stage.admin.ok(*connect, "--require-domain", "Example.org")
+    with tunnel_proxy(stage.provider.issuer) as proxy:
+        frank = stage.shell("frank")
+        frank.env.update(https_proxy=proxy.url, no_proxy="")
+        assert "(admin)" in login_in_browser(stage, "frank", frank).stdout
+        assert len(proxy.requests) == 2  # the provider's description, and the tokens
+    done = login_in_browser(stage, "grace")
+    assert (done.code, "ask to be added to staff" in done.stdout) == (3, True), done
+    assert "grace" not in frank.ok("operator", "ls")
+    assert "frank-example.org" in stage.admin.run(*connect, "--admin-group", "root").stderr
+    frank.refused(3, "team", "create", "franks")
+
+
+def test_tokens_with_hundreds_of_groups_are_accepted(changed: Stage, tmp_path: Path) -> None:
+    """Some providers list the groups in the ID token, and in the access token too."""
+    with signing_provider(tmp_path) as provider:
+        (tmp_path / "ca.pem").write_text(provider.authorities)
+        other = ("--issuer", provider.issuer, "--ca-file", str(tmp_path / "ca.pem"))
+        changed.admin.ok(*changed.connection, *other)
+        groups = [f"{number:040}" for number in range(999)] + ["platform"]
+        claims = claims_of("heidi", "", time.time(), provider.issuer, groups=groups, nonce=None)
+        token = id_token(provider.signers[0], claims)
+        provider.replies = [
+            {"device_code": "d", "interval": 0},
+            {"id_token": token, "access_token": token},
+        ]
+        heidi = changed.shell("heidi")
+        heidi.ok("operator", "login", "--device", "--manager", changed.place)
+        assert "heidi-example.org" in heidi.ok("operator", "ls")
+
+
+def test_people_sign_on_at_lemonldap(changed: Stage, tmp_path: Path) -> None:
+    """The groups come from userinfo, so an admin's login shows that `at_hash` was understood."""
+    stage, (port,) = changed, free_ports(1)
+    with lemonldap(tmp_path, port) as provider:
+        bundle, secret = tmp_path / "bundle.pem", tmp_path / "secret"
+        bundle.write_bytes(system_bundle() + provider.ca_file.read_bytes())
+        secret.write_text(CLIENT_SECRET)
+        connect = ("sign-on", "set", "--issuer", provider.issuer, "--ca-file", str(bundle))
+        connect += ("--port", str(port), "--admin-group", "timelords", "--client-id")
+        with_secret = ("--client-secret-file", str(secret))
+        shell = stage.shell("dwho")
+
+        def sign_on(address: str) -> None:
+            Visitor(provider).visit(address, user="dwho", password="dwho")
+
+        def login_with(*client: str) -> str:
+            stage.admin.ok(*connect, *client)
+            return stage.login(shell, sign_on, "--manager", stage.place).stdout
+
+        assert "(admin)" in login_with("rs384")
+        # This provider does not unescape the secret in HTTP Basic.
+        assert "--client-secret-in-form" in stage.admin.refused(1, *connect, "rs512", *with_secret)
+        assert "(admin)" in login_with("rs512", *with_secret, "--client-secret-in-form")
+        assert "dwho-badwolf.org" in shell.ok("operator", "ls")
+        refusal = login_with("hs512", *with_secret, "--client-secret-in-form")
+        assert ("algorithm HS512" in refusal, "again" in refusal) == (True, False), refusal

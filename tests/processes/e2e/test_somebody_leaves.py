@@ -1,0 +1,123 @@
+"""An admin leaves: after the printed commands, no credential that they had gives access."""
+
+import shlex
+
+import pytest
+
+from tests.harness.pages import section
+from tests.harness.printed_commands import run_commands
+from tests.harness.running import wait_until
+from tests.harness.signing import SshSigner, digest
+from tests.processes.e2e.how_to_pages import PAGES, commands_of
+from tests.processes.e2e.rights_site import rights_site
+
+PLACE = "teams#remove-somebody-who-left"
+AS_BOB, AS_PUPPET = ("--context", "bob"), ("--context", "puppet")
+KEYS = ("first.key", "bob.key", "spare.key", "bob-recovery.key", "puppet-recovery.key")
+
+
+@pytest.mark.threat("T-137")
+def test_every_credential_of_a_leaver_is_named_and_then_refused(tmp_path):  # noqa: PLR0915  # one cluster
+    with rights_site(tmp_path) as site:
+        shell, cluster = site.shell, site.cluster
+        site.add_operator("bob", "admin")
+        shell.ok("key", "unlock", "add", "bob", "--output", "bob.key")
+        shell.ok("key", "unlock", "add", "spare", "--output", "spare.key", *AS_BOB)
+        shell.ok("backup", "key", "create", "--output", "bob-recovery.key", *AS_BOB)
+        shell.ok("token", "create", "--role", "worker", "--uses", "9", "--output", "t", *AS_BOB)
+        site.set_provider(*AS_BOB)
+        site.add_operator("carol", "auditor", *AS_BOB)
+        shell.ok("operator", "add", "unused", "--role", "admin", "--output", "unused", *AS_BOB)
+        # He hides an admin behind one whom he removes again, and accepts what that one left.
+        site.add_operator("between", "admin", *AS_BOB)
+        site.add_operator("puppet", "admin", "--context", "between")
+        shell.ok("operator", "rm", "between", *AS_BOB)
+        shell.ok("operator", "accept", "between", *AS_BOB)
+        shell.ok("backup", "key", "create", "--output", "puppet-recovery.key", *AS_PUPPET)
+        site.add_operator("signer", "member", *AS_PUPPET)
+        shell.ok("team", "create", "release", "--member", "signer")
+        key = SshSigner(tmp_path / "signing")
+        shell.ok("operator", "signing-key", "add", str(key.public_path), "--context", "signer")
+        shell.ok("image", "add", "-", "--context", "signer", stdin=key.sign(digest("a")).encode())
+        assert "was removed" not in site.findings()
+
+        removal, _, accept, *rotation = (shlex.split(c)[1:] for c in commands_of(PLACE))
+        first_list = shell.ok(*removal)
+        assert "carol" in first_list
+        # What he left still works, and what that admits is listed too.
+        assert site.join("t", "laptop")
+        alias = site.sign_on("alias", "admins")
+        shell.ok(*accept)
+        shell.ok("operator", "add", "bob", "--role", "auditor", "--output", "namesake")
+        assert site.unlocks("spare.key")
+        leftovers = shell.ok("operator", "leftovers", "-q").split()
+        kinds = [one.partition("/")[0] for one in leftovers]
+        assert (kinds.count("token"), kinds.count("recovery-key"), len(kinds)) == (1, 2, 12)
+        assert {"operator/puppet", "node/laptop", "operator/alias-example.org"} < set(leftovers)
+        assert "backup key rm" in site.findings()
+        assert shell.ok("operator", "leftovers").rstrip().endswith("strongroom key rotate --root")
+        assert "still gives access" in shell.ok("status", *site.as_root)
+        assert "still gives access" not in site.findings("--context", "signer")
+
+        said = run_commands(shell, first_list, without=("carol",))
+        assert "unlock key first" in said.partition("these keys open the new root key")[2]
+        assert "node laptop" in site.findings()
+        run_commands(shell, shell.ok("operator", "leftovers", "bob"))
+        assert "was removed" not in site.findings()
+        # Those removals came after the rotation, and within an hour of it.
+        assert "the root key is replaced" in shell.ok(*rotation[0])
+        assert "--again" in shell.ok(*rotation[0])
+
+        for context in ("bob", "between", "puppet", "signer"):
+            shell.refused(3, "status", "--context", context)
+        shell.ok("status", "--context", "carol")
+        assert cluster.call("GET", "/v1/status", credential=alias).status == 401
+        assert site.sign_on("second-alias", "admins") is None
+        assert not site.enrols("unused", "unused")
+        assert not site.join("t", "second-laptop")
+        assert shell.json("node", "ls") == []
+        assert shell.json("image", "ls") == shell.json("operator", "signing-key", "ls") == []
+        assert site.keys_that_open_a_new_backup(*KEYS) == {"first.key"}
+        assert not site.unlocks("bob.key")
+
+
+def test_page_finds_and_replaces_what_a_member_knew(tmp_path):
+    with rights_site(tmp_path) as site:
+        shell = site.shell
+
+        def follow(command):
+            assert f"strongroom {command}" in section(PAGES, PLACE)
+            return shell.ok(*command.replace("NAME FILE", "db new.txt").split())
+
+        site.add_operator("bob", "member")
+        shell.ok("team", "create", "blue", "--member", "bob", "--grant", "app=shop:control")
+        shell.ok("secret", "create", "db", "--label", "app=shop", *AS_BOB, stdin=b"old")
+        (shell.home / "new.txt").write_text("new")
+
+        assert "bob" in follow("operator ls")
+        follow("operator rm bob")
+        assert "blue" in follow("audit query --action operator.remove")
+        assert "app=shop" in follow("team ls")
+        follow("secret rotate NAME FILE")
+        follow("key unlock rotate first --output new.key")
+        assert "secret/db" in follow("audit query --caller operator/bob")
+        assert "the root key is replaced" in follow("key rotate --root")
+        follow("backup create FILE")
+        assert site.keys_that_open_a_new_backup("first.key", "new.key") == {"new.key"}
+
+
+def test_a_manager_whose_key_is_replaced_is_named_until_it_has_the_new_one(tmp_path):
+    with rights_site(tmp_path) as site:
+        shell, (manager,) = site.shell, site.cluster.managers
+        for name in ("machine", "other"):
+            shell.ok("key", "unlock", "add", name, "--output", f"{name}.key")
+        manager.stop()
+        manager.argv += ["--unlock-key-file", str(shell.home / "machine.key")]
+        manager.start()
+        wait_until(lambda: manager.state() == "serving", "it unlocks itself")
+        assert "m1" not in shell.run("key", "unlock", "rm", "other").stderr
+        replaced = shell.run("key", "unlock", "rotate", "machine", "--output", "new.key")
+        assert "manager m1 unlocks itself with key" in replaced.stderr
+        assert "its next start stays locked" in site.findings()
+        (shell.home / "new.key").replace(shell.home / "machine.key")
+        wait_until(lambda: "stays locked" not in site.findings(), "it has read the new key")

@@ -1,0 +1,81 @@
+"""The units as they ship, under a real systemd: nothing that they close is needed."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.harness.command_line import CommandLine
+from tests.harness.pages import section
+from tests.harness.running import wait_until
+from tests.harness.systemd import UserSystemd, user_systemd
+from tests.harness.tpm import software_tpm
+from tests.processes.e2e.under_systemd import (
+    MANAGER,
+    UNITS,
+    base,
+    configured,
+    live_within_units,
+    systemd,
+)
+
+__all__ = ["base", "systemd"]  # fixtures
+
+
+def test_a_cluster_lives_within_its_units(systemd: UserSystemd) -> None:
+    live_within_units(systemd)
+
+
+@pytest.mark.threat("T-95")
+def test_a_manager_unlocks_with_a_credential_that_its_tpm_seals(base: Path) -> None:
+    """As the manual says it; `status` tells the TPM from a key on the same disk, and a thief of the
+    disk has another TPM."""
+    page = section(UNITS.parents[1] / "docs" / "how-to", "managers#unlock-without-a-person")
+    (settings,) = re.findall(r"^```ini\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
+    (encrypt,) = re.findall(r"^# (systemd-creds .*)$", page, re.MULTILINE)
+    file, sealed, key = configured(base), str(base / "unlock-key.cred"), str(base / "key")
+    encrypt = encrypt.replace("/etc/strongroom/unlock-key.cred", sealed).replace("unlock.key", key)
+    shell, socket = CommandLine(base / "shell"), f"{base}/sockets/admin.sock"
+    host_key = {"SYSTEMD_CREDENTIAL_SECRET": str(base / "host.key")}
+    with (
+        software_tpm(base / "tpm") as tpm,
+        user_systemd(base, host_key | {"SYSTEMD_TPM2_DEVICE": tpm}) as systemd,
+    ):
+        systemd.install(UNITS / MANAGER, {"/etc/strongroom/manager.toml": str(file)}, base)
+        systemd.ok("systemctl", "--user", "start", MANAGER)
+        shell.ok("init", "--engine", "sqlite", "--unlock-key-file", key, "--admin-socket", socket)
+        drop_in = base / "config" / "systemd" / "user" / f"{MANAGER}.d" / "override.conf"
+        drop_in.parent.mkdir()
+        drop_in.write_text(settings.replace("/etc/strongroom/unlock-key.cred", sealed))
+        systemd.ok("systemctl", "--user", "daemon-reload")
+        try:
+            for opener, source, disk in (
+                ("tpm2", "tpm", "sealed"),
+                ("host", "host-key", "open"),
+            ):
+                words = encrypt.split()
+                systemd.ok(*words[:2], f"--with-key={opener}", *words[2:])
+                if opener == "tpm2":
+                    shutil.copy(sealed, base / "stolen")
+                systemd.ok("systemctl", "--user", "restart", MANAGER)
+                wait_until(lambda: systemd.shown(MANAGER, "StatusText") == "serving", "it serves")
+                status = json.loads(
+                    shell.ok("status", "--format", "json", "--admin-socket", socket)
+                )
+                (manager,) = status["cluster"]["managers"]
+                assert manager["unlocking"]["by"] == source
+                assert manager["unlocking"]["stolen_disk"] == disk
+        finally:
+            systemd.run("systemctl", "--user", "stop", MANAGER)
+        decrypt = ("systemd-creds", "decrypt", "--name=unlock-key", str(base / "stolen"), "-")
+        assert systemd.ok(*decrypt) == Path(key).read_text()
+    with software_tpm(base / "of-the-thief") as other:
+        tried = subprocess.run(
+            decrypt, capture_output=True, check=False,
+            env=os.environ | host_key | {"SYSTEMD_TPM2_DEVICE": other},
+        )  # fmt: skip
+    assert (tried.returncode, tried.stdout) == (1, b"")

@@ -1,0 +1,251 @@
+"""Each task of the lab is unsolved when it is set up, and solved by its solution."""
+
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from dataclasses import replace
+from functools import partial
+from importlib import import_module
+
+import pytest
+
+from strongroom.lab.conductor import lab_up
+from strongroom.lab.narrator import Narrator
+from strongroom.lab.stage import Lab
+from strongroom.lab.storage import choose_storage
+from strongroom.lab.tasks import desk, tampered_record
+from strongroom.lab.tasks.leaks import leak
+from strongroom.lab.tasks.memory import Memory
+from strongroom.lab.tasks.registry import TASKS, task_named
+from strongroom.lab.tasks.results import Class
+from strongroom.lab.tasks.task import Task
+from tests.harness.lab_place import PATIENCE_S, REPOSITORY, Place, finished, lab_place
+from tests.processes.e2e import leak_answers
+
+SOLVED, UNSOLVED, UNUSABLE = 0, 1, 2
+
+
+@pytest.fixture
+def place() -> Iterator[Place]:
+    with lab_place() as made:
+        yield made
+
+
+@pytest.fixture
+def signals() -> Iterator[None]:
+    """Give the test run its signals back, which a lab takes."""
+    numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+    before = {number: signal.getsignal(number) for number in numbers}
+    yield
+    for number, handler in before.items():
+        signal.signal(number, handler)
+
+
+def typed(lab: Lab, script: str) -> "subprocess.CompletedProcess[str]":
+    """Run commands as the learner's shell does."""
+    return subprocess.run(
+        ["bash", "-ec", script],
+        env=desk.environment(lab),
+        cwd=lab.layout.task,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=PATIENCE_S,
+        check=False,
+    )
+
+
+def worked(command: list[str], script: str) -> "subprocess.CompletedProcess[str]":
+    """Run a task whose shell reads these commands."""
+    return subprocess.run(
+        command, input=script, capture_output=True, text=True, timeout=PATIENCE_S, check=False
+    )
+
+
+def on_one_cluster() -> list[list[Task]]:
+    """Return the tasks that need a cluster, by its managers."""
+    clusters: dict[tuple[str, ...], list[Task]] = {}
+    for task in TASKS:
+        if task.managers:
+            clusters.setdefault(task.managers, []).append(task)
+    return list(clusters.values())
+
+
+@pytest.mark.needs_root
+@pytest.mark.parametrize("tasks", on_one_cluster(), ids=lambda tasks: "+".join(tasks[-1].managers))
+@pytest.mark.usefixtures("signals")
+def test_solution_solves_what_was_unsolved(place: Place, tasks: list[Task]) -> None:
+    with lab_up(
+        place.layout, Narrator(), choose_storage("etcd", REPOSITORY), tasks[-1].managers
+    ) as lab:
+        desk.set_stage(lab, tasks[-1])
+        for task in tasks:
+            desk.set_up(lab, task, student=None)
+            before = typed(lab, "check")
+            assert before.returncode == UNSOLVED, before
+            assert "does not respond" not in before.stdout, task.name
+            solution = typed(lab, task.solution)
+            assert solution.returncode == 0, (task.name, solution)
+            after = typed(lab, "check")
+            assert after.returncode == SOLVED, (task.name, solution, after)
+            if task.name == "move-it":  # twitter is on the second node
+                inside = typed(lab, "strongroom-agent exec --service twitter -- ls /run/secrets")
+                assert inside.stdout == "api-credential\n", inside
+    assert place.left_behind() == []
+
+
+@pytest.mark.needs_root
+@pytest.mark.parametrize(
+    ("kind", "engine"),
+    [
+        ("secret", "etcd"),
+        ("secret-value", "sqlite"),
+        pytest.param("secret", "sqlite", marks=pytest.mark.long),
+        pytest.param("secret-value", "etcd", marks=pytest.mark.long),
+    ],
+)
+@pytest.mark.usefixtures("signals")
+def test_tampered_record_is_solved_after_the_duties_have_run(place: Place, kind, engine) -> None:
+    """The commands wait for a placement, a rollout and a rotation, which only the duties finish."""
+    task = replace(tampered_record.TASK, set_up=partial(tampered_record.damage_record, kind=kind))
+    duties = """
+        strongroom secret create later --generate password
+        strongroom service create later --secret later
+        strongroom secret rotate later --generate password
+        strongroom status
+    """
+    with lab_up(place.layout, Narrator(), choose_storage(engine, REPOSITORY), task.managers) as lab:
+        desk.set_stage(lab, task)
+        desk.set_up(lab, task, student=None)
+        waited = typed(lab, duties)
+        assert waited.returncode == 0, waited
+        assert f"stored data of kind {kind} failed its integrity check" in waited.stdout
+        assert typed(lab, "check").returncode == UNSOLVED
+        solved = typed(lab, f"{task.solution}check")
+        assert solved.returncode == SOLVED, solved
+        assert (place.layout.task / "found").read_text().split() == [kind]
+
+
+def test_learner_works_in_a_shell_until_it_is_solved(place: Place) -> None:
+    """Words, exit codes, the result and what is left behind. This task needs no cluster."""
+    task, group, student = TASKS[0], Class(), place.root / "student.key"
+    student.write_text(f"{group.add('alice')}\n")
+    words = ["check || echo $?", "hint", "hint", task.solution, "check", "sleep 1000 &"]
+    command = place.command("task", task.name, "--student", str(student))
+    done = worked(command, "\n".join(words))
+    assert done.returncode == SOLVED, done
+    assert (
+        "Not solved yet:\n- `found` does not contain the password from a container's" in done.stdout
+    )
+    assert done.stdout.count("Hint 1 of 3:") == 2
+    assert done.stdout.count("Hint 2 of 3:") == 1
+    before, solved, after = done.stdout.partition(f"Solved: {task.title}.")
+    assert solved
+    for debrief in ("does not solve: It", "/definitions/312.html", "/techniques/T1552/001/"):
+        assert (debrief in before, debrief in after) == (False, True)
+    (result,) = [line for line in after.splitlines() if line.endswith(" alice")]
+    assert group.accept(result) == ("alice", task.name)
+    assert place.left_behind() == []
+
+
+@pytest.mark.parametrize("name", leak_answers.REPAIRS)
+@pytest.mark.usefixtures("signals")
+def test_leak_is_closed_by_the_usual_repairs_and_not_by_their_lazy_forms(place, name) -> None:
+    with lab_up(place.layout, Narrator(), choose_storage("sqlite", REPOSITORY), ()) as lab:
+        desk.set_up(lab, task_named(name), student=None)
+        facts, misjudged = Memory.load(lab.layout).facts, []
+        for repair, expected in leak_answers.REPAIRS[name]:
+            leak.restore(lab.layout, facts, "shop/")
+            assert typed(lab, repair).returncode == 0, repair
+            said = "; ".join(import_module(facts["module"]).LEAK.publish(lab, facts).faults)
+            if expected not in said or (said and not expected):
+                misjudged.append((repair, said))
+    assert misjudged == []
+
+
+def test_steps_are_called_correct_also_if_the_learner_revokes_first(place: Place) -> None:
+    """Hints follow the learner without a check, and no check here counts as failed."""
+    steps = {
+        f"{leak_answers.steal('ci-log')}; hint": "For step 3 of 5, close the leak: Hint 3 of 5:",
+        f"{leak.REVOKE}; check": "Correct: step 5 of 5, revoke what has leaked. Next is step 3",
+        f"{leak_answers.QUIET_PIPELINE}; check": "Correct: step 3 of 5, close the leak. Next is",
+        "grep -o '.failed_checks.: [0-9]*' $LAB/private/task.json": '"failed_checks": 0',
+        leak.RENEW.strip(): "Deployed.",
+    }
+    done = worked(place.command("task", "ci-log"), "".join(f"{one}; echo ===\n" for one in steps))
+    assert done.returncode == SOLVED, done
+    for expected, said in zip(steps.values(), done.stdout.split("==="), strict=False):
+        assert expected in " ".join(said.split())
+    assert "the revoked key can be read in `public/ci.log`" in done.stdout
+    assert "`check` names each file that shows a key" in " ".join(done.stdout.split())
+    assert "Hint 1" not in done.stdout
+    assert "Not solved yet" not in done.stdout
+
+
+def test_hints_skip_the_steps_that_are_done(place: Place) -> None:
+    script = f"cp shop/smtp.txt found; hint; hint; hint; echo ===\n{TASKS[0].solution}hint"
+    before, after = worked(place.command("task", TASKS[0].name), script).stdout.split("===")
+    assert "Hint 2" in before
+    assert "Hint 3" not in before
+    assert after.startswith("\nNo step needs a hint")
+
+
+def test_key_that_works_is_one_problem(place: Place) -> None:
+    said = worked(place.command("task", "in-the-log"), "").stdout
+    assert " ".join(said.split()).count("still accepts") == 1, said
+
+
+def test_leaving_without_a_solution_is_told_by_the_exit_code(place: Place) -> None:
+    done = worked(place.command("task", TASKS[0].name), "check")
+    assert done.returncode == UNSOLVED, done
+    assert "Not solved yet:" in done.stdout
+
+
+@pytest.mark.parametrize(("more", "code"), [("", SOLVED), ("echo guess >> found", UNSOLVED)])
+def test_script_is_judged_at_its_end(place: Place, more: str, code: int) -> None:
+    done = worked(place.command("task", TASKS[0].name), f"{TASKS[0].solution}{more}")
+    assert done.returncode == code, done
+    told = "wrong lines in `found` (not one of the three passwords): 1"
+    assert (told in done.stdout) is (code == UNSOLVED)
+
+
+def test_task_without_its_scanner_says_how_to_install_it(place: Place) -> None:
+    start = "import runpy, sys; sys.modules['detect_secrets'] = None; "
+    start += "runpy.run_module('strongroom', run_name='__main__')"
+    words = place.command("task", "kubernetes-manifest")[2:]
+    done = worked([sys.executable, "-c", start, "lab", *words], "")
+    assert done.returncode == UNUSABLE, done
+    assert "pip install 'detect-secrets" in done.stderr
+    assert place.left_behind() == []
+
+
+def test_third_party_without_words_tells_its_usage(place: Place) -> None:
+    done = worked(place.command("task", TASKS[0].name), "third-party")
+    assert done.stderr.startswith("usage: third-party issue FILE")
+
+
+@pytest.mark.needs_root
+def test_new_cluster_is_not_the_one_that_was_lost(place: Place) -> None:
+    """It has secrets of the same names, and no nodes that could be missing something."""
+    script = """
+        strongroom init --engine etcd --admin-socket $LAB/m1/admin.sock --unlock-key-file new.key
+        for secret in red-password blue-password twitter-credential
+        do
+            echo anything | strongroom secret create $secret
+        done
+    """
+    done = worked(place.command("task", "restore"), script)
+    assert "secret twitter-credential created" in done.stdout, done
+    assert done.returncode == UNSOLVED, done
+    assert "- this is not the cluster that was lost" in done.stdout
+
+
+def test_words_need_a_task_that_is_up_and_a_name_that_exists(place: Place) -> None:
+    down = finished(place.command("task", "--check"))
+    stranger = finished(place.command("task", "nonsense"))
+    nameless = finished(place.command("task"))
+    assert {one.returncode for one in (down, stranger, nameless)} == {UNUSABLE}
+    assert "no task is running; start one with `strongroom lab task NAME`" in down.stderr
+    assert f"there is no task 'nonsense'; there are {TASKS[0].name}, " in stranger.stderr
+    assert "name a task; `strongroom lab task --list` lists them" in nameless.stderr

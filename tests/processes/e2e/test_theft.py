@@ -1,0 +1,152 @@
+"""The manual's restore after a theft, typed under a running agent; then stolen keys are tried."""
+
+import json
+import re
+import shlex
+import shutil
+import ssl
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import pytest
+from cryptography import x509
+
+from strongroom.cluster.protocol.errors import ClusterError
+from tests.harness.command_line import CommandLine
+from tests.harness.pages import section
+from tests.harness.running import (
+    AgentProcess,
+    Credential,
+    ManagerProcess,
+    RunningCluster,
+    empty_cluster,
+    wait_until,
+)
+from tests.processes.e2e.how_to_pages import PAGES
+
+pytestmark = pytest.mark.needs_root
+
+
+@dataclass
+class Loot:
+    """What the thief has besides the manager's data directory and its unlock key."""
+
+    token: str
+    node: Credential
+    operator: Credential
+    service_chain: bytes
+
+
+def _found(cluster: RunningCluster, admin: CommandLine) -> tuple[AgentProcess, Loot]:
+    """Create a cluster with a team and a service, and a backup of it."""
+    cluster.found()
+    assert cluster.operator is not None
+    socket = ("--admin-socket", str(cluster.managers[0].admin_socket))
+    agent = cluster.add_agent({"rack": "7"})
+    cluster.create_secret("db", b"stolen")
+    cluster.create_service("web", 20_001, "db", certificate=True)
+    cluster.ok("POST", "/v1/teams", {"name": "red"})
+    token = cluster.ok("POST", "/v1/tokens", {"role": "worker"})["token"]
+    (admin.home / "unlock.key").write_text(cluster.unlock_key)
+    (admin.home / "old.checkpoint").write_text(
+        json.dumps(cluster.ok("GET", "/v1/audit/checkpoint"))
+    )
+    admin.ok("backup", "create", "FILE", *socket)
+    chain = wait_until(lambda: agent.read("web", "tls.crt"), "the service has a certificate")
+    assert chain is not None
+    return agent, Loot(token, Credential.of_node(agent.data_dir), cluster.operator, chain)
+
+
+def _commands_of_the_page() -> list[str]:
+    text = re.sub(r"\\\n\s*", "", section(PAGES, "backup#restore-after-a-theft"))
+    return re.findall(r"^ +# (strongroom.*)$", text, re.MULTILINE)
+
+
+def _type(admin: CommandLine, command: str, new: ManagerProcess, agent: AgentProcess) -> str:
+    program, *words = shlex.split(command.replace("HOST:7444", new.join))
+    if "restore" in words:
+        words += ["--admin-socket", str(new.admin_socket)]
+    if program == "strongroom-agent":
+        words += ["--data-dir", str(agent.data_dir)]
+    return admin.ok(*words, program=program)
+
+
+def _is_issued_by(chain: bytes, anchors: bytes) -> bool:
+    leaf = x509.load_pem_x509_certificate(chain)
+    return any(leaf.issuer == one.subject for one in x509.load_pem_x509_certificates(anchors))
+
+
+@pytest.mark.threat("T-133")
+def test_running_node_comes_over_and_the_thief_is_left_behind() -> None:
+    with empty_cluster() as cluster:
+        admin = CommandLine(cluster.base / "admin")
+        agent, loot = _found(cluster, admin)
+        stolen, new = cluster.managers[0], cluster.add_manager()
+        stolen.stop()
+        restore, trust, on_node, rotate, *rest = _commands_of_the_page()
+
+        printed = _type(admin, restore, new, agent)
+        assert f"strongroom-agent trust --token-file n1.trust.token --manager {new.join}" in printed
+        for line in printed.splitlines():
+            if line.startswith("  strongroom "):
+                _type(admin, line, new, agent)
+        refusal = admin.refused(1, "node", "admit", "n1")
+        assert "proves nothing; run `strongroom node trust n1" in refusal
+        assert "secret db must be rotated" in admin.run("status").stdout
+        assert admin.json("audit", "verify", "--checkpoint", "old.checkpoint")["whole"]
+        assert admin.json("team", "inspect", "red")["name"] == "red"
+
+        for command in (trust, on_node):
+            _type(admin, command, new, agent)
+        assert agent.read("web", "db") == b"stolen"
+        wait_until(lambda: admin.json("node", "ls")[0]["state"] == "ready", "n1 has come over")
+        assert admin.json("node", "ls")[0]["labels"] == {"rack": "7"}
+        for command in (rotate, *rest):
+            _type(admin, command, new, agent)
+        assert len(agent.read("web", "db") or b"") == 32
+        wait_until(lambda: not admin.json("secret", "ls")[0]["must_rotate"], "the mark is gone")
+        wait_until(lambda: agent.read("web", "tls.crt") != loot.service_chain, "it is renewed")
+        anchors = agent.read("web", "ca.crt") or b""
+        assert _is_issued_by(agent.read("web", "tls.crt") or b"", anchors)
+        assert not _is_issued_by(loot.service_chain, anchors)
+
+        _try_the_loot(cluster, admin, loot)
+        _try_the_stolen_manager(cluster, agent)
+
+
+def _try_the_loot(cluster: RunningCluster, admin: CommandLine, loot: Loot) -> None:
+    """Old certificates, tokens and keys, by a thief who accepts the new manager's certificate."""
+    new, control = cluster.managers[1], Credential.of_node(cluster.agents[0].data_dir).control
+    for old in (loot.node, loot.operator):
+        with pytest.raises((ClusterError, ssl.SSLError)):
+            cluster.call(
+                "GET", "/v1/status", credential=replace(old, control=control), managers=[new]
+            )
+    fresh = admin.ok("token", "create", "--role", "worker").strip().split("-")
+    with_new_root = "-".join((*fresh[:3], *loot.token.split("-")[3:]))
+    for token in (loot.token, with_new_root):
+        joined = admin.run(
+            "join", "--name", "thief", "--manager", new.join, "--data-dir", "thief",
+            stdin=token.encode(), program="strongroom-agent",
+        )  # fmt: skip
+        assert joined.code == 3, joined
+    admin.refused(3, "backup", "verify", "new.backup", "--unlock-key-file", "unlock.key")
+
+
+def _try_the_stolen_manager(cluster: RunningCluster, agent: AgentProcess) -> None:
+    """It runs at the new manager's address, and then on a copy of the new manager's store."""
+    stolen, new = cluster.managers
+    new.stop()
+    stolen.argv = [word.replace(stolen.api, new.api) for word in stolen.argv]
+    stolen.start()
+    stolen.unlock(cluster.unlock_key)
+    logged = len(agent.text())
+    wait_until(lambda: "does not verify" in agent.text()[logged:], "the agent has refused it")
+    stolen.stop()
+
+    engine = Path("data", "engine")
+    shutil.rmtree(stolen.base / engine)
+    shutil.copytree(new.base / engine, stolen.base / engine)
+    stolen.start()
+    steps = stolen.admin_steps("/admin/unlock", {"unlock_key": cluster.unlock_key})
+    assert "error" in steps[-1], steps

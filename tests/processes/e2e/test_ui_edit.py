@@ -1,0 +1,254 @@
+"""Each form of `strongroom ui --edit` in a real browser, down to the bytes in the node's file."""
+
+import os
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from strongroom.cluster.features.ui.listing import ROWS
+from tests.harness.chromium import chromium_tab
+from tests.harness.command_line import CommandLine
+from tests.harness.running import RunningCluster, running_cluster, wait_until
+from tests.harness.web_forms import Person
+from tests.harness.web_page import served_page
+
+CANARY = f"c4n4ry{os.urandom(8).hex()}"
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[RunningCluster]:
+    with running_cluster(agents=1) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def person(cluster: RunningCluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Person]:
+    """An admin at the page. When the browser has ended, no file of anybody has the typed value."""
+    profile = tmp_path_factory.mktemp("browser") / "profile"
+    with served_page(cluster, "--edit") as (command, address), chromium_tab(profile) as tab:
+        tab.open(address)
+        tab.wait_for("location.pathname === '/' && document.readyState === 'complete'")
+        yield Person(tab, address.partition("/enter/")[0])
+        assert tab.errors == []
+        assert [url for url in tab.requested if CANARY in url] == []
+        assert command.text().strip() == address
+    assert files_with_canary(profile, cluster.base / "shell", cluster.base / "m1") == []
+
+
+def files_with_canary(*directories: Path) -> list[Path]:
+    forms = (CANARY.encode(), CANARY.encode("utf-16-le"))
+    files = [one for top in directories for one in top.rglob("*") if one.is_file()]
+    assert files
+    return [one for one in files if any(form in one.read_bytes() for form in forms)]
+
+
+def assert_usable(person: Person) -> None:
+    """No barrier, no echo of the value, and nothing beyond the edge of a phone."""
+    assert person.tab.barriers() == []
+    assert CANARY not in person.tab.evaluate("document.documentElement.outerHTML")
+    person.tab.picture(375)
+    assert person.tab.evaluate("document.documentElement.scrollWidth <= innerWidth")
+
+
+def assert_file(cluster: RunningCluster, service: str, name: str, content: bytes | None) -> None:
+    wait_until(lambda: cluster.agents[0].read(service, name) == content, f"{name} has its value")
+
+
+@pytest.mark.threat("T-165")
+def test_a_typed_secret_reaches_a_new_service(cluster: RunningCluster, person: Person) -> None:
+    value = f" {CANARY} \u00e9\u20ac\t<b>&amp;\n\nlast line\n"
+    person.open("/secrets")
+    person.follow("New secret")
+    person.fill(name="typed", labels="team=shop", value=value)
+    person.sees("strongroom secret create typed FILE --label team=shop", "#same")
+    assert person.text("#live").startswith("paused")  # no update replaces what is typed
+    assert_usable(person)
+    person.follow("Create secret")
+    person.sees("the line ends of the value are stored as LF")
+    assert_usable(person)
+    person.back()
+    assert person.tab.evaluate("document.getElementById('value').value") == ""
+    person.open("/edit/new-service")
+    person.fill(name="shop", constraints="node.name==n1")
+    person.choose(secret="typed")
+    assert_usable(person)
+    person.follow("Create service")
+    person.sees("arrived on 1 of 1 node")
+    assert cluster.agents[0].read("shop", "typed") == value.encode()
+    assert cluster.ok("GET", "/v1/secrets/typed")["labels"] == {"team": "shop"}
+    assert cluster.ok("GET", "/v1/services/shop")["spec"]["constraints"] == ["node.name==n1"]
+
+
+def test_the_search_finds_a_secret_beyond_the_list(cluster: RunningCluster, person: Person) -> None:
+    for name in (*(f"many-{number:02}" for number in range(ROWS)), "wanted"):
+        cluster.create_secret(name, b"x")
+    person.open("/edit/new-service")
+    assert "wanted" not in person.text(".many")
+    person.choose(secret="many-07")
+    person.tab.paste("#find", "ANT")
+    person.sees("wanted", ".many")
+    assert person.text(".many").split() == ["many-07", "wanted"]
+    person.choose(secret="wanted")
+    person.sees("--secret many-07 --secret wanted", "#same")
+    assert_usable(person)
+
+
+def test_an_upload_is_attached_detached_and_restored(
+    cluster: RunningCluster, person: Person, tmp_path: Path
+) -> None:
+    content = b"\r\n--\n\r" + os.urandom(511_999 - 8) + b"\r\n"
+    (tmp_path / "key").write_bytes(content)
+    cluster.create_service("keys", 20002)
+    person.open("/edit/new-secret")
+    person.fill(name="uploaded")
+    person.choose(source="file")
+    person.tab.choose_file("#file", tmp_path / "key")
+    person.follow("Create secret")
+    person.follow("Attach to a service")
+    person.fill(service="keys", target="server.key")
+    assert_usable(person)
+    person.follow("Attach")
+    person.sees("arrived on 1 of 1 node")
+    assert cluster.agents[0].read("keys", "server.key") == content
+    person.follow("Open the service")
+    person.follow("Detach a secret")
+    person.choose(target="server.key")
+    assert_usable(person)
+    person.follow("Detach")
+    person.sees("the file is removed from 1 of 1 node")
+    assert_file(cluster, "keys", "server.key", None)
+    person.follow("Open the service")
+    person.follow("Roll back")
+    assert_usable(person)
+    person.follow("Roll back")
+    assert_file(cluster, "keys", "server.key", content)
+    entries = cluster.ok("GET", "/v1/audit?resource=secret/uploaded&action=service")["entries"]
+    verbs = [entry["detail"].partition(":")[0] for entry in entries]
+    assert verbs == ["attached", "detached", "attached"]
+
+
+def test_a_rotation_is_watched_and_rolled_back(cluster: RunningCluster, person: Person) -> None:
+    (agent,) = cluster.agents
+    person.open("/edit/new-secret")
+    person.fill(name="made")
+    person.choose(source="generated", kind="hex")
+    person.fill(length="33")
+    person.follow("Create secret")
+    assert "an even number" in person.text("#length-error")
+    assert_usable(person)
+    person.fill(length="40")
+    person.follow("Create secret")
+    cluster.create_service("api", 20003, "made")
+    first = agent.read("api", "made")
+    assert len(bytes.fromhex(first.decode())) == 20
+    person.open("/secrets/made")
+    person.follow("Rotate")
+    person.choose(source="generated")
+    assert not person.tab.evaluate("document.forms[0].checkValidity()"), "no kind is chosen"
+    person.choose(kind="password")
+    assert_usable(person)
+    agent.pause()
+    try:
+        person.follow("Rotate")
+        person.sees("on 0 of 1 node so far")
+    finally:
+        agent.resume()
+    person.sees("arrived on 1 of 1 node")
+    assert len(agent.read("api", "made")) == 32
+    assert_usable(person)
+    person.follow("Open the secret")
+    person.follow("Roll back")
+    assert_usable(person)
+    person.follow("Roll back")
+    assert_file(cluster, "api", "made", first)
+    person.follow("Open the secret")
+    periods = "[...document.querySelectorAll('#periods li')].map((li) => li.textContent)"
+    assert [text[:2] for text in person.tab.evaluate(periods)] == ["v1", "v2", "v1"]
+
+
+@pytest.mark.threat("T-196")
+def test_secrets_and_services_are_removed(cluster: RunningCluster, person: Person) -> None:
+    cluster.create_secret("typo", b"one")
+    cluster.create_secret("stays", b"two")
+    cluster.create_service("brief", 20006, "typo", "stays")
+    person.open("/secrets/typo")
+    person.follow("Remove\u2026")
+    assert "cannot be removed while services use it" in person.text()
+    person.open("/edit/detach?service=brief")
+    person.choose(target="typo")
+    person.follow("Detach")
+    person.sees("the file is removed from 1 of 1 node", ".is-good")
+    person.open("/edit/remove-secret?secret=typo")
+    person.fill(confirm="typo")
+    person.follow("Remove secret")
+    assert "only for a rollback" in person.text("#drop_rollback-error")
+    assert_usable(person)
+    person.choose(drop_rollback="yes")
+    person.follow("Remove secret")
+    assert cluster.call("GET", "/v1/secrets/typo").status == 404
+    person.open("/services/brief")
+    person.follow("Remove\u2026")
+    assert (person.text("form dd"), person.text("form li")) == ("stays", "n1")
+    assert_usable(person)
+    assert cluster.agents[0].read("brief", "stays") == b"two"
+    person.fill(confirm="brief")
+    person.follow("Remove service")
+    assert_file(cluster, "brief", "stays", None)
+    assert cluster.ok("GET", "/v1/secrets/stays")["used_by"] == []
+
+
+@pytest.mark.threat("T-165")
+def test_forms_work_without_javascript(cluster: RunningCluster, person: Person) -> None:
+    cluster.create_secret("plain", b"first")
+    cluster.create_service("old", 20004, "plain")
+    person.tab.allow_scripts(False)
+    try:
+        person.open("/edit/new-secret")
+        person.fill(name="plain", value=CANARY)
+        person.follow("Create secret")
+        assert "plain" in person.text("#name-error")
+        assert person.tab.evaluate("document.getElementById('value').value") == ""
+        person.open("/edit/rotate?secret=plain")
+        person.fill(value=f"{CANARY}\nb")
+        person.choose(line_ends="crlf")
+        person.follow("Rotate")
+        assert "stored as CRLF" in person.text()
+        assert_file(cluster, "old", "plain", f"{CANARY}\r\nb".encode())
+        shown = shlex.split(person.text("#same code"))
+        person.back()
+        assert person.tab.evaluate("document.getElementById('value').value") == ""
+    finally:
+        person.tab.allow_scripts(True)
+    shell = CommandLine(cluster.base / "shell")
+    (shell.home / "FILE").write_bytes(b"by the command")
+    shell.ok(*shown[1:])
+    assert cluster.agents[0].read("old", "plain") == b"by the command"
+
+
+def test_an_eviction_follows_its_preview(cluster: RunningCluster, person: Person) -> None:
+    agent = cluster.add_agent()
+    cluster.create_secret("stolen", b"known")
+    cluster.create_service("edge", 20005, "stolen", constraints=[f"node.name=={agent.name}"])
+    person.open(f"/nodes/{agent.name}")
+    person.follow("Evict\u2026")
+    assert "flagged: rotate it by hand" in person.text("tbody")
+    person.fill(confirm="n1")
+    person.follow("Evict node")
+    assert f"type {agent.name}" in person.text("#confirm-error")
+    assert agent.read("edge", "stolen") == b"known"
+    assert_usable(person)
+    person.fill(confirm=agent.name)
+    person.follow("Evict node")
+    person.sees("its agent reported that it wiped all files")
+    assert agent.read("edge", "stolen") is None
+    assert_usable(person)
+    person.follow("Rotate")
+    person.fill(value="known")
+    person.follow("Rotate")
+    assert f"the same value that node {agent.name} had" in person.text()
+    person.open("/")
+    assert "stolen must be rotated" in person.text(".findings li")  # before edge's missing node
+    person.follow("Rotate stolen")
+    assert "secret rotate stolen" in person.text("#same")

@@ -1,0 +1,148 @@
+"""The forms of `strongroom ui --edit` beside colleagues, other teams and a hook."""
+
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import pytest
+
+from tests.harness.command_line import CommandLine
+from tests.harness.running import RunningCluster, empty_cluster, wait_until
+from tests.harness.web_forms import Sender, error_of
+from tests.harness.web_page import served_page
+from tests.processes.e2e.credential_issuer import CredentialIssuer
+
+STALE = "has changed since you opened this form"
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[RunningCluster]:
+    with empty_cluster("sqlite") as running:
+        party = CredentialIssuer(running.base)
+        party.write_hook()
+        running.manager_flags = ("--hook-directory", str(party.hooks))
+        running.found().add_agent()
+        with party.serving():
+            yield running
+
+
+@pytest.fixture(scope="module")
+def admin(cluster: RunningCluster) -> Iterator[Sender]:
+    with served_page(cluster, "--edit") as (_, address):
+        yield Sender(address)
+
+
+@contextmanager
+def page_of(cluster: RunningCluster, name: str, *flags: str) -> Iterator[Sender]:
+    """Give the page of a new operator."""
+    token = CommandLine(cluster.base / "shell").ok("operator", "add", name, *flags)
+    shell = CommandLine(cluster.base / name)
+    shell.ok("operator", "enrol", "--manager", cluster.managers[0].join, stdin=token.encode())
+    command = shell.start("ui", "--edit", "--quiet")
+    try:
+        yield Sender(wait_until(lambda: command.text().strip(), "the command prints its address"))
+    finally:
+        command.kill()
+
+
+def sources(cluster: RunningCluster, service: str) -> list[str]:
+    spec = cluster.ok("GET", f"/v1/services/{service}")["spec"]
+    return [one["source"] for one in spec["references"]]
+
+
+@pytest.mark.threat("T-164")
+def test_a_double_click_is_one_change_in_the_audit(cluster: RunningCluster, admin: Sender) -> None:
+    cluster.create_secret("twice", b"first")
+    fields = {**admin.form("/edit/rotate?secret=twice"), "value": "second"}
+    with ThreadPoolExecutor(4) as clicks:
+        replies = set(clicks.map(lambda _: admin.post("/edit/rotate", fields), range(4)))
+    assert [one.location for one in replies] == [f"/edit/done/{fields['request_id']}"]
+    assert len(cluster.ok("GET", "/v1/secrets/twice")["versions"]) == 2
+    entries = cluster.ok("GET", "/v1/audit?resource=secret/twice&action=secret.rotate")["entries"]
+    assert [one["request_id"] for one in entries] == [fields["request_id"]]
+    assert entries[0]["caller"].endswith("/operator/admin")
+
+
+@pytest.mark.threat("T-166")
+def test_a_stale_form_keeps_the_change_of_a_colleague(
+    cluster: RunningCluster, admin: Sender
+) -> None:
+    for name in ("a", "b", "c"):
+        cluster.create_secret(name, name.encode())
+    cluster.rotate("a", b"second")
+    cluster.create_service("web", 20001, "a")
+    forms = {
+        "/edit/roll-back?secret=a": {"version": "1"},
+        "/edit/rotate?secret=a": {"value": "stale"},
+        "/edit/detach?service=web": {"target": "a"},
+        "/edit/roll-back-service?service=web": {},
+        "/edit/evict?node=n1": {"confirm": "n1", "rotate": "yes"},
+        "/edit/attach?service=web&secret=a": {
+            "service": "web", "secret": "c", "target": "a", "replace": "web/a"
+        },
+    }  # fmt: skip
+    stale = {path: admin.form(path) | fields for path, fields in forms.items()}
+    attach = admin.form("/edit/attach?service=web") | {"service": "web", "secret": "c"}
+    cluster.rotate("a", b"third")
+    CommandLine(cluster.base / "shell").ok("service", "update", "web", "--secret-add", "b")
+    for path, fields in stale.items():
+        assert STALE in admin.submit(path, fields), path
+    assert "attached" in admin.submit("/edit/attach", attach)
+    assert sources(cluster, "web") == ["a", "b", "c"]
+    assert cluster.agents[0].read("web", "a") == b"third"
+
+
+def test_errors_of_the_manager_stand_beside_their_fields(admin: Sender) -> None:
+    for name, text in {"constraints": "zone=a", "replicas": "999999", "secret": "absent"}.items():
+        fields = admin.form("/edit/new-service") | {"name": "new", name: text}
+        assert error_of(admin.submit("/edit/new-service", fields), name), name
+    fields = admin.form("/edit/attach") | {"service": "absent", "secret": "absent"}
+    assert "no service" in error_of(admin.submit("/edit/attach", fields), "service")
+
+
+def test_a_hook_is_called_or_named(cluster: RunningCluster, admin: Sender) -> None:
+    party = CredentialIssuer(cluster.base)
+    party.console("issue", str(cluster.base / "first"))
+    cluster.create_secret("api-key", (cluster.base / "first").read_bytes())
+    schedule = {"every_s": 86_400, "generator": "password", "hook": "party"}
+    cluster.ok("PUT", "/v1/secrets/api-key/schedule", schedule)
+    path = "/edit/rotate?secret=api-key"
+    generated = {"source": "generated", "kind": "schedule", "urgent": "yes"}
+    outcome = admin.post(path, admin.form(path) | generated).location
+    wait_until(lambda: "version 1 is revoked" in admin.get(outcome).text, "the hook has revoked")
+    assert "hook party was not called" in admin.submit(path, admin.form(path) | {"value": "mine"})
+
+
+def test_forms_follow_the_rights_of_a_member(cluster: RunningCluster, admin: Sender) -> None:
+    for name in ("own", "used", "seen", "other"):
+        cluster.ok("POST", f"/v1/secrets?name={name}&label=team={name}", b"first")
+    with page_of(cluster, "alice", "--role", "member") as alice:
+        grants = {"team=own": "control", "team=used": "use", "team=seen": "view"}
+        team = {"name": "shop", "members": {"alice": "control"}, "grants": grants}
+        cluster.ok("POST", "/v1/teams", team)
+        assert "/edit/rotate" in alice.get("/secrets/own").text
+        used = alice.get("/secrets/used").text
+        assert ("/edit/attach" in used, "/edit/rotate" in used) == (True, False)
+        assert "/edit/" not in alice.get("/secrets/seen").text
+        for path in ("rotate?secret=used", "rotate?secret=other", "evict?node=n1"):
+            assert alice.get(f"/edit/{path}").status == 403
+        new = alice.get("/edit/new-service").text
+        assert ('value="used"' in new, 'value="seen"' in new) == (True, False)
+        assert ">team=own</textarea>" in new
+        unlabelled = alice.form("/edit/new-secret") | {"name": "mine", "value": "x"}
+        assert "team=own" in error_of(alice.submit("/edit/new-secret", unlabelled), "labels")
+        # The manager decides, whatever the page has offered.
+        seen = admin.form("/edit/rotate?secret=used")["seen"]
+        fields = alice.form("/edit/new-secret") | {"secret": "used", "seen": seen, "value": "x"}
+        assert "not permitted" in alice.submit("/edit/rotate", fields)
+    assert len(cluster.ok("GET", "/v1/secrets/used")["versions"]) == 1
+
+
+@pytest.mark.usefixtures("admin")
+def test_an_auditor_is_offered_no_form(cluster: RunningCluster) -> None:
+    cluster.create_secret("audited", b"first")
+    with page_of(cluster, "anna", "--role", "auditor") as anna:
+        for path in ("/", "/secrets", "/secrets/audited", "/services", "/nodes/n1"):
+            shown = anna.get(path)
+            assert (shown.status, "/edit/" in shown.text) == (200, False), path
+        assert anna.get("/edit/new-secret").status == 403

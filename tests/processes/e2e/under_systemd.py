@@ -1,0 +1,171 @@
+"""A cluster's life under its units, in a real systemd."""
+
+import json
+import re
+import shutil
+import signal
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.harness.command_line import CommandLine
+from tests.harness.etcd_cluster import need_etcd
+from tests.harness.ports import free_ports
+from tests.harness.processes import children_of
+from tests.harness.running import SCRIPTS, wait_until
+from tests.harness.systemd import UserSystemd, user_systemd
+from tests.harness.tracing import is_open_to_its_user
+
+UNITS = Path(__file__).parents[3] / "packaging" / "systemd"
+MANAGER, AGENT = "strongroom-manager.service", "strongroom-agent.service"
+UID = 21_700
+SERVICE = "web.service"
+ENDS_BY_SIGNAL = """
+import os, shutil, signal, sys, time
+shutil.copyfile("/run/secrets/db", "/run/web/derived")
+told = os.open(sys.argv[1], os.O_WRONLY | os.O_NONBLOCK | os.O_TRUNC)
+signal.set_wakeup_fd(told)  # one byte for each signal
+signal.signal(signal.SIGTERM, lambda *_: None)
+signal.pause()
+time.sleep(0.5)
+signal.signal(signal.SIGTERM, signal.SIG_DFL)
+os.kill(os.getpid(), signal.SIGTERM)
+"""
+COMPILES = """
+import ctypes, mmap, sys
+memory = mmap.mmap(-1, 4096, prot=mmap.PROT_READ | mmap.PROT_WRITE)
+start = ctypes.c_void_p(ctypes.addressof(ctypes.c_char.from_buffer(memory)))
+sys.exit(ctypes.CDLL(None).mprotect(start, 4096, mmap.PROT_READ | mmap.PROT_EXEC) != 0)
+"""
+"""Executes memory that it wrote, as Node and Java do."""
+
+
+@pytest.fixture
+def base() -> Iterator[Path]:
+    # Not under /tmp: the manager's unit has a /tmp of its own.
+    base = Path(tempfile.mkdtemp(prefix="sr-", dir="/srv"))
+    base.chmod(0o711)
+    yield base
+    shutil.rmtree(base)
+
+
+@pytest.fixture
+def systemd(base: Path) -> Iterator[UserSystemd]:
+    with user_systemd(base) as running:
+        yield running
+
+
+def configured(base: Path) -> Path:
+    """Write a manager's settings, and return the file."""
+    api, join, peer = free_ports(3)
+    for name in ("data", "sockets"):
+        (base / name).mkdir(mode=0o700)
+    settings = {
+        "name": "m1", "advertise": "127.0.0.1", "data_dir": f"{base}/data",
+        "run_dir": f"{base}/sockets", "api_listen": f"127.0.0.1:{api}",
+        "join_listen": f"127.0.0.1:{join}", "peer_listen": f"127.0.0.1:{peer}",
+        "etcd": str(need_etcd()),
+    }  # fmt: skip
+    file = base / "manager.toml"
+    file.write_text("".join(f'{key} = "{value}"\n' for key, value in settings.items()))
+    (base / "join").write_text(settings["join_listen"])
+    return file
+
+
+def live_within_units(systemd: UserSystemd) -> None:
+    """Founding on etcd, joining, a delivery, a rotation with a command in the service, a restart of
+    the agent over its mounts, and a manager that is locked after a restart."""
+    base = systemd.base
+    shell = CommandLine(base / "shell")
+    file, socket = configured(base), f"{base}/sockets/admin.sock"
+    systemd.install(UNITS / MANAGER, {"/etc/strongroom/manager.toml": str(file)}, base)
+    flags = f"run --data-dir {base}/agent --run-dir {base}/mounts"
+    systemd.install(UNITS / AGENT, {"strongroom-agent run": f"strongroom-agent {flags}"}, base)
+    try:
+        systemd.ok("systemctl", "--user", "start", MANAGER)
+        assert systemd.shown(MANAGER, "StatusText") == "empty"
+        key = str(base / "key")
+        shell.ok("init", "--engine", "etcd", "--unlock-key-file", key, "--admin-socket", socket)
+        wait_until(lambda: systemd.shown(MANAGER, "StatusText") == "serving", "it serves")
+        token = shell.ok("token", "create", "--role", "worker").encode()
+        shell.ok(
+            "join", "--name", "n1", "--manager", (base / "join").read_text(),
+            "--data-dir", f"{base}/agent", stdin=token, program="strongroom-agent",
+        )  # fmt: skip
+        systemd.ok("systemctl", "--user", "start", AGENT)
+        wait_until(
+            lambda: systemd.shown(AGENT, "StatusText") == "in session with a manager",
+            "the agent is in session",
+        )
+        for unit in (MANAGER, AGENT):
+            pid = int(systemd.shown(unit, "MainPID"))
+            assert not is_open_to_its_user(pid)
+        engine = Path(f"/proc/{children_of(int(systemd.shown(MANAGER, 'MainPID')))[0]}/limits")
+        assert re.search(r"^Max core file size +1 +1 ", engine.read_text(), re.MULTILINE)
+        delivered(systemd, shell)
+        documented_unit_ends_its_program_once(systemd)
+        systemd.ok("systemctl", "--user", "restart", MANAGER)
+        assert systemd.shown(MANAGER, "StatusText").startswith("locked")
+        shell.ok("unlock", "--admin-socket", socket, stdin=Path(key).read_bytes())
+        wait_until(lambda: systemd.shown(MANAGER, "StatusText") == "serving", "it serves again")
+        assert systemd.shown(MANAGER, "NRestarts") == systemd.shown(AGENT, "NRestarts") == "0"
+    finally:
+        systemd.run("systemctl", "--user", "stop", SERVICE, AGENT, MANAGER)
+
+
+def documented_unit_ends_its_program_once(systemd: UserSystemd) -> None:
+    """The unit of the manual: one SIGTERM, and a program that it ends has not failed.
+
+    The program can write a file made from its secret to the memory that the manual gives it.
+    """
+    manual = UNITS.parents[1] / "docs" / "how-to"
+    page = (manual / "install.md").read_text()
+    (memory,) = re.findall(r"`(TemporaryFileSystem=.*?)`", (manual / "services.md").read_text())
+    (text,) = re.findall(r"^```ini\n(.*?exec --service web.*?)^```", page, re.MULTILINE | re.DOTALL)
+    told, program = systemd.base / "signals", systemd.base / "program"
+    told.write_text("not started")
+    told.chmod(0o666)
+    program.write_text(ENDS_BY_SIGNAL)
+    program.chmod(0o644)
+    memory = memory.replace("UID", str(UID))
+    (systemd.base / SERVICE).write_text(text.replace("[Service]", f"[Service]\n{memory}"))
+    words = {
+        "/usr/local/bin/strongroom-agent exec": f"{SCRIPTS}/strongroom-agent exec"
+        f" --run-dir {systemd.base}/mounts",
+        "/usr/local/bin/web": f"/usr/bin/python3 -I {program} {told}",
+    }
+    systemd.install(systemd.base / SERVICE, words, systemd.base)
+    systemd.ok("systemctl", "--user", "start", SERVICE)
+    wait_until(lambda: not told.read_text(), "the program runs")
+    systemd.ok("systemctl", "--user", "stop", SERVICE)
+    assert told.read_bytes() == bytes([signal.SIGTERM])
+    assert systemd.shown(SERVICE, "Result") == "success"
+
+
+def delivered(systemd: UserSystemd, shell: CommandLine) -> None:
+    """Deliver, rotate with a command that runs as the service, and have a new agent take over."""
+    seen = systemd.base / "seen"
+    seen.touch()
+    seen.chmod(0o666)
+    command = systemd.base / "on-change"
+    command.write_text(f"#!/bin/sh\n{{ id -u; cat /run/secrets/db; }} > {seen}\n")
+    command.chmod(0o755)
+    shell.ok("secret", "create", "db", "-", stdin=b"one")
+    shell.ok(
+        "service", "create", "web", "--secret", "db", "--uid", str(UID), "--gid", str(UID),
+        "--replicas", "1", "--on-change-command", str(command),
+        "--health-cmd", json.dumps(["/usr/bin/python3", "-Ic", COMPILES]),
+        "--health-interval", "1s",
+    )  # fmt: skip
+    mounted = Path(f"/proc/{systemd.pid}/root{systemd.base}/mounts/secrets/web/db")
+    assert mounted.read_bytes() == b"one"
+    shell.ok("secret", "rotate", "db", "-", stdin=b"two")
+    wait_until(
+        lambda: seen.read_bytes() == f"{UID}\ntwo".encode(), "the command ran as the service"
+    )
+    systemd.ok("systemctl", "--user", "restart", AGENT)
+    assert mounted.read_bytes() == b"two"
+    shell.ok("secret", "rotate", "db", "-", stdin=b"three")
+    assert mounted.read_bytes() == b"three"

@@ -1,0 +1,39 @@
+"""A client that keeps writing while managers join and fail."""
+
+import threading
+from dataclasses import dataclass, field
+from typing import Self
+
+from tests.harness.running import RunningCluster
+
+
+@dataclass
+class Writer:
+    """Creates secrets one after another, from a thread, and remembers what was acknowledged."""
+
+    cluster: RunningCluster
+    acknowledged: list[str] = field(default_factory=list)
+    failures: list[str] = field(default_factory=list)
+    _stop: threading.Event = field(default_factory=threading.Event)
+
+    def __enter__(self) -> Self:
+        self._thread = threading.Thread(target=self._write)
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stop.set()
+        self._thread.join()
+
+    def _write(self) -> None:
+        number = 0
+        while not self._stop.wait(0.01):
+            number += 1
+            name = f"written-{number}"
+            answer = self.cluster.call(
+                "POST", f"/v1/secrets?name={name}", b"value", managers=self.cluster.managers[:1]
+            )
+            if answer.status == 201:
+                self.acknowledged.append(name)
+            else:
+                self.failures.append(f"{answer.status} {answer.body}")

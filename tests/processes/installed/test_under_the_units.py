@@ -1,0 +1,30 @@
+"""The README's installation under systemd. tests/systems/year takes it through a whole year."""
+
+import pytest
+
+from tests.systems.year import packages
+from tests.systems.year.owner import SETUP, new_owner
+
+pytestmark = pytest.mark.needs_root
+
+
+def a_restart_of_the_manager(owner):
+    owner.desk.ok("sudo systemctl restart strongroom-manager")
+
+
+def test_etcd_a_hook_and_a_restart_work_as_installed():
+    """etcd and the hook start under 0.4.0's unit too, which setup then renews."""
+
+    def a_renewed_unit(owner):
+        assert "install strongroom-manager.service" in owner.type(owner.desk, SETUP)
+
+    commit = packages.RELEASES["0.4.0"]
+    unit = packages.git("show", f"{commit}:packaging/systemd/strongroom-manager.service")
+    with new_owner() as owner:
+        owner.type(owner.add_machine("m1", "10.0.0.1"), f"{SETUP} --engine etcd")
+        owner.desk.ok("sudo tee /etc/systemd/system/strongroom-manager.service", unit)
+        owner.deploy()
+        owner.live_through(a_renewed_unit)
+        owner.live_through(a_restart_of_the_manager)
+        # It exits with 6 unless the agent's unit lets a command run beside the program.
+        owner.desk.ok("strongroom service update web --health-cmd /bin/true")

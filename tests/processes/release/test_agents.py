@@ -1,0 +1,178 @@
+"""Agents of one release with a manager of another: files, acknowledgements, changes, restarts."""
+
+import stat
+import subprocess
+import time
+from pathlib import Path
+
+import pytest
+
+from tests.harness.release.releases import NEW, RELEASED, V1, Release, Site, with_today
+from tests.harness.running import AgentProcess, Credential, empty_cluster, wait_until
+from tests.processes.release.conftest import Tellings
+
+pytestmark = pytest.mark.needs_root
+
+UID = 23_201
+
+
+@pytest.mark.parametrize(("manager", "agent"), with_today(RELEASED), ids=str)
+def test_a_service_gets_its_files_and_their_changes(
+    told: Tellings, manager: Release, agent: Release
+) -> None:
+    """Mounted, read by `exec`, `ls` and `get`, rotated in place, and told of by its command; a
+    manager that was killed is found again."""
+    site, _ = told(manager, agent)
+    admin, (node,) = site.admin, site.cluster.agents
+    note = _open_directory(site.cluster.base / "noted") / "note"
+    script = (
+        f"/usr/bin/id -u > {note}.new; /bin/cat /run/secrets/credential >> {note}.new; "
+        f"/bin/mv {note}.new {note}"
+    )
+    admin.ok("secret", "create", "credential", "-", stdin=b"one")
+    admin.ok(
+        "service", "create", "served", "--secret", "credential",
+        "--uid", str(UID), "--gid", str(UID),
+        *(f"--on-change-command={word}" for word in ("/bin/sh", "-c", script)),
+    )  # fmt: skip
+    assert node.read("served", "credential") == b"one"
+
+    command = ("/usr/bin/python3", "-I", str(_archive(site, agent)))
+    assert _inside(node, "/bin/cat", "/run/secrets/credential") == b"one"
+    assert _inside(node, "/usr/bin/id", "-u") == f"{UID}\n".encode()
+    assert _inside(node, *command, "ls", "-q") == b"credential\n"
+    assert _inside(node, *command, "get", "credential") == b"one"
+
+    said = admin.ok("secret", "rotate", "credential", "-", stdin=b"two")
+    assert said.startswith("version 2 on 1 of 1 node")
+    assert node.read("served", "credential") == b"two"
+    wait_until(lambda: note.exists() and note.read_bytes() == b"%d\ntwo" % UID, "its command ran")
+
+    (managing,) = site.cluster.managers
+    managing.kill()
+    assert node.read("served", "credential") == b"two"
+    site.start(managing, manager)
+    wait_until(lambda: site.node("n1")["state"] == "ready", "the agent is back")
+    admin.ok("secret", "rotate", "credential", "-", "--timeout", "60s", stdin=b"three")
+    assert node.read("served", "credential") == b"three"
+
+
+def _open_directory(path: Path) -> Path:
+    path.mkdir()
+    path.chmod(0o777 | stat.S_ISVTX)
+    return path
+
+
+def _archive(site: Site, release: Release) -> Path:
+    """Return the agent's commands in the one file that applications get."""
+    archive = site.cluster.base / "strongroom-agent.pyz"
+    package = "agent" if release is V1 else "strongroom.agent"
+    build = [release.program("python"), "-I", "-m", f"{package}.cli.zipapp", str(archive)]
+    subprocess.run(build, check=True)
+    archive.chmod(0o755)
+    return archive
+
+
+def _inside(node: AgentProcess, *words: str) -> bytes:
+    """Run a program as the service and return what it printed."""
+    done = subprocess.run(
+        [node.argv[0], "exec", "--service", "served", "--run-dir", str(node.run_dir), "--", *words],
+        capture_output=True, env=node.env, timeout=60, check=False,
+    )  # fmt: skip
+    assert done.returncode == 0, done
+    return done.stdout
+
+
+@pytest.mark.parametrize(("manager", "agent"), with_today(RELEASED[1:]), ids=str)
+def test_a_template_is_rendered_again_at_a_rotation(
+    told: Tellings, manager: Release, agent: Release
+) -> None:
+    site, _ = told(manager, agent)
+    (node,) = site.cluster.agents
+    assert node.read("blue-web", "blue-conf") == b'password = "it is \\"blue\\""\n'
+    site.admin.ok("--context", "alice", "secret", "rotate", "blue-db", "-", stdin=b"a\\b")
+    assert node.read("blue-web", "blue-conf") == b'password = "a\\\\b"\n'
+
+
+@pytest.mark.parametrize(("manager", "agent"), with_today(RELEASED[2:]), ids=str)
+def test_restrictions_of_format_3_decide_what_a_node_has(
+    told: Tellings, manager: Release, agent: Release
+) -> None:
+    site, _ = told(manager, agent)
+    (node,) = site.cluster.agents
+    rendered = b'A="it\'s confined"\n'
+    assert node.read("confined", "confined.toml") == rendered
+    assert node.read("signed", "for-signed") is None, "this agent checks no images"
+    site.admin.ok("secret", "update", "confined", "--confine", "node.labels.env==prod", "--yes")
+    wait_until(lambda: node.read("confined", "confined.toml") is None, "the file is removed")
+    site.admin.ok("node", "update", "n1", "--label-add", "env=prod")
+    wait_until(lambda: node.read("confined", "confined.toml") == rendered, "the file is back")
+
+
+@pytest.mark.parametrize(("manager", "agent"), with_today(RELEASED[3:]), ids=str)
+def test_a_rotation_restarts_a_program_with_its_new_environment(
+    told: Tellings, manager: Release, agent: Release
+) -> None:
+    """The agent reports the restart in notices, which the manager and the command interpret."""
+    site, _ = told(manager, agent)
+    (node,) = site.cluster.agents
+    assert node.read("account", "account.conf") == b"YWRh"
+    note = _open_directory(site.cluster.base / "restarted") / "note"
+    argv = [
+        node.argv[0], "exec", "--service", "store", "--run-dir", str(node.run_dir),
+        "--secrets-as-env", "--restart-on-change",
+        "--", "/bin/sh", "-c", f"echo $DB_PASSWORD >> {note}; exec /bin/sleep 600",
+    ]  # fmt: skip
+    with subprocess.Popen(argv, env=node.env) as program:
+        try:
+            wait_until(lambda: note.exists() and note.read_text() == "first\n", "it has started")
+            site.admin.ok("secret", "rotate", "store-db-password", "-", stdin=b"second")
+            wait_until(lambda: note.read_text() == "first\nsecond\n", "it has restarted")
+            wait_until(
+                lambda: not site.admin.json("service", "ps", "store")[0]["error"], "nothing is owed"
+            )
+        finally:
+            program.terminate()
+
+
+@pytest.mark.long
+def test_an_agent_of_0_1_0_never_writes_the_text_of_a_template() -> None:
+    """It keeps the files that it has, and `service ps` says why."""
+    with empty_cluster() as cluster:
+        site = Site.found(cluster, NEW, NEW)
+        site.add_agent(V1)
+        admin, (node,) = site.admin, cluster.agents
+        admin.ok("secret", "create", "pw", "-", stdin=b"one")
+        admin.ok("config", "create", "app", "-", "--template", stdin=b'{{ secret "pw" }}')
+        admin.ok("service", "create", "served", "--secret", "pw")
+        admin.ok("service", "update", "served", "--config", "app", "--detach")
+        reason = "this agent cannot render the service's templates; upgrade the agent"
+        wait_until(lambda: admin.json("service", "ps", "served")[0]["error"] == reason, "refused")
+        assert (node.read("served", "pw"), node.read("served", "app")) == (b"one", None)
+        (receipt,) = admin.json("secret", "where", "pw")["receipts"]
+        assert receipt["held"], "it still has the secret, and operators see that"
+
+
+@pytest.mark.long
+def test_an_agent_of_0_1_0_follows_the_replacement_of_both_authorities() -> None:
+    """It renews only when its certificates are due, and the managers wait for it."""
+    with empty_cluster() as cluster:
+        site = Site.found(cluster, NEW, NEW, "--node-ttl", "60s", "--service-ttl", "20s")
+        node = site.add_agent(V1)
+        site.admin.ok("secret", "create", "pw", "-", stdin=b"one")
+        site.admin.ok("service", "create", "served", "--secret", "pw", "--certificate")
+        before = node.read("served", "ca.crt"), Credential.of_node(node.data_dir).control
+        both = [site.admin.start("ca", "rotate", role) for role in ("workload", "control")]
+        number = 0
+        while any(one.running for one in both):
+            number += 1
+            value = str(number).encode()
+            site.admin.ok("secret", "rotate", "pw", "-", stdin=value)
+            assert node.read("served", "pw") == value
+            time.sleep(0.5)
+        assert [one.wait() for one in both] == [0, 0], [one.text() for one in both]
+        after = node.read("served", "ca.crt"), Credential.of_node(node.data_dir).control
+        assert number > 1
+        assert after[0] != before[0]
+        assert len(after[1]) == 1
+        assert after[1] != before[1]

@@ -1,0 +1,146 @@
+"""Backups that earlier releases created are verified and restored by today's release."""
+
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from tests.harness.printed_commands import run_commands
+from tests.harness.release.comparison import lost
+from tests.harness.release.releases import NEW, RELEASED, Release, Shell, Site
+from tests.harness.running import empty_cluster
+from tests.processes.release.conftest import Tellings
+
+pytestmark = pytest.mark.needs_root
+
+CASES = {
+    "full, by an unlock key": (
+        ["full.backup"], "--unlock-key-file=bob.key", b"in the full backup\n",
+    ),
+    "incremental, by the recovery key": (
+        ["full.backup", "increment.backup"], "--recovery-key-file=recovery.key",
+        b"\xff\x00 in the increment",
+    ),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("earlier", RELEASED[1:], ids=str)
+@pytest.mark.parametrize(("files", "key", "value"), CASES.values(), ids=CASES)
+def test_a_backup_is_restored_with_the_same_bytes(
+    told: Tellings, earlier: Release, files: list[str], key: str, value: bytes
+) -> None:
+    """Given, generated and rendered values reach a new node, and the upgrade can be finished."""
+    source, _ = told(earlier, earlier)
+    (source_agent,) = source.cluster.agents
+    home = source.admin.home
+    promised, given = (
+        Shell(home, one).json("backup", "verify", *files, key) for one in (earlier, NEW)
+    )
+    assert list(lost(promised, given)) == []
+
+    with empty_cluster() as cluster:
+        admin = Shell(cluster.base / "admin", NEW)
+        for name in (*files, key.partition("=")[2]):
+            _copy_private(home / name, admin.home / name)
+        by_recovery_key = "recovery" in key
+        site = Site(cluster, admin, admin.home / ("new.key" if by_recovery_key else "bob.key"))
+        manager = site.add_manager(NEW)
+        printed = admin.ok(
+            "backup", "restore", *files, key, "--engine", "sqlite",
+            "--admin-socket", str(manager.admin_socket),
+            *(["--new-unlock-key-file", "new.key"] if by_recovery_key else []),
+        )  # fmt: skip
+        agent = site.add_agent(NEW, "after")
+        admin.ok(
+            "service", "create", "restored", "--constraint", "node.name==after",
+            "--secret", "backed-up", "--secret", "hooked", "--secret", "blue-db",
+            "--config", "blue-conf",
+        )  # fmt: skip
+        assert agent.read("restored", "backed-up") == value
+        for service, name in (("hooked", "hooked"), ("blue-web", "blue-conf")):
+            assert agent.read("restored", name) == source_agent.read(service, name) is not None
+        assert admin.json("team", "inspect", "blue")["members"] == {}
+        assert admin.json("backup", "key", "ls") == []
+        assert len(admin.json("key", "unlock", "ls")["unlock_keys"]) == 1
+        run_commands(admin, printed, without=("node admit",))
+        members = admin.json("team", "inspect", "blue")["members"]
+        assert members.keys() <= {one["name"] for one in admin.json("operator", "ls")}
+        assert members
+        assert admin.json("backup", "key", "ls") == source.admin.json("backup", "key", "ls") != []
+        assert admin.json("audit", "verify")["whole"]
+
+        is_older = earlier.store_format < NEW.store_format
+        assert admin.json("upgrade", "finish") == {"format": NEW.store_format, "changed": is_older}
+        manager.stop()
+        site.start(manager, NEW)
+        admin.ok("secret", "rotate", "backed-up", "-", "--timeout", "60s", stdin=b"and on")
+        assert agent.read("restored", "backed-up") == b"and on"
+
+
+@pytest.mark.parametrize("earlier", RELEASED[1:], ids=str)
+def test_a_backup_is_exported_and_gets_new_authorities(told: Tellings, earlier: Release) -> None:
+    source, _ = told(earlier, earlier)
+    files, key, value = CASES["incremental, by the recovery key"]
+    with empty_cluster() as cluster, tempfile.TemporaryDirectory(dir="/dev/shm") as memory:
+        admin = Shell(cluster.base / "admin", NEW)
+        for name in (*files, key.partition("=")[2]):
+            _copy_private(source.admin.home / name, admin.home / name)
+        admin.ok("backup", "export", *files, key, "--output", memory)
+        assert Path(memory, "backed-up").read_bytes() == value
+
+        manager = Site(cluster, admin, admin.home / "new.key").add_manager(NEW)
+        admin.ok(
+            "backup", "restore", *files, key, "--engine", "sqlite", "--new-authorities",
+            "--new-unlock-key-file", "new.key", "--admin-socket", str(manager.admin_socket),
+        )  # fmt: skip
+        marks = {one["name"]: bool(one["must_rotate"]) for one in admin.json("secret", "ls")}
+        assert marks == {path.name: True for path in Path(memory).glob("[!.]*")}
+        assert admin.json("audit", "verify")["whole"]
+        assert admin.json("upgrade", "finish") == {"format": NEW.store_format, "changed": False}
+
+
+@pytest.mark.parametrize(
+    ("creator", "restorer"),
+    [
+        *((earlier, NEW) for earlier in RELEASED[2:]),
+        *((NEW, one) for one in RELEASED[2:]),
+    ],
+    ids=str,
+)
+def test_restrictions_and_signatures_of_format_3_are_restored(
+    told: Tellings, creator: Release, restorer: Release
+) -> None:
+    source, _ = told(creator, restorer if creator is NEW else creator)  # the release's format
+    # Other tests have changed this cluster since its story's backup.
+    Shell(source.admin.home, creator).ok("backup", "create", "present.backup")
+    with empty_cluster() as cluster:
+        admin = Shell(cluster.base / "admin", restorer)
+        manager = Site(cluster, admin, source.key_file).add_manager(restorer)
+        printed = admin.ok(
+            "backup", "restore", str(source.admin.home / "present.backup"), "--engine", "sqlite",
+            "--unlock-key-file", str(source.key_file), "--admin-socket", str(manager.admin_socket),
+        )  # fmt: skip
+        kinds = {right["kind"] for right in admin.json("backup", "rights", "ls")}
+        assert kinds >= {"team", "recovery-key", "unlock-key", "signing-key", "signatures"}
+        run_commands(admin, printed, without=("node admit",))
+        for question in (
+            "team ls",
+            "project ls",
+            "image ls",
+            "image policies",
+            "operator signing-key ls",
+        ):
+            before, now = (shell.json(*question.split()) for shell in (source.admin, admin))
+            assert before
+            assert list(lost(before, now) if restorer is NEW else lost(now, before)) == []
+            assert len(now) == len(before)
+        confinement = source.admin.json("secret", "inspect", "confined")["confined_to"]
+        assert "node.name==n1" in confinement
+        assert admin.json("secret", "inspect", "confined")["confined_to"] == confinement
+        reserved = admin.json("node", "inspect", "reserved")["reserved_for"]
+        assert reserved == ["team=blue", "team=green"]
+
+
+def _copy_private(source: Path, target: Path) -> None:
+    target.touch(0o600)
+    target.write_bytes(source.read_bytes())

@@ -1,0 +1,110 @@
+"""What a manager of an earlier release wrote, today's manager opens whole and goes on with."""
+
+import contextlib
+import sqlite3
+
+import pytest
+
+from strongroom.cluster.manager.engine_start import SQLITE_FILE
+from tests.harness.release.comparison import lost
+from tests.harness.release.everything import OF_THE_MOMENT, everything
+from tests.harness.release.releases import NEW, RELEASED, V1, Release, Site, of_release, up_to
+from tests.harness.release.third_party import CredentialServer
+from tests.harness.running import ManagerProcess, wait_until
+from tests.processes.release.conftest import Tellings
+
+pytestmark = pytest.mark.needs_root
+
+
+@pytest.mark.parametrize("earlier", RELEASED, ids=str)
+def test_a_store_on_sqlite_is_taken_over(told: Tellings, earlier: Release) -> None:
+    """Every field is as the earlier release told it, the audit is whole, and manager and agent go
+    on, the agent after its upgrade too. Once the upgrade is finished, a release of an older format
+    neither serves the store nor writes a record."""
+    site, _ = told(earlier, earlier)
+    stories = up_to(earlier)
+    admin, (manager,), (agent,) = site.admin, site.cluster.managers, site.cluster.agents
+    # 0.1.0 gives it uid 65534, which no new service gets.
+    admin.ok("service", "create", "nobody", "--secret", "db-password")
+    before = everything(site, *stories)
+    site.restart(manager, NEW)
+    assert list(lost(before, everything(site, *stories), OF_THE_MOMENT)) == []
+    assert admin.json("audit", "verify")["whole"]
+
+    admin.ok("secret", "rotate", "db-password", "-", stdin=b"after the upgrade")
+    assert agent.read("web", "db-password") == b"after the upgrade"
+    assert agent.read("nobody", "db-password") == b"after the upgrade"
+    admin.ok("service", "update", "nobody", "--label-add", "tier=1")
+    admin.ok("service", "create", "plain", "--secret", "db-password")
+    assert agent.read("plain", "db-password") == b"after the upgrade"
+    agent.stop()
+    of_release(agent, NEW)
+    agent.start()
+    admin.ok("secret", "rotate", "db-password", "-", "--timeout", "60s", stdin=b"both")
+    assert agent.read("web", "db-password") == b"both"
+
+    if earlier.store_format < NEW.store_format:
+        _finish_and_shut_out(site, earlier)
+    else:
+        assert admin.json("upgrade", "finish") == {"format": NEW.store_format, "changed": False}
+        site.restart(manager, earlier)
+        site.restart(manager, NEW)
+    admin.ok("secret", "rotate", "db-password", "-", "--timeout", "60s", stdin=b"and on")
+    assert [agent.read(name, "db-password") for name in ("web", "nobody")] == [b"and on"] * 2
+    if earlier is not V1:  # An urgent rotation also ends the overlap that the story began.
+        admin.ok("secret", "rotate", "hooked", "--generate", "--overlap", "0s", "--timeout", "90s")
+        assert CredentialServer(site.cluster.base).accepted() == {agent.read("hooked", "hooked")}
+
+
+def _finish_and_shut_out(site: Site, earlier: Release) -> None:
+    admin, (manager,) = site.admin, site.cluster.managers
+    before = everything(site, earlier)
+    admin.release = NEW
+    assert admin.json("upgrade", "finish") == {"format": NEW.store_format, "changed": True}
+    admin.release = earlier
+    changed = set(lost(before, everything(site, earlier), OF_THE_MOMENT))
+    assert changed <= {f".status.format is {NEW.store_format} and was {earlier.store_format}"}
+    admin.release = NEW
+    manager.stop()
+    of_release(manager, earlier)
+    manager.start()
+    held = _records(manager)
+    assert site.unlock(manager, earlier).code != 0
+    assert admin.run("secret", "ls").code == 5
+    manager.stop()
+    assert _records(manager) == held
+    site.start(manager, NEW)
+
+
+@pytest.mark.parametrize("earlier", RELEASED[1:], ids=str)
+def test_a_release_reads_what_today_wrote_in_its_format(told: Tellings, earlier: Release) -> None:
+    """Today's manager has served the stories on such a store. Then each release retires a
+    credential whose overlap the other one began, and leaves the longer overlap alone."""
+    site, _ = told(NEW, earlier)
+    admin, (manager,), (agent,) = site.admin, site.cluster.managers, site.cluster.agents
+    party = CredentialServer(site.cluster.base)
+    in_overlap = {b"initial", agent.read("hooked", "hooked")}
+    before = everything(site, *up_to(earlier))
+    site.restart(manager, earlier)
+    now = everything(site, *up_to(earlier))
+    assert list(lost(now, before, OF_THE_MOMENT | {"audit query"})) == []
+    assert admin.json("audit", "verify")["whole"]
+
+    admin.ok(
+        "secret", "create", "brief", "-", "--generate", "password", "--rotate-every", "30d",
+        "--hook", "party", "--overlap", "5s", stdin=b"brief",
+    )  # fmt: skip
+    admin.ok("service", "create", "brief", "--secret", "brief")
+    for following in (NEW, earlier):
+        admin.ok("secret", "rotate", "brief", "--generate")
+        site.restart(manager, following)
+        wanted = in_overlap | {agent.read("brief", "brief")}
+        wait_until(lambda wanted=wanted: party.accepted() == wanted, "the old one is retired")
+    site.restart(manager, NEW)
+
+
+def _records(manager: ManagerProcess) -> list[tuple[object, ...]]:
+    """Return every sealed record that the file of a stopped engine holds, with its history."""
+    path = manager.base / "data" / "engine" / SQLITE_FILE
+    with contextlib.closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as database:
+        return database.execute("SELECT * FROM record ORDER BY 1, 2, 3").fetchall()

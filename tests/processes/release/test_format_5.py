@@ -1,0 +1,48 @@
+"""What only store format 5 holds survives an upgrade: a program that a hook would lock out."""
+
+import subprocess
+
+import pytest
+
+from tests.harness.release.releases import NEW, V5, Site, with_today
+from tests.harness.release.third_party import CredentialServer
+from tests.harness.running import empty_cluster, wait_until
+
+pytestmark = pytest.mark.needs_root
+
+
+def list_lockouts(site):
+    findings = site.admin.json("status")["findings"]
+    return [one["why"] for one in findings if one["code"] == "lockout_expected"]
+
+
+@pytest.mark.parametrize(("writer", "reader"), with_today([V5]), ids=str)
+def test_a_lockout_that_one_release_stored_is_announced_by_the_other(writer, reader):
+    with empty_cluster() as cluster:
+        cluster.manager_flags = CredentialServer(cluster.base).install()
+        site = Site.found(cluster, V5, V5)
+        admin, (manager,), agent = site.admin, cluster.managers, site.add_agent(reader)
+        if writer is NEW:
+            site.restart(manager, NEW)
+        admin.ok(
+            "secret", "create", "db", "-", "--generate", "password", "--rotate-every", "30d",
+            "--hook", "party", stdin=b"initial",
+        )  # fmt: skip
+        admin.ok("service", "create", "web", "--secret", "db")
+        assert list_lockouts(site) == []
+        argv = [
+            agent.argv[0], "exec", "--service", "web", "--run-dir", str(agent.run_dir),
+            "--secrets-as-env", "--", "/bin/sleep", "600",
+        ]  # fmt: skip
+        with subprocess.Popen(argv, env=agent.env) as program:
+            try:
+                (stored,) = wait_until(lambda: list_lockouts(site), "the program is reported")
+                manager.stop()
+                agent.kill()  # so that only the store can know of the program
+            finally:
+                program.terminate()
+        site.start(manager, reader)
+        admin.ok("key", "rotate")  # writes every record again
+        (announced,) = list_lockouts(site)
+        assert "sleep" in stored
+        assert "sleep" in announced

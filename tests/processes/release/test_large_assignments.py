@@ -1,0 +1,56 @@
+"""Large services with an agent or a manager of a release. Before 0.3.0 they know no parts."""
+
+import pytest
+
+from tests.harness import large_services as large
+from tests.harness.release.releases import NEW, V1, V2, V3, V4, V5, Site
+from tests.harness.running import empty_cluster, wait_until
+
+pytestmark = pytest.mark.needs_root
+
+
+def add_bystander(site: Site) -> None:
+    site.cluster.create_secret("key", b"first")
+    site.cluster.create_service("pay", 23_301, "key")
+
+
+@pytest.mark.long
+def test_a_released_agent_keeps_and_gets_assignments_larger_than_its_message() -> None:
+    with empty_cluster() as cluster:
+        site = Site.found(cluster, NEW, NEW)
+        agent = site.add_agent(V2)
+        add_bystander(site)
+        names = large.create_wide(cluster, 25)
+        large.await_wide(agent, names, b"x")
+        devices = [agent.mount(name).stat().st_dev for name in names]
+        agent.kill()
+        agent.start()
+        large.rotate_bystander(cluster, agent, b"second")
+        cluster.ok("POST", "/v1/secrets/wide/versions", b"y")
+        large.await_wide(agent, names, b"y")
+        assert [agent.mount(name).stat().st_dev for name in names] == devices
+        assert not any(large.error_of(cluster, name) for name in names)
+
+
+@pytest.mark.parametrize(
+    ("manager", "release"), [(NEW, V1), (V2, NEW), (NEW, V3), (NEW, V4), (NEW, V5)], ids=str
+)
+def test_values_of_several_rounds_arrive_after_a_reboot(manager, release) -> None:
+    """And a service that is larger than its mount fails alone."""
+    with empty_cluster() as cluster:
+        site = Site.found(cluster, manager, manager)
+        agent = site.add_agent(release)
+        add_bystander(site)
+        names = [f"heavy{number}" for number in range(4)]
+        for name in names:
+            large.create_heavy(cluster, name, 4)
+        large.create_heavy(cluster, "huge", 9)
+        agent.lose_power()
+        agent.start()
+        for name in names:
+            large.await_file(agent, name, f"{name}-3", large.value_of(f"{name}-3"))
+        # Where both ends know the size of a mount, the manager refuses the service.
+        reason = "its files need" if release in {V3, V4, V5} else "is full"
+        wait_until(lambda: reason in large.error_of(cluster, "huge"), "huge fails")
+        large.rotate_bystander(cluster, agent, b"second")
+        assert not any(large.error_of(cluster, name) for name in names)

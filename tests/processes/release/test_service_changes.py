@@ -1,0 +1,27 @@
+"""Today's `service update` names its changes, and previews them, with managers of every release."""
+
+import pytest
+
+from tests.harness.release.releases import NEW, RELEASED, Site
+from tests.harness.running import empty_cluster
+
+
+@pytest.mark.parametrize("release", RELEASED, ids=str)
+def test_a_dry_run_changes_nothing_and_the_undo_restores_the_spec(release) -> None:
+    with empty_cluster() as cluster:
+        admin = Site.found(cluster, release, NEW).admin
+        admin.ok("secret", "create", "db", "-", stdin=b"one")
+        admin.ok("service", "create", "web", "--secret=db", "--label=a=b", "--global", "--detach")
+        before = admin.json("service", "inspect", "web")
+        update = ("service", "update", "web", "--secret-rm=db", "--replicas=2", "--detach")
+        lines = ["detached secret: db", "changed setting: replicas global -> 2"]
+        assert admin.ok(*update, "--dry-run").splitlines()[:-1] == lines
+        assert admin.json("service", "inspect", "web") == before
+
+        *said, undo = admin.run(*update).stderr.replace("strongroom: ", "").splitlines()
+        assert (said, undo) == (lines, "to undo: strongroom service rollback web")
+        back = admin.ok("service", "rollback", "web", "--dry-run")
+        assert back.startswith("attached secret: db\nchanged setting: replicas 2 -> global\n")
+        admin.ok("service", "rollback", "web", "--detach")
+        assert admin.json("service", "inspect", "web")["spec"] == before["spec"]
+        assert admin.run("service", "update", "web", "--label=a=b", "--detach").stderr == ""

@@ -1,0 +1,28 @@
+"""Today's programs run under the units that a release installed: an upgrade may leave them."""
+
+import pytest
+
+from strongroom.cluster.features.setup import units
+from strongroom.cluster.features.setup.record import Record
+from tests.harness.release.releases import RELEASED, V4, V5
+from tests.processes.e2e import under_systemd
+from tests.processes.e2e.under_systemd import base, systemd  # noqa: F401  # fixtures
+
+pytestmark = pytest.mark.needs_root
+
+
+@pytest.mark.parametrize("release", [V4, V5], ids=str)
+def test_a_cluster_lives_within_the_units_of_a_release(systemd, release, monkeypatch):  # noqa: F811  # the fixture
+    """The units of manager and agent, and the one for an application in the release's manual."""
+    monkeypatch.setattr(under_systemd, "UNITS", release.source / "packaging" / "systemd")
+    monkeypatch.setattr(under_systemd, "UID", 23_401)  # the original may run at the same time
+    under_systemd.live_within_units(systemd)
+
+
+@pytest.mark.parametrize("release", RELEASED, ids=str)
+def test_setup_renews_every_unit_that_a_release_has_shipped(release):
+    """People installed them by hand, so setup's own record does not know them."""
+    shipped = {path.name: path for path in (release.source / "packaging/systemd").iterdir()}
+    for name in shipped.keys() & {units.MANAGER, units.AGENT, units.DOCKER_SOCKET}:
+        is_current = shipped[name].read_bytes() == (under_systemd.UNITS / name).read_bytes()
+        assert is_current or not units.is_edited(shipped[name], Record()), name

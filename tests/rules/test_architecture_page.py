@@ -1,0 +1,44 @@
+"""The pages on the architecture match the tree: layers, features, code and the tour's steps."""
+
+import re
+import tomllib
+from pathlib import Path
+
+from strongroom.lab.scenarios import TOUR
+from tests.harness.pages import section
+from tests.rules.threat_rows import list_places
+from tests.systems.features.deletion import list_features, load_needs
+
+PAGE = "docs/design/internals.md"
+HOW_IT_WORKS = "docs/explanation/architecture.md"
+
+
+def test_layers_on_the_page_are_those_of_the_contracts(root: Path) -> None:
+    text = section(root, f"{PAGE}#layers")
+    blocks = re.findall(r"^```text\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
+    drawn = [[line.partition("  ")[0] for line in block.splitlines()] for block in blocks]
+    contracts = tomllib.loads((root / "pyproject.toml").read_text())["tool"]["importlinter"]
+    assert drawn == [one["layers"] for one in contracts["contracts"] if one.get("exhaustive")]
+
+
+def test_features_on_the_page_are_those_of_the_tree(root: Path) -> None:
+    row = r"^\| `(\w+)` \| (?:cluster|agent|both) \|.*\|(.*)\|$"
+    rows = dict(re.findall(row, (root / PAGE).read_text(), re.MULTILINE))
+    assert set(rows) == list_features(root)
+    needs = {(name, needed) for name in rows for needed in re.findall(r"\w+", rows[name])}
+    assert needs == load_needs(root)
+
+
+def test_code_that_guides_name_exists(root: Path) -> None:
+    pages = (PAGE, HOW_IT_WORKS, "SECURITY.md", "CONTRIBUTING.md")
+    text = "".join((root / page).read_text() for page in pages)
+    places = [one for one in list_places(text) if one.path.startswith(("agent/", "cluster/"))]
+    assert places
+    assert [one for one in places if not one.exists(root)] == []
+
+
+def test_steps_that_the_five_ideas_name_are_those_of_the_tour(root: Path) -> None:
+    named = set(re.findall(r'step (\d+),\s+"([^"]+)"', (root / HOW_IT_WORKS).read_text()))
+    steps = {(str(number), step.title) for number, step in enumerate(TOUR.steps, start=1)}
+    assert len(named) >= 5
+    assert named - steps == set()

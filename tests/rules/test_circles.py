@@ -1,0 +1,51 @@
+"""No circle of imports leads through the manager, not even for types or inside a function."""
+
+import ast
+import re
+from collections.abc import Mapping
+from graphlib import CycleError, TopologicalSorter
+
+import pytest
+
+from tests.rules.imports import imported_modules
+
+
+def find_circle(modules: Mapping[str, ast.Module]) -> list[str]:
+    """Return the paths of one circle, each imported by the next; empty if there is none."""
+    paths = {
+        "strongroom." + path.removesuffix(".py").removesuffix("/__init__").replace("/", "."): path
+        for path in modules
+    }
+    graph = TopologicalSorter()
+    for path, module in modules.items():
+        for name in imported_modules(module):
+            if imported := paths.get(name) or paths.get(name.rpartition(".")[0]):
+                graph.add(path, imported)
+    try:
+        graph.prepare()
+    except CycleError as error:
+        return error.args[1]
+    return []
+
+
+def test_modules_of_the_manager_form_no_circle(modules):
+    """The layers keep lower packages from importing these. `adopt` is only a command."""
+    checked = re.compile("cluster/(manager/|features/(?!adopt/))")
+    circle = find_circle({path: modules[path] for path in modules if checked.match(path)})
+    assert not circle, " <- ".join(circle)
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "import strongroom.cluster.a",
+        "if TYPE_CHECKING:\n    from strongroom.cluster.a import A",
+        "def late():\n    from strongroom.cluster import a",
+    ],
+)
+def test_circle_is_seen(source):
+    modules = {
+        "cluster/a.py": ast.parse("from strongroom.cluster.b import B"),
+        "cluster/b/__init__.py": ast.parse(source),
+    }
+    assert set(find_circle(modules)) == set(modules)

@@ -1,0 +1,70 @@
+"""Every route has a declaration in `cluster/protocol/api`, and every declaration has a route."""
+
+import ast
+
+from fastapi import FastAPI
+
+from strongroom.cluster.api.openapi import declared_operations
+from strongroom.cluster.api.router import operation_of
+from tests.harness.applications import unconnected_applications
+
+UNDECLARED = {
+    # path: why it has no declaration
+    "/openapi.json": "is made from the declarations",
+    "/v1/session": "a WebSocket; `protocol/wire.py` declares its messages",
+    "/v1.{minor:int}/{path:path}": "refuses every other call of Docker's API",
+    "/v1/secret/{path:path}": "Vault's form of the metadata that `/v1/secrets` declares",
+    "/v1/sys/internal/ui/mounts/{path:path}": "tells Vault's command the kind of that mount",
+}
+MAX_PASSING_ON = 20
+"""Handlers of one statement. Those that remain adapt a method that has other callers, or whose
+object does not exist yet when the routes are created."""
+
+
+def undeclared_paths(*applications: FastAPI) -> set[str]:
+    routes = (route for application in applications for route in application.routes)
+    return {route.path for route in routes if operation_of(route) is None}
+
+
+def test_every_route_is_declared() -> None:
+    assert undeclared_paths(*unconnected_applications().values()) == set(UNDECLARED)
+
+
+def test_undeclared_route_is_found() -> None:
+    application = unconnected_applications()["join"]
+    application.add_api_route("/v1/planted", lambda: None)
+    assert "/v1/planted" in undeclared_paths(application)
+
+
+def test_every_operation_is_served_by_its_listener() -> None:
+    served = {
+        (listener, operation_of(route))
+        for listener, application in unconnected_applications().items()
+        for route in application.routes
+    }
+    assert [one.name for one in declared_operations() if (one.listener, one) not in served] == []
+
+
+def test_operations_have_their_own_name_and_route() -> None:
+    operations = declared_operations()
+    assert len({one.name for one in operations}) == len(operations)
+    assert len({(one.method, one.path) for one in operations}) == len(operations)
+
+
+def passes_on(node: ast.AST) -> bool:
+    """Return whether a node is a route handler that consists of one expression."""
+    if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+        return False
+    is_handler = any("router." in ast.unparse(decorator) for decorator in node.decorator_list)
+    body = node.body[1:] if ast.get_docstring(node) else node.body
+    return is_handler and len(body) == 1 and isinstance(body[0], ast.Return | ast.Expr)
+
+
+def test_few_handlers_only_pass_on(modules) -> None:
+    found = [
+        f"{path}::{node.name}"
+        for path, module in modules.items()
+        for node in ast.walk(module)
+        if passes_on(node)
+    ]
+    assert len(found) <= MAX_PASSING_ON, f"bind the method itself; see router.py: {found}"

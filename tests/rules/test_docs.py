@@ -1,0 +1,149 @@
+"""What the docs point at exists: files, sections and make targets."""
+
+import re
+from collections.abc import Iterator
+from itertools import chain
+from pathlib import Path
+
+import pytest
+
+from tests.harness.page_references import named_places, place_exists, shipped_files
+from tests.harness.pages import headings
+from tools.docs_commands import commands
+
+_LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
+_FENCE = re.compile(r"^(```|~~~).*?^\1", re.MULTILINE | re.DOTALL)
+_MAKE = re.compile(r"(?:^|`)\s*(?:\$ |sudo )*make ([a-z][a-z-]*)", re.MULTILINE)
+_COMMAND = re.compile(r"(?:`|^[#$] )(strongroom(?:-agent)?)((?: [a-z][a-z-]+){1,3})", re.MULTILINE)
+_VERSION = re.compile(r"\d+(?:\.\d+)+")
+_DECISION = re.compile(r"ADR (\d{4})")
+
+ANNOUNCED: set[str] = set()
+"""Commands that a message names as not there yet."""
+
+
+def pages(root: Path) -> list[Path]:
+    """Return every Markdown page of the project."""
+    return [
+        *sorted(root.glob("*.md")),
+        root / "lab/README.md",
+        *sorted((root / "docs").rglob("*.md")),
+    ]
+
+
+def anchors(text: str) -> set[str]:
+    """Return the names of a page's sections, as a forge derives them."""
+    return {title for _, title, _ in headings(text)}
+
+
+def broken_links(page: Path) -> Iterator[str]:
+    """Yield the relative links of a page that lead nowhere."""
+    for target in _LINK.findall(_FENCE.sub("", page.read_text())):
+        if re.match(r"[a-z]+:", target):
+            continue
+        name, _, anchor = target.partition("#")
+        file = (page.parent / name) if name else page
+        is_page = file.suffix == ".md" and file.exists()
+        if not file.exists() or (anchor and is_page and anchor not in anchors(file.read_text())):
+            yield target
+
+
+def test_links_lead_somewhere(root: Path) -> None:
+    broken = {page.name: found for page in pages(root) if (found := list(broken_links(page)))}
+    assert broken == {}
+
+
+def test_make_targets_in_the_docs_exist(root: Path) -> None:
+    targets = set(re.findall(r"^([a-z-]+):", (root / "Makefile").read_text(), re.MULTILINE))
+    unknown = {
+        f"{page.name}: make {target}"
+        for page in pages(root)
+        for target in _MAKE.findall(page.read_text())
+        if target not in targets
+    }
+    assert unknown == set()
+
+
+def unknown_commands(text: str, known: set[str]) -> set[str]:
+    """Return the commands of ours a text names that do not exist."""
+    named = {f"{program}{words}" for program, words in _COMMAND.findall(text)}
+    first_words = {" ".join(command.split()[:2]) for command in known}
+    return {
+        name
+        for name in named
+        if not {" ".join(name.split()[:words]) for words in (2, 3, 4)} & known
+        and name not in first_words
+    }
+
+
+def sources(root: Path) -> Iterator[Path]:
+    """Yield every module of the project's own packages."""
+    yield from chain((root / "cluster").rglob("*.py"), (root / "agent").rglob("*.py"))
+
+
+def test_commands_named_in_docs_and_messages_exist(root: Path) -> None:
+    known = {*commands(), *ANNOUNCED, "strongroom help"}
+    files = [*pages(root), *sources(root)]
+    unknown = {str(file): unknown_commands(file.read_text(), known) for file in files}
+    assert {name: found for name, found in unknown.items() if found} == {}
+
+
+def test_unknown_command_is_seen() -> None:
+    text = (
+        "`strongroom secret create x`, `strongroom token`, `strongroom`, `strongroom secret shred`"
+    )
+    known = {"strongroom secret create", "strongroom token ls"}
+    assert unknown_commands(text, known) == {"strongroom secret shred"}
+
+
+def test_pages_sections_and_decisions_named_in_the_code_exist(root: Path) -> None:
+    places = {place for file in shipped_files(root) for place in named_places(file)}
+    decisions = {number for file in sources(root) for number in _DECISION.findall(file.read_text())}
+    missing = {place for place in places if not place_exists(root, place)}
+    missing |= decisions - {page.name[:4] for page in (root / "docs/design/adr").iterdir()}
+    assert missing == set()
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("packaging/man/strongroom.1", r"see docs/how\-to/a.md#b\-c."),
+        ("docs/how-to/alerts/rules.yml", "runbook: docs/how-to/a.md#b-c"),
+        ("cluster/page.html", "<code>docs/how-to/a.md#b-c</code>"),
+    ],
+)
+def test_missing_section_is_seen_in_any_shipped_file(tmp_path: Path, name: str, text: str) -> None:
+    for path, content in ((name, text), ("docs/how-to/a.md", "# A\n")):
+        (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / path).write_text(content)
+    (place,) = (place for file in shipped_files(tmp_path) for place in named_places(file))
+    assert not place_exists(tmp_path, place)
+    (tmp_path / "docs/how-to/a.md").write_text("# A\n## B c\n")
+    assert place_exists(tmp_path, place)
+
+
+def manual(root: Path) -> dict[str, str]:
+    """Return the text of each page for users, by its path below docs/."""
+    found = {str(page.relative_to(root / "docs")): page for page in (root / "docs").rglob("*.md")}
+    return {name: page.read_text() for name, page in found.items() if "design/" not in name}
+
+
+def test_index_lists_every_page(root: Path) -> None:
+    texts = manual(root)
+    assert set(texts) - {"README.md", *_LINK.findall(texts["README.md"])} == set()
+
+
+def test_only_the_pages_on_upgrades_and_formats_name_releases(root: Path) -> None:
+    changelog = (root / "CHANGELOG.md").read_text()
+    releases = set(re.findall(r"^## \[([\d.]+)\](?! - Unreleased)", changelog, re.MULTILINE))
+    naming = {name for name, text in manual(root).items() if releases & set(_VERSION.findall(text))}
+    assert naming == {"how-to/upgrade.md", "reference/formats.md"}
+
+
+@pytest.mark.parametrize("link", ["gone.md", "page.md#gone", "#gone"])
+def test_broken_link_is_seen(tmp_path: Path, link: str) -> None:
+    page = tmp_path / "page.md"
+    page.write_text(
+        f"# A title: here\n[good](#a-title-here) [out](https://example.org) [x]({link})\n"
+    )
+    assert list(broken_links(page)) == [link]

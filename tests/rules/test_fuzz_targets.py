@@ -1,0 +1,175 @@
+"""No decoder is without a target: each function that parses is reached by the seeds of one, or is
+named here with the reason why it need not be."""
+
+import ast
+import re
+import sys
+from collections.abc import Iterator
+from functools import cache
+from pathlib import Path
+from types import FrameType
+from typing import Final
+
+import pytest
+
+from tests.search.fuzz.every_target import TARGETS
+
+ROOT: Final = Path(__file__).parents[2]
+PARSERS: Final = re.compile(
+    r"(msgspec\.(json|msgpack|toml)\.decode|yaml\.compose_all|_(FROM_AGENT|FROM_MANAGER|AUDIT_DECODER)\.decode"
+    r"|_DECODERS\[kind\]\.decode|json\.loads?|tomllib\.loads?|x509\.load_\w+|serialization\.load_\w+"
+    r"|\w+\.unpack(_from)?|b64decode|base64\.b64decode|datetime\.fromisoformat|urlsplit"
+    r"|(self\._)?(http\.next_event|parser\.feed_data))\("
+)
+"""What turns bytes or text of others into something else."""
+STORE: Final = "a record that `records` took, of the sealed store"
+MANAGER: Final = "the answer of a manager whose certificate was checked"
+ENGINE: Final = "the response of the container engine, which is root on the node"
+FRAMED: Final = "the own agent's answer, framed by `local-answer`"
+WITHOUT: Final = {
+    "agent/features/volume_plugin/server.py::_engine": "what the kernel says of a peer",
+    "agent/features/volume_plugin/engine.py::_decode": ENGINE,
+    "agent/features/volume_plugin/engine.py::_read_response": ENGINE,
+    "agent/workload/peers.py::attested": "what the kernel says of a peer",
+    "agent/certificates/certificates.py::_pem": "a chain that `received-leaf` took",
+    "agent/mounts/certificate_installer.py::CertificateInstaller.resume": "its own file",
+    "agent/programs/starts.py::load_starts": "a record of `exec`, which only root can write",
+    "agent/cli/forks.py::_run_command": "the own agent's request, over a private socket pair",
+    "cluster/control/rules/went_back.py::get_claim": STORE,
+    "cluster/control/rules/went_back.py::get_revert": STORE,
+    "agent/cli/exec.py::_asked": FRAMED,
+    "agent/cli/ls.py::run": FRAMED,
+    "agent/features/doctor/command.py::_session_checks": FRAMED,
+    "agent/features/spiffe/command.py::_describe": FRAMED,
+    "agent/identity.py::AgentIdentity.validity": "the own leaf, which `own-leaf` took",
+    "agent/joining.py::_with_renewed_authorities": "bundles that `TrustBundle.verify` took",
+    "cluster/backup/authorities.py::_has_expired": STORE,
+    "cluster/control/operations/node_trust.py::NodeTrust.spend_token": STORE,
+    "cluster/features/docker_api/routes_events.py::_Reading.encoded": (
+        "the time of an event of our own"
+    ),
+    "cluster/features/audit_reports/routes.py::checkpoint_routes": "signed here",
+    "cluster/backup/export_copies.py::_Peer.list_exports": MANAGER,
+    "cluster/features/audit_reports/command.py::_prove": "what `context` took",
+    "cluster/features/image_signing/programs.py::resolve_image": "the signer's own `docker`",
+    "cluster/cli/config.py::_content": MANAGER,
+    "cluster/client/connection.py::Connection._tls": "what `context` took",
+    "cluster/client/enrolment.py::_chain": MANAGER,
+    "cluster/client/enrolment.py::enrol": "what `context` took",
+    "cluster/client/enrolment.py::renew_for_caller": "what `context` took",
+    "cluster/control/operations/authorities.py::_authority_response": STORE,
+    "cluster/control/operations/enrolment.py::Enrolment.join_node": STORE,
+    "cluster/control/issuing.py::authority_ends": STORE,
+    "cluster/control/operations/managers.py::Managers._repeat_join": STORE,
+    "cluster/control/operations/operators.py::Operators.enrol": STORE,
+    "cluster/control/requests.py::_replay": STORE,
+    "cluster/features/doctor/manager/members.py::MemberChecks._certificate_end": (
+        "the chain was checked by TLS"
+    ),
+    "cluster/features/doctor/machine.py::_admins": "fields that `context` took",
+    "cluster/pki/generated_keys.py::derive_pem_public_key": "generated here",
+    "cluster/pki/generated_keys.py::derive_ssh_public_key": "generated here",
+    "cluster/manager/joining.py::Joiner._keys": "what `seal-file` took",
+    "cluster/manager/joining.py::Joiner.ask": "sealed by a manager, to this one's key; `hpke`",
+    "cluster/manager/joining.py::_pem": MANAGER,
+    "cluster/manager/certificate.py::ManagerCertificate._is_trusted": "what `seal-file` took",
+    "cluster/manager/certificate.py::ManagerCertificate._plan": "what `seal-file` took",
+    "cluster/manager/certificate.py::ManagerCertificate._renew": "issued here",
+    "cluster/manager/unlocking.py::_sealed_by": "24 letters of a file that root gave to systemd",
+    "cluster/pki/audit_statement.py::sign": "what `seal-file` took",
+    "cluster/pki/ca.py::Authority.from_der": STORE,
+    "cluster/features/sign_on/login_provider.py::_Exchange.redeem": (
+        "a URI that was built a moment ago"
+    ),
+    "cluster/features/sign_on/admission.py::Admission._decide": STORE,
+    "cluster/features/sign_on/logins.py::Logins._find_reply": STORE,
+    "cluster/features/setup/choices.py::_load_settings": "a file that `config.load` took",
+    "cluster/features/setup/settings_file.py::edit": "a file that `config.load` took",
+    "cluster/features/setup/local_node.py::_load_node_name": "a file that only root can write",
+    "cluster/features/setup/machine.py::find_own_host": "the output of the system's `ip`",
+    "cluster/features/setup/record.py::Record.load": "its own file, which only root can write",
+    "cluster/features/ui/timeline.py::timeline": MANAGER,
+    "cluster/features/ui/views/secrets.py::problem_of": MANAGER,
+    "cluster/pki/tls.py::key_id_of": STORE,
+    "cluster/store/records/codec.py::find_newer_field": "a record that was encoded a moment ago",
+}
+
+
+@cache
+def decoders() -> frozenset[str]:
+    """Return `path::qualified name` of each function that calls a parser."""
+    found = set()
+    for package in ("cluster", "agent"):
+        for path in (ROOT / package).rglob("*.py"):
+            source, place = path.read_text(), path.relative_to(ROOT).as_posix()
+            if PARSERS.search(source) and not place.endswith("_pb2.py"):
+                found |= {f"{place}::{name}" for name in _parsing(ast.parse(source))}
+    return frozenset(found)
+
+
+def _parsing(node: ast.AST, prefix: str = "") -> Iterator[str]:
+    for child in ast.iter_child_nodes(node):
+        if isinstance(child, ast.FunctionDef | ast.AsyncFunctionDef):
+            if any(_parses(one) for one in ast.walk(child)):
+                yield prefix + child.name
+        elif isinstance(child, ast.ClassDef):
+            yield from _parsing(child, f"{prefix}{child.name}.")
+        else:
+            yield from _parsing(child, prefix)
+
+
+def _parses(node: ast.AST) -> bool:
+    return isinstance(node, ast.Call) and PARSERS.fullmatch(f"{_name(node.func)}(") is not None
+
+
+def _name(node: ast.expr) -> str:
+    match node:
+        case ast.Name(name):
+            return name
+        case ast.Attribute(value, name):
+            return f"{_name(value)}.{name}"
+        case ast.Subscript(value, ast.Name(index)):
+            return f"{_name(value)}[{index}]"
+        case _:
+            return ""
+
+
+def reached() -> set[str]:
+    """Return `path::qualified name` of what the seeds of all targets go through."""
+    found = set()
+
+    def note(frame: FrameType, event: str, _: object) -> None:
+        if event == "call":
+            found.add((frame.f_code.co_filename, frame.f_code.co_qualname))
+
+    before = sys.getprofile()
+    sys.setprofile(note)
+    try:
+        for target in TARGETS.values():
+            for seed in target.seeds:
+                target.check(seed)
+    finally:
+        sys.setprofile(before)
+    # The packages are imported through links: strongroom/cluster is cluster/.
+    within = ((Path(file).resolve(), name) for file, name in found if file.startswith(str(ROOT)))
+    return {f"{file.relative_to(ROOT).as_posix()}::{name}" for file, name in within}
+
+
+def test_every_decoder_is_fuzzed() -> None:
+    found = decoders()
+    left = found - reached()
+    assert sorted(left - set(WITHOUT)) == [], "give these a target, or the reason why not"
+    assert sorted(set(WITHOUT) - left) == [], "these have a target now, or are gone"
+
+
+@pytest.mark.parametrize(
+    "known",
+    [
+        "cluster/pki/csr.py::check_csr",
+        "agent/config.py::_read",
+        "cluster/api/bodies.py::decode_body",
+    ],
+)
+def test_the_search_finds_decoders(known: str) -> None:
+    """The control: an empty list would be complete as well."""
+    assert known in decoders()

@@ -1,0 +1,63 @@
+"""Where tests lie: in a folder that a tier runs, and a unit test under the name of its module.
+
+The tests of `cluster/store/view.py` are `tests/unit/store/test_view.py`, and for one aspect of it
+`tests/unit/store/test_view_<aspect>.py`. `tests/servers` mirrors the source in the same way.
+"""
+
+import re
+from pathlib import Path
+
+OUTSIDE_CLUSTER = {"agent": "agent", "lab": "lab", "tools": "tools"}
+WITHOUT_A_MODULE = {
+    "tests/unit/tools/test_workflow.py": "compares the hosted workflow with tests/long.mk",
+}
+
+
+def list_tested_names(root: Path, test: Path) -> set[str]:
+    """Return the modules, scripts and packages in the folder that a test's folder mirrors."""
+    folders = test.parent.parts[2:]
+    top = OUTSIDE_CLUSTER.get(folders[0]) if folders else None
+    source = root.joinpath(top, *folders[1:]) if top else root.joinpath("cluster", *folders)
+    return {path.stem for path in source.glob("[a-z]*")}
+
+
+def test_unit_test_files_are_named_after_modules(root: Path) -> None:
+    tests = [
+        path.relative_to(root)
+        for tree in ("unit", "servers")
+        for path in (root / "tests" / tree).rglob("test_*.py")
+    ]
+    misnamed = {
+        test.as_posix()
+        for test in tests
+        if not any(
+            f"{test.stem}_".startswith(f"test_{name}_") for name in list_tested_names(root, test)
+        )
+    }
+    assert misnamed == set(WITHOUT_A_MODULE), (
+        "name it test_<module>.py or test_<module>_<aspect>.py"
+    )
+
+
+def test_every_folder_of_tests_is_run_by_a_tier(root: Path) -> None:
+    tiers = "".join((root / name).read_text() for name in ("Makefile", ".ci/run", "tests/long.mk"))
+    named = set(re.findall(r"tests/[\w/]+(?![\w/.*])", tiers))
+    folders = {path.parent.relative_to(root) for path in (root / "tests").rglob("test_*.py")}
+    assert {
+        folder.as_posix()
+        for folder in folders
+        if named.isdisjoint(one.as_posix() for one in (folder, *folder.parents))
+    } == set()
+
+
+def test_nothing_imports_from_a_test_file(root: Path) -> None:
+    """Otherwise a test file cannot move to another folder, or go, without breaking others."""
+    statement = re.compile(r"^ *(?:from|import) tests[\w.]*(?:\.| import )test_\w+", re.MULTILINE)
+    found = [
+        f"{path.relative_to(root)}: {line}"
+        for folder in ("bench", "tests", "tools")
+        for path in (root / folder).rglob("*.py")
+        for line in statement.findall(path.read_text())
+        if not line.endswith(f"{path.parent.name}.{path.stem}")  # its own subprocess
+    ]
+    assert found == [], "move what is shared into a module beside the tests"

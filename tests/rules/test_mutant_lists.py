@@ -1,0 +1,25 @@
+"""The lists of `make mutants` fit the code and the tests."""
+
+import pytest
+
+from tests.search.mutants import targets
+from tests.search.mutants.mutations import Mutant
+
+
+@pytest.fixture(scope="module")
+def mutants() -> list[Mutant]:
+    return targets.list_all_mutants()
+
+
+def test_every_harmless_mutant_exists_and_has_a_reason(mutants: list[Mutant]) -> None:
+    harmless = targets.load_harmless()
+    stale = harmless.keys() - {mutant.name for mutant in mutants}
+    assert stale == set(), "correct or remove them in tests/search/mutants/harmless.toml"
+    assert all(harmless.values())
+
+
+def test_every_file_of_the_seal_is_listed_and_every_pattern_finds_tests() -> None:
+    seal = {f"cluster/seal/{path.name}" for path in targets.ROOT.glob("cluster/seal/[a-z]*.py")}
+    assert seal <= targets.TESTS.keys()
+    patterns = " ".join(group for groups in targets.TESTS.values() for group in groups).split()
+    assert [one for one in patterns if not any((targets.ROOT / "tests").glob(one))] == []

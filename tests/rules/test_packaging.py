@@ -1,0 +1,106 @@
+"""What goes into the wheel, the source archive and the images: all that they need, and no key."""
+
+import ast
+import re
+import shutil
+import sys
+import tarfile
+import zipfile
+from collections.abc import Iterator, Mapping
+from importlib import metadata
+from pathlib import Path
+
+from hatchling.builders.sdist import SdistBuilder
+from hatchling.builders.wheel import WheelBuilder
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
+from tests.harness.stray_keys import CANARY, plant_keys
+from tools.check_files import known_files
+
+SHIPPED = ("agent", "cluster", "docs", "lab", "packaging")
+CHECKOUT_ONLY = ("lab/README.md", "lab/compose/", "lab/raftos/requirements.in")
+
+
+def test_archives_have_every_file_of_ours_and_no_other(root: Path, tmp_path: Path) -> None:
+    """From a tree without .gitignore, as an unpacked release or a build context is."""
+    tree = tmp_path / "tree"
+    ours = {path.as_posix() for path in known_files(root) if path.parts[0] in SHIPPED}
+    ours = {name for name in ours if not name.startswith(CHECKOUT_ONLY)}
+    loose = ("pyproject.toml", "README.md", "CHANGELOG.md", "LICENSE", "strongroom/__init__.py")
+    for name in (*ours, *loose):
+        (tree / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(root / name, tree / name)
+    plant_keys(tree)
+    options = {"directory": str(tmp_path), "versions": ["standard"]}
+    with zipfile.ZipFile(next(WheelBuilder(str(tree)).build(**options))) as wheel:
+        assert [name for name in wheel.namelist() if CANARY in wheel.read(name)] == []
+        in_wheel = {name.removeprefix("strongroom/") for name in wheel.namelist()}
+    with tarfile.open(next(SdistBuilder(str(tree)).build(**options))) as archive:
+        in_archive = {
+            one.name.partition("/")[2]: archive.extractfile(one).read() for one in archive
+        }
+    assert [name for name, content in in_archive.items() if CANARY in content] == []
+    advice = "allow it in `exclude` of [tool.hatch.build]"
+    assert ours - set(in_archive) == set(), advice
+    code = {name for name in ours if name.startswith(("agent", "cluster", "lab"))}
+    assert code <= in_wheel, advice
+
+
+def test_shipped_manual_links_to_shipped_files_only(root: Path) -> None:
+    shipped = (root / "docs", root / "CHANGELOG.md")
+    strays = [
+        f"{page.name}: {target}"
+        for page in (*(root / "docs").rglob("*.md"), root / "CHANGELOG.md")
+        for target in re.findall(r"\]\((?![a-z]+:)([^)#\s]+)", page.read_text())
+        if not any((page.parent / target).resolve().is_relative_to(one) for one in shipped)
+    ]
+    assert strays == [], (
+        "the package has docs/ and the changelog only; name the file without a link"
+    )
+
+
+def test_build_context_has_every_package(root: Path, modules: Mapping[str, ast.Module]) -> None:
+    needed = {f"!{Path(name).parent}/*.py" for name in modules}
+    missing = needed - set((root / ".dockerignore").read_text().splitlines())
+    assert missing == set(), "add these lines to .dockerignore"
+
+
+def imported_names(tree: ast.Module) -> Iterator[str]:
+    """Yield what a module imports, also inside functions."""
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Import):
+            yield from (alias.name for alias in node.names)
+        elif isinstance(node, ast.ImportFrom):
+            yield from (f"{node.module}.{alias.name}" for alias in node.names)
+
+
+def with_requirements(distribution: str) -> Iterator[str]:
+    yield canonicalize_name(distribution)
+    for requirement in map(Requirement, metadata.requires(distribution) or ()):
+        if requirement.marker is None or requirement.marker.evaluate({"extra": ""}):
+            yield from with_requirements(requirement.name)
+
+
+def test_image_of_the_agent_has_all_that_it_imports(root: Path) -> None:
+    script = (root / "lab/compose/install_pinned.sh").read_text()
+    (installed,) = re.findall(r'^shared="(.*)"$', script, re.MULTILINE)
+    shared = [root / "cluster" / name for name in re.findall(r"! -name (\w[\w.]*)", script)]
+    names = {
+        name
+        for place in (root / "agent", *shared)
+        for path in ([place] if place.suffix == ".py" else place.rglob("*.py"))
+        for name in imported_names(ast.parse(path.read_text()))
+    }
+    providers = metadata.packages_distributions()
+    locked = re.findall(r"^([\w-]+)==", (root / "requirements.lock").read_text(), re.MULTILINE)
+    needed = {
+        required
+        for package in {name.partition(".")[0] for name in names} - sys.stdlib_module_names
+        for distribution in providers.get(package, ())
+        if canonicalize_name(distribution) in locked
+        for required in with_requirements(distribution)
+    }
+    assert needed - set(installed.split()) == set(), "add them to `shared` in install_pinned.sh"
+    parts = {name.split(".")[2] for name in names if name.startswith("strongroom.cluster.")}
+    assert parts <= {place.stem for place in shared}, "keep them in install_pinned.sh"

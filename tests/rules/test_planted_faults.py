@@ -1,0 +1,75 @@
+"""The planted bugs still fit the product: one that cannot be planted proves nothing."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.harness.planted import plant_tree, stale_replacements
+from tests.search.faults.mutant_runs import load
+from tests.search.faults.mutants import MUTANTS, ROOT, Mutant, plant
+from tests.search.faults.nemesis import FAULTS
+
+
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+def test_a_bug_can_be_planted(mutant: Mutant) -> None:
+    """Whoever changes these lines plants the bug anew (`make faults-mutants ARGS=NAME`)."""
+    assert stale_replacements(mutant.edits) == []
+    for file in {file for file, _, _ in mutant.edits}:
+        text = (ROOT / file).read_text()
+        for _, old, new in (edit for edit in mutant.edits if edit[0] == file):
+            text = text.replace(old, new)
+        compile(text, file, "exec")
+    for kind in mutant.faults.split(","):
+        assert any(fault.startswith(kind) for fault in FAULTS), kind
+
+
+def test_what_is_recorded_was_found_of_planted_bugs() -> None:
+    """docs/design/reliability.md says how new results are recorded."""
+    assert set(load()) <= {one.name for one in MUTANTS}
+
+
+def test_a_copy_without_a_bug_is_the_product(tmp_path: Path) -> None:
+    """The control differs from a mutant by the bug alone."""
+    mutant = MUTANTS[0]
+    plant(None, ROOT, tmp_path / "control")
+    plant(mutant, tmp_path / "control", tmp_path / "mutant")
+    files = [one.relative_to(tmp_path / "control") for one in (tmp_path / "control").rglob("*.py")]
+    differ = {
+        str(one)
+        for one in files
+        if (tmp_path / "control" / one).read_bytes() != (tmp_path / "mutant" / one).read_bytes()
+    }
+    assert differ == {file for file, _, _ in mutant.edits}
+
+
+def test_a_replacement_that_no_longer_applies_is_refused(tmp_path: Path) -> None:
+    file = "strongroom/__init__.py"
+    for replacements in (
+        [(file, "no such text", "")],
+        [(file, '"""', "")],
+        [(file, "__version__", "version"), (file, "__version__", "again")],
+        [("cluster/gone.py", "text", "")],
+    ):
+        with pytest.raises(AssertionError, match="has changed"):
+            plant_tree(replacements, tmp_path)
+
+
+def test_every_kind_of_process_loads_the_planted_bug(tmp_path: Path) -> None:
+    """Both programs, and Python with -I, each without an environment and in another directory."""
+    planted = 'raise SystemExit("planted")\ndef main('
+    edits = tuple((f"{one}/cli/main.py", "def main(", planted) for one in ("cluster", "agent"))
+    python = plant(Mutant("exits", "", edits, ""), ROOT, tmp_path)
+    for command in (
+        [python.with_name("strongroom")],
+        [python.with_name("strongroom-agent")],
+        [python, "-I", "-m", "strongroom.agent.cli.main"],
+    ):
+        done = subprocess.run(
+            [*command, "--help"], cwd="/", env={}, capture_output=True, text=True, check=False
+        )
+        assert (done.returncode, done.stderr) == (1, "planted\n"), command
+    # The harness starts the programs that `running` names.
+    script = "from tests.harness.running import SCRIPTS; print(SCRIPTS)"
+    scripts = subprocess.check_output([python, "-c", script], cwd=tmp_path, text=True)
+    assert Path(scripts.strip()) == python.parent

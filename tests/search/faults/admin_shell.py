@@ -1,0 +1,55 @@
+"""The admin's shell of a run: types `strongroom` commands, and shares its certificate with the
+clients, because a command may renew it."""
+
+import base64
+import subprocess
+import threading
+from pathlib import Path
+from typing import Final
+
+from strongroom.cluster.client.context_files import ContextFiles, read_settings
+from tests.harness.command_line import CommandLine, Done
+from tests.harness.running import Credential, ManagerProcess
+from tests.search.faults.cluster import FaultCluster
+
+UNLOCK_KEY_FILE: Final = "unlock.key"
+TIMED_OUT: Final = 124
+
+
+def load_credential(shell: CommandLine) -> Credential:
+    """Return the certificate of a shell's default context."""
+    context = ContextFiles(read_settings(shell.env)).chosen(None)
+    control = tuple(map(base64.b64decode, context.control))
+    return Credential(context.chain_pem.encode(), context.key_pem.reveal(), control)
+
+
+class AdminShell:
+    """A home with the unlock key in it. Several threads may type at once."""
+
+    def __init__(self, cluster: FaultCluster, home: Path) -> None:
+        self.cluster = cluster
+        self.shell = CommandLine(home, cluster.env)
+        self.log: list[str] = []
+        self._lock = threading.Lock()
+        (home / UNLOCK_KEY_FILE).touch(0o600)
+        (home / UNLOCK_KEY_FILE).write_text(cluster.unlock_key)
+
+    def sign_in(self, manager: ManagerProcess) -> None:
+        """Create the admin's context, as root of a manager that serves."""
+        self.shell.ok("operator", "renew", "admin", "--admin-socket", str(manager.admin_socket))
+        self.share_credential()
+
+    def share_credential(self) -> None:
+        with self._lock:
+            self.cluster.operator = load_credential(self.shell)
+
+    def run(self, *words: str, stdin: bytes = b"") -> Done:
+        """Type a command, which a fault may make fail."""
+        try:
+            done = self.shell.run(*words, stdin=stdin)
+        except subprocess.TimeoutExpired:
+            done = Done(TIMED_OUT, "", "no end within the timeout")
+        self.share_credential()
+        error = f": {done.stderr.strip()}" if done.code else ""
+        self.log.append(f"strongroom {' '.join(words)}  # exit {done.code}{error}")
+        return done

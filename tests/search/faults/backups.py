@@ -1,0 +1,139 @@
+"""Judges every backup that was reported as written: it verifies, restores, and is a snapshot.
+
+A backup counts as a read of every key, from the start of its command to the end. Its results are
+what a manager shows after restoring it, and go into the clients' history. So the checker finds a
+backup that lacks a write that was acknowledged before it began.
+"""
+
+import shutil
+import tempfile
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from tests.harness.command_line import CommandLine
+from tests.harness.running import ManagerProcess, RunningCluster
+from tests.search.faults.admin_shell import UNLOCK_KEY_FILE, AdminShell, load_credential
+from tests.search.faults.history import Operation
+from tests.search.faults.observer import BROKEN
+from tests.search.faults.rotations import GATED
+from tests.search.faults.workload import (
+    CHAIN_SECRETS,
+    CHURN_SECRETS,
+    SERVICES,
+    Workload,
+    key_of,
+    mark_of,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Content:
+    """What a backup has of one key."""
+
+    number: int | None
+    """The highest version number, or the spec's; None if the key does not exist."""
+    value: str = ""
+    """A service's or node's tag, or the mark of a secret's primary value."""
+
+
+@dataclass(slots=True)
+class Backup:
+    """A whole backup and the increments that continue it; the last file is the one in question."""
+
+    files: tuple[Path, ...]
+    start: float
+    end: float
+    contents: dict[str, Content] = field(default_factory=dict)
+    """By key, once it was restored."""
+
+    @property
+    def name(self) -> str:
+        return self.files[-1].name
+
+    def has(self, secret: str, version: int | None) -> bool:
+        """Return whether a version of a secret that is never removed was created before it."""
+        highest = self.contents.get(key_of("secret", secret), Content(None)).number
+        return version is not None and version <= (highest or 0)
+
+    def inheritance(self, now: float) -> Iterator[Operation]:
+        """Yield the operations with which the history of a restored cluster begins."""
+        for key, content in self.contents.items():
+            what = {"start": now, "end": now, "outcome": "ok", "result": content.number}
+            yield Operation(0, self.name, key, "inherit", content.value, **what)
+
+    def reads(self) -> Iterator[Operation]:
+        """Yield what it contains as operations of a client."""
+        for key, content in self.contents.items():
+            what = {"start": self.start, "end": self.end, "outcome": "ok"}
+            is_secret = key.startswith("secret:")
+            value = "" if is_secret else content.value
+            yield Operation(0, self.name, key, "read", result=content.number, value=value, **what)
+            if is_secret and content.value:
+                yield Operation(0, self.name, key, "issue", value=content.value, **what)
+
+
+def judge_backups(backups: Sequence[Backup], admin: AdminShell, workload: Workload) -> list[str]:
+    """Verify and restore each backup, and add its contents to the history; return what failed."""
+    wrong = []
+    for backup in backups:
+        try:
+            backup.contents = _restore_and_read(backup, admin, workload)
+        except AssertionError as error:
+            wrong.append(f"{backup.name} was reported as written and cannot be restored: {error}")
+        for operation in backup.reads():
+            workload.history.add(operation)
+    return wrong
+
+
+def _restore_and_read(backup: Backup, admin: AdminShell, workload: Workload) -> dict[str, Content]:
+    """Restore on a manager that has no hooks, at an address that no agent knows."""
+    base = admin.cluster.base / "drill"
+    shell = CommandLine(base / "home", admin.cluster.env)
+    opened = [*map(str, backup.files), "--unlock-key-file", str(admin.shell.home / UNLOCK_KEY_FILE)]
+    manager = ManagerProcess("drill", base, admin.cluster.env, None)
+    manager.argv = ["setpriv", "--pdeathsig", "KILL", *manager.argv]
+    try:
+        shell.ok("backup", "verify", *opened)
+        manager.start()
+        socket = str(manager.admin_socket)
+        shell.ok("backup", "restore", *opened, "--engine", "sqlite", "--admin-socket", socket)
+        drill = RunningCluster(base, "sqlite", {}, [manager], operator=load_credential(shell))
+        return _read_contents(drill, workload, _export_marks(shell, opened))
+    finally:
+        manager.kill()
+        shutil.rmtree(base)
+
+
+def _export_marks(shell: CommandLine, opened: Sequence[str]) -> dict[str, str]:
+    """Return the mark of the primary value of each secret that nodes are issued."""
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as directory:
+        chosen = [f"--secret={name}" for name in CHAIN_SECRETS]
+        shell.ok("backup", "export", *opened, *chosen, "--output", directory)
+        values = {name: Path(directory, name).read_bytes() for name in CHAIN_SECRETS}
+    return {name: mark_of(value) or BROKEN for name, value in values.items()}
+
+
+def _read_contents(
+    drill: RunningCluster, workload: Workload, marks: Mapping[str, str]
+) -> dict[str, Content]:
+    contents = {}
+    for name in (*CHAIN_SECRETS, *CHURN_SECRETS, GATED):
+        versions = _get(drill, f"/v1/secrets/{name}").get("versions", [])
+        highest = max((one["number"] for one in versions), default=None)
+        contents[key_of("secret", name)] = Content(highest, marks.get(name, ""))
+    for name in SERVICES:
+        found = _get(drill, f"/v1/services/{name}")
+        tag = found["spec"]["labels"]["tag"] if found else ""
+        contents[key_of("service", name)] = Content(found.get("spec_number"), tag)
+    for agent in workload.cluster.agents:
+        if found := _get(drill, f"/v1/nodes/{agent.name}"):
+            contents[key_of("node", agent.name)] = Content(0, found["labels"].get("tag", ""))
+    return contents
+
+
+def _get(drill: RunningCluster, path: str) -> dict[str, Any]:
+    response = drill.call("GET", path)
+    assert response.status in {200, 404}, response.body
+    return response.body if response.status == 200 else {}

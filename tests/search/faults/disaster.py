@@ -1,0 +1,221 @@
+"""The second part of a run: all managers are lost, and a backup is restored under the running
+agents. Admission, the decisions about lost values and a new workload run under faults.
+
+The new incarnation has a history of its own, which begins with what the backup has of each key.
+"""
+
+import json
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from tests.search.faults.admin_shell import AdminShell
+from tests.search.faults.admission import admit, repeat
+from tests.search.faults.backups import Backup
+from tests.search.faults.deliveries import Values, held_file_faults, lost_list_faults
+from tests.search.faults.judgement import (
+    FILES,
+    Verdict,
+    await_convergence,
+    certificates_at_rest,
+    client_violations,
+    judge_stores,
+)
+from tests.search.faults.maintenance import Maintenance, await_rotations
+from tests.search.faults.nemesis import Nemesis, set_clocks_right
+from tests.search.faults.observer import Observer, Place
+from tests.search.faults.options import Options
+from tests.search.faults.restoring import lose_managers, restore
+from tests.search.faults.rotations import HOOKED
+from tests.search.faults.settling import heal, settle_writes
+from tests.search.faults.sidecars import read_store
+from tests.search.faults.workload import CHAIN_SECRETS, FIXED_SERVICES, LEASED, Actions, Workload
+
+RESTORE: Final = "restore"
+FAULTS_AFTER: Final = (
+    "kill-one", "kill-leader", "kill-majority", "kill-all", "kill-agent", "power-loss-all",
+    "partition", "partition-one-way", "leader-alone", "agent-cut-off",
+)  # fmt: skip
+WORKLOAD_SHARE: Final = 0.25
+"""Of the run's minutes, the restored cluster works for this much."""
+WATCHED: Final = tuple(file for file in FILES if file[0] != LEASED)
+"""Files with a lease go while no manager serves their node."""
+
+
+def lose_and_restore(
+    options: Options, nemesis: Nemesis, maintenance: Maintenance, lost: Workload, verdict: Verdict
+) -> None:
+    """Restore one of the run's backups, and add what follows to the verdict."""
+    backup = nemesis.random.choice(maintenance.backups)
+    admin = AdminShell(nemesis.cluster, nemesis.cluster.base / "restored-home")
+    admin.log = maintenance.admin.log
+    # Another seed: the restored cluster remembers request ids, and a value is written only once.
+    workload = Workload(nemesis.cluster, -options.seed, options.clients, began=lost.began)
+    workload.values = {
+        mark: version for mark, version in lost.values.items() if backup.has(*version)
+    }
+    disaster = Disaster(options, nemesis, admin, backup, lost.values, workload)
+    try:
+        verdict.violations += disaster.restore_and_admit()
+        disaster.work()
+        disaster.judge(verdict)
+    finally:
+        disaster.observer.stop()
+        workload.stop()
+        verdict.violations += workload.failures + disaster.observer.failures
+        verdict.counts["restore"] = disaster.counts()
+        workload.history.save(nemesis.cluster.base / "history-restored.jsonl")
+
+
+@dataclass
+class Disaster:
+    options: Options
+    nemesis: Nemesis
+    admin: AdminShell
+    backup: Backup
+    lost_values: Values
+    """Every value of the lost incarnation."""
+    workload: Workload
+    attempts: list[str] = field(default_factory=list)
+    commands: Counter[str] = field(default_factory=Counter)
+    faults: Counter[str] = field(default_factory=Counter)
+    held: Mapping[Place, str] = field(default_factory=dict)
+    """The mark in each file when the managers were lost."""
+
+    def __post_init__(self) -> None:
+        self.cluster = self.nemesis.cluster
+        self.observer = Observer(list(self.cluster.agents), WATCHED)
+
+    def restore_and_admit(self) -> Iterator[str]:
+        """Yield the files that changed before a decision, and errors in `backup lost`."""
+        lose_managers(self.cluster, self.options.managers)
+        self.observer.look_at_all()
+        self.held = {(one.agent, one.service, one.target): one.mark for one in self.observer.sights}
+        self.observer.sights.clear()
+        self.observer.start()
+        self.attempts = restore(self.nemesis, self.admin, self.backup)
+        self._strike()
+        admitted_at: dict[str, float] = {}
+        self._under_faults(lambda: self._admit_all(admitted_at))
+        self._remove_other_nodes()
+        heal(self.nemesis)
+        self.observer.stop()
+        lacking = {
+            place: self.lost_values[mark]
+            for place, mark in self.held.items()
+            if mark not in self.workload.values
+        }
+        self.commands["files-not-in-backup"] = len(lacking)
+        yield from held_file_faults(self.observer.sights, admitted_at, lacking)
+        admitted = {place: one for place, one in lacking.items() if place[0] in admitted_at}
+        yield from lost_list_faults(self._list_lost(), admitted, self.backup.has)
+
+    def _admit_all(self, admitted_at: dict[str, float]) -> None:
+        for agent in self.cluster.fault_agents():
+            if f"node:{agent.name}" in self.backup.contents:
+                admitted_at[agent.name] = time.monotonic()
+                admit(self.admin, agent, self.commands)
+
+    def _remove_other_nodes(self) -> None:
+        """Stop the agents that joined after the backup; evict the probe and those evicted since."""
+        cluster = self.cluster
+        for agent in list(cluster.agents):
+            if f"node:{agent.name}" not in self.backup.contents:
+                agent.kill()
+                cluster.agents.remove(agent)
+        set_clocks_right(cluster)
+        cluster.all_serve()
+        staying = {agent.name for agent in cluster.agents}
+        for node in cluster.ok("GET", "/v1/nodes")["nodes"]:
+            if node["name"] not in staying and node["state"] != "evicted":
+                cluster.ok("POST", f"/v1/nodes/{node['name']}/evict", {})
+
+    def work(self) -> None:
+        """Discard some lost values, let the clients replace the others, and discard the rest."""
+        cluster, workload = self.cluster, self.workload
+        cluster.call("DELETE", f"/v1/secrets/{HOOKED}/schedule")
+        workload.first_version = read_store(cluster, cluster.fault_managers()[0])["first_version"]
+        now = time.monotonic() - workload.began
+        for operation in self.backup.inheritance(now):
+            workload.history.add(operation)
+        workload.read_all()
+        self._under_faults(self._discard_one)
+        heal(self.nemesis)
+        # What a rollback would restore is known only after a write.
+        user = Actions(workload, workload.client("prepare", gives_up=0))
+        for secret in CHAIN_SECRETS:
+            user.rotate(secret)
+        for service in FIXED_SERVICES:
+            user.update_service(service)
+        workload.start()
+        until = time.monotonic() + WORKLOAD_SHARE * self.options.minutes * 60
+        while time.monotonic() < until:
+            self._strike()
+        workload.stop()
+        settle_writes(self.nemesis, workload)
+        repeat(self._discard_all, self.admin)
+        workload.read_all()
+
+    def _discard_one(self) -> None:
+        names = sorted({row["secret"] for row in self._list_lost()} & {*CHAIN_SECRETS})
+        for name in names[:1]:
+            repeat(lambda name=name: self._discard(name), self.admin)
+            self.commands["discard"] += 1
+
+    def _discard(self, name: str) -> bool:
+        self.admin.run("backup", "lost", "--discard", name)
+        return not any(row["secret"] == name for row in self._list_lost())
+
+    def _discard_all(self) -> bool:
+        self.admin.run("backup", "lost", "--discard-all")
+        return not self._list_lost()
+
+    def _list_lost(self) -> list[dict[str, Any]]:
+        rows: list[dict[str, Any]] = []
+
+        def attempt() -> bool:
+            done = self.admin.run("backup", "lost", "--format", "json")
+            rows.extend(json.loads(done.stdout) if done.code == 0 else ())
+            return done.code == 0
+
+        repeat(attempt, self.admin)
+        return rows
+
+    def judge(self, verdict: Verdict) -> None:
+        """A file that still has a lost value counts as one that nobody wrote."""
+        self.workload.learn()
+        after = Verdict(await_rotations(self.admin, self.nemesis.rest))
+        after.violations += client_violations(self.workload.history)
+        told, wrong = await_convergence(self.workload)
+        after.violations += [f"not converged: {one}" for one in wrong]
+        after.violations += certificates_at_rest(self.cluster, told)
+        judge_stores(self.workload, told, after)
+        verdict.violations += [f"after the restore: {one}" for one in after.violations]
+
+    def counts(self) -> dict[str, Any]:
+        return {
+            "backup": [file.name for file in self.backup.files],
+            "attempts": self.attempts,
+            **self.commands,
+            "faults": dict(sorted(self.faults.items())),
+            "operations": len(self.workload.history.operations),
+        }
+
+    def _under_faults(self, task: Callable[[], None]) -> None:
+        with ThreadPoolExecutor(1) as pool:
+            running = pool.submit(task)
+            self._strike(pause=False)
+            while not running.done():
+                self._strike()
+            running.result()
+
+    def _strike(self, *, pause: bool = True) -> None:
+        nemesis = self.nemesis
+        kinds: Sequence[str] = self.options.select(FAULTS_AFTER) or FAULTS_AFTER
+        nemesis.rest(nemesis.random.uniform(2, 8) if pause else nemesis.random.uniform(0, 1))
+        kind = nemesis.random.choice(kinds)
+        nemesis.strike(kind)
+        self.faults[kind] += 1

@@ -1,0 +1,215 @@
+"""One run: build the cluster, let clients and faults loose on it, let it come to rest, judge."""
+
+import json
+import random
+import shutil
+import sys
+import time
+from collections import Counter
+from datetime import UTC, datetime
+from typing import Any
+
+from tests.harness.netns import enter_own_network
+from tests.search.faults.admin_shell import AdminShell
+from tests.search.faults.backups import judge_backups
+from tests.search.faults.certificates import CertificateObserver
+from tests.search.faults.cluster import FaultCluster, tails, wait_ready
+from tests.search.faults.disaster import RESTORE, lose_and_restore
+from tests.search.faults.disks import enter_own_mounts
+from tests.search.faults.judgement import FILES, Seen, Verdict, client_violations, judge_the_rest
+from tests.search.faults.maintenance import BACKUP, MAINTENANCE, Maintenance
+from tests.search.faults.nemesis import FAULTS, Nemesis, set_clocks_right
+from tests.search.faults.observer import Observer
+from tests.search.faults.options import Options
+from tests.search.faults.rotations import HOOKED_SERVICE, Rotations
+from tests.search.faults.settling import UNDER_WAY_S, settle_writes
+from tests.search.faults.sidecars import PROBE, Sidecars
+from tests.search.faults.third_party import set_up
+from tests.search.faults.workload import Workload
+
+PAUSE_S = (0.5, 3.0)
+"""Between two faults."""
+SETTLE_EVERY_S = 180.0
+"""Managers remember request ids for ten minutes: no outcome may stay unknown for longer."""
+LEAST_FAULTS = 6
+"""However slow the machine is, a run that injected fewer says little: it goes on until then."""
+OVERTIME_S = 900.0
+"""It also goes on until each of the admin's tasks has worked once, but at most so much longer."""
+SPARE_MANAGERS = 2
+SPARE_AGENTS = 3
+"""Hosts for those that join during a run."""
+SERVICE_TTL_S = 60.0
+"""Certificates of services are renewed several times in a run."""
+
+
+def run(options: Options) -> int:
+    """Carry a run out and print its verdict; return the exit code."""
+    enter_own_network()
+    enter_own_mounts()
+    kinds = options.select(FAULTS)
+    if not kinds:
+        say(f"no fault begins with {' or '.join(options.only)}; there are {' '.join(FAULTS)}")
+        say(f"beside a fault, --only may name {' '.join(MAINTENANCE)} {RESTORE}")
+        return 2
+    began = datetime.now(UTC).strftime("%Y%m%dT%H%M%S")
+    say(f"seed {options.seed}: {options.replay()}")
+    cluster = FaultCluster.empty(
+        options.managers + SPARE_MANAGERS, options.agents + SPARE_AGENTS, [PROBE]
+    )
+    try:
+        verdict = _run(options, cluster, kinds)
+    finally:
+        cluster.close()
+    verdict.counts |= {"began": began, "violations": len(verdict.violations)}
+    kept = options.output / "runs" / f"{began}.json"
+    kept.parent.mkdir(parents=True, exist_ok=True)
+    for summary in (kept, options.output / "latest.json"):
+        summary.write_text(json.dumps(verdict.counts, indent=2) + "\n")
+    say(json.dumps(verdict.counts, indent=2))
+    for violation in verdict.violations:
+        say(f"\nVIOLATION {violation}")
+    if verdict.violations:
+        say(f"\nseed {options.seed}; again: {options.replay()}")
+    return 1 if verdict.violations else 0
+
+
+def _build(options: Options, cluster: FaultCluster) -> tuple[Seen, Maintenance]:
+    """Start the cluster, and prepare all that works on it or watches it."""
+    cluster.manager_flags = ("--hook-directory", str(set_up(cluster.base)))
+    cluster.found(options.managers, service_ttl_s=SERVICE_TTL_S)
+    for _ in range(options.agents):
+        cluster.add_agent()
+    wait_ready(cluster)
+    cluster.keep()
+    admin = AdminShell(cluster, cluster.base / "home")
+    admin.sign_in(cluster.managers[0])
+    workload = Workload(cluster, options.seed, options.clients)
+    workload.prepare()
+    rotations = Rotations(workload)
+    rotations.prepare()
+    sidecars = Sidecars(cluster, options.seed)
+    sidecars.watch()
+    sidecars.probe()
+    tasks = [*options.select(MAINTENANCE), *[BACKUP] * len(options.select([RESTORE]))]
+    maintenance = Maintenance(admin, tasks, options.seed, workload.began)
+    maintenance.prepare()
+    certificates = CertificateObserver(cluster.agents, HOOKED_SERVICE, cluster.agents[0].name)
+    seen = Seen(workload, rotations, Observer(cluster.agents, FILES), certificates, sidecars)
+    return seen, maintenance
+
+
+def _run(options: Options, cluster: FaultCluster, kinds: list[str]) -> Verdict:
+    began = time.monotonic()
+    seen, maintenance = _build(options, cluster)
+    workload, rotations, sidecars = seen.workload, seen.rotations, seen.sidecars
+    admin = maintenance.admin
+    say(f"built in {time.monotonic() - began:.0f} s; {len(kinds)} kinds of faults")
+    nemesis = Nemesis(cluster, random.Random(f"{options.seed}/nemesis"), workload.began)
+    verdict = Verdict()
+    try:
+        seen.observer.start()
+        seen.certificates.start()
+        workload.start()
+        rotations.start()
+        maintenance.start()
+        _strike(options, nemesis, kinds, workload, maintenance)
+        maintenance.stop()
+        rotations.stop()
+        workload.stop()
+        _rest(nemesis, seen, maintenance, verdict)
+        verdict.violations += judge_backups(maintenance.backups, admin, workload)
+        verdict.violations += client_violations(workload.history)
+        judge_the_rest(seen, verdict)
+        if options.select([RESTORE]) and not verdict.violations:
+            say(f"the first incarnation passed after {time.monotonic() - began:.0f} s; restoring")
+            lose_and_restore(options, nemesis, maintenance, workload, verdict)
+    except AssertionError as error:
+        verdict.violations.append(f"it does not come to rest: {error}")
+        maintenance.stop()
+        rotations.stop()
+        workload.stop()
+        sidecars.stop()
+        workload.leave_unsettled()
+        verdict.violations += client_violations(workload.history)
+    except BaseException:
+        sidecars.stop()
+        _save(options, admin, workload, nemesis)
+        raise
+    verdict.violations += workload.failures + seen.observer.failures + rotations.failures
+    verdict.violations += maintenance.failures
+    verdict.counts = _counts(options, workload, nemesis, cluster) | verdict.counts
+    verdict.counts |= {
+        "maintenance": dict(sorted(maintenance.done.items())),
+        "maintenance_failed": dict(sorted(maintenance.failed.items())),
+    }
+    if verdict.violations or options.keep:
+        _save(options, admin, workload, nemesis)
+    return verdict
+
+
+def _rest(nemesis: Nemesis, seen: Seen, maintenance: Maintenance, verdict: Verdict) -> None:
+    """Heal everything, and wait until nothing is under way any more."""
+    settle_writes(nemesis, seen.workload)
+    verdict.violations += maintenance.come_to_rest(nemesis.rest)
+    verdict.violations += seen.rotations.come_to_rest()
+    seen.workload.read_all()
+
+
+def _strike(
+    options: Options, nemesis: Nemesis, kinds: list[str], workload: Workload, tasks: Maintenance
+) -> None:
+    until = time.monotonic() + options.minutes * 60
+    settle_at = time.monotonic() + SETTLE_EVERY_S
+    left: list[str] = []
+    while (
+        time.monotonic() < until or nemesis.done.total() < LEAST_FAULTS or not tasks.has_done_each()
+    ):
+        assert time.monotonic() < until + OVERTIME_S, f"the admin's tasks fail: {tasks.failed}"
+        if time.monotonic() > settle_at:
+            set_clocks_right(nemesis.cluster)
+            nemesis.cluster.all_serve()
+            workload.settle(UNDER_WAY_S)
+            settle_at = time.monotonic() + SETTLE_EVERY_S
+        nemesis.rest(nemesis.random.uniform(*PAUSE_S))
+        if not left:
+            left = nemesis.random.sample(kinds, len(kinds))
+        nemesis.strike(left.pop(), overlap=options.overlap, all_long=options.all_long)
+
+
+def _counts(
+    options: Options, workload: Workload, nemesis: Nemesis, cluster: FaultCluster
+) -> dict[str, Any]:
+    operations = workload.history.operations
+    return {
+        "command": options.replay(),
+        "seed": options.seed,
+        "managers": options.managers,
+        "agents": options.agents,
+        "faults": dict(sorted(nemesis.done.items())),
+        "operations": len(operations),
+        "outcomes": dict(Counter(one.outcome for one in operations)),
+        "actions": dict(Counter(one.action for one in operations)),
+        "overlapping_faults": nemesis.overlaps,
+        "resent": sum(one.sends > 1 for one in operations),
+        "managers_ended_by_themselves": len(cluster.restarts),
+    }
+
+
+def _save(options: Options, admin: AdminShell, workload: Workload, nemesis: Nemesis) -> None:
+    cluster, place = admin.cluster, options.output / f"seed-{options.seed}"
+    place.mkdir(parents=True, exist_ok=True)
+    (place / "commands.log").write_text("".join(f"{line}\n" for line in admin.log))
+    workload.history.save(place / "history.jsonl")
+    (place / "faults.log").write_text("\n".join([*nemesis.log, *cluster.restarts]) + "\n")
+    for name, text in tails(cluster, 4_000_000).items():
+        (place / f"{name}.log").write_text(text)
+    for log in (*cluster.base.glob("*.jsonl"), cluster.base / "party" / "log"):
+        if log.exists():
+            shutil.copy(log, place / log.name)
+    say(f"kept in {place}: history, faults, commands, logs")
+
+
+def say(text: str) -> None:
+    """Print at once."""
+    sys.stderr.write(text + "\n")
+    sys.stderr.flush()

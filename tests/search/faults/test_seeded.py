@@ -1,0 +1,37 @@
+"""CI's short run of faults on three managers; `make faults` has every fault and a restore."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+
+from tests.harness.etcd_cluster import need_etcd
+from tests.harness.faketime import need_faketime
+
+FAULTS = {
+    "kill-leader", "kill-agent", "pause-leader", "leader-alone", "power-loss-all", "evict-agent",
+}  # fmt: skip
+"""No more than `runner.LEAST_FAULTS`, so that each strikes however slow the machine is."""
+TASKS = {"backup", "rotate-record-key", "rotate-root-key"}
+
+
+@pytest.mark.needs_root
+def test_everything_holds_under_faults(tmp_path):
+    need_etcd()
+    need_faketime()
+    argv = [sys.executable, "-m", "tests.search.faults", "--managers", "3", "--clients", "3"]
+    argv += ["--minutes", "1", "--seed", "11", "--overlap", "0", "--output", str(tmp_path)]
+    argv += ["--only", ",".join(sorted(FAULTS | TASKS))]
+    done = subprocess.run(argv, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr[-20_000:]
+    counts = json.loads((tmp_path / "latest.json").read_text())
+    assert counts["faults"].keys() == FAULTS
+    assert counts["maintenance"].keys() >= {"backup-whole", *TASKS - {"backup"}}
+    # The cluster felt the faults.
+    assert counts["resent"] > 0
+    assert counts["duty_terms"] > 1
+    # How much it does meanwhile depends on the machine; the judges must have seen something.
+    assert counts["outcomes"]["ok"] > 50
+    assert counts["probe_deliveries"] > 5
+    assert counts["revisions_judged"] > 20

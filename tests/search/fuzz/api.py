@@ -1,0 +1,154 @@
+"""The API of a real manager under schemathesis: `python -m tests.search.fuzz.api --examples 40`.
+
+Cases are made from the OpenAPI description of port 7443, completed by names that exist. Whatever an
+admin requests: no response says that something failed inside, every response follows its
+declaration, and no error repeats a text of the query or the body. Exits with 1 if any did.
+"""
+
+import argparse
+import importlib
+import json
+import sys
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any, Final
+from urllib.parse import unquote, urlencode
+
+import hypothesis
+
+from strongroom.cluster.api.openapi import declared_operations, describe
+from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, MalformedMessage
+from strongroom.cluster.protocol.https_client import request
+from tests.harness.api_schema import validate_response
+from tests.harness.running import TRUST_DOMAIN, RunningCluster, running_cluster
+
+SHORTEST: Final = 8
+"""Letters of a text that cannot stand in a response by chance."""
+FAILED: Final = 500
+REFUSED: Final = 400
+NAMES: Final = ("held", "idle", "red", "n1")
+"""Of things that exist; the operator who asks is not among them, and so stays."""
+SHOWN: Final = 20
+
+
+def describe_api() -> dict[str, Any]:
+    """Return the description of the operations of port 7443, with names that exist."""
+    description = describe("API", (one for one in declared_operations() if one.listener == "api"))
+    for methods in description["paths"].values():
+        for operation in methods.values():
+            for parameter in operation.get("parameters", ()):
+                if parameter["in"] == "path" and parameter["schema"] == {"type": "string"}:
+                    known = {"enum": list(NAMES)}
+                    parameter["schema"] = {"anyOf": [known, {"type": "string", "minLength": 1}]}
+    # Without `until`, Docker's stream of events never ends.
+    description["paths"].pop("/events", None)
+    return description
+
+
+def texts(value: object) -> Iterator[str]:
+    """Yield every text in a case that would be recognised."""
+    if isinstance(value, dict):
+        for key, inner in value.items():
+            yield from texts(key)
+            yield from texts(inner)
+    elif isinstance(value, list | tuple):
+        for inner in value:
+            yield from texts(inner)
+    elif isinstance(value, str) and len(value) >= SHORTEST:
+        yield value
+
+
+class Judge:
+    """Sends cases and keeps what must not have been answered."""
+
+    def __init__(self, running: RunningCluster, described: dict[str, Any]) -> None:
+        self._running = running
+        self._described = json.dumps(described)
+        """Words of the API itself: a response may use them."""
+        assert running.operator is not None
+        self._context = running.operator.context()
+        self.statuses: Counter[str] = Counter()
+        self.wrong: list[str] = []
+
+    def send(self, case: Any) -> None:
+        """Send one case and look at its response."""
+        what = f"{case.method} {case.operation.path}"
+        query = urlencode({**(case.query or {}), "follow": "false"}, doseq=True, errors="replace")
+        body = case.body if isinstance(case.body, bytes | dict | list | str) else b""
+        content = body if isinstance(body, bytes) else json.dumps(body).encode()
+        try:
+            response = request(
+                [self._running.managers[0].api], case.method,
+                case.formatted_path + (f"?{query}" if query else ""),
+                body=content, context=self._context, trust_domain=TRUST_DOMAIN, timeout_s=60,
+            )  # fmt: skip
+        except (InvalidRequest, MalformedMessage):
+            self.statuses["not sent"] += 1  # h11 does not write such a path
+            return
+        except ClusterError as error:
+            self.wrong.append(f"{what}: {type(error).__name__} {body!r:.300}")
+            return
+        self.statuses[f"{response.status // 100}xx"] += 1
+        try:
+            validate_response(case.method, case.formatted_path, response.status, response.body)
+        except AssertionError as error:
+            self.wrong.append(f"{what}: {error}")
+        if response.status >= FAILED:
+            self.wrong.append(f"{what}: {response.status} {response.body!r:.200} for {body!r:.300}")
+        elif response.status >= REFUSED:
+            self._check_refusal(what, case, response.body)
+
+    def _check_refusal(self, what: str, case: Any, body: bytes) -> None:
+        said = json.loads(body)
+        if not isinstance(said.get("code"), str):
+            self.wrong.append(f"{what}: no code in {body!r:.200}")
+        sent = texts([case.query, case.body])
+        # A message may name the object in the path, and the same text may be drawn for the body.
+        public = self._described + unquote(case.formatted_path)
+        shown = [one for one in sent if one in said["message"] and one not in public]
+        if shown:
+            self.wrong.append(f"{what}: repeats {shown[0]!r} in {said['message']!r}")
+
+
+def main() -> int:
+    """Try every operation and tell what was wrong."""
+    parser = argparse.ArgumentParser(prog="python -m tests.search.fuzz.api", description=__doc__)
+    parser.add_argument("--examples", type=int, default=30, help="cases for each operation")
+    arguments = parser.parse_args()
+    schemathesis = importlib.import_module("schemathesis")  # of the venv for fuzzing alone
+    with running_cluster(agents=1, engine="etcd") as running:
+        for name in ("held", "idle"):
+            running.create_secret(name, b"value")
+        running.create_service("red", 20_003, "held")
+        described = describe_api()
+        judge = Judge(running, described)
+        schema = schemathesis.openapi.from_dict(described)
+        for result in schema.get_all_operations():
+            operation = result.ok()
+            _try(operation, judge, arguments.examples)
+            told = f"{operation.method.upper():7}{operation.path}  {dict(judge.statuses)}"
+            sys.stdout.write(f"{told}\n")
+            sys.stdout.flush()
+        judge.wrong += [
+            line for line in running.managers[0].text().splitlines() if "request.failed" in line
+        ]
+        assert running.call("GET", "/v1/status").status < REFUSED
+    sys.stdout.write(f"{dict(judge.statuses)}, {len(judge.wrong)} wrong\n")
+    sys.stdout.write("".join(f"  {line}\n" for line in judge.wrong[:SHOWN]))
+    return 1 if judge.wrong else 0
+
+
+def _try(operation: Any, judge: Judge, examples: int) -> None:
+    @hypothesis.settings(
+        max_examples=examples, database=None, deadline=None,
+        suppress_health_check=list(hypothesis.HealthCheck),
+    )  # fmt: skip
+    @hypothesis.given(case=operation.as_strategy())
+    def run(case: Any) -> None:
+        judge.send(case)
+
+    run()
+
+
+if __name__ == "__main__":
+    sys.exit(main())

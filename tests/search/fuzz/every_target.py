@@ -1,0 +1,30 @@
+"""The one list of fuzz targets, for the tests, the memory limit and `make fuzz`."""
+
+from typing import Final
+
+from tests.search.fuzz import (
+    adopted,
+    asked,
+    ca_files,
+    directory,
+    etcd_database,
+    imported,
+    networked,
+    signed,
+    stored,
+    web_form,
+)
+
+_MODULES: Final = (
+    networked,
+    stored,
+    asked,
+    imported,
+    adopted,
+    signed,
+    etcd_database,
+    directory,
+    ca_files,
+    web_form,
+)
+TARGETS: Final = {target.name: target for module in _MODULES for target in module.TARGETS}

@@ -1,0 +1,62 @@
+"""Readers of the files that `secret import` takes: people save them, other tools print them."""
+
+from collections.abc import Callable
+from functools import partial
+from io import BytesIO
+from typing import Final
+
+from strongroom.cluster.features.imports.export import read_export_stream
+from strongroom.cluster.features.imports.formats import read_content
+from strongroom.cluster.features.imports.importing import secret_name
+from strongroom.cluster.protocol.errors import InvalidName
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from tests.search.fuzz.target import CANARY, Target
+
+
+def _read(form: str | None, keys: tuple[str, ...], data: bytes) -> None:
+    for entry in read_content(SecretBytes(data), form, keys):
+        try:
+            secret_name(entry.key, "app-")
+        except InvalidName:
+            continue
+
+
+def _reader(form: str | None, *keys: str) -> Callable[[bytes], None]:
+    return partial(_read, form, keys)
+
+
+_ENV: Final = (
+    b"# of the shop\nexport DB_PASSWORD='%b'\r\nKEY=\"-----BEGIN\\nx\n-----END\" # two lines\n"
+    b"PRICE=5$$ # not 5\nEMPTY=\nURL=${EMPTY:-x}$KEY\nyaml: %b\n" % (CANARY, CANARY)
+)
+_SECRET: Final = (
+    b"apiVersion: v1\nkind: Secret\nmetadata: {name: web}\n"
+    b"data:\n  a: YzRuNHJ5Nzc=\nstringData:\n  b: '%b'\n---\nkind: Service\n" % CANARY
+)
+_LIST: Final = (
+    b'{"apiVersion":"v1","kind":"List","items":[{"kind":"Secret","metadata":{"name":"web"},'
+    b'"data":{"a":"YzRuNHJ5Nzc="}}]}'
+)
+_KV_1: Final = b'{"data":{"password":"%b","port":5432,"tls":true,"none":null}}' % CANARY
+_KV_2: Final = b'{"data":{"data":{"password":"%b"},"metadata":{"version":2}}}' % CANARY
+
+_EXPORT: Final = (
+    b'{"strongroom_export":1,"batch":1,"last":false,"secrets":[{"name":"a","value":"%b"}]}\n'
+    b'{"strongroom_export":1,"batch":2,"last":true,"secrets":[{"name":"b","labels":{"x":"y"}}]}\n'
+    % CANARY
+)
+
+TARGETS: Final = (
+    Target("exported-secrets", lambda data: read_export_stream(b"", BytesIO(data)), (_EXPORT,)),
+    Target("dotenv", _reader("env"), (_ENV,), words=(b"$", b"${", b"\\0", b" #", b"export ")),
+    Target(
+        "kubernetes-secret", _reader("kubernetes"), (_SECRET, _LIST),
+        words=(b"&a ", b"*a", b"<<: ", b"- ", b"? ", b"!!binary ", b"---\n", b"| \n", b"\t"),
+    ),
+    Target("vault-secret", _reader("vault"), (_KV_1, _KV_2), words=(b'"data":{', b"[", b"\\ud800")),
+    Target("import", _reader(None), (_ENV, _SECRET, _LIST, _KV_1, b"\xef\xbb\xbf" + _ENV)),
+    Target(
+        "import-chosen", _reader(None, "URL", "web-a", "password"), (_ENV, _SECRET, _LIST, _KV_2),
+        words=(b"ENC[AES256_GCM,", b"Sealed", b"\x8c\x0d\x04", b"${KEY:+", b"\n[a]\n"),
+    ),
+)  # fmt: skip

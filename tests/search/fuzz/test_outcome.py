@@ -1,0 +1,29 @@
+"""`make fuzz` says "held" only of code that it instrumented. The texts are libFuzzer's own."""
+
+from tests.search.fuzz.outcome import Outcome
+
+START = 'WARNING: Failed to find function "__sanitizer_print_stack_trace".\n'
+WARNING = "WARNING: no interesting inputs were found so far. Is the code instrumented for coverage?"
+BLIND = (
+    f"{START}#2\tINITED exec/s: 0 rss: 117Mb\n{WARNING}\n"
+    "#8332\tDONE   corp: 1/1b lim: 86 exec/s: 4166 rss: 118Mb\nDone 8332 runs in 2 second(s)\n"
+)
+GUIDED = (
+    f"{START}#2\tINITED cov: 31 ft: 31 corp: 1/126b exec/s: 0 rss: 117Mb\n"
+    "#10108\tDONE   cov: 50 ft: 120 corp: 22/900b lim: 135 exec/s: 5054 rss: 118Mb\n"
+)
+
+
+def test_a_run_without_instrumentation_fails_and_shows_the_warning():
+    outcome = Outcome.of(0, BLIND)
+    assert not outcome.held
+    assert outcome.describe() == f"NOT INSTRUMENTED  8332 inputs, 0 branches\n  {WARNING}"
+
+
+def test_a_run_that_printed_nothing_fails():
+    assert not Outcome.of(0, "").held
+
+
+def test_a_guided_run_holds_unless_an_input_broke_it():
+    assert Outcome.of(0, GUIDED).describe() == "held  10108 inputs, 50 branches"
+    assert Outcome.of(77, GUIDED).describe().startswith("BROKEN")

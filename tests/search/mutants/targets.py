@@ -1,0 +1,84 @@
+"""The files that guard a secret, their quick tests, and the mutants that do no harm."""
+
+import hashlib
+import tomllib
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+from tests.search.mutants.mutations import Mutant, list_mutants
+
+ROOT: Final = Path(__file__).parents[3]
+HARMLESS: Final = Path(__file__).with_name("harmless.toml")
+
+_SEAL: Final = "unit/seal/test_*.py vectors/test_seal_vectors.py"
+TESTS: Final = {
+    "cluster/seal/aead.py": ("unit/seal/test_aead*.py", _SEAL),
+    "cluster/seal/envelope.py": ("unit/seal/test_envelope*.py", _SEAL),
+    "cluster/seal/kept_key.py": ("unit/seal/test_unlock*.py", _SEAL),
+    "cluster/seal/keyring.py": ("unit/seal/test_keyring*.py", _SEAL),
+    "cluster/seal/unlock.py": ("unit/seal/test_unlock*.py", _SEAL),
+    "cluster/control/policy.py": ("unit/control/test_policy*.py", "property/test_policy.py"),
+    "cluster/control/callers.py": ("unit/control/test_callers*.py",),
+    "cluster/control/rules/delivery.py": ("unit/control/rules/test_delivery*.py",),
+    "cluster/dispatcher/assignments.py": (
+        "unit/dispatcher/test_assignments.py",
+        "unit/dispatcher/test_assignments_*.py property/test_assignments.py",
+    ),
+    "cluster/store/sealed_store.py": (
+        "unit/store/test_sealed_store.py unit/store/test_sealed_store_own_writes.py",
+    ),
+    "cluster/pki/tls.py": ("unit/pki/test_tls*.py",),
+    "cluster/pki/join_token.py": ("unit/pki/test_join_token*.py", "property/test_join_token.py"),
+    "cluster/pki/node_envelope.py": ("unit/pki/test_node_envelope*.py",),
+    "agent/mounts/generations.py": (
+        "unit/agent/mounts/test_generations.py",
+        "unit/agent/mounts/test_generations_*.py unit/agent/mounts/test_mounts*.py",
+    ),
+    "agent/workload/peers.py": (
+        "unit/agent/workload/test_peers*.py",
+        "unit/agent/workload/test_server_attestation.py",
+    ),
+}
+"""Groups of patterns below `tests/`, nearest first. A group is collected only for a mutant that has
+survived those before it."""
+
+
+def list_test_groups(file: str) -> list[list[str]]:
+    """Return the test files of each group; a file counts only in its first one."""
+    groups: list[list[str]] = []
+    for patterns in TESTS[file]:
+        paths = [path for one in patterns.split() for path in sorted((ROOT / "tests").glob(one))]
+        names = [path.relative_to(ROOT).as_posix() for path in paths]
+        groups.append([name for name in names if not any(name in group for group in groups)])
+    return groups
+
+
+def list_all_mutants() -> list[Mutant]:
+    """Return the mutants of all files."""
+    return [mutant for file in TESTS for mutant in list_mutants(file, (ROOT / file).read_text())]
+
+
+def draw(mutants: list[Mutant], seed: int, count: int) -> list[Mutant]:
+    """Return `count` of the mutants, in their order.
+
+    Each has its own lot, so a seed draws nearly the same ones after the code was edited.
+    """
+    lots = sorted(mutants, key=lambda one: hashlib.sha256(f"{seed} {one.name}".encode()).digest())
+    drawn = set(lots[:count])
+    return [mutant for mutant in mutants if mutant in drawn]
+
+
+def load_harmless() -> dict[str, str]:
+    """Return why each listed mutant does no harm, by its name."""
+    return {
+        f"{scope}: {change}": reason
+        for scope, reasons in tomllib.loads(HARMLESS.read_text()).items()
+        for change, reason in reasons.items()
+    }
+
+
+def list_unexcused(survivors: Iterable[Mutant]) -> list[Mutant]:
+    """Return the survivors that are not listed as harmless."""
+    harmless = load_harmless()
+    return [mutant for mutant in survivors if mutant.name not in harmless]

@@ -1,0 +1,115 @@
+"""Tries the mutants of one file, one after the other, in a copy of the checkout."""
+
+import ast
+import contextlib
+import json
+import os
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+from typing import Final
+
+from strongroom.agent import linux
+from tests.search.mutants.mutations import Mutant
+from tests.search.mutants.worker import COLLECT_ONLY, Job, Outcome
+
+PROCESSOR_S: Final = 30.0
+WALL_S: Final = 300.0
+"""For one test, of which the slowest takes about a second. A mutant that loops reaches the first
+limit, however busy the machine is. Only one that waits for ever reaches the second."""
+
+
+class CannotJudge(Exception):  # noqa: N818
+    """The tests do not pass without a mutant, so their failure would prove nothing."""
+
+
+@dataclass(slots=True)
+class Trial:
+    """A file of the copy, with the worker that runs its tests."""
+
+    path: Path
+    groups: list[list[str]]
+    worker: subprocess.Popen[str]
+    wall_s: float
+    processor_s: float = PROCESSOR_S
+    _order: dict[str, float] = field(default_factory=dict)
+
+    def check_unmutated(self) -> None:
+        """Raise CannotJudge unless every test runs and passes, in a fork like a mutant's."""
+        for files in self.groups:
+            self._run([COLLECT_ONLY, *files])
+        for files in self.groups:
+            with tempfile.NamedTemporaryFile("r") as log:
+                outcome = self._run(files, log.name)
+                if outcome.failure or outcome.skipped:
+                    what = outcome.failure or f"{outcome.skipped[0]} is skipped"
+                    raise CannotJudge(f"{log.read()}\nwithout a mutant: {what}")
+            self._order |= outcome.durations_s
+
+    def find_killer(self, mutant: Mutant) -> str:
+        """Return the first test that fails with the mutant, or how else they end; else ""."""
+        source = self.path.read_text()
+        changed = mutant.apply(source)
+        ast.parse(changed, mutant.name)  # a syntax error must not count as a kill
+        self._write(changed)
+        try:
+            failures = (self._run(files).failure for files in self.groups)
+            killer = next(filter(None, failures), "")
+        finally:
+            self._write(source)
+        if killer in self._order:  # it is likely to kill the next mutant too, which lies nearby
+            self._order[killer] = min(self._order.values()) - 1
+        return killer
+
+    def _write(self, source: str) -> None:
+        self.path.write_text(source)
+        # Python takes bytecode for current if the source has the same size and second.
+        for bytecode in self.path.parent.glob(f"__pycache__/{self.path.stem}.*"):
+            bytecode.unlink()
+
+    def _run(self, files: list[str], log: str = "") -> Outcome:
+        with tempfile.TemporaryDirectory(prefix="sr-mutant-") as directory:
+            job = Job(files, directory, self.processor_s, self.wall_s, self._order, log)
+            try:
+                self.worker.stdin.write(json.dumps(asdict(job)) + "\n")
+                self.worker.stdin.flush()
+                return Outcome(**json.loads(self.worker.stdout.readline()))
+            except BaseException:
+                self.worker.terminate()
+                self.worker.wait()
+                raise
+            finally:
+                _detach_mounts_below(Path(directory))
+
+
+def _detach_mounts_below(directory: Path) -> None:
+    """Remove the mounts of a test that was ended before its teardown."""
+    for entry in reversed(linux.mount_table()):
+        if Path(entry.mount_point).is_relative_to(directory.resolve()):
+            linux.unmount(entry.mount_point, linux.MNT_DETACH)
+
+
+@contextlib.contextmanager
+def open_trial(
+    python: Path,
+    copy: Path,
+    file: str,
+    groups: list[list[str]],
+    seed: int,
+    wall_s: float = WALL_S,
+) -> Iterator[Trial]:
+    """Give the trial of a file of the copy, whose `python` imports the copy."""
+    module = "strongroom." + file.removesuffix(".py").replace("/", ".")
+    ours = {"PYTEST_ADDOPTS", "PYTHONDONTWRITEBYTECODE"}
+    inherited = {name: value for name, value in os.environ.items() if name not in ours}
+    with subprocess.Popen(
+        [python, "-m", "tests.search.mutants.worker", module],
+        cwd=copy,
+        env=inherited | {"SEED": str(seed)},
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+    ) as worker:
+        yield Trial(copy / file, groups, worker, wall_s)

@@ -1,0 +1,172 @@
+"""Runs tests in a copy of the checkout, each time in a fork of one process.
+
+    python -m tests.search.mutants.worker MODULE
+
+Imports cost more than most tests. So this process imports all that the tests need, except MODULE
+and the modules that import it; each fork then loads those from the disk, with the current mutant.
+A line of JSON on standard input is a `Job`, and the line in response its `Outcome`.
+"""
+
+import contextlib
+import gc
+import importlib
+import json
+import os
+import resource
+import signal
+import sys
+import tempfile
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+from typing import Final, NoReturn
+
+import hypothesis
+import pytest
+
+OPTIONS: Final = ("-x", "-q", "--assert=plain", "-p", "no:cacheprovider", "-m", "not slow")
+COLLECT_ONLY: Final = "--collect-only"
+"""Among a job's files: run no test, and import for later jobs what these files need."""
+LARGEST_BYTES: Final = {resource.RLIMIT_DATA: 2 * 2**30, resource.RLIMIT_FSIZE: 2**28}
+"""A mutant may allocate or write without end."""
+LIMITS: Final = {signal.SIGPROF: "processor time", signal.SIGALRM: "wall time"}
+
+
+@dataclass(frozen=True, slots=True)
+class Job:
+    """One call of pytest."""
+
+    files: list[str]
+    directory: str
+    """For the tests' temporary files."""
+    processor_s: float
+    wall_s: float
+    """Both limits hold for the collection, and again for each test."""
+    order: dict[str, float]
+    """Tests with lower numbers run first."""
+    log: str = ""
+    """A file for pytest's report; without one, no time is spent on tracebacks."""
+
+
+@dataclass(slots=True)
+class Outcome:
+    """What happened in a job."""
+
+    failure: str = ""
+    """The test that failed, or how else the job ended; empty if it passed."""
+    skipped: list[str] = field(default_factory=list)
+    durations_s: dict[str, float] = field(default_factory=dict)
+    modules: list[str] = field(default_factory=list)
+    """Those that the fork had to import."""
+
+
+class _Plugin:
+    def __init__(self, job: Job) -> None:
+        self.outcome = Outcome()
+        self._job = job
+
+    def pytest_collection(self) -> None:
+        self.pytest_runtest_logstart()
+        # Shrinking would only make a failure slower, and stored examples depend on earlier mutants.
+        phases = (hypothesis.Phase.explicit, hypothesis.Phase.generate)
+        hypothesis.settings.register_profile(
+            "mutants", hypothesis.settings(), phases=phases, database=None
+        )
+        hypothesis.settings.load_profile("mutants")
+
+    def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
+        items.sort(key=lambda item: self._job.order.get(item.nodeid, 0))
+
+    def pytest_runtest_logstart(self) -> None:
+        signal.setitimer(signal.ITIMER_PROF, self._job.processor_s)
+        signal.setitimer(signal.ITIMER_REAL, self._job.wall_s)
+
+    def pytest_collectreport(self, report: pytest.CollectReport | pytest.TestReport) -> None:
+        if report.failed:
+            self.outcome.failure = report.nodeid
+        elif report.skipped:
+            self.outcome.skipped.append(report.nodeid)
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        self.pytest_collectreport(report)
+        durations_s = self.outcome.durations_s
+        durations_s[report.nodeid] = durations_s.get(report.nodeid, 0) + report.duration
+
+
+class _Barrier:
+    """An import hook that refuses one module, and so all that import it."""
+
+    def __init__(self, module: str) -> None:
+        self._module = module
+
+    def find_spec(self, name: str, *_: object) -> None:
+        if name == self._module:
+            raise ImportError(name)
+
+
+def preload(modules: list[str], mutated: str) -> None:
+    """Import those of `modules` that do not import `mutated`. Tests are pytest's to import."""
+    barrier = _Barrier(mutated)
+    sys.meta_path.insert(0, barrier)
+    for name in modules:
+        if not name.rpartition(".")[2].startswith(("test_", "conftest")):
+            with contextlib.suppress(ImportError):
+                importlib.import_module(name)
+    sys.meta_path.remove(barrier)
+    gc.freeze()
+
+
+def run_job(job: Job) -> Outcome:
+    """Run a job in a fork, and end every process that it leaves."""
+    with tempfile.TemporaryFile("w+") as result:
+        child = os.fork()
+        if child == 0:
+            _run_in_fork(job, result.fileno())
+        try:
+            os.waitid(os.P_PID, child, os.WEXITED | os.WNOWAIT)  # unreaped, its id is not reused
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(child, signal.SIGKILL)
+        code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+        if code != 0:
+            return Outcome(f"the limit of {LIMITS[-code]}" if -code in LIMITS else f"exit {code}")
+        result.seek(0)
+        return Outcome(**json.load(result))
+
+
+def _run_in_fork(job: Job, result: int) -> NoReturn:
+    try:
+        os.setpgid(0, 0)
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+        log = os.open(job.log or os.devnull, os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
+        os.dup2(log, 1)
+        os.dup2(log, 2)
+        for kind, most in LARGEST_BYTES.items():
+            resource.setrlimit(kind, (most, most))
+        plugin, before = _Plugin(job), set(sys.modules)
+        options = [*OPTIONS, f"--basetemp={Path(job.directory, 'pytest')}"]
+        code = pytest.main([*options, f"--tb={'short' if job.log else 'no'}", *job.files], [plugin])
+        outcome = plugin.outcome
+        if code != pytest.ExitCode.OK and not outcome.failure:
+            outcome.failure = f"pytest's exit code {int(code)}"
+        outcome.modules = [name for name in sys.modules if name not in before]
+        sys.stdout.flush()
+        os.write(result, json.dumps(asdict(outcome)).encode())
+        os._exit(0)
+    finally:
+        os._exit(1)
+
+
+def main(mutated: str) -> None:
+    """Serve jobs until standard input ends."""
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that the running job is ended too
+    for line in sys.stdin:
+        job = Job(**json.loads(line))
+        outcome = run_job(job)
+        if COLLECT_ONLY in job.files:
+            preload(outcome.modules, mutated)
+        print(json.dumps(asdict(outcome)), flush=True)  # noqa: T201
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])

@@ -1,0 +1,138 @@
+"""Fills a manager's store with secrets, as many as a long-lived cluster has.
+
+    python -m tests.search.scale.filling DATA_DIRECTORY ENGINE FIRST COUNT SEED TEAMS < UNLOCK_KEY
+
+The records are the API's own, written through the manager's own store in larger transactions than
+callers make: a hundred thousand creations over the API take minutes of two processes. A process of
+its own: what it seals and opens is gone with it.
+"""
+
+import asyncio
+import hashlib
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from bench.requests import engine_socket
+from strongroom.cluster.control.operations.contents import value_record
+from strongroom.cluster.control.rules.versions import first_version
+from strongroom.cluster.engine.etcd import EtcdEngine
+from strongroom.cluster.engine.interface import Engine
+from strongroom.cluster.engine.sqlite import SqliteEngine
+from strongroom.cluster.manager.engine_start import SQLITE_FILE
+from strongroom.cluster.protocol.ids import ManagerId, SecretId, VersionNumber, format_id
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.seal.keyring import Keyring
+from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
+from strongroom.cluster.store.key_epochs import load_wrapped_keyring
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NameRecord, name_id
+from strongroom.cluster.store.records.secrets import SecretRecord
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Create, Step, Write
+from strongroom.cluster.system import Clock, Entropy
+from tests.harness.running import ManagerProcess
+
+_SECRETS_PER_WRITE: Final = 40
+_WRITES_AT_ONCE: Final = 16
+
+
+def value_of(seed: int, name: str, version: int) -> bytes:
+    """Return the value that a version has in a run: whoever knows the seed can check a file."""
+    return hashlib.sha256(f"{seed}/{name}/{version}".encode()).hexdigest().encode()
+
+
+def name_of(number: int) -> str:
+    """Return the name of the run's secret of a number."""
+    return f"secret-{number:06}"
+
+
+def fill(
+    manager: ManagerProcess, unlock_key: str, first: int, count: int, seed: int, teams: int = 0
+) -> None:
+    """Write secrets into the store of a manager: on SQLite of one that does not run, on etcd of one
+    that does, as its engine runs with it.
+
+    `teams`: the secrets get as many different labels `team=tN`, and different times of change.
+    """
+    data = manager.base / "data"
+    engine = engine_socket(manager) if manager.running else data / "engine" / SQLITE_FILE
+    words = [str(data), str(engine), str(first), str(count), str(seed), str(teams)]
+    command = [sys.executable, "-m", "tests.search.scale.filling", *words]
+    subprocess.run(command, input=unlock_key.encode(), check=True)
+
+
+async def _fill(
+    data_dir: Path, path: Path, unlock_key: bytes, first: int, count: int, seed: int, teams: int
+) -> None:
+    key = UnlockKey.parse(SecretBytes(unlock_key))
+    contents, _ = open_seal_file(data_dir / "seal", key)
+    clock, entropy = Clock(), Entropy()
+    engine: Engine = (
+        await EtcdEngine.connect(path, clock, entropy)
+        if path.is_socket()
+        else await SqliteEngine.open(path, clock)
+    )
+    try:
+        wrapped = await load_wrapped_keyring(engine)
+        assert wrapped is not None, "the store has no keyring"
+        store = await SealedStore.open(
+            engine,
+            Keyring.unwrap(contents.root_key, wrapped),
+            root_key=contents.root_key,
+            manager_id=ManagerId(contents.manager_id),
+            boot=entropy.id(),
+            clock=clock,
+            entropy=entropy,
+        )
+        try:
+            numbers = range(first, first + count)
+            starts = range(0, count, _SECRETS_PER_WRITE)
+            waiting = (numbers[start : start + _SECRETS_PER_WRITE] for start in starts)
+            async with asyncio.TaskGroup() as group:
+                for _ in range(_WRITES_AT_ONCE):
+                    group.create_task(_work(store, waiting, seed, teams))
+        finally:
+            await store.close()
+    finally:
+        await engine.close()
+
+
+async def _work(store: SealedStore, waiting: Iterator[range], seed: int, teams: int) -> None:
+    now_s = Clock().now_s()
+    for numbers in waiting:
+        steps = tuple(step for number in numbers for step in _steps(number, seed, now_s, teams))
+        entry = AuditEntry(
+            at=now_s, caller="operator/admin", action="secret.create",
+            resource=f"secret/{name_of(numbers[0])}", allowed=True, detail=f"{len(numbers)} more",
+        )  # fmt: skip
+        await store.commit(Write(steps, (entry,)))
+
+
+def _steps(number: int, seed: int, now_s: float, teams: int) -> list[Step]:
+    """Return what `Secrets.create` writes."""
+    name, secret_id = name_of(number), SecretId(format_id(Entropy().token(16)))
+    value = SecretBytes(value_of(seed, name, 1))
+    record = SecretRecord(
+        id=secret_id,
+        name=name,
+        versions=(first_version(len(value), now_s, "admin"),),
+        next_number=2,
+        created_at=now_s,
+        updated_at=now_s - (int(secret_id[:4], 36) if teams else 0),
+        labels={"team": f"t{number % teams}"} if teams else {},
+    )
+    return [
+        Create(record),
+        Create(NameRecord(id=name_id(Kind.SECRET, name), owner=secret_id)),
+        Create(value_record(secret_id, VersionNumber(1), value)),
+    ]
+
+
+if __name__ == "__main__":
+    program, told_dir, told_engine, *told = sys.argv
+    told_key = sys.stdin.buffer.read().strip()
+    asyncio.run(_fill(Path(told_dir), Path(told_engine), told_key, *map(int, told)))

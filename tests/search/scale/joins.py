@@ -1,0 +1,98 @@
+"""How a fleet joins: each agent by the API, with a key of its own, from an address of its own.
+
+The join listener takes five requests a second of one address after the first fifty, so each of the
+callers changes its address before that. Keys and certificates are stored as the agent stores them.
+"""
+
+import asyncio
+from base64 import b64encode
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from strongroom.agent.identity import AgentIdentity, DataDirectory, check_leaf
+from strongroom.agent.joining import read_reply, settle
+from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.pki.tls import client_context
+from strongroom.cluster.pki.trust_bundle import ProvenCluster, TrustBundle
+from tests.search.scale.calls import Call, Caller
+from tests.search.scale.sources import address_of, source_address
+
+CALLERS: Final = 16
+"""A connection that waits for its turn longer than 5 s is closed, and all share one processor."""
+_PER_ADDRESS: Final = 40
+_JOIN_ADDRESSES: Final = 2_000_000
+"""Addresses of joiners are counted from here; the agents' own from 0."""
+_ADDRESSES_OF_A_CALLER: Final = 1_000
+
+
+async def join_all(
+    managers: Sequence[str], tokens: Sequence[str], places: dict[str, Path], first: int = 0
+) -> None:
+    """Join every agent of `places` (name -> its data directory), each once.
+
+    `tokens`: one for each of the callers, so that they do not wait for each other's count.
+    `first`: the number of the first caller, by which they have their addresses.
+    """
+    token = JoinToken.parse(tokens[0])
+    cluster = await asyncio.to_thread(ProvenCluster.prove, managers, token.root_digest)
+    bundle = cluster.bundle
+    waiting = iter(places.items())
+    async with asyncio.TaskGroup() as group:
+        for number, text in enumerate(tokens, first):
+            addresses = number * _ADDRESSES_OF_A_CALLER
+            joiner = _Joiner(managers[number % len(managers)], text, bundle, addresses)
+            group.create_task(joiner.work(waiting))
+
+
+class _Joiner:
+    """One caller of the join listener."""
+
+    def __init__(self, endpoint: str, token: str, bundle: TrustBundle, number: int) -> None:
+        self._endpoint = endpoint
+        self._token = token
+        self._digest = JoinToken.parse(token).root_digest
+        self._bundle = bundle
+        self._next_address = _JOIN_ADDRESSES + number
+        self._left = 0
+        self._caller: Caller | None = None
+
+    async def work(self, waiting: Iterator[tuple[str, Path]]) -> None:
+        """Join agents until none waits."""
+        for name, data_dir in waiting:
+            await self._join(name, data_dir)
+        if self._caller is not None:
+            await self._caller.close()
+
+    async def _join(self, name: str, data_dir: Path) -> None:
+        data = DataDirectory(data_dir)
+        data.prepare()
+        pending = data.pending_request()
+        asked = {"token": self._token, "csr": b64encode(pending.csr).decode(), "name": name}
+        caller = await self._connected()
+        content = await caller.ask(Call("POST", "/v1/join", msgspec.json.encode(asked)))
+        reply, bundle = read_reply(msgspec.json.decode(content))
+        bundle.verify(self._digest)
+        identity = AgentIdentity(
+            name=name,
+            id=check_leaf(reply.certificate_chain, pending.key, bundle),
+            key=pending.key,
+            chain=reply.certificate_chain,
+            bundle=bundle,
+            managers=reply.managers,
+            join_addresses=reply.join_addresses,
+        )
+        settle(data, identity)
+
+    async def _connected(self) -> Caller:
+        if self._caller is None or self._left == 0:
+            if self._caller is not None:
+                await self._caller.close()
+            source_address.set(address_of(self._next_address))
+            self._next_address, self._left = self._next_address + 1, _PER_ADDRESS
+            context = client_context(self._bundle.control)
+            self._caller = await Caller.connect(self._endpoint, context)
+        self._left -= 1
+        return self._caller

@@ -1,0 +1,125 @@
+"""`SpreadFleet`: the agents of a fleet, spread over several processes.
+
+An interpreter uses one processor at a time, so a measurement would wait for a fleet that has only
+one. Each process has a `SimulatedFleet`, whose methods these are.
+"""
+
+import itertools
+import os
+import signal
+from collections.abc import Callable, Sequence
+from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures.process import BrokenProcessPool
+from contextlib import ExitStack, suppress
+from functools import partial
+from multiprocessing import get_context
+from operator import methodcaller
+from types import TracebackType
+from typing import Any, Self
+
+from strongroom.agent import linux
+from tests.harness.running import RunningCluster
+from tests.search.scale.fleet import AGENTS_OF_A_PART, PATIENCE_S, Latency, SimulatedFleet
+from tests.search.scale.joins import CALLERS
+
+_part = ExitStack()
+"""Of a process of the fleet: ends its agents."""
+_agents: list[SimulatedFleet] = []
+"""Of a process of the fleet: its one part."""
+
+
+class SpreadFleet:
+    """Many agents in some processes, by default one for each processor. Use it as a context
+    manager."""
+
+    def __init__(
+        self, cluster: RunningCluster, processes: int | None = None, prefix: str = "fleet"
+    ) -> None:
+        self._cluster = cluster
+        self._prefix = prefix
+        self._count = processes or len(os.sched_getaffinity(0))
+        self._processes: list[ProcessPoolExecutor] = []
+        self._joined = [0] * self._count
+
+    def __enter__(self) -> Self:
+        joins = [one.join for one in self._cluster.managers]
+        draft = {"role": "worker", "uses": AGENTS_OF_A_PART}
+        for part in range(self._count):
+            tokens = [
+                self._cluster.ok("POST", "/v1/tokens", draft)["token"] for _ in range(CALLERS)
+            ]
+            begin = partial(_begin, joins, tokens, self._prefix, part)
+            self._processes.append(ProcessPoolExecutor(1, get_context("spawn"), begin))
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        for process in self._processes:
+            with suppress(BrokenProcessPool):  # what broke it is told already
+                process.submit(_end)
+        for process in self._processes:
+            process.shutdown()
+
+    def start(self, count: int, patience_s: float = PATIENCE_S) -> None:
+        """Have `count` agents run in all; return once each has synced."""
+        share, more = divmod(count, self._count)
+        shares = [share + (part < more) for part in range(self._count)]
+        for part, process in enumerate(self._processes):
+            # One after the other: a connection that waits 5 s for a processor is closed.
+            if (missing := shares[part] - self._joined[part]) > 0:
+                process.submit(_answer, methodcaller("join", missing)).result()
+                self._joined[part] = shares[part]
+        self._ask([methodcaller("start", one, patience_s) for one in shares])
+
+    def cut(self) -> None:
+        """Cut every agent's connection; return once each has opened another and is synced."""
+        self._ask_all("cut")
+
+    def wait_applied(
+        self, secret: str, version: int, since_s: float, patience_s: float = PATIENCE_S
+    ) -> dict[str, Latency]:
+        """Return what each agent took to have `version`."""
+        found = self._ask_all("wait_applied", secret, version, since_s, patience_s)
+        return {name: latency for part in found for name, latency in part.items()}
+
+    def holders(self, secret: str) -> tuple[str, ...]:
+        """Return the agents that have a file of a secret."""
+        return tuple(itertools.chain(*self._ask_all("holders", secret)))
+
+    def in_place(self) -> int:
+        """Return how many services the agents have files of, in all."""
+        return sum(self._ask_all("in_place"))
+
+    def longest_lag_s(self) -> float:
+        """Return how late an event loop of the fleet was at most since the last call."""
+        return max(itertools.chain((0.0,), *self._ask_all("take_lags")))
+
+    def _ask_all(self, method: str, *arguments: object) -> list[Any]:
+        return self._ask([methodcaller(method, *arguments)] * self._count)
+
+    def _ask(self, calls: Sequence[Callable[[SimulatedFleet], Any]]) -> list[Any]:
+        asked = [
+            process.submit(_answer, call)
+            for process, call in zip(self._processes, calls, strict=True)
+        ]
+        return [answer.result() for answer in asked]
+
+
+def _begin(join_addresses: list[str], tokens: list[str], prefix: str, part: int) -> None:
+    linux.prctl(linux.PR_SET_PDEATHSIG, signal.SIGKILL)
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # a terminal's ^C is the first process's to handle
+    given = itertools.cycle(tokens)
+    fleet = SimulatedFleet(join_addresses, lambda _: next(given), prefix=prefix, part=part)
+    _agents.append(_part.enter_context(fleet))
+
+
+def _end() -> None:
+    _part.close()
+
+
+def _answer(call: Callable[[SimulatedFleet], Any]) -> Any:
+    return call(_agents[0])

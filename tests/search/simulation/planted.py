@@ -1,0 +1,83 @@
+"""Bugs in delivery rules, rotations, rights and presence, for `make simulate-planted` to find."""
+
+import sys
+from typing import Final
+
+from tests.search.stories.planted import Bug, Search
+
+_RESTRICTIONS: Final = "cluster/control/rules/restrictions.py"
+_PRESENCE: Final = "cluster/dispatcher/presence.py"
+
+
+def _bug(file: str, old: str, new: str) -> Bug:
+    return Bug("any", ((file, old, new),))
+
+
+BUGS: Final = {
+    # Delivery rules.
+    "confinement-skips-pins": _bug(
+        _RESTRICTIONS,
+        "dict.fromkeys(one.secret_id for one in spec.references))",
+        "dict.fromkeys(one.secret_id for one in spec.references if not one.version))",
+    ),
+    "reservation-needs-a-confined-secret": _bug(
+        "cluster/control/rules/delivery.py",
+        "if needs.labels is None or restrictions",
+        "if not needs.confined or needs.labels is None or restrictions",
+    ),
+    "rollback-delivers-newest": _bug(
+        "cluster/dispatcher/assignments.py",
+        "    yield _file(reference, secret, reference.target, version)\n",
+        "    newest = version if wanted else secret.versions[-1].number\n"
+        "    yield _file(reference, secret, reference.target, newest)\n",
+    ),
+    "own-lease-ignored": _bug(
+        "agent/session/lease.py",
+        "self._granted.lease_s if held.lease_s is None else held.lease_s",
+        "self._granted.lease_s",
+    ),
+    # Rotations.
+    "restart-not-awaited": Bug(
+        "login-failed",
+        (
+            (
+                "cluster/control/rules/uptake.py",
+                "return Uptake.RESTARTING",
+                "return Uptake.COMPLETE",
+            ),
+        ),
+    ),
+    # Rights.
+    "last-member-stays": _bug(
+        "cluster/control/operations/teams.py",
+        "members=_merged(team.members, change.members),",
+        "members=_merged(team.members, change.members) or team.members,",
+    ),
+    "use-grants-control": _bug(
+        "cluster/control/policy.py",
+        "Allowed(_BY_LABEL, Level.CONTROL)",
+        "Allowed(_BY_LABEL, Level.USE)",
+    ),
+    "minority-serves-reads": _bug(
+        "cluster/api/edge.py",
+        "self._refuse_operator(request)\n        return",
+        "pass\n        return",
+    ),
+    # Presence.
+    "absence-counted-anew": _bug(
+        _PRESENCE, "self._gone_since.setdefault(node_id, now)", "self._gone_since[node_id] = now"
+    ),
+    "orphans-stay-ready": _bug(
+        "cluster/manager/duties.py",
+        "if now - since >= ORPHAN_AFTER_S:",
+        "if since - now >= ORPHAN_AFTER_S:",
+    ),
+    "agents-stay-with-minority": _bug(
+        "cluster/dispatcher/sessions.py",
+        "wire.MajorityState(is_lost=True)",
+        "wire.MajorityState(is_lost=False)",
+    ),
+}
+
+if __name__ == "__main__":
+    sys.exit(Search("tests.harness.simulation", BUGS, ("--stories", "20")).run(sys.argv[1:]))

@@ -1,0 +1,51 @@
+"""`make stories`: prepares the product under test and the clock, and starts the runner in them."""
+
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from tests.harness import preloaded
+from tests.search.stories.clock import clock_environment, is_clock_movable
+from tests.search.stories.options import parse_options, prepare_product
+from tests.search.stories.planted import BUGS
+from tests.search.stories.process_stage import new_stage
+from tests.search.stories.runner import Mode, Runner
+from tests.search.stories.steps import ON_PROCESSES
+
+_ISOLATE = (
+    "setpriv", "--pdeathsig", "KILL",
+    "unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc",
+    "sh", "-ec",
+    ('ip link set lo up; mount -t tmpfs tmpfs /dev/shm; mount -t tmpfs -o mode=755 tmpfs "$TMPDIR";'
+    ' exec "$@"'), "sh",
+)  # fmt: skip
+"""Ports, mounts and processes end with the run, however it ends. No step waits for a disk."""
+
+
+def main(words: list[str]) -> int:
+    options = parse_options("stories", words, ON_PROCESSES, BUGS)
+    if os.geteuid() != 0:
+        sys.exit("make stories: run it as root")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    if is_clock_movable():
+        preloaded.use_outside_tests("tests.search.stories.clock")
+        return Runner(options, Mode("stories", new_stage, ON_PROCESSES)).run()
+    with tempfile.TemporaryDirectory(prefix="srs-") as directory:
+        place = Path(directory)
+        argv = [prepare_product(options, BUGS, place), "-m", "tests.search.stories", *words]
+        argv += ["--seed", str(options.seed), "--output", options.output.absolute()]
+        clock = [f"{name}={value}" for name, value in clock_environment(place / "clock").items()]
+        (place / "tmp").mkdir()
+        environment = {**os.environ, "TMPDIR": str(place / "tmp")}
+        isolated = [*_ISOLATE, "env", *clock, *argv]
+        return subprocess.run(isolated, cwd=place, env=environment, check=False).returncode
+
+
+if __name__ == "__main__":
+    with contextlib.suppress(KeyboardInterrupt):
+        sys.exit(main(sys.argv[1:]))
+    sys.exit(130)

@@ -1,0 +1,564 @@
+"""What operators do. Each action types its commands, checks what they claim, and tells the model.
+
+`ACTIONS` is the table that stories are drawn from. An action begins with `require` for the state
+that it needs; the promises at rest are checked after it, by `Story.settle`.
+"""
+
+import json
+import math
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from tests.harness.running import Credential
+from tests.search.stories import fault_actions as faults
+from tests.search.stories.key_actions import (
+    rotate_authority,
+    rotate_store_key,
+    rotate_unlock_key,
+    toggle_recovery_key,
+)
+from tests.search.stories.model import (
+    HOUR,
+    LEVELS,
+    MEMBERS,
+    MINUTE,
+    NODES,
+    Model,
+    Node,
+    Observation,
+    Secret,
+    Service,
+)
+from tests.search.stories.recovery_actions import (
+    admit,
+    create_backup,
+    delay_admission,
+    discard_lost,
+    recover_quorum,
+    replace_lost,
+    restore,
+)
+from tests.search.stories.stage import PROGRAM_HOOK
+from tests.search.stories.story import DENIED, STILL_WAITING, Story, expect, require
+from tests.search.stories.team_actions import (
+    borrow_label,
+    toggle_confinement,
+    toggle_guest,
+    toggle_reservation,
+)
+
+SECONDS: Final = {
+    "default": None, "0s": 0.0, "25m": 25 * MINUTE, "70m": 70 * MINUTE, "1h": HOUR, "2h": 2 * HOUR,
+    "200m": 200 * MINUTE,
+}  # fmt: skip
+LONGEST_S: Final = 7 * HOUR
+"""Time stops passing then: certificates are renewed by timers that do not move."""
+PINNING_SERVICES: Final = {"blue": ("batch", "n1"), "red": ("export", "n3")}
+
+
+# Secrets.
+
+
+def rotate_generated(story: Story, secret: str, overlap: str, by: str) -> None:
+    """`secret rotate --generate`: replaces the value now, or says that it is queued."""
+    model, one = story.model, story.model.secrets[secret]
+    require(one.hook or one.period_s)
+    _require_delivered(story, one)
+    line = f"secret rotate {secret} --generate{_overlap_flag(overlap)}"
+    operator = _operator(one, by)
+    if _is_denied(story, line, operator, one):
+        return
+    is_urgent, is_down = overlap == "0s", model.is_hook_down(one)
+    is_behind_overlap = story.seen.secrets[secret].step == "retire"
+    is_behind_overlap &= one.overlap_must_run(model.now)
+    if is_down:
+        story.run(f"{line} --detach", by=operator)
+        one.failing |= not one.overlap_may_run(model.now)
+        done = None
+    elif one.overlap_may_run(model.now) and not is_urgent:
+        done = story.run(f"{line} --timeout 0s", 0, STILL_WAITING, by=operator)
+    else:
+        done = story.run_and_wait(line, by=operator)
+    one.requests.append(SECONDS[overlap])
+    if is_urgent or one.value in one.exposed:
+        one.cut_overlaps(model.now, certainly=is_urgent and not is_down)
+    if done is None:
+        return
+    one.queued = True
+    if done.code == 0:
+        _expect_replaced(story, one)
+    elif is_behind_overlap and not is_urgent and one.value not in one.exposed:
+        said = done.stdout + done.stderr
+        expect("queued" in said and "--overlap 0s" in said, "queue-not-explained", said)
+
+
+def rotate_by_hand(story: Story, secret: str, value: str, overlap: str, by: str) -> None:
+    """`secret rotate` with a new value, the current one, or an earlier one."""
+    one = story.model.secrets[secret]
+    require(not story.model.is_hook_down(one))
+    _require_delivered(story, one)
+    history = [version.value for _, version in sorted(one.versions.items()) if version.value]
+    require(value != "earlier" or len(history) > 1)
+    typed = {"current": one.value, "earlier": history[-2:][0], "first": history[0]}.get(value)
+    typed = typed or f"typed-{story.next_number()}"
+    line = f"secret rotate {secret}{_overlap_flag(overlap)}"
+    operator = "admin" if one.hook else _operator(one, by)
+    if _is_denied(story, line, operator, one, stdin=typed):
+        return
+    if one.hook:
+        story.stage.change_redis_user(secret, f">{typed}")
+    done = story.run_and_wait(f"{line} --format json", 0, 1, by=operator, stdin=typed)
+    expect(done.code != 1 or _is_overtaken(one, done.stderr), "exit-1", done.stderr)
+    if typed != one.value and done.code == 0:
+        _expect_replaced(story, one)
+    if typed in one.marked:
+        expect("evicted" in done.stderr, "exposure-not-reported", "no warning of an exposed value")
+    number = json.loads(done.stdout)["version"]
+    one.set_by_hand(number, typed, SECONDS[overlap], story.model.now, time.time())
+
+
+def roll_back(story: Story, secret: str, back: str, by: str) -> None:
+    """`secret rollback --to`: works unless the value is destroyed."""
+    one = story.model.secrets[secret]
+    earlier = sorted(one.versions.keys() - {one.primary}, reverse=True)
+    require(len(earlier) >= int(back) and not story.model.is_hook_down(one))
+    number = earlier[int(back) - 1]
+    value = one.versions[number].value
+    require(value)
+    _require_delivered(story, one)
+    line = f"secret rollback {secret} --to {number}"
+    operator = "admin" if one.hook else _operator(one, by)
+    if _is_denied(story, line, operator, one):
+        return
+    if number in story.seen.secrets[secret].destroyed:
+        story.run(line, 1, by=operator)
+        return
+    if one.hook and value not in story.seen.logins[secret]:
+        story.stage.change_redis_user(secret, f">{value}")
+        one.revoked.discard(value)
+        one.add_unmanaged(value)
+    done = story.run_and_wait(line, 0, 1, by=operator)
+    if done.code == 1 and not _is_overtaken(one, done.stderr):
+        # A value beyond `keep` is destroyed a moment after its version retires.
+        destroyed = story.stage.observe(story.model).secrets[secret].destroyed
+        expect(number in destroyed, "exit-1", done.stderr)
+        return
+    if value != one.value and done.code == 0:
+        _expect_replaced(story, one, value)
+    one.set_by_hand(number, value, 0.0, story.model.now, time.time())
+
+
+def give_up(story: Story, secret: str) -> None:
+    """`secret rotate --give-up`: ends the attempts; what is owed stays reported."""
+    one = story.model.secrets[secret]
+    require(one.hook and story.seen.secrets[secret].step not in {"", "done", "failed"})
+    story.run(f"secret rotate {secret} --give-up", 0, 1)  # 1: it has ended meanwhile
+    one.queued = one.failing = False
+    one.cut_overlaps(story.model.now, certainly=False)
+    for version in one.versions.values():
+        version.may_wait |= version.owed
+
+
+def set_overlap(story: Story, secret: str, overlap: str) -> None:
+    """`secret update --overlap`: for later rotations only."""
+    one = story.model.secrets[secret]
+    story.run(f"secret update {secret} --overlap {overlap}")
+    if one.requests:
+        one.requests.append(one.overlap_s or 0.0)
+    one.overlap_s = SECONDS[overlap] or None
+
+
+def set_keep(story: Story, secret: str, keep: str) -> None:
+    story.run(f"secret update {secret} --keep {keep}")
+
+
+def prune(story: Story, secret: str, by: str) -> None:
+    """`secret prune --keep 0`: destroys what it lists, and nothing that is in use."""
+    one = story.model.secrets[secret]
+    line, operator = f"secret prune {secret} --keep 0 --format json", _operator(one, by)
+    if _is_denied(story, line, operator, one):
+        return
+    (result,) = json.loads(story.run(line, by=operator).stdout)
+    destroyed = story.stage.observe(story.model).secrets[secret].destroyed
+    expect(destroyed >= {*result["destroyed"]}, "false-success", f"prune printed {result}")
+    needed = {one.primary, *story.model.pins(one, previous_too=True)}
+    expect(not destroyed & needed, "needed-value-destroyed", f"prune printed {result}")
+
+
+def add_waiting_secrets(story: Story, count: str) -> None:
+    """Other people's secrets, each in the overlap of its first rotation."""
+    require(len(story.seen.secrets) < 12)
+    for _ in range(int(count)):
+        story.run_and_wait(
+            f"secret create other-{story.next_number()} --generate password "
+            f"--hook {PROGRAM_HOOK} --overlap 1d"
+        )
+
+
+def _require_delivered(story: Story, secret: Secret) -> None:
+    """The model knows a generated value only once a node has it."""
+    if story.model.away:
+        require(secret.value and not story.seen.secrets[secret.name].is_busy)
+
+
+def _is_overtaken(secret: Secret, said: str) -> bool:
+    """A change by hand lets a queued rotation start, which may be faster than the nodes."""
+    return bool(secret.queued or secret.requests) and "superseded by a newer change" in said
+
+
+def _overlap_flag(overlap: str) -> str:
+    return "" if overlap == "default" else f" --overlap {overlap}"
+
+
+def _operator(secret: Secret, by: str) -> str:
+    (other,) = MEMBERS.keys() - {secret.team}
+    return {"admin": "admin", "owner": MEMBERS[secret.team], "other": MEMBERS[other]}[by]
+
+
+def _is_denied(story: Story, line: str, operator: str, secret: Secret, stdin: str = "") -> bool:
+    """If the operator does not control the secret, type the command and expect a refusal."""
+    if story.model.allows(operator, "control", secret.team):
+        return False
+    story.run(line, DENIED, by=operator, stdin=stdin)
+    return True
+
+
+def _expect_replaced(story: Story, secret: Secret, earlier: str | None = None) -> None:
+    """Check a command's claim that a node has a new value, and none that is up has the old one.
+
+    `earlier`: the value of a rollback, which a node that is away may still have.
+    """
+    model, files = story.model, story.stage.read_files()
+    detail = f"exit code 0, but every node of {secret.name} is away"
+    held = {files[place] for place in model.followers(secret) if place in files}
+    is_nowhere = held and earlier not in held and model.is_out_of_reach(secret)
+    expect(not is_nowhere, "success-on-no-node", detail)
+    for place in model.followers(secret):
+        is_replaced = place[0] in model.away or files.get(place) != secret.value
+        expect(
+            is_replaced, "false-success", f"exit code 0, but {'/'.join(place)} has the old value"
+        )
+
+
+# Services.
+
+
+def pin(story: Story, secret: str, version: str, team: str, by: str) -> None:
+    """Create or update a team's second service, which pins one version or follows the primary."""
+    model, one = story.model, story.model.secrets[secret]
+    name, node = PINNING_SERVICES[team]
+    number = {"primary": one.primary, "previous": one.before, "none": None}[version]
+    if version == "previous":
+        require(number and one.versions[number].value)
+        require(model.now < one.versions[number].valid_until)
+    require(node not in model.away)
+    _require_delivered(story, one)
+    existing = model.services.get(name)
+    require(existing or number)
+    require(existing is None or existing.references != {secret: number})
+    require(model.nodes_of(Service(team, (node,), {secret: number})))
+    operator = "admin" if by == "admin" else MEMBERS[team]
+    if existing:  # only an admin may change a service that has what its team may no longer use
+        used = [*existing.references, *existing.previous_references]
+        require(all(model.allows(operator, "use", model.secrets[other].team) for other in used))
+        line = f"service update {name}"
+    else:
+        line = f"service create {name} -l team={team} --global --constraint node.name=={node}"
+    line += f" --secret source={secret}" + (f",version={number}" if number else "")
+    if not (model.allows(operator, "control", team) and model.allows(operator, "use", one.team)):
+        story.run(line, DENIED, 1, by=operator)  # 1: "there is no secret you may use"
+        return
+    story.run_and_wait(line, by=operator)
+    previous = existing.references if existing else {}
+    model.services[name] = Service(team, (node,), {secret: number}, previous)
+    content = story.stage.read_files().get((node, name, secret))
+    expected = one.versions[number or one.primary].value
+    expect(content == expected, "false-success", f"exit code 0, but {name} has {content}")
+
+
+def remove_service(story: Story, team: str) -> None:
+    name, _ = PINNING_SERVICES[team]
+    require(name in story.model.services)
+    story.run(f"service rm {name}")
+    del story.model.services[name]
+
+
+def toggle_unhealthy_service(story: Story) -> None:
+    """Create a service whose health check fails, or remove it."""
+    if story.model.unhealthy_services:
+        story.run(f"service rm {story.model.unhealthy_services.pop()}")
+        return
+    story.run(
+        "service create mailer --global --health-cmd /bin/false --health-retries 1 "
+        "--health-interval 1s --detach"
+    )
+    story.model.unhealthy_services.add("mailer")
+
+
+# Nodes.
+
+
+def evict(story: Story, node: str) -> None:
+    """`node evict --rotate`: at exit 0, what the node had is refused or listed in `must_rotate`."""
+    model = story.model
+    _require_spare(story, node)
+    require(model.nodes[node].missed <= model.nodes[node].had)
+    for one in model.secrets.values():
+        _require_delivered(story, one)
+    story.stage.stolen[node] = Credential.of_node(story.stage.base / node / "data")
+    line = f"node evict {node} --rotate --format json"
+    if model.redis_runs:
+        done = story.run_and_wait(line)
+    else:
+        done = story.run(f"{line} --timeout 0s", 0, 1, STILL_WAITING)  # 1: a rotation has failed
+    model.nodes[node].evicted = True
+    rows = json.loads(done.stdout)["secrets"]
+    listed = {row["secret"] for row in rows if row["outcome"] == "must be rotated"}
+    seen = story.stage.observe(model)
+    for one in model.secrets.values():
+        had = model.had(node, one)
+        destroyed = seen.secrets[one.name].destroyed - {one.primary}
+        values, recognised = one.values_of(had), one.values_of(had - destroyed)
+        # Nothing is left of a destroyed value by which the managers could know it again.
+        typed_again = (values - recognised) & one.values_of(one.versions.keys() - had)
+        if done.code == 0 and one.name not in listed:
+            _expect_useless(model, seen, one, values - typed_again)
+        model.expose(one, node, seen)
+        if (one.hook or one.period_s) and one.value in values:
+            one.requests.append(0.0)
+
+
+def _expect_useless(model: Model, seen: Observation, secret: Secret, stolen: set[str]) -> None:
+    what = f"exit code 0 without {secret.name} in must_rotate, but"
+    valid = stolen & seen.logins.get(secret.name, frozenset())
+    numbers = [number for number, one in secret.versions.items() if one.value in valid]
+    expect(not valid, "stolen-password-logs-in", f"{what} Redis accepts version {numbers}")
+    # A pinned file stays after its password is revoked.
+    pinned = {(node, name, one.name) for node, name, one, pin in model.references() if pin}
+    for place, content in seen.files.items():
+        if (secret.hook and place in pinned) or place[0] in model.away:
+            continue
+        if place[2] == secret.name and not model.nodes[place[0]].evicted:
+            expect(content not in stolen, "stolen-value-in-use", f"{what} {'/'.join(place)} has it")
+
+
+def join(story: Story, node: str) -> None:
+    require(story.model.nodes[node].evicted and node not in story.model.away)
+    story.stage.note(f"{node} joins again with an empty data directory")
+    story.stage.join(node)
+    story.model.nodes[node] = Node()
+
+
+def drain(story: Story, node: str) -> None:
+    require(not story.model.nodes[node].drained)
+    _require_spare(story, node)
+    story.run(f"node drain {node}")
+    story.model.nodes[node].drained = True
+
+
+def activate(story: Story, node: str) -> None:
+    require(story.model.nodes[node].drained and not story.model.nodes[node].evicted)
+    story.run(f"node activate {node}")
+    story.model.nodes[node].drained = False
+
+
+def _require_spare(story: Story, node: str) -> None:
+    """Generated values are learned from files, so `web` and `shop` always keep a node."""
+    model = story.model
+    require(not model.nodes[node].evicted)
+    require(all({*model.nodes_of(model.services[name])} - {node} for name in ("web", "shop")))
+
+
+# Rights.
+
+
+def change_grant(story: Story, team: str, level: str) -> None:
+    """Change what a team may do with the other team's objects."""
+    (other,) = MEMBERS.keys() - {team}
+    require(story.model.grants.get((team, other), "none") != level)
+    flag = f"--no-grant team={other}" if level == "none" else f"--grant team={other}:{level}"
+    story.run(f"team update {team} {flag} --keep-services")
+    story.model.grants[team, other] = level
+    theirs = next(one for one in story.model.secrets.values() if one.team == other)
+    _is_denied(story, f"secret update {theirs.name} --keep 5", MEMBERS[team], theirs)
+
+
+def toggle_member(story: Story, team: str) -> None:
+    flag = "--member" if MEMBERS[team] in story.model.removed_members else "--no-member"
+    story.run(f"team update {team} {flag} {MEMBERS[team]} --keep-services")
+    story.model.removed_members ^= {MEMBERS[team]}
+
+
+# Processes, Redis and time.
+
+
+def restart_manager(story: Story, how: str) -> None:
+    story.stage.restart_manager(how, story.model.keys.unlock, story.stage.observed)
+
+
+def restart_agent(story: Story, node: str, how: str) -> None:
+    require(not story.model.nodes[node].evicted and node not in story.model.away)
+    story.stage.note(f"restart the agent of {node} ({how})")
+    story.stage.restart_agent(node, how)
+    if how == "lose_power" and story.model.recovery:
+        story.model.recovery.lose_files(node)
+
+
+def stop_redis(story: Story) -> None:
+    require(story.model.redis_runs)
+    story.stage.note("kill Redis")
+    story.stage.redis.kill()
+    story.model.redis_runs = False
+
+
+def start_redis(story: Story) -> None:
+    require(not story.model.redis_runs)
+    story.stage.note("start Redis")
+    story.stage.redis.start()
+    story.model.redis_runs = True
+    for one in story.model.secrets.values():
+        if one.hook:  # a rotation that began meanwhile may succeed now, or have failed for good
+            one.requests += [None] * bool(one.period_s)
+            one.next_at, one.failing = math.inf, False
+
+
+def restart_redis(story: Story) -> None:
+    require(story.model.redis_runs)
+    story.stage.note("kill Redis and start it")
+    story.stage.redis.kill()
+    story.stage.redis.start()
+
+
+def add_password(story: Story, secret: str) -> None:
+    """Somebody gives the account a password that no manager knows."""
+    one = story.model.secrets[secret]
+    require(one.hook and story.model.redis_runs)
+    password = f"extra-{story.next_number()}"
+    story.stage.change_redis_user(secret, f">{password}")
+    one.add_unmanaged(password)
+
+
+def remove_passwords(story: Story, secret: str) -> None:
+    """The database's administrator removes the passwords that no service needs."""
+    model, one = story.model, story.model.secrets[secret]
+    require(one.hook and model.redis_runs)
+    pins = model.pins(one, previous_too=True)
+    needed = {v.value for n, v in one.versions.items() if n in pins or model.now < v.ends_at}
+    unneeded = (one.unmanaged & story.seen.logins[secret]) - needed
+    require(unneeded)
+    for password in sorted(unneeded):
+        story.stage.change_redis_user(secret, f"<{password}")
+    one.revoked |= unneeded
+
+
+def pass_time(story: Story, duration: str) -> None:
+    require(story.stage.offset_s < LONGEST_S)
+    story.stage.note(f"{duration} pass")
+    story.model.now += SECONDS[duration]
+    story.stage.pass_time(SECONDS[duration])
+
+
+@dataclass(frozen=True)
+class Action:
+    perform: Callable[..., None]
+    weight: int
+    """On real processes; `steps.SIMULATED` has those of the simulation."""
+    choices: Mapping[str, tuple[str, ...]]
+    """For each argument its values: the simplest first, likelier ones repeated."""
+    fits_recovery: bool = False
+    """Whether it is also done between a restore and the last decision about lost values."""
+    fits_absence: bool = True
+    """Whether it is also done while a node is away."""
+
+
+_SECRET: Final = {"secret": ("db", "cache", "api-key", "cookie")}
+_OVERLAP: Final = {"overlap": ("default", "default", "default", "0s", "1h")}
+_BY: Final = {"by": ("admin", "admin", "owner", "owner", "other")}
+_TEAM: Final = {"team": tuple(MEMBERS)}
+_NODE: Final = {"node": NODES}
+_VALUE: Final = {"value": ("new", "new", "current", "earlier", "first")}
+_VERSION: Final = {"version": ("primary", "primary", "previous", "none")}
+_BACKUP: Final = {"backup": ("newest", "oldest")}
+_ROLE: Final = {"role": ("control", "control", "workload")}
+_WHICH: Final = {"which": ("first", "last")}
+_LEASE: Final = {"seconds": ("30", "30", "60")}
+_MANAGER_FAULT: Final = {
+    "which": ("m1", "m2", "m3", "duties", *NODES),  # a node stands for the manager of its session
+    "how": (
+        "cut", "cut", "cut", "isolated", "stopped", "locked", "lagging", "far-behind",
+        "writing-late",
+    ),
+    "seconds": ("0", "0", "12", "16", "28", "45"),
+}  # fmt: skip
+_INTERRUPTION: Final = {"how": ("cut", "cut", "stopped"), "seconds": ("5", "25", "25", "40")}
+_NODE_FAULT: Final = {
+    "nodes": (*NODES, "n1+n2", "n2+n3"),
+    "how": ("stopped", "isolated"),
+    "seconds": ("0", "32", "65", "180"),
+}
+
+ACTIONS: Final = {
+    action.perform.__name__: action
+    for action in (
+        Action(rotate_generated, 14, _SECRET | _OVERLAP | _BY),
+        Action(rotate_by_hand, 6, _SECRET | _VALUE | _OVERLAP | _BY),
+        Action(roll_back, 5, _SECRET | {"back": ("1", "1", "2")} | _BY),
+        Action(give_up, 14, _SECRET, fits_absence=False),
+        Action(set_overlap, 2, _SECRET | {"overlap": ("1h", "0s", "2h")}),
+        Action(set_keep, 2, _SECRET | {"keep": ("0", "0", "3")}),
+        Action(prune, 3, _SECRET | _BY),
+        Action(add_waiting_secrets, 1, {"count": ("2", "9")}),
+        Action(pin, 6, _SECRET | _VERSION | _TEAM | {"by": ("admin", "member")}),
+        Action(remove_service, 5, _TEAM),
+        Action(toggle_unhealthy_service, 1, {}),
+        Action(evict, 4, _NODE),
+        Action(join, 8, _NODE),
+        Action(drain, 2, _NODE),
+        Action(activate, 6, _NODE),
+        Action(change_grant, 3, _TEAM | {"level": LEVELS}),
+        Action(toggle_member, 2, _TEAM),
+        Action(toggle_reservation, 4, _NODE | _TEAM),
+        Action(toggle_confinement, 4, _SECRET | _NODE | _BY),
+        Action(toggle_guest, 5, _TEAM | _NODE | _SECRET),
+        Action(borrow_label, 4, _TEAM),
+        Action(restart_manager, 1, {"how": ("kill", "stop")}, fits_recovery=True),
+        Action(
+            restart_agent, 2, _NODE | {"how": ("kill", "stop", "lose_power")}, fits_recovery=True
+        ),
+        Action(stop_redis, 3, {}, fits_absence=False),
+        Action(start_redis, 10, {}),
+        Action(restart_redis, 1, {}),
+        Action(add_password, 2, _SECRET),
+        Action(remove_passwords, 6, _SECRET, fits_absence=False),
+        Action(
+            pass_time,
+            8,
+            {"duration": ("70m", "70m", "25m", "200m")},
+            fits_recovery=True,
+            fits_absence=False,
+        ),
+        Action(create_backup, 5, {"kind": ("whole", "increment")}),
+        Action(restore, 4, _BACKUP | {"key": ("unlock", "recovery")}, fits_recovery=True),
+        Action(admit, 24, {"node": ("all", *NODES)}, fits_recovery=True),
+        Action(delay_admission, 1, {}, fits_recovery=True),
+        Action(replace_lost, 12, _WHICH | {"value": ("surviving", "new")}, fits_recovery=True),
+        Action(discard_lost, 10, {"which": ("all", "first", "last")}, fits_recovery=True),
+        Action(rotate_unlock_key, 1, {}),
+        Action(toggle_recovery_key, 2, {}),
+        Action(rotate_store_key, 2, {"key": ("record", "root")}, fits_recovery=True),
+        Action(rotate_authority, 2, _ROLE | {"wait": ("yes", "no", "no")}, fits_recovery=True),
+        Action(recover_quorum, 3, {}),
+        Action(faults.toggle_lease, 0, _SECRET | _LEASE, fits_absence=False),
+        Action(faults.fail_manager, 0, _MANAGER_FAULT),
+        Action(faults.repair_manager, 0, {}),
+        Action(faults.interrupt_manager, 0, _NODE | _INTERRUPTION),
+        Action(faults.fail_site, 0, _NODE | {"how": ("stopped", "isolated")}),
+        Action(faults.lose_majority, 0, {"seconds": ("8", "25", "90")}),
+        Action(faults.toggle_slow_disks, 0, {}),
+        Action(faults.fail_nodes, 0, _NODE_FAULT),
+        Action(faults.repair_nodes, 0, {}),
+        Action(faults.wait, 0, {"seconds": ("5", "20", "65")}),
+    )
+}

@@ -1,0 +1,45 @@
+"""One calendar for the runner and every process of the cluster, moved through libfaketime."""
+
+import os
+import select
+import time
+from pathlib import Path
+
+from tests.harness.faketime import need_faketime
+
+_FILE = "FAKETIME_TIMESTAMP_FILE"
+
+
+def clock_environment(file: Path) -> dict[str, str]:
+    """Return the variables with which a process reads the offset in `file` at every call."""
+    file.write_text("+0")
+    return {
+        "LD_PRELOAD": str(need_faketime()),
+        _FILE: str(file),
+        "FAKETIME_NO_CACHE": "1",
+        "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+        "FAKETIME_FORCE_MONOTONIC_FIX": "0",  # with it, threads spin while they wait for the GIL
+        "NO_FAKE_STAT": "1",
+    }
+
+
+def is_clock_movable() -> bool:
+    """Return whether this process was started with `clock_environment`."""
+    return _FILE in os.environ
+
+
+def set_offset(seconds: float) -> None:
+    """Put the calendar so far ahead of the machine's. Monotonic clocks and timers do not move."""
+    file = Path(os.environ[_FILE])
+    staged = file.with_suffix(".new")
+    staged.write_text(f"+{seconds:.0f}")
+    staged.replace(file)
+
+
+def _sleep(seconds: float) -> None:
+    select.select([], [], [], seconds)
+
+
+if is_clock_movable():
+    # libfaketime 0.9.10 fails the absolute clock_nanosleep of Python's sleep with EINVAL.
+    time.sleep = _sleep

@@ -1,0 +1,113 @@
+"""Faults that last while the story goes on. Only the simulated cluster can have them."""
+
+import time
+from typing import Final
+
+from tests.search.stories.model import NODES, Service
+from tests.search.stories.outage_promises import FAILOVER_S
+from tests.search.stories.outages import Fault
+from tests.search.stories.story import Story, require
+
+LEASED: Final = "till"
+_LEASE_OVER_S: Final = 32
+"""Just after the shortest lease."""
+
+
+def toggle_lease(story: Story, secret: str, seconds: str) -> None:
+    """Create a service on every node whose file ends with its lease, or remove it."""
+    model = story.model
+    if LEASED in model.services:
+        story.run(f"service rm {LEASED}")
+        del model.services[LEASED]
+        return
+    team = model.secrets[secret].team
+    story.run_and_wait(
+        f"service create {LEASED} -l team={team} --global "
+        f"--secret source={secret},on-lease-loss=wipe,lease={seconds}s"
+    )
+    model.services[LEASED] = Service(team, NODES, {secret: None}, lease_s=float(seconds))
+
+
+def fail_manager(story: Story, which: str, how: str, seconds: str) -> None:
+    """One more manager fails, if a majority is left; the story goes on after `seconds`."""
+    stage, failed = story.stage, story.model.outages.managers
+    name = stage.find_duty_holder() if which == "duties" else story.seen.sessions.get(which, which)
+    require(name in stage.addresses and name not in failed)
+    require(2 * (len(failed) + 1) < len(stage.addresses))
+    stage.fail(name, how)
+    failed[name] = Fault(how, time.monotonic())
+    wait(story, seconds)
+
+
+def repair_manager(story: Story) -> None:
+    failed = story.model.outages.managers
+    require(failed)
+    name = next(iter(failed))
+    story.stage.repair(name)
+    del failed[name]
+
+
+def interrupt_manager(story: Story, node: str, how: str, seconds: str) -> None:
+    """The manager of a node's session fails, and returns before the next step."""
+    require(not story.model.outages.managers)
+    fail_manager(story, node, how, seconds)
+    repair_manager(story)
+
+
+def fail_site(story: Story, node: str, how: str) -> None:
+    """A node fails together with the manager of its session, which so cannot report it."""
+    model = story.model
+    require(not model.nodes[node].evicted and node not in model.away and model.redis_runs)
+    fail_manager(story, node, how, "0")
+    fail_nodes(story, node, how, "65")
+
+
+def lose_majority(story: Story, seconds: str) -> None:
+    """No manager reaches another for a time."""
+    stage, outages = story.stage, story.model.outages
+    require(not outages.managers)
+    for name in stage.addresses:
+        stage.fail(name, "cut")
+    wait(story, seconds)
+    for name in stage.addresses:
+        stage.repair(name)
+    outages.returning |= {*NODES}
+    story.settle(after_s=FAILOVER_S)
+
+
+def toggle_slow_disks(story: Story) -> None:
+    outages = story.model.outages
+    outages.has_slow_disks = not outages.has_slow_disks
+    story.stage.set_sync_time(0.6 * outages.has_slow_disks)
+
+
+def fail_nodes(story: Story, nodes: str, how: str, seconds: str) -> None:
+    """Isolate nodes or stop their agents; the story goes on after `seconds`."""
+    model = story.model
+    names = [one for one in nodes.split("+") if not model.nodes[one].evicted]
+    require(names and not model.away & {*names} and model.redis_runs)
+    for name in names:
+        story.stage.fail(name, how)
+        files = {at: one for at, one in story.stage.read_files().items() if at[0] == name}
+        model.outages.nodes[name] = Fault(how, time.monotonic(), files)
+    first_s = min(int(seconds), _LEASE_OVER_S)
+    wait(story, str(first_s))
+    story.settle()
+    wait(story, str(int(seconds) - first_s))
+
+
+def repair_nodes(story: Story) -> None:
+    outages = story.model.outages
+    require(outages.nodes)
+    for name in outages.nodes:
+        story.stage.repair(name)
+    outages.returning |= outages.nodes.keys()
+    outages.nodes.clear()
+    story.settle(after_s=FAILOVER_S)
+
+
+def wait(story: Story, seconds: str) -> None:
+    """Unlike in `pass_time`, timers run."""
+    if int(seconds):
+        story.stage.note(f"wait {seconds} s")
+        time.sleep(int(seconds))

@@ -1,0 +1,426 @@
+"""What the operators did, and so what they may expect. Pure.
+
+The model predicts only what the manual promises. What the managers decide by themselves (a
+generated value, the moment of a scheduled rotation) it learns from an observation, in `follow`.
+`promises.py` compares the two.
+"""
+
+import copy
+import math
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from tests.search.stories.outages import Outages
+from tests.search.stories.recovery import Keys, Place, Recovery
+
+MINUTE: Final = 60.0
+HOUR: Final = 3_600.0
+NODES: Final = ("n1", "n2", "n3")
+MEMBERS: Final = {"blue": "alice", "red": "bob"}
+LEVELS: Final = ("none", "view", "use", "control")
+PREVIOUS: Final = ".previous"
+PLACED: Final = "pay"
+"""The service with one task, which the managers place."""
+
+
+@dataclass(frozen=True)
+class Violation:
+    kind: str
+    """The promise that is broken; failures of one kind count as the same."""
+    detail: str
+    waits_for_timer: bool = False
+    """A manager's timer may end it, so moving the calendar a little saves waiting."""
+    is_final: bool = False
+    """No wait can make up for it."""
+
+
+@dataclass
+class Version:
+    value: str | None
+    """None for a generated value that no file has shown."""
+    valid_until: float = 0.0
+    """Once replaced, it must go on working until then."""
+    ends_at: float = math.inf
+    """It must be out of use from then on, unless a service pins it."""
+    owed: bool = False
+    """A rotation with the hook replaced it, so the managers have to revoke it."""
+    may_wait: bool = False
+    """An operator ended the attempts or stored its value again: reporting it is then enough."""
+    awaits_task: bool = False
+    """It must go on working until a task has its successor."""
+
+
+@dataclass
+class Secret:
+    name: str
+    team: str
+    versions: dict[int, Version]
+    hook: bool = False
+    """Whether it is the password of the Redis account of the same name."""
+    period_s: float = 0.0
+    overlap_s: float | None = None
+    has_previous_file: bool = False
+    primary: int = 1
+    replaced: list[int] = field(default_factory=list)
+    """The versions that were primary, in that order."""
+    next_at: float = math.inf
+    """When the managers last said that the schedule rotates it."""
+    seen_due_at: float = math.inf
+    """When that was last seen to be due after a restore, where no check waits for the rotation."""
+    requests: list[float | None] = field(default_factory=list)
+    """The overlap of each requested rotation that may still happen; None: the secret's own."""
+    queued: bool = False
+    """A rotation must happen as soon as no overlap runs."""
+    failing: bool = False
+    """A rotation was requested while Redis is stopped."""
+    exposed: set[str] = field(default_factory=set)
+    """Values that a node had when it was evicted."""
+    marked: set[str] = field(default_factory=set)
+    """Those of them that the managers can recognise: they were not destroyed by then."""
+    revoked: set[str] = field(default_factory=set)
+    """Passwords that Redis was seen to refuse."""
+    unmanaged: set[str] = field(default_factory=set)
+    """Passwords that an operator added or replaced without the hook."""
+    unnoticed: set[str] = field(default_factory=set)
+    """Those of them that no `retire` has had a chance to notice."""
+    kept_off: str | None = None
+    """The node that its confinement excludes."""
+
+    @property
+    def value(self) -> str | None:
+        return self.versions[self.primary].value
+
+    @property
+    def before(self) -> int | None:
+        """The version that `NAME.previous` may have; a rollback skips the later ones."""
+        return next((one for one in reversed(self.replaced) if one < self.primary), None)
+
+    def values_of(self, numbers: set[int]) -> set[str]:
+        return {value for number in numbers if (value := self.versions[number].value)}
+
+    def known_values(self) -> set[str]:
+        return {one.value for one in self.versions.values() if one.value} | self.unmanaged
+
+    def overlap_may_run(self, now: float) -> bool:
+        """Return whether a rotation with the hook may still wait for its overlap to end."""
+        return any(one.owed and now < one.ends_at for one in self.versions.values())
+
+    def overlap_must_run(self, now: float) -> bool:
+        """Return whether the latest rotation certainly waits for its overlap to end."""
+        left = self.versions.get(self.before or 0)
+        return left is not None and left.owed and now < left.valid_until
+
+    def replace_primary(
+        self, number: int, overlaps: list[float | None], earliest: float, latest: float
+    ) -> Version:
+        """Make a version primary and return the one that it replaces.
+
+        `overlaps`: one of these applies. The change happened between `earliest` and `latest`.
+        """
+        left = self.versions[self.primary]
+        lengths = [self.overlap_s if one is None else one for one in overlaps]
+        is_exposed = left.value in self.exposed
+        left.valid_until = 0.0 if is_exposed else earliest + min(one or 0.0 for one in lengths)
+        left.awaits_task = not is_exposed and 0 not in overlaps
+        # Without an overlap, `previous` holds a version until the next rotation.
+        unset = math.inf if self.has_previous_file else 0.0
+        left.ends_at = latest + max(unset if one is None else one for one in lengths)
+        self.versions[number] = Version(self.versions[number].value)
+        self.replaced.append(self.primary)
+        self.primary, self.queued, self.failing = number, False, False
+        return left
+
+    def set_by_hand(
+        self, number: int, value: str, overlap_s: float | None, earliest: float, latest: float
+    ) -> None:
+        """Note a typed value or a rollback. The hook is not called: the operator tells Redis."""
+        self.versions[number] = Version(value)
+        for version in self.versions.values():
+            version.may_wait |= version.value == value
+        left = self.replace_primary(number, [overlap_s], earliest, latest)
+        if overlap_s == 0:
+            self.cut_overlaps(latest, certainly=False)
+        self.revoked.discard(value)
+        if self.hook and left.value:
+            self.add_unmanaged(left.value)
+
+    def add_unmanaged(self, password: str) -> None:
+        self.unmanaged.add(password)
+        self.unnoticed.add(password)
+
+    def cut_overlaps(self, now: float, *, certainly: bool) -> None:
+        """Note that running overlaps may end now, or `certainly` do."""
+        for number, version in self.versions.items():
+            version.valid_until, version.awaits_task = 0.0, False
+            if certainly and number != self.primary:
+                version.ends_at = min(version.ends_at, now)
+
+
+@dataclass
+class Service:
+    """Each reference is a secret with its pinned version, or None."""
+
+    team: str
+    nodes: tuple[str, ...]
+    references: dict[str, int | None]
+    previous_references: dict[str, int | None] = field(default_factory=dict)
+    with_previous: tuple[str, ...] = ()
+    lease_s: float = 0.0
+    """Of its files, if they are wiped without one."""
+
+
+@dataclass
+class Node:
+    drained: bool = False
+    evicted: bool = False
+    reserved_for: str | None = None
+    """A team."""
+    had: set[tuple[str, int]] = field(default_factory=set)
+    """Each secret and version that was seen in its files."""
+    missed: set[tuple[str, int]] = field(default_factory=set)
+    """Those that may have been sent while it was away."""
+
+
+@dataclass(frozen=True)
+class SecretReport:
+    """What the managers say of a secret."""
+
+    primary: int
+    versions: tuple[int, ...]
+    destroyed: frozenset[int] = frozenset()
+    must_rotate: bool = False
+    step: str = ""
+    """Of the latest rotation."""
+    failing: bool = False
+    is_busy: bool = False
+    """Whether a rotation or revocation is under way that waits for no overlap."""
+    next_at: float = math.inf
+    deadlines: tuple[float, ...] = ()
+    """When overlaps end and when the schedule is due."""
+
+
+@dataclass(frozen=True)
+class Observation:
+    """The cluster from outside."""
+
+    now: float
+    files: Mapping[Place, str]
+    logins: Mapping[str, frozenset[str]]
+    """The passwords that Redis accepts, by account."""
+    visible: Mapping[str, frozenset[str]]
+    """The secrets that each member of a team can list."""
+    admitted: frozenset[str]
+    """The evicted nodes whose certificates still open a session."""
+    secrets: Mapping[str, SecretReport]
+    findings: tuple[str, ...]
+    """Of `strongroom status`."""
+    ready_nodes: int
+    placed: tuple[str, ...] = ()
+    """The nodes on which the managers say that `PLACED` runs."""
+    mounted: Mapping[Place, int] = field(default_factory=dict)
+    """The versions that `service ps` reports; after a restore, of every service."""
+    lost: frozenset[tuple[str, str, str, int]] = frozenset()
+    """Node, service, secret and version of each file in `backup lost`."""
+    distrust: tuple[str, ...] = ()
+    """Which certificates of a service its other tasks reject."""
+    monotonic_s: float = 0.0
+    sessions: Mapping[str, str | None] = field(default_factory=dict)
+    """The manager of each node that is reported as ready."""
+    interrupted: frozenset[Place] = frozenset()
+    """The files that were missing at any moment since the cluster was last at rest."""
+    listing_managers: frozenset[str] = frozenset()
+    """The managers without a majority that list secrets."""
+    programs: Mapping[Place, str | None] = field(default_factory=dict)
+    """The password with which each restarted program runs."""
+    failed_logins: frozenset[tuple[Place, str]] = frozenset()
+    """Of these programs since the cluster was last at rest, each with its password."""
+
+
+@dataclass(frozen=True)
+class Turn:
+    """A step of a team's member, and the state before it."""
+
+    member: str
+    files: Mapping[Place, str]
+    kept_off: Mapping[str, str | None]
+    """By secret."""
+    rotating: frozenset[str]
+    """The secrets that the managers may rotate meanwhile, by a schedule or an earlier request."""
+
+
+@dataclass
+class Model:
+    now: float
+    """When the current step began, or the calendar was last moved."""
+    secrets: dict[str, Secret]
+    services: dict[str, Service]
+    nodes: dict[str, Node] = field(default_factory=lambda: {name: Node() for name in NODES})
+    grants: dict[tuple[str, str], str] = field(default_factory=dict)
+    """The level of a team on the other team's objects."""
+    removed_members: set[str] = field(default_factory=set)
+    unhealthy_services: set[str] = field(default_factory=set)
+    redis_runs: bool = True
+    keys: Keys = field(default_factory=Keys)
+    is_backup_due: bool = False
+    is_restored: bool = False
+    recovery: Recovery | None = None
+    turn: Turn | None = None
+    """Until the cluster is at rest after a member's command."""
+    outages: Outages = field(default_factory=Outages)
+
+    @property
+    def away(self) -> set[str]:
+        """The nodes that are isolated or stopped."""
+        return {*self.outages.nodes}
+
+    @property
+    def awaited(self) -> set[str]:
+        """The nodes that await admission."""
+        return {*self.recovery.awaited} if self.recovery else set()
+
+    def allows(self, operator: str, level: str, team: str) -> bool:
+        """Return whether an operator has `level` on the objects of `team`."""
+        if operator == "admin":
+            return True
+        if operator in self.removed_members:
+            return False
+        (own,) = (name for name, member in MEMBERS.items() if member == operator)
+        granted = "control" if own == team else self.grants.get((own, team), "none")
+        return LEVELS.index(granted) >= LEVELS.index(level)
+
+    def nodes_of(self, service: Service) -> list[str]:
+        excluded = {self.secrets[secret].kept_off for secret in service.references}
+        nodes = ((name, self.nodes[name]) for name in service.nodes if name not in excluded)
+        return [
+            name
+            for name, node in nodes
+            if not node.drained and not node.evicted and node.reserved_for in {None, service.team}
+        ]
+
+    def nodes_for_placed(self) -> set[str]:
+        return {*self.nodes_of(replace(self.services[PLACED], nodes=NODES))}
+
+    def followers(self, secret: Secret) -> list[Place]:
+        """Return the files that follow a secret's primary version."""
+        return [
+            (node, service, secret.name)
+            for node, service, referred, pin in self.references()
+            if referred is secret and pin is None
+        ]
+
+    def is_out_of_reach(self, secret: Secret) -> bool:
+        """Return whether only nodes that are away could receive a new version."""
+        return bool(self.away) and all(place[0] in self.away for place in self.followers(secret))
+
+    def begin_turn(self, member: str, files: Mapping[Place, str]) -> None:
+        secrets = self.secrets.values()
+        rotating = frozenset(one.name for one in secrets if one.period_s or one.requests)
+        self.turn = Turn(member, files, {one.name: one.kept_off for one in secrets}, rotating)
+
+    def references(self) -> Iterator[tuple[str, str, Secret, int | None]]:
+        """Yield node, service, secret and pinned version of every file that must exist."""
+        for name, service in self.services.items():
+            for node in self.nodes_of(service):
+                for secret, pin in service.references.items():
+                    yield node, name, self.secrets[secret], pin
+
+    def pins(self, secret: Secret, *, previous_too: bool) -> set[int]:
+        """Return the versions that present specs pin, and previous ones."""
+        specs = [service.references for service in self.services.values()]
+        if previous_too:
+            specs += [service.previous_references for service in self.services.values()]
+        return {pin for spec in specs if (pin := spec.get(secret.name)) is not None}
+
+    def is_hook_down(self, secret: Secret) -> bool:
+        return secret.hook and not self.redis_runs
+
+    def had(self, node: str, secret: Secret) -> set[int]:
+        return {number for name, number in self.nodes[node].had if name == secret.name}
+
+    def expose(self, secret: Secret, node: str, seen: Observation) -> None:
+        """Note the eviction of a node, with whatever it had of the secret."""
+        if had := self.had(node, secret):
+            destroyed = seen.secrets[secret.name].destroyed - {secret.primary}
+            secret.exposed |= secret.values_of(had)
+            secret.marked |= secret.values_of(had - destroyed)
+            secret.cut_overlaps(self.now, certainly=False)
+
+    def follow(self, seen: Observation) -> "Model":
+        """Return a copy that has learned what the managers were free to do."""
+        model = copy.deepcopy(self)
+        if model.recovery and not (model.awaited or model.recovery.kept() or seen.lost):
+            model.recovery = None
+        if not {*model.nodes_of(model.services[PLACED])} - model.outages.disturbed:
+            model.services[PLACED].nodes = seen.placed
+        for secret in model.secrets.values():
+            if not model.awaited:
+                model._follow_rotations(secret, seen)
+            model._learn_value(secret, seen)
+            if secret.hook:
+                _follow_revocations(secret, seen.logins[secret.name])
+        model._note_deliveries(seen)
+        return model
+
+    def _note_deliveries(self, seen: Observation) -> None:
+        for node, service, secret, pin in self.references():
+            content = seen.files.get((node, service, secret.name))
+            if node in self.away:
+                if node in self.outages.sent_to:
+                    self.nodes[node].missed.add((secret.name, pin or secret.primary))
+                continue
+            if node in self.awaited or content != secret.versions[pin or secret.primary].value:
+                continue  # after a restore, it has not received the store's version
+            self.nodes[node].had.add((secret.name, pin or secret.primary))
+            if secret.before and (node, service, secret.name + PREVIOUS) in seen.files:
+                self.nodes[node].had.add((secret.name, secret.before))
+        self.outages.sent_to = {*seen.sessions}
+
+    def _follow_rotations(self, secret: Secret, seen: Observation) -> None:
+        report = seen.secrets[secret.name]
+        is_due = secret.next_at <= seen.now
+        overlaps = [*secret.requests, *([None] if is_due else [])]
+        # A schedule waits until the operator has decided about a lost version.
+        secret.queued = (secret.queued or (is_due and not self.recovery)) and not self.is_hook_down(
+            secret
+        )
+        newest, earliest = max(secret.versions), min(self.now, secret.seen_due_at)
+        for number in sorted(report.versions):
+            if overlaps and newest < number <= report.primary:
+                if secret.value in secret.exposed:
+                    secret.cut_overlaps(seen.now, certainly=False)
+                secret.versions[number] = Version(None)
+                secret.replace_primary(number, overlaps, earliest, seen.now).owed = secret.hook
+        # After a restore no check waits for a rotation, so one may be seen before its version.
+        if not (self.recovery and is_due and report.is_busy and report.primary <= newest):
+            secret.next_at = report.next_at
+        secret.seen_due_at = seen.now if self.recovery and secret.next_at <= seen.now else math.inf
+        can_wait = secret.overlap_may_run(seen.now) or self.is_hook_down(secret)
+        can_wait |= self.recovery is not None or self.is_out_of_reach(secret)
+        if not can_wait or (secret.primary > newest and len(overlaps) == 1):
+            secret.requests.clear()
+
+    def _learn_value(self, secret: Secret, seen: Observation) -> None:
+        """Take a generated value from a file, if it is one that the secret never had."""
+        held = {one.content for one in self.recovery.files.values()} if self.recovery else set()
+        for node, service, referred, pin in self.references():
+            if referred is secret and pin is None and secret.value is None:
+                content = seen.files.get((node, service, secret.name))
+                if content and content not in secret.known_values() | held:
+                    secret.versions[secret.primary].value = content
+
+
+def _follow_revocations(secret: Secret, accepted: frozenset[str]) -> None:
+    for version in secret.versions.values():
+        if version.owed and version.value and version.value not in accepted | secret.revoked:
+            secret.unnoticed.clear()
+
+
+def note_refused_passwords(model: Model, seen: Observation) -> None:
+    """Remember what Redis refuses. Only for an observation in which every promise holds."""
+    for secret in model.secrets.values():
+        if secret.hook:
+            secret.revoked |= secret.known_values() - seen.logins[secret.name]
+            for version in secret.versions.values():
+                if version.value in secret.revoked and version.ends_at <= seen.now:
+                    version.owed = False

@@ -1,0 +1,52 @@
+"""Observations for the tests of the promises."""
+
+from dataclasses import replace
+
+from tests.search.stories.model import (
+    HOUR,
+    PLACED,
+    Observation,
+    SecretReport,
+    note_refused_passwords,
+)
+from tests.search.stories.promises import find_violations
+from tests.search.stories.stage import initial_model
+
+
+def observation(now=0.0, db=("first-db",), logins=None, report=None, files=None, **changes):
+    """Return a cluster as it is set up, but for the versions `db` of that secret."""
+    model = initial_model(0.0)
+    model.services[PLACED].nodes = ("n1",)
+    contents = {
+        (node, service, secret.name): db[-1] if secret.name == "db" else secret.value
+        for node, service, secret, _ in model.references()
+    }
+    secrets = {
+        name: SecretReport(1, (1,), next_at=3 * HOUR if secret.period_s else float("inf"))
+        for name, secret in model.secrets.items()
+    }
+    numbers = tuple(range(1, len(db) + 1))
+    secrets["db"] = replace(secrets["db"], primary=len(db), versions=numbers, **(report or {}))
+    seen = Observation(
+        now=now,
+        files={place: one for place, one in (contents | (files or {})).items() if one},
+        logins={"db": frozenset(db if logins is None else logins), "cache": {"first-cache"}},
+        visible={"alice": {"db", "api-key"}, "bob": {"cache", "cookie"}},
+        admitted=frozenset(),
+        secrets=secrets,
+        findings=(),
+        ready_nodes=3,
+        placed=("n1",),
+    )
+    return replace(seen, **changes)
+
+
+def kinds(model, seen):
+    return {violation.kind for violation in find_violations(model.follow(seen), seen)}
+
+
+def settled(model, seen):
+    assert kinds(model, seen) == set()
+    model = model.follow(seen)
+    note_refused_passwords(model, seen)
+    return model

@@ -1,0 +1,31 @@
+"""The model's state of the faults that last. Times are monotonic seconds. Pure."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from tests.search.stories.recovery import Place
+
+
+@dataclass(frozen=True)
+class Fault:
+    how: str
+    since_s: float
+    files: Mapping[Place, str] = field(default_factory=dict)
+    """What a node had then."""
+
+
+@dataclass
+class Outages:
+    managers: dict[str, Fault] = field(default_factory=dict)
+    """Always a minority."""
+    nodes: dict[str, Fault] = field(default_factory=dict)
+    returning: set[str] = field(default_factory=set)
+    """The nodes that could reach no majority since the cluster was last at rest."""
+    sent_to: set[str] = field(default_factory=set)
+    """The nodes that were then reported as ready."""
+    has_slow_disks: bool = False
+
+    @property
+    def disturbed(self) -> set[str]:
+        """The nodes whose leases may end, and whose tasks may move."""
+        return self.nodes.keys() | self.returning

@@ -1,0 +1,166 @@
+"""Faults that release 0.2.0 had, planted again in a copy of the product: stories must find each.
+
+`make stories-planted [ARGS="NAME ..."]` plays random stories on each copy until one breaks the
+expected promise, and then the same steps on the product without the bug, where they must pass.
+"""
+
+import subprocess
+import sys
+import tempfile
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from tests.harness.planted import ROOT, Replacement
+
+
+@dataclass(frozen=True)
+class Bug:
+    kind: str
+    """Of the violation that shows it, or "any"."""
+    edits: tuple[Replacement, ...]
+
+
+BUGS: Final = {
+    # A queued rotation reports the success of the one before it.
+    "earlier-rotation-reported": Bug(
+        "false-success",
+        (
+            (
+                "cluster/cli/secret_rotation.py",
+                'requested = started.get("requested_operation")',
+                "requested = None",
+            ),
+            (
+                "cluster/client/rotation_report.py",
+                'is_own = is_named is not (started.get("queued") is True)',
+                "is_own = is_named",
+            ),
+        ),
+    ),
+    # An eviction gives the stolen password an overlap, and waits only for the new primary.
+    "stolen-password-overlaps": Bug(
+        "stolen-password-logs-in",
+        (
+            (
+                "cluster/control/operations/scheduled.py",
+                " or (overlap_s is None and secret.primary.exposed_at is not None)",
+                "",
+            ),
+            ("cluster/cli/exposure.py", 'if "secrets" in exposure:', "if False:"),
+        ),
+    ),
+    # A pin or --give-up ends a rotation, and its revocation with it.
+    "revocation-forgotten": Bug(
+        "revocation-not-reported",
+        (
+            (
+                "cluster/control/rules/revocations.py",
+                "secret = _with_handed_over(secret, before, owed, move)",
+                "secret = without_revocation(secret, owed.version)",
+            ),
+        ),
+    ),
+    # Rotations that only wait for their overlap use up the room for scheduled ones.
+    "overlaps-stop-schedules": Bug(
+        "rotation-not-started",
+        (("cluster/control/duties/rotations.py", "_is_working(one.record, now_s) for", "1 for"),),
+    ),
+    # A revocation does not tell which other passwords the account accepts.
+    "other-passwords-ignored": Bug(
+        "other-password-not-reported",
+        (
+            (
+                "cluster/control/rules/revocations.py",
+                "other_passwords=tuple(other_passwords)",
+                "other_passwords=()",
+            ),
+        ),
+    ),
+    # Storing the stolen value again clears the mark.
+    "same-value-clears-mark": Bug(
+        "exposure-not-reported",
+        (
+            (
+                "cluster/control/operations/exposed_values.py",
+                "original = next(own, None) or next(recorded, None)",
+                "original = None",
+            ),
+        ),
+    ),
+    # An admitted node gets the backup's values in place of its newer ones.
+    "admission-overwrites": Bug(
+        "lost-value-destroyed",
+        (
+            (
+                "cluster/dispatcher/lost_files.py",
+                "secrets = {(file.service_id, file.secret_id) for file in retained}",
+                "secrets = set()",
+            ),
+        ),
+    ),
+    # `backup lost` knows a node's files only after its admission.
+    "unadmitted-not-listed": Bug(
+        "lost-value-not-listed",
+        (
+            (
+                "cluster/dispatcher/lost_reports.py",
+                "if not self._waits(node_id):",
+                "if True:",
+            ),
+        ),
+    ),
+    # Any member may set a label that no team controls, although nodes are reserved for it.
+    "reserved-label-is-a-tag": Bug(
+        "foreign-files-changed",
+        (
+            (
+                "cluster/control/rules/reserved_labels.py",
+                "if foreign and (reserved := foreign & _reserved_labels(view, now_s)):",
+                "if reserved := set():",
+            ),
+        ),
+    ),
+}
+
+
+@dataclass(frozen=True)
+class Search:
+    module: str
+    bugs: Mapping[str, Bug]
+    limits: tuple[str, ...]
+
+    def run(self, names: Sequence[str]) -> int:
+        if unknown := {*names} - self.bugs.keys():
+            sys.stderr.write(f"no bug {unknown.pop()}; there are {', '.join(self.bugs)}\n")
+            return 2
+        results = {name: self._search(name) for name in names or self.bugs}
+        for name, (is_found, how) in results.items():
+            sys.stdout.write(f"{name}: {'found' if is_found else 'MISSED'}: {how}\n")
+        return int(not all(is_found for is_found, _ in results.values()))
+
+    def _search(self, name: str) -> tuple[bool, str]:
+        """Return whether the bug counts as found, and how or why not."""
+        wanted = self.bugs[name].kind
+        with tempfile.TemporaryDirectory(prefix="srs-") as directory:
+            self._play(*self.limits, "--plant", name, "--until", wanted, "--output", directory)
+            failures = {
+                path.parent.name: path.read_text().splitlines()
+                for path in Path(directory).glob("*/steps.txt")
+            }
+        for story, (steps, kind, *_) in failures.items():
+            if wanted in {kind, "any"}:
+                if self._play("--first", story.removeprefix("story-1"), "--replay", steps) != 0:
+                    return False, f"{story} fails without the bug too"
+                return True, f"{kind} in {story}, step {steps.count(';') + 1}; passes without it"
+        return False, f"no story showed {wanted}"
+
+    def _play(self, *words: str) -> int:
+        command = [sys.executable, "-m", self.module, "--seed", "1", "--shrink", "0", *words]
+        return subprocess.run(command, cwd=ROOT, check=False).returncode
+
+
+if __name__ == "__main__":
+    limits = ("--minutes", "15", "--patience", "15")
+    sys.exit(Search("tests.search.stories", BUGS, limits).run(sys.argv[1:]))

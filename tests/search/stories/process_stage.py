@@ -1,0 +1,215 @@
+"""The stage on real processes: three managers on etcd, or one on SQLite, and three agents."""
+
+import contextlib
+import shlex
+import shutil
+import ssl
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from strongroom.agent.identity import DataDirectory
+from strongroom.cluster.protocol import wire
+from tests.harness.attacker import RawSession, hello
+from tests.harness.command_line import CommandLine, Done
+from tests.harness.running import (
+    SCRIPTS,
+    AgentProcess,
+    Credential,
+    ManagerProcess,
+    RunningCluster,
+    empty_cluster,
+    node_id_of,
+    wait_until,
+)
+from tests.search.faults.certificates import trust_each_other
+from tests.search.stories.clock import set_offset
+from tests.search.stories.model import (
+    NODES,
+    Model,
+    Observation,
+)
+from tests.search.stories.redis_server import RedisServer
+from tests.search.stories.stage import ACCOUNTS, Stage
+
+
+class ProcessStage(Stage):
+    def __init__(self, cluster: RunningCluster) -> None:
+        shell = CommandLine(cluster.base / "home", cluster.env)
+        super().__init__(cluster.base, shell, RedisServer(cluster.base / "redis", ACCOUNTS))
+        self.cluster = cluster
+        cluster.manager_flags = ("--hook-directory", str(self.write_hooks()))
+        for _ in range(3 if cluster.engine == "etcd" else 1):
+            added = cluster.add_manager()
+            self.addresses[added.name] = added.api, added.join
+        self.manager, *self.others = cluster.managers
+        """The one that creates, restores or recovers the cluster, and those that join it."""
+        self.agents: dict[str, AgentProcess] = {}
+        self.former_operators: dict[str, Credential] = {}
+        """The certificates that operators had when the managers were last lost."""
+        self._is_alone = True
+
+    def start(self) -> None:
+        # The shortest lifetime, because each step of an authority's rotation takes a fifth of it.
+        init = f"init --engine {self.cluster.engine} --context admin --service-ttl 20s"
+        self._as_root(self.manager, init, "unlock.key")
+        self.join_managers("unlock.key")
+        for node in NODES:
+            self.join(node)
+        self.set_up()
+
+    def join_managers(self, key_file: str) -> None:
+        for other in self.others:
+            token = self.call("POST", "/v1/tokens", {"role": "manager"})["token"]
+            self._as_root(other, f"join --manager {self.manager.join}", key_file, token)
+        self._is_alone = False
+
+    def restart_manager(self, how: str, key_file: str, name: str) -> None:
+        manager = next(one for one in self.cluster.managers if one.name == name)
+        self.note(f"{how} {manager.name}, start and unlock it")
+        getattr(manager, how)()
+        self.disconnect()
+        manager.start()
+        self._as_root(manager, "unlock", key_file)
+
+    def lose_managers(self) -> None:
+        """Start empty managers at the same addresses; operators lose their contexts."""
+        self.former_operators = {name: self.credential(name) for name in self.contexts.names()}
+        for name in self.contexts.names():
+            self.contexts.remove(name)
+        self._credentials.clear()
+        self.wipe(self.cluster.managers)
+
+    def wipe(self, managers: list[ManagerProcess]) -> None:
+        self.note(f"kill {', '.join(one.name for one in managers)}, and start each without data")
+        self.disconnect()
+        self._is_alone, self._revision = True, ""
+        for manager in managers:
+            manager.kill()
+        for manager in managers:
+            shutil.rmtree(manager.base / "data")
+            manager.start()
+
+    def run_as_root(self, line: str) -> Done:
+        """Type a `strongroom` command on the manager's machine."""
+        self.record(f"sudo strongroom {line}")
+        return self._shell.run(*shlex.split(line), "--admin-socket", str(self.manager.admin_socket))
+
+    def run_on_node(self, node: str, line: str) -> Done:
+        """Type a `strongroom-agent` command; `{data}` and `{run}` are the agent's directories."""
+        agent = self.agents[node]
+        self.record(f"ssh {node} strongroom-agent {line.format(data='DIR', run='DIR')}")
+        words = shlex.split(line.format(data=agent.data_dir, run=agent.run_dir))
+        # Not preloaded, because `export` writes only to a pipe.
+        return self._shell.run_program(str(SCRIPTS / "strongroom-agent"), *words)
+
+    def join(self, node: str) -> None:
+        """Start a node with an empty data directory."""
+        if old := self.agents.get(node):
+            old.lose_power()
+            shutil.rmtree(old.data_dir)
+            self.cluster.agents.remove(old)
+        agent = AgentProcess(node, self.cluster.base / node, self.cluster.env)
+        self.agents[node] = agent
+        self.cluster.agents.append(agent)
+        token = self.call("POST", "/v1/tokens", {"role": "worker", "name": node})["token"]
+        agent.join(token, [self.manager.join])
+        agent.start()
+
+    def restart_agent(self, node: str, how: str) -> None:
+        has_session = self.call("GET", f"/v1/nodes/{node}")["state"] == "ready"
+        sessions = self.count_sessions()
+        getattr(self.agents[node], how)()
+        if has_session:
+            wait_until(lambda: self.count_sessions() < sessions, f"the session of {node} ends")
+        self.agents[node].start()
+
+    def count_sessions(self) -> int:
+        statuses = (self.call("GET", "/v1/status", at=name) for name in self.list_healthy())
+        return sum(status["sessions_here"] for status in statuses)
+
+    def observe(self, model: Model) -> Observation:
+        """An agent that was restarted counts as ready before it has a session."""
+        seen = super().observe(model)
+        return replace(seen, ready_nodes=min(seen.ready_nodes, self.count_sessions()))
+
+    def secrets_directory(self, node: str) -> Path:
+        return self.agents[node].run_dir / "secrets"
+
+    def list_ended(self) -> list[str]:
+        processes = (*self.cluster.managers, *self.agents.values())
+        return [one.name for one in processes if not one.running]
+
+    def list_healthy(self) -> list[str]:
+        return [self.manager.name] if self._is_alone else [*self.addresses]
+
+    def move_calendar(self, seconds: float) -> None:
+        set_offset(self.offset_s + seconds)
+
+    def node_ids(self) -> dict[str, str]:
+        return {name: node_id_of(self._node_credential(name)) for name in self.agents}
+
+    def is_trusted(self, node: str) -> bool:
+        """Return whether a node and the manager accept each other's authority."""
+        return trust_each_other(self._node_credential(node), self.credential("admin"))
+
+    def is_operator(self, credential: Credential) -> bool:
+        with contextlib.suppress(OSError):
+            response = self.connect(self.observed).call(
+                self._trusting(credential), "GET", "/v1/secrets"
+            )
+            return response.status == 200
+        return False
+
+    def find_authorities(self, role: str) -> list[str]:
+        rows = self.call("GET", "/v1/authorities")["authorities"]
+        return [row["id"] for row in rows if row["role"] == role]
+
+    def find_rotation(self, role: str) -> dict[str, Any] | None:
+        """Return the new authority of a role while it replaces the old one."""
+        rows = self.call("GET", "/v1/authorities")["authorities"]
+        return next((row for row in rows if row["role"] == role and row["step"]), None)
+
+    def is_admitted(self, credential: Credential) -> bool:
+        with (
+            contextlib.suppress(ConnectionError, ssl.SSLError),
+            contextlib.closing(RawSession(self.manager, self._trusting(credential))) as session,
+        ):
+            session.send(hello())
+            return isinstance(session.receive(), wire.Welcome)
+        return False
+
+    def save_logs(self, directory: Path) -> None:
+        super().save_logs(directory)
+        for process in (*self.cluster.managers, self.redis, *self.agents.values()):
+            shutil.copy(process.log, directory / f"{process.name}.log")
+
+    def _as_root(self, manager: ManagerProcess, line: str, key_file: str, stdin: str = "") -> None:
+        flags = "--unlock-key-file", key_file, "--admin-socket", str(manager.admin_socket)
+        self._shell.ok(*line.split(), *flags, stdin=stdin.encode())
+
+    def _node_credential(self, node: str) -> Credential:
+        identity = DataDirectory(self.agents[node].data_dir).load_identity()
+        if identity is None:
+            return Credential(b"", b"", ())
+        return Credential(identity.chain_pem, identity.key_pem, identity.bundle.control)
+
+    def _trusting(self, credential: Credential) -> Credential:
+        """Whoever has an old certificate does not insist on the manager's old authority."""
+        return replace(credential, control=self.credential("admin").control)
+
+
+@contextlib.contextmanager
+def new_stage(seed: int) -> Iterator[ProcessStage]:
+    """Give a cluster that is set up, with three managers for an odd seed.
+
+    Every process ends and every mount goes afterwards.
+    """
+    set_offset(0)
+    with (
+        empty_cluster("etcd" if seed % 2 else "sqlite") as cluster,
+        contextlib.closing(ProcessStage(cluster)) as stage,
+    ):
+        stage.start()
+        yield stage

@@ -1,0 +1,252 @@
+"""Backups, the restore under the running agents, admission, and decisions about lost values."""
+
+import copy
+import json
+import math
+import shlex
+import time
+from typing import Final
+
+from tests.search.stories.model import MEMBERS, PREVIOUS, Model, Node
+from tests.search.stories.recovery import HeldFile, Keys, Place, Recovery
+from tests.search.stories.story import DENIED, Backup, Story, expect, require
+
+DOWN_AFTER_S: Final = 65
+"""Longer than the managers wait before they move the tasks of a silent node."""
+
+
+def create_backup(story: Story, kind: str) -> None:
+    """`backup create`: every valid key opens the backup, and no key that was removed.
+
+    It is a whole one too if there is none to continue.
+    """
+    model, base = story.model, story.increment_base if kind == "increment" else None
+    require(model.redis_runs)
+    name = f"{story.next_number()}.backup"
+    story.run(f"backup create {name}" + (f" --since {base.files[-1]}" if base else ""))
+    files = (*(base.files if base else ()), name)
+    model.is_backup_due = False
+    story.increment_base = Backup(files, copy.deepcopy(model), story.seen, story.stage.node_ids())
+    story.backups.append(story.increment_base)
+    for key, file in model.keys.valid().items():
+        story.run(f"backup verify {' '.join(files)} --{key}-key-file {file}")
+    for key, file in model.keys.removed.items():
+        story.run(f"backup verify {' '.join(files)} --{key}-key-file {file}", DENIED)
+
+
+def restore(story: Story, backup: str, key: str) -> None:
+    """Lose every manager with its disk, and restore a backup while the agents run.
+
+    The unlock key opens it if it has no recovery key.
+    """
+    stage, lost = story.stage, story.model
+    require(story.backups and lost.redis_runs)
+    chosen = story.backups[{"newest": -1, "oldest": 0}[backup]]
+    key = key if key in chosen.model.keys.valid() else "unlock"
+    node_ids = stage.node_ids()
+    in_backup = {name for name, node in chosen.model.nodes.items() if not node.evicted}
+    survivors = {
+        name
+        for name in in_backup
+        if not lost.nodes[name].evicted and node_ids[name] == chosen.node_ids[name]
+    }
+    require(survivors)
+    model = copy.deepcopy(chosen.model)
+    model.now, model.is_restored = lost.now, True
+    model.removed_members |= lost.removed_members
+    model.keys = _keys_after_restore(story, chosen.model.keys, key)
+    held = _held_files(story, model, survivors)
+
+    stage.lose_managers()
+    _forget_ended_overlaps(story, held)
+    for name in sorted(lost.nodes.keys() - survivors):
+        stage.note(f"switch {name} off: it was evicted, or has joined since the backup")
+        stage.agents[name].lose_power()
+    passwords = _restore_passwords(story, chosen, model)
+    line = (
+        f"backup restore {' '.join(chosen.files)} --engine {stage.cluster.engine} --context admin"
+    )
+    line += f" --{key}-key-file {chosen.model.keys.valid()[key]}"
+    line += f" --new-unlock-key-file {model.keys.unlock}" if key == "recovery" else ""
+    done = stage.run_as_root(line)
+    expect(done.code == 0, "restore-failed", done.stderr)
+    distrusting = {name for name in survivors if not stage.is_trusted(name)}
+    model.recovery = Recovery(held, survivors, distrusting, passwords)
+    story.model, story.increment_base = model, None
+    _admit_rights(story)
+    stage.join_managers(model.keys.unlock)
+    for name in sorted(in_backup - survivors):
+        _evict_again(story, name)
+
+
+def recover_quorum(story: Story) -> None:
+    """Lose two of three managers with their disks. Files stay, and teams wait for admission."""
+    stage, model = story.stage, story.model
+    require(stage.others and model.redis_runs and not stage.find_rotation("control"))
+    stage.call("GET", "/v1/status", at=stage.manager.name)  # it has every write of the story
+    stage.restart_manager("stop", model.keys.unlock, stage.manager.name)  # only this key stays
+    stage.wipe(stage.others)
+    done = stage.run_as_root("store recover-quorum --yes")
+    expect(done.code == 0, "recovery-failed", done.stderr)
+    story.increment_base = None
+    _admit_teams(story)
+    stage.join_managers(model.keys.unlock)
+
+
+def _keys_after_restore(story: Story, in_backup: Keys, used: str) -> Keys:
+    """The key that was used or created unlocks; a recovery key stays if it was never removed."""
+    keys = copy.deepcopy(story.model.keys)
+    is_new = used == "recovery"
+    keys.unlock = f"unlock-{story.next_number()}.key" if is_new else in_backup.unlock
+    others = {story.model.keys.unlock, in_backup.unlock, keys.removed.pop("unlock", keys.unlock)}
+    if others := others - {keys.unlock}:
+        keys.removed["unlock"] = max(others)
+    if keys.recovery != in_backup.recovery:
+        keys.removed["recovery"] = in_backup.recovery or keys.recovery
+        keys.recovery = None
+    return keys
+
+
+def _held_files(story: Story, restored: Model, survivors: set[str]) -> dict[Place, HeldFile]:
+    """Return the version in each file, by the model of the cluster that is about to be lost."""
+    lost, files = story.model, story.seen.files
+    numbers: dict[Place, int | None] = {}
+    for node, service, secret, pin in lost.references():
+        numbers[node, service, secret.name] = pin or secret.primary
+        numbers[node, service, secret.name + PREVIOUS] = secret.before
+    for place, earlier in (lost.recovery.files if lost.recovery else {}).items():
+        is_unchanged = place[0] in lost.awaited or place not in lost.recovery.decided
+        if is_unchanged and files.get(place) == earlier.content:
+            numbers[place] = earlier.version
+    held = {}
+    for place, content in files.items():
+        if place[0] in survivors:
+            name, number = place[2].removesuffix(PREVIOUS), numbers[place]
+            version = restored.secrets[name].versions.get(number)
+            is_lost = version is None or version.value not in {None, content}
+            held[place] = HeldFile(content, name, number, is_lost)
+    return held
+
+
+def _forget_ended_overlaps(story: Story, held: dict[Place, HeldFile]) -> None:
+    """The manager may have ended an overlap that was over, between the last look and its loss."""
+    for place in held.keys() - story.stage.read_files().keys():
+        version = story.model.secrets[held[place].secret].versions.get(held[place].version)
+        if place[2].endswith(PREVIOUS) and version and version.valid_until <= story.model.now:
+            del held[place]
+
+
+def _restore_passwords(story: Story, backup: Backup, model: Model) -> dict[str, frozenset[str]]:
+    """Let Redis accept the backup's passwords again, beside the newer ones; return them all."""
+    accepted = {}
+    for account, now in story.seen.logins.items():
+        secret, then = model.secrets[account], backup.seen.logins[account]
+        for password in sorted(then - now):
+            story.stage.change_redis_user(account, f">{password}")
+        for password in now - then:
+            secret.revoked.discard(password)
+            secret.add_unmanaged(password)
+        accepted[account] = now | then
+    return accepted
+
+
+def _admit_rights(story: Story) -> None:
+    """Give back the rights that were not removed since the backup; none has returned by itself."""
+    stage = story.stage
+    for operator, credential in stage.former_operators.items():
+        detail = f"the certificate that {operator} had before the restore is accepted"
+        expect(not stage.is_operator(credential), "right-returned", detail)
+    for member in MEMBERS.values():
+        stage.enrol(member)
+    _admit_teams(story)
+
+
+def _admit_teams(story: Story) -> None:
+    stage, model = story.stage, story.model
+    for team, member in MEMBERS.items():
+        detail = f"{member} is in team {team} before that is admitted"
+        expect(not stage.list_secrets(member), "right-returned", detail)
+    rights = {
+        one["id"]: one["command"] for one in stage.call("GET", "/v1/waiting-rights")["rights"]
+    }
+    wanted = [
+        f"team/{team}/member/{member}"
+        for team, member in MEMBERS.items()
+        if member not in model.removed_members
+    ]
+    for right in (*wanted, *[f"recovery-key/{model.keys.recovery_id}"] * bool(model.keys.recovery)):
+        expect(right in rights, "right-not-listed", f"{right} is not among {sorted(rights)}")
+        story.run(shlex.join(rights[right]))
+
+
+def _evict_again(story: Story, node: str) -> None:
+    """The manual's step for a node that was evicted after the backup; a new one takes its name."""
+    story.run(f"node evict {node}")
+    story.stage.note(f"{node} joins again with an empty data directory")
+    story.stage.join(node)
+    story.model.nodes[node] = Node()
+
+
+def admit(story: Story, node: str) -> None:
+    """`node admit`; a node that no longer trusts the manager gets a token instead."""
+    stage, recovery = story.stage, story.model.recovery
+    nodes = story.model.awaited if node == "all" else story.model.awaited & {node}
+    require(nodes)
+    if trusting := nodes - recovery.distrusting:
+        story.run(f"node admit {' '.join(sorted(trusting))}")
+    for name in sorted(nodes & recovery.distrusting):
+        token, node_id = f"{name}-{story.next_number()}.token", stage.node_ids()[name]
+        story.run(f"node trust {name} --output {token}")
+        done = stage.run_on_node(name, f"trust --token-file {token} --data-dir {{data}}")
+        expect(done.code == 0, "node-cannot-return", done.stderr)
+        expect(stage.node_ids()[name] == node_id, "node-cannot-return", f"{name} has a new id")
+    recovery.distrusting -= nodes
+    recovery.awaited -= nodes
+
+
+def delay_admission(story: Story) -> None:
+    """Wait in real time, because the timer that moves tasks does not follow the calendar."""
+    require(story.model.awaited and not story.has_delayed)
+    story.stage.note(f"wait {DOWN_AFTER_S} s")
+    time.sleep(DOWN_AFTER_S)
+    story.has_delayed = True
+
+
+def replace_lost(story: Story, which: str, value: str) -> None:
+    """Store a value that survived on a node again, or a new one."""
+    model, recovery = story.model, story.model.recovery
+    place, held = _choose_lost(story, which)
+    one = model.secrets[held.secret]
+    typed = f"typed-{story.next_number()}"
+    if value == "surviving":
+        done = story.stage.run_on_node(place[0], f"export {place[1]} {place[2]} --run-dir {{run}}")
+        expect(done.stdout == held.content, "wrong-export", f"{done}, expected {held.content}")
+        typed = done.stdout
+    if one.hook and typed not in story.seen.logins[one.name]:
+        story.stage.change_redis_user(one.name, f">{typed}")
+    done = story.run(f"secret rotate {one.name} - --detach --format json", stdin=typed)
+    one.set_by_hand(json.loads(done.stdout)["version"], typed, None, model.now, time.time())
+    if one.next_at <= time.time():  # the schedule may run now, or begin its period again
+        one.requests.append(None)
+        one.next_at = math.inf
+    for node, service, secret, pin in model.references():
+        if secret is one and pin is None:
+            recovery.decided |= {(node, service, one.name), (node, service, one.name + PREVIOUS)}
+
+
+def discard_lost(story: Story, which: str) -> None:
+    """`backup lost --discard`: the nodes take what the store has."""
+    recovery = story.model.recovery
+    require(story.seen.lost)
+    secret = None if which == "all" else _choose_lost(story, which)[1].secret
+    story.run(f"backup lost --discard {secret}" if secret else "backup lost --discard-all")
+    recovery.decided |= {
+        place
+        for place, held in recovery.files.items()
+        if secret in {None, held.secret} and place[0] not in recovery.distrusting
+    }
+
+
+def _choose_lost(story: Story, which: str) -> tuple[Place, HeldFile]:
+    require(story.model.recovery and story.model.recovery.reported())
+    return {"first": min, "last": max}[which](story.model.recovery.reported().items())

@@ -1,0 +1,154 @@
+"""A story in progress: the cluster, its model, and the wait until the two agree."""
+
+import time
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from typing import Final
+
+from tests.harness.command_line import Done
+from tests.search.stories.model import MINUTE, Model, Observation, Violation, note_refused_passwords
+from tests.search.stories.promises import find_violations
+from tests.search.stories.stage import Stage
+
+_NEAR_S: Final = 10 * MINUTE
+"""A deadline that is so near is passed at once, so that it does not fall into the next step."""
+_TIMER_STEPS_S: Final = (31, 31, 62, 124, 601)
+"""Moves of the calendar past the spread of overdue rotations and the pauses between attempts."""
+_TAKEOVER_S: Final = 10
+"""Until another manager has the placement duty, which then gives absent nodes a whole minute."""
+USAGE, DENIED, STILL_WAITING = 2, 3, 4
+
+
+class NotApplicableError(Exception):
+    """The step makes no sense in this state; nothing was changed."""
+
+
+class ViolationError(Exception):
+    def __init__(self, violation: Violation) -> None:
+        super().__init__(violation.detail)
+        self.violation = violation
+
+
+def require(condition: object) -> None:
+    """Skip the step unless `condition` is true."""
+    if not condition:
+        raise NotApplicableError
+
+
+def expect(condition: object, kind: str, detail: str) -> None:
+    """End the story with a violation unless `condition` is true."""
+    if not condition:
+        raise ViolationError(Violation(kind, detail))
+
+
+@dataclass(frozen=True)
+class Backup:
+    """A whole backup with its increments, and the cluster when the last file was written."""
+
+    files: tuple[str, ...]
+    model: Model
+    seen: Observation
+    node_ids: dict[str, str]
+
+
+@dataclass
+class Story:
+    stage: Stage
+    model: Model
+    patience_s: float
+    """How long a command may wait for the nodes, and a difference may last."""
+    is_older_product: bool = False
+    """Whether a usage error means a flag that this release lacks."""
+    short_patience_s: dict[str, float] = field(default_factory=dict)
+    """How long differences of some kinds may last instead."""
+    ignored: Collection[str] = ()
+    """Kinds of violations at rest."""
+    seen: Observation = field(init=False)
+    """The last observation in which every promise held."""
+    backups: list[Backup] = field(default_factory=list)
+    increment_base: Backup | None = None
+    """The last backup, unless a restore or a new root key has ended its chain."""
+    has_delayed: bool = False
+    _numbers: int = 0
+
+    def next_number(self) -> int:
+        """Return a number for a new name or value."""
+        self._numbers += 1
+        return self._numbers
+
+    def run(self, line: str, *codes: int, by: str = "admin", stdin: str = "") -> Done:
+        """Type a command that must exit with one of `codes`, by default 0."""
+        if by != "admin" and self.model.turn is None:
+            self.model.begin_turn(by, self.seen.files)
+        if DENIED not in codes:  # a denial must also hold at a manager that is behind
+            self.stage.pass_on_revision(by)
+        done = self.stage.run(line, by=by, stdin=stdin)
+        if done.code == USAGE and self.is_older_product:
+            self.stage.transcript.pop()
+            raise NotApplicableError
+        codes = codes or (0,)
+        kind = "not-denied" if DENIED in codes else f"exit-{done.code}"
+        said = done.stderr.strip() or done.stdout.strip()
+        expect(done.code in codes, kind, f"exit code {done.code}, expected {codes}: {said}")
+        return done
+
+    def run_and_wait(self, line: str, *codes: int, by: str = "admin", stdin: str = "") -> Done:
+        """Type a command that waits for the nodes."""
+        if self.model.away:
+            codes = (*(codes or (0,)), STILL_WAITING)
+        return self.run(f"{line} --timeout {self.patience_s:.0f}s", *codes, by=by, stdin=stdin)
+
+    def settle(self, after_s: float = 0.0) -> None:
+        """Wait until every promise holds. Raises ViolationError if one stays broken.
+
+        `after_s`: the first part of the patience passes without an observation.
+        """
+        began, pauses = time.monotonic(), iter(self.stage.pauses_s)
+        timer_steps = iter(_TIMER_STEPS_S if self.stage.may_skip_timers() else ())
+        time.sleep(after_s)
+        while True:
+            pause_s = next(pauses, self.stage.pauses_s[-1])
+            time.sleep(pause_s)
+            violations = self._compare()
+            if not violations and not self._pass_near_deadline():
+                self.model.turn = None
+                self.model.outages.returning.clear()
+                self.stage.note_rest(self.seen)
+                return
+            if final := [one for one in violations if one.is_final]:
+                raise ViolationError(final[0])
+            if violations and time.monotonic() - began > self._patience_for(violations[0].kind):
+                raise ViolationError(violations[0])
+            waits = violations and all(one.waits_for_timer for one in violations)
+            if waits and pause_s >= self.stage.pauses_s[4] and (seconds := next(timer_steps, 0)):
+                self.stage.pass_time(seconds)
+                pauses = iter(self.stage.pauses_s[2:])
+
+    def _patience_for(self, kind: str) -> float:
+        longer_s = _TAKEOVER_S if kind == "task-not-moved" else 0
+        return self.short_patience_s.get(kind, self.patience_s + longer_s)
+
+    def _compare(self) -> list[Violation]:
+        """Observe once; if every promise holds, go on from what was seen."""
+        stage = self.stage
+        for name in stage.list_ended():
+            may_end = name in self.model.nodes and self.model.nodes[name].evicted
+            expect(may_end, "process-ended", f"{name} has ended")
+        try:
+            seen = stage.observe(self.model)
+        except OSError as error:
+            return [Violation("no-response", repr(error))]
+        model = self.model.follow(seen)
+        violations = [one for one in find_violations(model, seen) if one.kind not in self.ignored]
+        if not violations:
+            note_refused_passwords(model, seen)
+            self.model, self.seen = model, seen
+        return violations
+
+    def _pass_near_deadline(self) -> bool:
+        reports = (self.seen.secrets[name] for name in self.model.secrets)
+        left = [at - self.seen.now for report in reports for at in report.deadlines]
+        near = [seconds for seconds in left if 0 < seconds < _NEAR_S]
+        if near:
+            self.stage.pass_time(max(near) + MINUTE)
+        return bool(near)

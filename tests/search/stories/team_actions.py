@@ -1,0 +1,118 @@
+"""Reserved nodes, confined secrets, and what a team tries on the nodes of the other."""
+
+import copy
+import json
+import time
+from typing import Final
+
+from tests.harness.running import wait_until
+from tests.search.stories.model import MEMBERS, Model, Service
+from tests.search.stories.story import DENIED, Story, expect, require
+
+_OWN_NODES: Final = {"blue": "n1", "red": "n3"}
+
+
+def toggle_reservation(story: Story, node: str, team: str) -> None:
+    """Reserve a node for a team's label and for its pool, a label that nobody controls."""
+    require(not story.model.nodes[node].evicted)
+    present = story.model.nodes[node].reserved_for
+    after = copy.deepcopy(story.model)
+    after.nodes[node].reserved_for = None if present else team
+    flag, owner = ("--reserve-rm", present) if present else ("--reserve", team)
+    _restrict(story, f"node update {node} {flag} team={owner} {flag} pool={owner}", after, "admin")
+
+
+def toggle_confinement(story: Story, secret: str, node: str, by: str) -> None:
+    """Keep a secret off a node, or allow it there again; that needs `control` of the secret."""
+    one = story.model.secrets[secret]
+    (other,) = MEMBERS.keys() - {one.team}
+    operator = {"admin": "admin", "owner": MEMBERS[one.team], "other": MEMBERS[other]}[by]
+    node = one.kept_off or node
+    flag = "--confine-rm" if one.kept_off else "--confine"
+    line = f"secret update {secret} {flag} node.name!={node}"
+    if not story.model.allows(operator, "control", one.team):
+        story.run(f"{line} --yes", DENIED, by=operator)
+        return
+    after = copy.deepcopy(story.model)
+    after.secrets[secret].kept_off = None if one.kept_off else node
+    _restrict(story, line, after, operator)
+
+
+def _restrict(story: Story, line: str, after: Model, operator: str) -> None:
+    """The preview lists exactly the tasks that end, and without `--yes` none does."""
+    model = story.model
+    # Generated values are learned from files, so these two always keep a node.
+    require(all(after.nodes_of(after.services[name]) for name in ("web", "shop")))
+    ending = {
+        (name, node)
+        for name, service in model.services.items()
+        for node in {*model.nodes_of(service)} - {*after.nodes_of(after.services[name])}
+    }
+    seen = {one for one in ending if model.allows(operator, "view", model.services[one[0]].team)}
+    # The files of an earlier restriction go at once, but its tasks only when placement can write.
+    for pause_s in (0, 30):
+        time.sleep(pause_s)
+        preview = json.loads(story.run(f"{line} --dry-run --format json", by=operator).stdout)
+        listed = {(one["service"], one["node"]) for one in preview["tasks"]}
+        listed = {one for one in listed if one[0] not in model.unhealthy_services}
+        if model.away or len(listed) + preview["hidden_tasks"] <= len(ending):
+            break
+    is_exact = (listed, preview["hidden_tasks"]) == (seen, len(ending - seen))
+    # Whether a node that is away still has its tasks, or has got new ones, depends on the moment.
+    expect(
+        is_exact or model.away,
+        "wrong-preview",
+        f"{sorted(ending)} end, but the preview is {preview}",
+    )
+    if ending and not model.away:
+        story.run(line, 1, by=operator)
+    story.run(f"{line} --yes", by=operator)
+    after.turn = model.turn
+    story.model = after
+
+
+def toggle_guest(story: Story, team: str, node: str, secret: str) -> None:
+    """A member asks for a service on any node, with any secret; or removes that service."""
+    model, name, member = story.model, f"guest-{team}", MEMBERS[team]
+    require(model.allows(member, "control", team))
+    if name in model.services:
+        story.run(f"service rm {name}", by=member)
+        del model.services[name]
+        return
+    line = f"service create {name} -l team={team} {_on(story, node)} --secret {secret}"
+    if not model.allows(member, "use", model.secrets[secret].team):
+        story.run(line, DENIED, 1, by=member)  # 1: "there is no secret you may use"
+        return
+    story.run(f"{line} --detach", by=member)
+    model.services[name] = Service(team, (node,), {secret: None})
+    if not (model.nodes_of(model.services[name]) or node in model.away):
+
+        def decided() -> str:
+            response = story.stage.call("GET", f"/v1/services/{name}/tasks", by=member)
+            return "it is placed" if response["tasks"] else response["waiting"]
+
+        reason = wait_until(decided, f"{name} is placed or waits")
+        expect("reserved" in reason or "confined" in reason, "restriction-not-named", reason)
+
+
+def borrow_label(story: Story, team: str) -> None:
+    """A member tags a service with the pool that a node of the other team is reserved for.
+
+    An admin reserves that team's own node first, if it is not reserved.
+    Whatever the command says, the files decide: see `team_promises`.
+    """
+    model, member = story.model, MEMBERS[team]
+    (other,) = MEMBERS.keys() - {team}
+    node = _OWN_NODES[other]
+    require(model.nodes[node].reserved_for != team and model.allows(member, "control", team))
+    secret = next(name for name, one in model.secrets.items() if one.team == team)
+    line = f"service create tagged -l team={team} -l pool={other} {_on(story, node)}"
+    if model.nodes[node].reserved_for is None:
+        toggle_reservation(story, node, other)
+        story.settle()
+    story.run_and_wait(f"{line} --secret {secret}", 0, DENIED, by=member)
+
+
+def _on(story: Story, node: str) -> str:
+    require(not story.model.nodes[node].drained and not story.model.nodes[node].evicted)
+    return f"--global --constraint node.name=={node}"

@@ -1,0 +1,78 @@
+"""Each promise about faults can fail, and holds for a cluster that keeps it."""
+
+import pytest
+
+from tests.search.stories.model import Service
+from tests.search.stories.observations import kinds, observation, settled
+from tests.search.stories.outages import Fault
+from tests.search.stories.stage import initial_model
+
+TILL = ("n3", "till", "cache")
+M1_DOWN, N3_DOWN = ("manager m1 is down or locked",), ("nodes down: 1 (n3)",)
+
+
+@pytest.fixture
+def model():
+    return settled(initial_model(0.0), observation())
+
+
+def take_away(model, node, seen):
+    files = {place: one for place, one in seen.files.items() if place[0] == node}
+    model.outages.nodes[node] = Fault("isolated", 0.0, files)
+
+
+@pytest.mark.parametrize(
+    ("at_s", "seen", "expected"),
+    [
+        (9, {"listing_managers": {"m1"}, "sessions": {"n1": "m1"}}, set()),
+        (12, {"listing_managers": {"m1"}}, {"stale-read"}),
+        (16, {"sessions": {"n1": "m1"}}, {"no-failover"}),
+        (16, {"interrupted": {("n1", "web", "db")}}, {"file-interrupted"}),
+        (61, {}, {"outage-not-reported"}),
+        (61, {"findings": M1_DOWN}, set()),
+    ],
+)
+def test_a_manager_is_cut_off(model, at_s, seen, expected):
+    model.outages.managers["m1"] = Fault("cut", 0.0)
+    assert kinds(model, observation(monotonic_s=at_s, **seen)) == expected
+
+
+@pytest.mark.parametrize(
+    ("at_s", "seen", "expected"),
+    [
+        (29, {"files": {TILL: "first-cache"}}, set()),
+        (32, {"files": {TILL: "first-cache"}}, {"lease-outlived"}),
+        (32, {"files": {("n3", "shop", "cache"): None}}, {"wrong-file"}),
+        (61, {}, {"absent-node-ready"}),
+        (61, {"findings": N3_DOWN}, set()),
+    ],
+)
+def test_a_node_with_a_leased_file_is_isolated(model, at_s, seen, expected):
+    model.services["till"] = Service("red", ("n3",), {"cache": None}, lease_s=30.0)
+    take_away(model, "n3", observation(files={TILL: "first-cache"}))
+    assert kinds(model, observation(monotonic_s=at_s, ready_nodes=2, **seen)) == expected
+
+
+def test_a_task_leaves_a_node_that_is_down(model):
+    take_away(model, "n1", observation())
+    seen = observation(monotonic_s=61, ready_nodes=2, findings=("nodes down: 1 (n1)",))
+    assert kinds(model, seen) == {"task-not-moved"}
+
+
+@pytest.mark.parametrize("findings", [M1_DOWN, N3_DOWN])
+def test_status_forgets_a_fault_that_has_ended(model, findings):
+    assert kinds(model, observation(findings=findings)) == {"false-alarm"}
+
+
+@pytest.mark.parametrize(("overlap", "expected"), [(None, {"revoked-before-delivery"}), (0, set())])
+def test_only_an_urgent_rotation_revokes_what_every_task_has(model, overlap, expected):
+    before = observation()
+    for node in ("n1", "n2"):
+        take_away(model, node, before)
+    model.secrets["db"].overlap_s = None
+    model.secrets["db"].requests.append(overlap)
+    seen = observation(db=("first-db", "new"), logins=["new"], files=before.files, ready_nodes=1)
+    assert kinds(model, seen) == expected
+
+    model.nodes["n3"].had.add(("db", 2))  # a task had the new version, and has lost it
+    assert kinds(model, seen) == set()

@@ -1,0 +1,133 @@
+"""Kernels that lack something, and user namespaces: what the agent's commands say there."""
+
+import asyncio
+import errno
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from strongroom.cluster.pki.join_token import JoinToken
+from tests.harness.entropy import SeededEntropy
+from tests.harness.mounts import require_mounting, run_in_private_mounts
+from tests.harness.node import finished, start_agent_command
+from tests.harness.other_systems import without_noswap
+from tests.harness.running import SCRIPTS
+from tests.harness.system_calls import MOUNT_SETATTR
+from tests.harness.tls_peer import TlsPeer, served
+
+pytestmark = pytest.mark.needs_root
+
+OLD_KERNEL = f"""
+import sys
+from strongroom.agent.cli.main import main
+from tests.harness.system_calls import answer
+answer({{{MOUNT_SETATTR}: {errno.ENOSYS}}})
+sys.exit(main(sys.argv[1:]))
+"""
+WITHOUT_SWAPS = """
+import os, subprocess, sys
+from strongroom.agent.cli.main import main
+from strongroom.cluster.features.doctor.machine import machine_checks
+real = sys.argv[1]
+subprocess.run(["mount", "-t", "proc", "proc", real], check=True)
+subprocess.run(["mount", "-t", "tmpfs", "tmpfs", "/proc"], check=True)
+for name in os.listdir(real):
+    if name not in ("swaps", "sys"):
+        os.symlink(f"{real}/{name}", f"/proc/{name}")
+print(*(f"{check.name} {check.detail}" for check in machine_checks()), sep="\\n")
+sys.exit(main(["doctor"]))
+"""
+
+SWAP_ACTIVE = """
+import subprocess, sys
+from pathlib import Path
+from strongroom.agent.mounts.mounts import ServiceMount
+from strongroom.cluster.protocol.errors import MountRefused
+subprocess.run(["mount", "--bind", sys.argv[1], "/proc/swaps"], check=True)
+try:
+    ServiceMount.create_kernel(Path(sys.argv[2]), "red", 0, 0, 65536, 16)
+except MountRefused as error:
+    print(error)
+"""
+IN_USER_NAMESPACE = ("unshare", "--user", "--map-root-user", "--mount")
+
+
+async def test_kernel_without_mount_setattr_is_refused_with_a_remedy(
+    tmp_path: Path, entropy: SeededEntropy
+) -> None:
+    """Linux 5.2 to 5.11 creates a tmpfs, but no service's files could be attached."""
+    require_mounting()
+    data = ("--data-dir", str(tmp_path / "data"))
+    async with served(TlsPeer()) as manager:
+        token = JoinToken.new(manager.authority.bundle().root_digest(), entropy).format()
+        words = ("join", "--manager", manager.join_address, "--name", "n1", *data)
+        joined = await finished(await start_agent_command(*words), token.encode())
+        assert joined.code == 0, joined.stderr
+    run = [sys.executable, "-c", OLD_KERNEL, "run", *data, "--run-dir", str(tmp_path / "run")]
+    done = await asyncio.to_thread(subprocess.run, run, capture_output=True, text=True, check=False)
+    assert done.returncode == 1
+    assert "kernel mounts need Linux 5.12" in done.stderr
+    assert "--mounts given" in done.stderr
+    assert ".py" not in done.stderr, "an unexpected error names source files"
+
+
+def test_kernel_without_swap_and_core_dumps_has_none(tmp_path: Path) -> None:
+    """/proc/swaps and /proc/sys/kernel/core_pattern are missing there, as in gVisor."""
+    require_mounting()
+    done = run_in_private_mounts(WITHOUT_SWAPS, str(tmp_path))
+    lines = [line.split() for line in done.stdout.splitlines()]
+    assert ["swap", "none"] in lines, done.stderr
+    assert ["secure", "core", "dumps", "this", "kernel", "writes", "none"] in lines
+    assert ["secure", "swap", "none"] in lines, done.stderr
+
+
+def test_manager_checks_work_for_a_command_that_an_engine_starts() -> None:
+    """Like `docker exec`: the command's parent is outside its namespace, and has the number 0."""
+    script = (
+        "from strongroom.cluster.features.doctor.machine import machine_checks;"
+        "print(*(check.name for check in machine_checks()), sep=',')"
+    )
+    command = ["unshare", "--pid", "--fork", "--mount-proc", sys.executable, "-c", script]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.stdout == "swap,memory lock,core dumps,clock\n", done.stderr
+
+
+def test_doctor_in_a_user_namespace_passes_on_what_the_kernel_says() -> None:
+    """A rootless engine's root has capabilities in its own namespace only."""
+    doctor = (*IN_USER_NAMESPACE, f"{SCRIPTS}/strongroom-agent", "doctor", "--format", "json")
+    command = ["sh", "-c", 'ulimit -l 64; exec "$@"', "sh", *doctor]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    found = {check["name"]: check for check in json.loads(done.stdout)}
+    assert "unprivileged tmpfs" in found["tmpfs noswap"]["detail"]
+    assert found["memory lock"]["strength"] == "weak"
+    assert "CAP_IPC_LOCK" not in found["memory lock"]["detail"]
+
+
+def test_mount_in_a_user_namespace_is_refused_with_the_kernels_reason(tmp_path: Path) -> None:
+    """A newer kernel would not help there."""
+    swaps = tmp_path / "swaps"
+    swaps.write_text("Filename Type Size Used Priority\n/swapfile file 1 0 -2\n")
+    words = [*IN_USER_NAMESPACE, sys.executable, "-c", SWAP_ACTIVE, str(swaps), str(tmp_path)]
+    done = subprocess.run(words, capture_output=True, text=True, check=False)
+    assert "unprivileged tmpfs" in done.stdout, done.stderr
+    assert "run swapoff" in done.stdout
+
+
+SWAP_ALLOWED = """
+import sys
+from pathlib import Path
+from strongroom.agent.mounts.mounts import ServiceMount
+root = Path(sys.argv[1])
+mount = ServiceMount.create_kernel(root, "red", 0, 0, 65536, 16, allow_swap=True)
+mount.publish(())
+print(mount.proof.strength, ServiceMount.adopt(root, "red", allow_swap=True).proof.strength)
+"""
+
+
+def test_allowed_swap_makes_a_kernel_mount_weak_also_after_a_restart(tmp_path: Path) -> None:
+    words = [*without_noswap(tmp_path, has_swap=True), sys.executable, "-c", SWAP_ALLOWED]
+    done = subprocess.run([*words, tmp_path], capture_output=True, text=True, check=False)
+    assert done.stdout.endswith("weak weak\n"), done.stderr

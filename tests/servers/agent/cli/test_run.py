@@ -1,0 +1,171 @@
+"""`strongroom-agent join` and `run` as real processes."""
+
+import asyncio
+import json
+import signal
+import stat
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from strongroom.agent.workload import call
+from strongroom.cluster.pki.join_token import JoinToken
+from tests.harness.command_line import Done
+from tests.harness.entropy import SeededEntropy
+from tests.harness.mounts import mounts_taken_away, reachable_directory
+from tests.harness.node import finished, start_agent_command
+from tests.harness.running_agent import until
+from tests.harness.scripted_peer import service
+from tests.harness.tls_peer import TlsPeer, served
+
+pytestmark = pytest.mark.needs_root
+
+RED = "id-red"
+
+
+@pytest.fixture
+def run_dir() -> Iterator[Path]:
+    with reachable_directory() as directory, mounts_taken_away(directory):
+        yield directory
+
+
+@pytest.fixture
+async def manager() -> AsyncIterator[TlsPeer]:
+    assigned = service("red", ("a", 1), uid=61_001)
+    async with served(TlsPeer(assigned)) as running:
+        yield running
+
+
+@pytest.fixture
+def token(manager: TlsPeer, entropy: SeededEntropy) -> str:
+    return JoinToken.new(manager.authority.bundle().root_digest(), entropy).format()
+
+
+@asynccontextmanager
+async def running(data: Path, run_dir: Path) -> AsyncIterator[list[Done]]:
+    """Run the agent's process while the block lasts; the list gets its end."""
+    process = await start_agent_command("run", "--data-dir", str(data), "--run-dir", str(run_dir))
+    ended: list[Done] = []
+    try:
+        yield ended
+    finally:
+        process.send_signal(signal.SIGTERM)
+        ended.append(await finished(process))
+
+
+async def join(manager: TlsPeer, data: Path, token: str, name: str = "node-one") -> Done:
+    arguments = ["--manager", manager.join_address, "--name", name, "--data-dir", str(data)]
+    process = await start_agent_command("join", *arguments)
+    return await finished(process, token.encode() + b"\n")
+
+
+async def test_join_prints_the_id_and_is_safe_to_repeat(
+    manager: TlsPeer, tmp_path: Path, token: str
+) -> None:
+    for _ in range(2):
+        done = await join(manager, tmp_path / "data", token)
+        assert (done.code, done.stdout) == (0, "node1\n")
+        assert "this machine is node node-one of" in done.stderr
+        assert "`strongroom-agent run`" in done.stderr
+    other = await join(manager, tmp_path / "data", token, "node-two")
+    assert (other.code, "is already node node-one" in other.stderr) == (1, True)
+    assert len(manager.joins) == 1
+    assert stat.S_IMODE((tmp_path / "data").stat().st_mode) == 0o700
+
+
+async def test_join_at_the_port_of_the_api_names_the_other_port(
+    manager: TlsPeer, tmp_path: Path, token: str
+) -> None:
+    arguments = ["--manager", manager.address, "--data-dir", str(tmp_path / "data")]
+    done = await finished(
+        await start_agent_command("join", "--name", "n", *arguments), token.encode() + b"\n"
+    )
+    assert (done.code, done.stdout) == (1, "")
+    assert "give the manager's join address, whose port is 7444 by default" in done.stderr
+
+
+async def test_join_refuses_what_is_no_token_without_showing_it(
+    manager: TlsPeer, tmp_path: Path, token: str
+) -> None:
+    done = await join(manager, tmp_path / "data", token[:-1])
+    assert (done.code, done.stdout) == (1, "")
+    assert "SRTKN-1-" in done.stderr
+    assert token[-20:-1] not in done.stderr
+
+
+async def test_join_takes_a_token_as_people_save_it(
+    manager: TlsPeer, tmp_path: Path, token: str
+) -> None:
+    file = tmp_path / "token"
+    for number, content in enumerate(
+        (token.encode("utf-16"), f"\n{token[:40]}\n{token[40:]}".encode())
+    ):
+        file.write_bytes(content)
+        flags = ["--manager", manager.join_address, "--name", f"n{number}"]
+        flags += ["--data-dir", str(tmp_path / f"data{number}")]
+        done = await finished(await start_agent_command("join", *flags, "--token-file", str(file)))
+        assert done.code == 0, done.stderr
+        flags[-1] += "-piped"
+        process = await start_agent_command("join", *flags, "--token-file", "-")
+        done = await finished(process, content)
+        assert done.code == 0, done.stderr
+
+
+@pytest.mark.parametrize(
+    "words",
+    [("--token", "SRTKN-1-x"), ("SRTKN-1-x",), ("--token=SRTKN-1-x",), ("--name", "\x1b[31m")],
+)
+async def test_errors_repeat_no_argument_and_control_no_terminal(
+    tmp_path: Path, words: tuple[str, ...]
+) -> None:
+    flags = ["--manager", "127.0.0.1:1", "--token-file", "/dev/null", "--data-dir", str(tmp_path)]
+    done = await finished(await start_agent_command("join", *flags, *words))
+    assert done.code in {1, 2}
+    assert "SRTKN-1-x" not in done.stderr
+    assert "\x1b" not in done.stderr
+
+
+async def test_run_before_join_says_what_to_do(tmp_path: Path, run_dir: Path) -> None:
+    arguments = ["--data-dir", str(tmp_path / "data"), "--run-dir", str(run_dir)]
+    done = await finished(await start_agent_command("run", *arguments))
+    assert done.code == 1
+    assert "strongroom-agent join" in done.stderr
+
+
+async def test_run_serves_until_sigterm_and_leaves_the_mounts(
+    manager: TlsPeer, tmp_path: Path, run_dir: Path, token: str
+) -> None:
+    await join(manager, tmp_path / "data", token)
+    async with running(tmp_path / "data", run_dir) as ended:
+        await until(lambda: bool(manager.acks))
+        status = json.loads(await asyncio.to_thread(call.call, run_dir / "control.sock", "status"))
+    assert (status["name"], status["services"]) == ("node-one", ["red"])
+    assert status["checks"]["core dumps"] == "secure"
+    (done,) = ended
+    assert done.code == 0
+    assert (run_dir / "secrets" / "red" / "a").read_bytes() == b"value of a version 1"
+    assert "value of a" not in done.stderr
+
+
+async def test_command_on_change_works_from_a_hardened_agent(
+    manager: TlsPeer, tmp_path: Path, run_dir: Path, token: str
+) -> None:
+    """The agent's own limits do not keep the service's command from running."""
+    await join(manager, tmp_path / "data", token)
+    with reachable_directory() as shared:
+        shared.chmod(0o777)
+        seen = shared / "seen"
+        red = msgspec.structs.replace(
+            service("red", ("a", 1), uid=61_001), on_change_command=("touch", str(seen))
+        )
+        manager.assign(red)
+        async with running(tmp_path / "data", run_dir) as ended:
+            await until(lambda: bool(manager.acks))
+            files = service("red", ("a", 2), uid=61_001).files
+            await manager.push(msgspec.structs.replace(red, files=files))
+            await until(seen.exists)
+    (done,) = ended
+    assert done.code == 0, done.stderr

@@ -1,0 +1,99 @@
+"""The other end of `--engine-socket`: lists, inspects and starts containers as Docker does."""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from tests.servers.agent.features.volume_plugin.engine import call
+
+
+@dataclass
+class Container:
+    name: str
+    volumes: tuple[str, ...] = ("shop_red",)
+    status: str = "exited"
+    error: str = ""
+    labels: dict[str, str] = field(default_factory=dict)
+    network_mode: str = "default"
+    breaks: str = ""
+    """What its start fails with after its volumes are mounted."""
+    starts: int = 0
+    """Those that the agent requested."""
+
+
+@dataclass
+class ServedEngine:
+    plugin: Path
+    containers: dict[str, Container] = field(default_factory=dict)
+    responds: asyncio.Event = field(default_factory=asyncio.Event)
+    """Clear while the engine starts."""
+    lists: int = 0
+
+    def add(self, name: str, **fields) -> Container:
+        self.containers[name] = Container(name, **fields)
+        return self.containers[name]
+
+    async def start(self, container: Container) -> None:
+        """Mount its volumes and run it, or retain the error."""
+        owner = self.containers.get(container.network_mode.removeprefix("container:"))
+        if owner is not None and owner.status != "running":
+            container.error = f"cannot join network of a non running container: {owner.name}"
+            return
+        for volume in container.volumes:
+            if error := (await call(self.plugin, "VolumeDriver.Mount", Name=volume))["Err"]:
+                container.error = f"error while mounting volume '': {error}"
+                return
+        container.error = container.breaks
+        container.status = container.status if container.breaks else "running"
+
+    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            target = (await reader.readuntil(b"\r\n\r\n")).split()[1].decode()
+            await self.responds.wait()
+            status, document = await self._respond(*target.partition("?")[0].split("/")[2:])
+            body = json.dumps(document).encode()
+            writer.write(
+                b"HTTP/1.1 %d \r\nContent-Length: %d\r\n\r\n%b" % (status, len(body), body)
+            )
+        except asyncio.IncompleteReadError:
+            return
+        finally:
+            writer.close()
+
+    async def _respond(self, name: str, verb: str = "") -> tuple[int, object]:
+        if not verb:
+            self.lists += 1
+            return 200, [_listed(one) for one in reversed(self.containers.values())]
+        container = self.containers[name]
+        if verb == "start":
+            container.starts += 1
+            await self.start(container)
+            return (500, {"message": container.error}) if container.error else (200, {})
+        state = {"Status": container.status, "Error": container.error}
+        return 200, {"Id": name, "State": state, "Config": {"Labels": container.labels}}
+
+
+def _listed(container: Container) -> dict[str, object]:
+    return {
+        "Id": container.name,
+        "Names": [f"/{container.name}"],
+        "State": container.status,
+        "Mounts": [{"Name": name, "Driver": "strongroom"} for name in container.volumes],
+        "HostConfig": {"NetworkMode": container.network_mode},
+    }
+
+
+@asynccontextmanager
+async def served_engine(socket: Path, plugin: Path) -> AsyncIterator[ServedEngine]:
+    engine = ServedEngine(plugin)
+    engine.responds.set()
+    server = await asyncio.start_unix_server(engine.serve, socket)
+    try:
+        yield engine
+    finally:
+        engine.responds.set()
+        server.close()
+        await asyncio.sleep(0)

@@ -1,0 +1,43 @@
+"""A running agent whose volumes an engine mounts."""
+
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+
+import pytest
+
+from strongroom.agent.config import AgentConfig
+from tests.harness.mounts import mounts_taken_away, reachable_directory
+from tests.harness.running_agent import enrol, until
+from tests.harness.scripted_peer import service
+from tests.harness.tls_peer import TlsPeer, served
+from tests.servers.agent.features.volume_plugin.engine import call
+
+A_1, A_2 = b"value of a version 1", b"value of a version 2"
+ASSIGNED = service("red", ("a", 1), ("b", 1), uid=61001)
+
+
+@pytest.fixture
+def config(tmp_path: Path) -> Iterator[AgentConfig]:
+    with reachable_directory() as run_dir, mounts_taken_away(run_dir):
+        yield AgentConfig(
+            data_dir=tmp_path / "data", run_dir=run_dir, docker_plugin=tmp_path / "plugin.sock"
+        )
+
+
+@pytest.fixture
+async def manager(config: AgentConfig) -> AsyncIterator[TlsPeer]:
+    async with served(TlsPeer(ASSIGNED)) as running:
+        running.notified = []
+        enrol(config, running)
+        yield running
+
+
+async def mounted(config: AgentConfig, name: str = "shop_red", **options: str) -> Path:
+    """Create a volume and mount it, as `docker compose up` does."""
+    opts = {"service": "red", **options}
+    socket = config.docker_plugin
+    await until(socket.exists)
+    assert await call(socket, "VolumeDriver.Create", Name=name, Opts=opts) == {"Err": ""}
+    answer = await call(socket, "VolumeDriver.Mount", Name=name, ID="4f" * 32)
+    assert answer["Err"] == ""
+    return Path(str(answer["Mountpoint"]))

@@ -1,0 +1,124 @@
+"""A running agent under a signing policy."""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from pathlib import Path
+from urllib.parse import parse_qs, urlsplit
+
+import msgspec
+import pytest
+
+from strongroom.agent.config import AgentConfig
+from strongroom.agent.features.volume_plugin import signed_images
+from strongroom.cluster.protocol import wire
+from tests.harness.mounts import mounts_taken_away, reachable_directory
+from tests.harness.running_agent import enrol, running, until
+from tests.harness.scripted_peer import service
+from tests.harness.signing import digest
+from tests.harness.tls_peer import TlsPeer, served
+from tests.servers.agent.features.volume_plugin.engine import call
+
+UID = 61001
+GOOD, OTHER, BAD, PUSHED = map(digest, ("good", "other", "bad", "pushed"))
+A_1, A_2, B_1 = b"value of a version 1", b"value of a version 2", b"value of b version 1"
+
+
+def team(*signed, withdrawn=(), complete=True, name="release"):
+    return wire.TeamSignatures(name, tuple(sorted(signed)), withdrawn, complete)
+
+
+class Node:
+    """An agent's surroundings: a manager, and an engine's socket that lists containers."""
+
+    def __init__(self, config: AgentConfig, manager: TlsPeer) -> None:
+        self.config, self.manager = config, manager
+        self.containers: dict[str, str] = {}
+        """Image ids by container name; all name the volume."""
+        self.repository_digests: dict[str, list[str]] = {}
+        self.responds = True
+        self.path = Path()
+
+    async def serve_engine(self, reader, writer) -> None:
+        target = urlsplit((await reader.readuntil(b"\r\n\r\n")).split()[1].decode())
+        status, body = 404, {"message": "no such object"}
+        if target.path == "/containers/json" and parse_qs(target.query)["all"] == ["1"]:
+            status, body = 200, [
+                {"Id": digest(name)[7:], "Names": [f"/{name}"], "ImageID": image}
+                for name, image in self.containers.items()
+            ]  # fmt: skip
+        elif (image := target.path.split("/")[2]) in self.repository_digests:
+            status, body = 200, {"Id": image, "RepoDigests": self.repository_digests[image]}
+        if self.responds:
+            writer.write(f"HTTP/1.1 {status} \r\n\r\n{json.dumps(body)}".encode())
+        writer.close()
+
+    def store(self, *teams, files=(("a", 1),), **changes) -> None:
+        """Change the service at the manager; without teams it has no policy."""
+        signing = wire.SigningPolicy(teams) if teams else None
+        red = service("red", *files, uid=UID)
+        red = msgspec.structs.replace(red, **{"signing": signing, **changes})
+        self.manager.assign(red)
+
+    async def assign(self, *teams, **changes) -> None:
+        """Change the service, and wait for the agent's acknowledgement."""
+        self.store(*teams, **changes)
+        count = len(self.manager.acks)
+        await self.manager.push(*self.manager.services.values())
+        await until(lambda: len(self.manager.acks) > count)
+
+    @asynccontextmanager
+    async def agent(self, **changes) -> AsyncIterator[None]:
+        """Run the agent; without other settings, wait until it has applied the assignment."""
+        count = len(self.manager.acks)
+        self.config.docker_plugin.unlink(missing_ok=True)
+        async with running(replace(self.config, **changes)):
+            await until(self.config.docker_plugin.exists)
+            await until(lambda: bool(changes) or len(self.manager.acks) > count)
+            yield
+
+    def without_manager(self, **changes):
+        return self.agent(managers=("127.0.0.1:1",), **changes)
+
+    async def start(self, name: str, image: str, **options: str) -> str:
+        """Create a container and mount the volume for it; return the refusal."""
+        socket, options = self.config.docker_plugin, {"service": "red", "wait": "1", **options}
+        await call(socket, "VolumeDriver.Create", Name="v", Opts=options)
+        self.containers[name] = image
+        response = await call(socket, "VolumeDriver.Mount", Name="v", ID="4f" * 32)
+        self.path = Path(str(response.get("Mountpoint") or self.path))
+        return str(response["Err"])
+
+    def values(self) -> set[bytes]:
+        """Return the values anywhere in the volume, in superseded generations too."""
+        assert self.path.is_mount()
+        files = (path for path in self.path.glob("..[0-9]*/*") if not path.name.startswith(".."))
+        return {path.read_bytes() for path in files}
+
+    async def fault(self) -> str:
+        response = await call(self.config.docker_plugin, "VolumeDriver.Get", Name="v")
+        return response["Volume"]["Status"].get("fault", "")
+
+
+@pytest.fixture
+def config(tmp_path: Path) -> Iterator[AgentConfig]:
+    with reachable_directory() as run_dir, mounts_taken_away(run_dir):
+        yield AgentConfig(
+            data_dir=tmp_path / "data",
+            run_dir=run_dir,
+            docker_plugin=tmp_path / "plugin.sock",
+            engine_socket=run_dir / "engine.sock",
+        )
+
+
+@pytest.fixture
+async def node(config: AgentConfig, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
+    monkeypatch.setattr(signed_images, "RECHECK_S", 0.1)
+    async with served(TlsPeer()) as manager:
+        manager.notified = []
+        enrol(config, manager)
+        made = Node(config, manager)
+        async with await asyncio.start_unix_server(made.serve_engine, config.engine_socket):
+            yield made

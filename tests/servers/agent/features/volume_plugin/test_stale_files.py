@@ -1,0 +1,125 @@
+"""Containers that do not read their volume's files: found by real mounts in real namespaces."""
+
+import asyncio
+import subprocess
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+from strongroom.agent.config import AgentConfig
+from strongroom.agent.features.volume_plugin.stale_files import (
+    Cause,
+    UnreadFile,
+    describe_unread_files,
+)
+from strongroom.cluster.dispatcher.receipts import ERROR_LENGTH
+from tests.harness.mounts import mounts_taken_away, reachable_directory
+from tests.harness.running_agent import enrol, running, until
+from tests.harness.scripted_peer import service
+from tests.harness.tls_peer import TlsPeer, served
+from tests.servers.agent.features.volume_plugin.engine import call
+
+pytestmark = pytest.mark.needs_root
+
+RED = "id-red"
+
+
+@pytest.fixture
+def config(tmp_path: Path) -> Iterator[AgentConfig]:
+    with reachable_directory() as run_dir, mounts_taken_away(run_dir):
+        yield AgentConfig(
+            data_dir=tmp_path / "data", run_dir=run_dir, docker_plugin=tmp_path / "plugin.sock"
+        )
+
+
+class Node:
+    """An agent with one mounted volume of a service with the files `a` and `b`."""
+
+    def __init__(self, manager: TlsPeer, volume: str) -> None:
+        self.manager, self.volume = manager, volume
+
+    async def rotate(self, a: int, b: int) -> None:
+        await self.manager.push(service("red", ("a", a), ("b", b), uid=61001))
+        for name, version in (("a", a), ("b", b)):
+            file, end = Path(self.volume, name), b"%d" % version
+            await until(lambda file=file, end=end: file.read_bytes().endswith(end))
+
+    async def reports(self, containers: int, error: str) -> None:
+        def is_reported() -> bool:
+            uses = [use for report in self.manager.volumes[-1:] for use in report.volumes]
+            found = [(len(use.containers), use.error.partition(" in container")[0]) for use in uses]
+            return found == [(containers, error)]
+
+        await until(is_reported)
+
+    @asynccontextmanager
+    async def container(self, mounts: str) -> AsyncIterator[Path]:
+        """Run a container's first process after the commands `mounts`; yield its /mnt."""
+        script = f'mount -t tmpfs none /mnt; cd /mnt; {mounts}; umount -l "$V"; echo; read -r _'
+        first = await asyncio.create_subprocess_exec(
+            *("env", f"V={self.volume}", "unshare", "--mount", "--pid", "--fork", "--kill-child"),
+            *("bash", "-ec", script),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+        )
+        try:
+            assert await first.stdout.readline()
+            yield Path(f"/proc/{first.pid}/root/mnt")
+        finally:
+            await first.communicate(b"\n")
+
+
+@pytest.fixture
+async def node(config: AgentConfig) -> AsyncIterator[Node]:
+    assigned = service("red", ("a", 1), ("b", 1), uid=61001)
+    async with served(TlsPeer(assigned)) as manager:
+        manager.notified = []
+        enrol(config, manager)
+        async with running(config):
+            await until(lambda: bool(manager.acks))
+            await call(config.docker_plugin, "VolumeDriver.Create", Name="red")
+            response = await call(config.docker_plugin, "VolumeDriver.Mount", Name="red", ID="4f")
+            yield Node(manager, response["Mountpoint"])
+
+
+async def test_single_file_is_stale_when_it_changes_and_not_when_another_does(node):
+    async with node.container('touch "my key"; mount --bind "$V/a" "my key"') as seen:
+        await node.reports(1, "")
+        await node.rotate(a=1, b=2)
+        assert (seen / "my key").samefile(Path(node.volume, "a"))
+        await node.rotate(a=2, b=2)
+        await node.reports(0, "stale a (subpath)")
+        errors = [use.error for report in node.manager.volumes for use in report.volumes]
+        assert sum(map(bool, errors)) == 1
+
+
+async def test_generation_that_is_mounted_by_itself_is_stale_after_a_change(node):
+    async with node.container('mkdir all; mount --bind "$V/..data" all'):
+        await node.reports(1, "")
+        await node.rotate(a=1, b=2)
+        await node.reports(0, "stale files (subpath)")
+
+
+async def test_covered_file_is_reported_while_it_is_covered_and_other_containers_are_not(node):
+    whole = 'mkdir all; mount --bind "$V" all'
+    async with (
+        node.container(whole),
+        node.container(f"{whole}; echo disk >old; mount --bind old all/b") as seen,
+    ):
+        assert (seen / "all/b").read_text() == "disk\n"
+        await node.reports(1, "another mount covers b")
+        await node.rotate(a=1, b=2)
+        assert (seen / "all/b").read_text() == "value of b version 2"
+        await node.reports(2, "")
+
+
+@pytest.mark.parametrize("cause", list(Cause))
+def test_next_step_fits_into_what_managers_store(cause):
+    found = [UnreadFile(f"{number:064x}"[::-1], cause, "t" * 128) for number in range(1000)]
+    text = describe_unread_files(found, is_restarting=False)
+    assert len(text) <= ERROR_LENGTH
+    assert "(997 more)" in text
+    assert "run `docker " in text
+    assert ("`secrets:` entry or that mount" in text) is (cause is Cause.COVERED)

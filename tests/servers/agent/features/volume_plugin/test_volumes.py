@@ -1,0 +1,324 @@
+"""Volumes of a running agent, on real mounts, as a container engine uses them."""
+
+import asyncio
+import os
+import stat
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from strongroom.agent.config import AgentConfig
+from strongroom.agent.features.volume_plugin import volumes
+from strongroom.agent.features.volume_plugin.server import listen
+from strongroom.agent.features.volume_plugin.volumes import Volumes
+from strongroom.cluster.protocol import wire
+from strongroom.cluster.system import Clock
+from tests.harness.clock import ManualClock
+from tests.harness.running_agent import enrol, running, until
+from tests.harness.scripted_peer import service
+from tests.harness.tls_peer import TlsPeer, served
+from tests.servers.agent.features.volume_plugin.engine import call, send
+from tests.servers.agent.features.volume_plugin.mounted_volumes import (
+    A_1,
+    A_2,
+    config,
+    manager,
+    mounted,
+)
+
+__all__ = ["config", "manager"]  # fixtures
+
+pytestmark = pytest.mark.needs_root
+
+RED = "id-red"
+SIZE = 10 * os.sysconf("SC_PAGE_SIZE")
+
+
+async def test_container_reads_what_its_service_has(config: AgentConfig, manager: TlsPeer) -> None:
+    async with running(config):
+        path = await mounted(config, uid="999", mode="0400")
+        assert (path / "a").read_bytes() == A_1
+        found = (path / "a").stat()
+        assert (found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode)) == (999, 0, 0o400)
+        assert stat.S_IMODE(path.stat().st_mode) == 0o755
+        assert stat.S_IMODE(path.parent.stat().st_mode) == 0o700
+
+        await manager.push(service("red", ("a", 2), uid=61001))
+        await until(lambda: len(manager.acks) == 2)
+        assert (path / "a").read_bytes() == A_2
+        assert not (path / "b").exists()
+
+
+async def test_file_belongs_to_the_containers_user_in_an_engine_that_maps_users(
+    config: AgentConfig, manager: TlsPeer
+) -> None:
+    """With `userns-remap`. Here the test is the engine, so it has that engine's file open."""
+    data = config.data_dir / "100000.200000" / "volumes"
+    async with running(config):
+        path = await mounted(config, uid="999", gid="5", mode="0400")
+        assert ((path / "a").stat().st_uid, (path / "a").stat().st_gid) == (999, 5)
+        data.mkdir(parents=True)
+        with (data / "metadata.db").open("w"):
+            assert await mounted(config, uid="999", gid="5", mode="0400") == path
+        assert ((path / "a").stat().st_uid, (path / "a").stat().st_gid) == (100_999, 200_005)
+    async with running(config):
+        await manager.push(service("red", ("a", 2), uid=61001))
+        await until(lambda: (path / "a").read_bytes() == A_2)
+        assert (path / "a").stat().st_uid == 100_999
+
+
+async def test_removed_service_wipes_the_volume_and_its_successor_fills_it(
+    config: AgentConfig, manager: TlsPeer
+) -> None:
+    async with running(config):
+        path = await mounted(config)
+        await manager.push()
+        await until(lambda: not (path / "a").exists())
+        assert b"value of" not in _everything_in(path)
+        await manager.push(service("red", ("a", 2), uid=61009))
+        await until((path / "a").exists)
+        assert (path / "a").read_bytes() == A_2
+
+
+@pytest.mark.threat("T-80")
+async def test_nobody_but_root_and_the_container_reads_a_volume(
+    config: AgentConfig, manager: TlsPeer
+) -> None:
+    """Not even a service's own user, to whom its files belong elsewhere."""
+    async with running(config):
+        path = await mounted(config)
+        done = await asyncio.create_subprocess_exec(
+            "cat", str(path / "a"), user=61_001, group=61_001, stderr=asyncio.subprocess.PIPE
+        )
+        _, told = await done.communicate()
+        assert (done.returncode, told.endswith(b"Permission denied\n")) == (1, True)
+        assert stat.S_IMODE(config.docker_plugin.stat().st_mode) == 0o600
+
+
+@pytest.mark.threat("T-80")
+@pytest.mark.control("T-80", without="agent/features/volume_plugin/volumes.py::Volumes.follow")
+async def test_eviction_wipes_the_volume_before_it_is_acknowledged(
+    config: AgentConfig, manager: TlsPeer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with running(config):
+        path = await mounted(config)
+        left: list[bytes] = []
+        receive = manager.receive
+
+        def note(link: int, message: wire.FromAgent) -> list[wire.FromManager]:
+            if isinstance(message, wire.Ack):
+                left.append(_everything_in(path))
+            return receive(link, message)
+
+        manager.receive = note  # type: ignore[method-assign]
+        await manager.tell(wire.Wipe("evicted"))
+        await until(lambda: bool(left))
+        assert b"value of" not in left[0]
+    # Without the mechanism the container keeps what the node has lost.
+    async with running(config):
+        await until((path / "a").exists)
+        monkeypatch.setattr(Volumes, "follow", lambda _: ())
+        await manager.tell(wire.Wipe("evicted"))
+        await until(lambda: not (config.mount_root / "red").exists())
+        assert A_1 in _everything_in(path)
+
+
+async def test_lapsed_lease_wipes_the_volume(config: AgentConfig) -> None:
+    assigned = service("red", ("a", 1), ("b", 1), uid=61001, leases={"a": None})
+    clock = ManualClock(Clock().now())
+    async with served(TlsPeer(assigned)) as manager:
+        enrol(config, manager)
+        async with running(config, clock):
+            path = await mounted(config)
+            manager.grants_leases = False
+            clock.advance(120.0)
+            await until(lambda: not (path / "a").exists())
+            assert A_1 not in _everything_in(path)
+            assert (path / "b").exists()
+
+
+async def test_lapsed_lease_leaves_other_files_that_have_no_space_for_a_copy(
+    config: AgentConfig,
+) -> None:
+    """A page for each file and manifest: two copies of the volume's would need more."""
+    config = replace(config, size_bytes=SIZE)
+    others = [(f"b{number}", 1) for number in range(6)]
+    assigned = service("red", ("a", 1), *others, uid=61001, leases={"a": None})
+    clock = ManualClock(Clock().now())
+    async with served(TlsPeer(assigned)) as manager:
+        enrol(config, manager)
+        async with running(config, clock):
+            path = await mounted(config)
+            await until((path / "a").exists)
+            manager.grants_leases = False
+            clock.advance(120.0)
+            await until(lambda: not (path / "a").exists())
+            assert A_1 not in _everything_in(path)
+            assert {one.name for one in path.iterdir() if one.name[0] == "b"} == {
+                name for name, _ in others
+            }
+
+
+async def test_volume_that_cannot_be_compared_is_wiped_and_the_agent_goes_on(
+    config: AgentConfig,
+    manager: TlsPeer,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with running(config):
+        path = await mounted(config)
+        monkeypatch.setattr(volumes, "_read", _unreadable)
+        await manager.push(service("red", ("a", 2), uid=61001))
+        await until(lambda: len(manager.acks) == 2)
+        assert b"value of" not in _everything_in(path)
+        monkeypatch.undo()
+        await manager.push(service("red", ("a", 3), uid=61001))
+        await until((path / "a").exists)
+
+
+async def test_names_outlive_the_agent_and_files_stay_meanwhile(
+    config: AgentConfig, manager: TlsPeer
+) -> None:
+    async with running(config):
+        path = await mounted(config, mode="0440")
+    inode = (path / "a").stat().st_ino
+    async with running(config):
+        await until(lambda: len(manager.acks) == 2)
+        found = await call(config.docker_plugin, "VolumeDriver.Get", Name="shop_red")
+        assert found["Volume"]["Mountpoint"] == str(path)
+        assert found["Volume"]["Status"] == {"service": "red", "files": ["a", "b"]}
+        assert (path / "a").stat().st_ino == inode
+        assert (await call(config.docker_plugin, "VolumeDriver.Remove", Name="shop_red"))[
+            "Err"
+        ] == ""
+        assert not path.exists()
+        listed = await call(config.docker_plugin, "VolumeDriver.List")
+        assert listed["Volumes"] == []
+
+
+@pytest.mark.parametrize("is_taken_over", [False, True])
+async def test_agent_that_stops_removes_its_own_socket_only(config, manager, is_taken_over):
+    async with running(config):
+        await mounted(config)
+        if is_taken_over:
+            listen(config.docker_plugin).close()
+    assert config.docker_plugin.exists() is is_taken_over
+
+
+async def test_volume_that_allows_an_empty_start_gives_an_empty_set_that_is_filled_later(
+    config: AgentConfig, manager: TlsPeer
+) -> None:
+    await manager.push()
+    async with running(config):
+        path = await mounted(config, wait="0", **{"allow-empty": "true"})
+        await until(lambda: bool(manager.acks))
+        shown = await call(config.docker_plugin, "VolumeDriver.Get", Name="shop_red")
+        assert "`strongroom service ps red`" in str(shown["Volume"])
+        # An engine copies the image's files into a directory that is bare.
+        assert [one.name for one in path.iterdir() if one.name == "..data"] == ["..data"]
+        await manager.push(service("red", ("a", 1), uid=61001))
+        await until((path / "a").exists)
+
+
+async def test_waiting_mount_succeeds_when_the_files_come_and_is_refused_when_the_agent_stops(
+    config: AgentConfig, manager: TlsPeer
+) -> None:
+    await manager.push()
+    async with running(config):
+        waiting = asyncio.create_task(mounted(config, wait="60"))
+        await until((config.run_dir / "volumes").exists)
+        await manager.push(service("red", ("a", 1), uid=61001))
+        path = await waiting
+        assert (path / "a").read_bytes() == A_1
+        await manager.push()
+        await until(lambda: not (path / "a").exists())
+        again = asyncio.create_task(
+            call(config.docker_plugin, "VolumeDriver.Mount", Name="shop_red", ID="2")
+        )
+        await asyncio.sleep(0.05)
+        assert not again.done()
+    assert "Mountpoint" not in await again
+    assert "volume shop_red is held" in (await again)["Err"]
+
+
+async def test_engine_is_told_what_is_wrong(config: AgentConfig, manager: TlsPeer) -> None:
+    async with running(config):
+        socket = config.docker_plugin
+        await mounted(config)
+        create = await call(socket, "VolumeDriver.Create", Name="shop_red", Opts={"service": "x"})
+        assert "docker volume rm shop_red" in str(create["Err"])
+        same = await call(socket, "VolumeDriver.Create", Name="shop_red", Opts={"service": "red"})
+        assert same["Err"] == ""
+        gone = await call(socket, "VolumeDriver.Get", Name="none")
+        assert "there is no volume 'none'" in str(gone["Err"])
+        # After a lost answer the engine repeats a call without its body.
+        assert "start the container again" in str(
+            (await send(socket, "VolumeDriver.Mount", b""))["Err"]
+        )
+        assert "cannot be read" in str((await send(socket, "VolumeDriver.Get", b"\xff{"))["Err"])
+        restart = await call(
+            socket,
+            "VolumeDriver.Create",
+            Name="v",
+            Opts={"service": "red", "on-change-restart": "true"},
+        )
+        assert "--engine-socket" in str(restart["Err"])
+
+
+async def test_swarm_asks_for_a_secret_by_the_services_name(
+    config: AgentConfig, manager: TlsPeer
+) -> None:
+    async with running(config):
+        await until(lambda: bool(manager.acks))
+        socket = config.docker_plugin
+        labels = {"strongroom.service": "red"}
+        found = await call(socket, "SecretProvider.GetSecret", SecretName="a", SecretLabels=labels)
+        assert found == {"Err": "", "Value": "dmFsdWUgb2YgYSB2ZXJzaW9uIDE="}
+        other = await call(socket, "SecretProvider.GetSecret", SecretName="a", ServiceName="blue")
+        assert "not placed on this node" in str(other["Err"])
+
+
+async def test_volumes_without_kernel_mounts_are_refused_at_the_start(config: AgentConfig) -> None:
+    from strongroom.agent.config import MountKind
+    from strongroom.cluster.protocol.errors import InvalidRequest
+
+    with pytest.raises(InvalidRequest, match="--mounts kernel"):
+        replace(config, mounts=MountKind.GIVEN, given_root=config.run_dir)
+
+
+def _unreadable(_mount: object) -> None:
+    raise OSError(5, "Input/output error")
+
+
+def _everything_in(path: Path) -> bytes:
+    return b"".join(one.read_bytes() for one in path.rglob("*") if one.is_file())
+
+
+CONTAINER = """
+mount --bind "$1" /mnt && umount -l "$1"
+trap 'echo told >>"$2"' USR1
+cat /mnt/a >"$2"; echo >>"$2"
+while :; do sleep 0.05; done
+"""
+"""What a container's first process is to the kernel: number 1 of a namespace, with the mount."""
+
+
+async def test_container_is_signalled_after_a_change_and_named_to_the_manager(
+    config: AgentConfig, manager: TlsPeer, tmp_path: Path
+) -> None:
+    async with running(config):
+        path, told = await mounted(config, signal="USR1"), tmp_path / "told"
+        first = await asyncio.create_subprocess_exec(
+            *("unshare", "--mount", "--pid", "--fork", "--kill-child"),
+            *("bash", "-c", CONTAINER, "container", str(path), str(told)),
+        )
+        try:
+            await until(lambda: told.exists() and told.read_bytes() == A_1 + b"\n")
+            await manager.push(service("red", ("a", 2), uid=61001))
+            await until(lambda: b"told" in told.read_bytes())
+            await until(lambda: any(one.volumes[0].containers for one in manager.volumes))
+            (use,) = manager.volumes[-1].volumes
+            assert (use.volume, len(use.containers), use.error) == ("shop_red", 1, "")
+        finally:
+            first.kill()
+            await first.wait()

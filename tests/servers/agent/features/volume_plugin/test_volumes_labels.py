@@ -1,0 +1,104 @@
+"""Volumes and commands that demand a label of the service which has their name."""
+
+import json
+
+import pytest
+from msgspec.structs import replace
+
+from strongroom.agent.features.volume_plugin import volumes
+from strongroom.cluster.protocol.errors import InvalidRequest
+from tests.harness.node import finished, start_agent_command
+from tests.harness.running_agent import running, until
+from tests.harness.scripted_peer import service
+from tests.servers.agent.features.volume_plugin.engine import call
+from tests.servers.agent.features.volume_plugin.mounted_volumes import (
+    A_1,
+    A_2,
+    config,
+    manager,
+    mounted,
+)
+
+__all__ = ["config", "manager"]
+pytestmark = pytest.mark.needs_root
+
+BLUES = replace(service("db", ("a", 1), uid=61001), labels=("env=prod", "team=blue"))
+REDS = replace(service("db", ("a", 2), uid=61002), service_id="id-2", labels=("team=red",))
+DEMAND = {"service": "db", "label": "team=blue, env=prod", "wait": "0"}
+
+
+async def assign(manager, one):
+    before = len(manager.acks)
+    await manager.push(one)
+    await until(lambda: len(manager.acks) > before)
+
+
+@pytest.mark.threat("T-146")
+async def test_a_volume_gets_no_files_of_a_namesake(config, manager) -> None:
+    async with running(config):
+        await until(lambda: manager.acks)
+        await assign(manager, BLUES)
+        path = await mounted(config, **DEMAND)
+        assert (path / "a").read_bytes() == A_1
+    # An earlier release reads this file too, and ignores the labels.
+    assert json.loads((config.data_dir / "volumes.json").read_text())[0]["service"] != "db"
+    async with running(config):
+        await until(lambda: len(manager.acks) == 3)
+        await assign(manager, REDS)
+        assert not (path / "a").exists()
+        refused = await call(config.docker_plugin, "VolumeDriver.Mount", Name="shop_red", ID="4f")
+        assert "lacks the demanded label env=prod, team=blue" in refused["Err"]
+        await assign(manager, replace(BLUES, service_id="id-3"))
+        assert (path / "a").read_bytes() == A_1
+
+
+@pytest.mark.control("T-146", without="agent/features/volume_plugin/volumes.py::_service_of")
+async def test_by_name_alone_it_does(config, manager, monkeypatch) -> None:
+    async with running(config):
+        await until(lambda: manager.acks)
+        await assign(manager, BLUES)
+        path = await mounted(config, **DEMAND)
+        await assign(manager, REDS)
+        assert not (path / "a").exists()
+        monkeypatch.setattr(volumes, "_service_of", lambda one, named: named.get(one.service))
+        await assign(manager, replace(REDS, spec_number=2))
+        assert (path / "a").read_bytes() == A_2
+
+
+async def test_an_older_manager_proves_no_labels_but_takes_none(config, manager) -> None:
+    async with running(config):
+        await until(lambda: manager.acks)
+        await assign(manager, BLUES)
+        path = await mounted(config, **DEMAND)
+        await assign(manager, replace(BLUES, labels=(), files=REDS.files))
+        assert (path / "a").read_bytes() == A_2
+        await assign(manager, replace(BLUES, labels=(), spec_number=2))
+        assert not (path / "a").exists()
+
+
+@pytest.mark.threat("T-146")
+async def test_commands_refuse_a_namesake(config, manager) -> None:
+    async def run(verb, *words):
+        command = await start_agent_command(verb, "--run-dir", str(config.run_dir), *words)
+        return await finished(command)
+
+    async with running(config):
+        await until(lambda: manager.acks)
+        await assign(manager, REDS)
+        program = ("--service=db", "--", "cat", "/run/secrets/a")
+        for verb, *words in (("exec", *program), ("spiffe", "--service=db"), ("export", "db", "a")):
+            done = await run(verb, "--label=team=blue", *words)
+            assert done.code == 3, done.stderr
+            assert "lacks the demanded label team=blue" in done.stderr
+        assert (await run("exec", "--label=team=red", *program)).stdout == A_2.decode()
+        for label, is_given in (("team=blue", False), ("team=red", True)):
+            labels = {"strongroom.service": "db", "strongroom.label": label}
+            asked = {"SecretName": "a", "SecretLabels": labels}
+            answer = await call(config.docker_plugin, "SecretProvider.GetSecret", **asked)
+            assert bool(answer.get("Value")) is is_given
+
+
+@pytest.mark.parametrize("text", ["", "team", "=blue", "team=blue,", "team=blue env=prod"])
+def test_a_mistyped_demand_is_refused(text) -> None:
+    with pytest.raises(InvalidRequest, match="label takes KEY=VALUE"):
+        volumes.parse("db", {"label": text})

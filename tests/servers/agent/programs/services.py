@@ -1,0 +1,103 @@
+"""Services whose commands and health checks the agent runs."""
+
+import asyncio
+import sys
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
+from datetime import UTC, datetime
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from strongroom.agent.config import AgentConfig
+from strongroom.agent.programs.health_checks import HealthChecks
+from strongroom.agent.programs.privileges import MEMORY_BYTES
+from strongroom.agent.programs.service_command import CommandScheduler
+from strongroom.cluster.protocol.wire import HealthCheck, HealthReport, ServiceAssignment
+from tests.harness.clock import ManualClock
+from tests.harness.mounts import mounts_taken_away, reachable_directory
+from tests.harness.running_agent import enrol, running, until
+from tests.harness.scripted_peer import service
+from tests.harness.tls_peer import TlsPeer, served
+
+RED, UID = "id-red", 61_002
+TAKES_TOO_MUCH = f"bytearray({MEMORY_BYTES})"
+
+
+@pytest.fixture
+def config(tmp_path: Path) -> Iterator[AgentConfig]:
+    with reachable_directory() as run_dir, mounts_taken_away(run_dir):
+        yield AgentConfig(data_dir=tmp_path / "data", run_dir=run_dir)
+
+
+@pytest.fixture
+def shared() -> Iterator[Path]:
+    """A directory that every service may write to."""
+    with reachable_directory() as directory:
+        directory.chmod(0o777)
+        yield directory
+
+
+def shell(script: str, timeout_s: float = 10.0, retries: int = 1) -> HealthCheck:
+    return HealthCheck("exec", ("/bin/sh", "-c", script), "", 0.5, timeout_s, retries)
+
+
+def red(check: HealthCheck, version: int = 1, **changes: object) -> ServiceAssignment:
+    plain = service("red", ("a", version), uid=UID)
+    return msgspec.structs.replace(plain, health=check, **changes)
+
+
+@asynccontextmanager
+async def placed(config: AgentConfig, *services: ServiceAssignment) -> AsyncIterator[TlsPeer]:
+    async with served(TlsPeer(*services)) as manager:
+        enrol(config, manager)
+        async with running(config):
+            await until(lambda: bool(manager.acks))
+            yield manager
+
+
+async def change(manager: TlsPeer, *services: ServiceAssignment) -> None:
+    acks = len(manager.acks)
+    await manager.push(*services)
+    await until(lambda: len(manager.acks) > acks)
+
+
+async def told(manager: TlsPeer, count: int = 1) -> HealthReport:
+    await until(lambda: len(manager.health) >= count)
+    return manager.health[count - 1]
+
+
+def verdict(report: HealthReport) -> tuple[bool, str]:
+    return report.healthy, report.detail
+
+
+async def found_by(check: HealthCheck) -> tuple[bool, str]:
+    """Return what one check comes to on a node that can run nothing as a service."""
+    clock = ManualClock(datetime(2026, 1, 1, tzinfo=UTC))
+    async with asyncio.TaskGroup() as group:
+        checks = HealthChecks(None, Path, clock, group)
+        checks.follow([red(check)])
+        clock.advance(1.0)
+        checks.begin_due()
+        reports: tuple[HealthReport, ...] = ()
+        async with asyncio.timeout(30):
+            while not (reports := checks.reports(1)):  # noqa: ASYNC110  # nothing signals it
+                await asyncio.sleep(0.01)
+        checks.cancel()
+    return verdict(reports[0])
+
+
+async def start(config: AgentConfig, *command: str) -> asyncio.subprocess.Process:
+    pipe = asyncio.subprocess.PIPE
+    program = [sys.executable, "-m", "strongroom.agent.cli.main", "exec", "--service", "red"]
+    program += ["--run-dir", str(config.run_dir), "--", *command]
+    return await asyncio.create_subprocess_exec(*program, stdin=pipe, stdout=pipe, stderr=pipe)
+
+
+async def sleeping(
+    scheduler: CommandScheduler, began: list[int], number: int, *, is_check: bool = True
+) -> None:
+    async with scheduler.slot(is_check=is_check):
+        began.append(number)
+        await asyncio.Event().wait()

@@ -1,0 +1,513 @@
+"""`exec`: the program gets its secrets and no right; signals and exit codes pass through."""
+
+import asyncio
+import json
+import os
+import pwd
+import signal
+import socket
+import sys
+from argparse import Namespace
+from collections.abc import AsyncIterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from strongroom.agent.cli import exec as exec_
+from strongroom.agent.mounts.mounts import File
+from strongroom.agent.programs import seccomp
+from strongroom.agent.programs.final_program import default_environment
+from strongroom.agent.programs.launch import Launch
+from strongroom.agent.programs.sandbox import exec_service
+from strongroom.agent.workload.local_api import ServiceDescription
+from strongroom.agent.workload.socket import ControlServer
+from strongroom.cluster.protocol.errors import TooManyRequests
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from tests.harness.command_line import Done
+from tests.harness.mounts import reachable_directory
+from tests.harness.node import PYTHON, Node, finished, running_node, start_agent_command
+
+
+@pytest.fixture
+async def node(tmp_path: Path) -> AsyncIterator[Node]:
+    async with running_node(tmp_path) as running:
+        yield running
+
+
+async def test_service_runs_with_its_uid_and_no_rights(node: Node) -> None:
+    """Uid, gid, no groups, five empty capability sets, no new privileges, a filter, no dumps."""
+    done = await node.run_exec("red", "cat", "/proc/self/status", "/proc/self/limits")
+    fields = dict(line.split(":", 1) for line in done.stdout.splitlines() if ":" in line)
+    found = {name: value.split() for name, value in fields.items()}
+    assert found["Uid"] == found["Gid"] == [str(node.uids["red"])] * 4
+    assert found["Groups"] == []
+    for capabilities in ("CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb"):
+        assert int(found[capabilities][0], 16) == 0
+    assert (found["NoNewPrivs"], found["Seccomp"]) == (["1"], ["2"])
+    (limit,) = [li for li in done.stdout.splitlines() if li.startswith("Max core file size")]
+    assert limit.split()[4] == "1"
+
+
+async def test_program_that_cannot_start_in_the_current_directory_is_told_so(
+    node: Node, tmp_path: Path
+) -> None:
+    (tmp_path / "of-root").mkdir(mode=0o700)
+    words = ("exec", "--run-dir", str(node.run_directory), "--service", "red", "pwd")
+    done = await finished(await start_agent_command(*words, cwd=tmp_path / "of-root"))
+    assert done.stdout == "/\n"
+    assert f"cannot enter the current directory, {tmp_path}/of-root" in done.stderr
+    done = await finished(await start_agent_command(*words, cwd="/usr"))
+    assert (done.stdout, done.stderr) == ("/usr\n", "")
+
+
+async def test_roots_supplementary_groups_are_dropped(node: Node) -> None:
+    """A supervisor in groups 7 and 8 starts a service in none."""
+    command = [
+        "setpriv",
+        "--groups",
+        "7,8",
+        sys.executable,
+        "-m",
+        "strongroom.agent.cli.main",
+        "exec",
+    ]
+    command += ["--run-dir", str(node.run_directory), "--service", "red", "--"]
+    pipe = asyncio.subprocess.PIPE
+    process = await asyncio.create_subprocess_exec(
+        *command, "id", "-G", stdin=pipe, stdout=pipe, stderr=pipe
+    )
+    assert (await finished(process)).stdout == f"{node.uids['red']}\n"
+
+
+async def test_service_sees_its_secrets_read_only_and_hardened(node: Node) -> None:
+    """/run/secrets is the service's tmpfs with every flag, and its files are readable."""
+    done = await node.run_exec("red", "cat", "/proc/self/mountinfo", "/run/secrets/db")
+    assert done.stdout.endswith("red-value")
+    (line,) = [li for li in done.stdout.splitlines() if " /run/secrets " in li]
+    assert {"ro", "nosuid", "nodev", "noexec"} <= set(line.split()[5].split(","))
+    assert "noswap" in line
+    (proc, *_) = [li for li in reversed(done.stdout.splitlines()) if " /proc " in li]
+    assert "hidepid=invisible" in proc or "hidepid=2" in proc
+
+
+async def test_host_sees_nothing_of_the_service_mounts(node: Node) -> None:
+    """The view is private: no mount leaks out of the namespace."""
+    process = await node.start_exec("red", "sh", "-c", "echo ready; exec sleep 60")
+    assert process.stdout is not None
+    assert await process.stdout.readline() == b"ready\n"
+    try:
+        table = await asyncio.to_thread(Path("/proc/self/mountinfo").read_text)
+        assert " /run/secrets " not in table
+    finally:
+        process.terminate()
+    assert (await finished(process)).code == 128 + signal.SIGTERM
+
+
+async def test_rotation_reaches_a_running_service(node: Node) -> None:
+    """The service's view is the same filesystem: a new set appears in place."""
+    wait = (
+        "import time\n"
+        "while open('/run/secrets/db').read() == 'red-value': time.sleep(0.01)\n"
+        "print(open('/run/secrets/db').read())"
+    )
+    process = await node.start_exec("red", PYTHON, "-I", "-c", wait)
+    node.mounts["red"].publish([File("db", SecretBytes(b"rotated"))])
+    assert (await finished(process)).stdout == "rotated\n"
+
+
+async def test_revocation_empties_a_running_service(node: Node) -> None:
+    """The service's own copy of the mount cannot be taken away, so its content is."""
+    script = (
+        "import os, sys\n"
+        "held = open('/run/secrets/db', 'rb', buffering=0)\n"
+        "print('ready', flush=True)\n"
+        "sys.stdin.readline()\n"
+        "print(os.listdir('/run/secrets'), held.read())"
+    )
+    process = await node.start_exec("red", PYTHON, "-I", "-c", script)
+    assert process.stdout is not None
+    assert await process.stdout.readline() == b"ready\n"
+    node.mounts["red"].revoke()
+    done = await finished(process, stdin=b"\n")
+    assert done.stdout == "[] b''\n"
+
+
+async def test_program_ends_when_its_service_gets_a_new_mount(node: Node) -> None:
+    """Drained and activated: it would see no file again. Its supervisor starts it with them."""
+    process = await node.start_exec("red", "sh", "-c", "trap 'exit 0' TERM; echo ready; read x")
+    assert process.stdout is not None
+    assert await process.stdout.readline() == b"ready\n"
+    node.mounts["red"].revoke()
+    node.mount("red")
+    node.mounts["red"].publish([File("db", SecretBytes(b"again"))])
+    assert await process.wait() == 75
+    assert (await node.run_exec("red", "cat", "/run/secrets/db")).stdout == "again"
+
+
+async def test_ordinary_programs_run_unchanged_under_the_filter(node: Node) -> None:
+    """Threads, child processes, pipes and a socket still work."""
+    script = (
+        "import socket, subprocess, threading\n"
+        "t = threading.Thread(target=print, args=('thread',)); t.start(); t.join()\n"
+        "print(subprocess.run(['echo', 'child'], capture_output=True, text=True).stdout.strip())\n"
+        "s = socket.create_server(('127.0.0.1', 0)); print('socket')"
+    )
+    done = await node.run_python("red", script)
+    assert (done.stdout.split(), done.code) == (["thread", "child", "socket"], 0)
+
+
+@pytest.mark.parametrize(
+    ("command", "code"),
+    [
+        (("true",), 0),
+        (("sh", "-c", "exit 7"), 7),
+        (("sh", "-c", "kill -KILL $$"), 128 + signal.SIGKILL),
+        (("/nonexistent",), 127),
+        (("/etc/passwd",), 126),
+        (("/",), 126),
+    ],
+)
+async def test_exit_codes_pass_through(node: Node, command: tuple[str, ...], code: int) -> None:
+    """As a shell and docker report them."""
+    assert (await node.run_exec("red", *command)).code == code
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGINT])
+async def test_signals_reach_the_service(node: Node, number: signal.Signals) -> None:
+    """Forwarded through the supervisor and pid 1, which would ignore most of them."""
+    script = (
+        "import signal, sys\n"
+        "signal.pthread_sigmask(signal.SIG_BLOCK, [int(sys.argv[1])])\n"
+        "print('ready', flush=True)\n"
+        "print(int(signal.sigwait([int(sys.argv[1])])))"
+    )
+    command = [PYTHON, "-I", "-c", script, str(int(number))]
+    process = await node.start_exec("red", *command)
+    assert process.stdout is not None
+    assert await process.stdout.readline() == b"ready\n"
+    process.send_signal(number)
+    done = await finished(process)
+    assert (done.code, done.stdout) == (0, f"{int(number)}\n")
+
+
+async def test_program_that_is_not_found_names_the_path_and_the_flag(node: Node) -> None:
+    searched = (await node.run_exec("red", "printenv", "PATH")).stdout.strip()
+    done = await node.run_exec("red", "no-such-program")
+    assert done.code == 127
+    assert f"not found in {searched};" in done.stderr
+    assert "--env PATH" in done.stderr
+    with reachable_directory() as directory:
+        (directory / "script").write_text("#!/no/such/python\n")
+        (directory / "script").chmod(0o755)
+        done = await node.run_exec("red", str(directory / "script"))
+    assert (done.code, "its interpreter was not found" in done.stderr) == (127, True)
+
+
+async def test_program_in_a_private_home_names_the_directory(node: Node) -> None:
+    """Directly, by a virtual environment's link and script, and on the PATH."""
+    with reachable_directory() as directory:
+        home, link, script = (directory / name for name in ("home", "link", "script"))
+        python = home / "bin/python"
+        home.mkdir(mode=0o700)
+        python.parent.mkdir()
+        python.symlink_to("/bin/true")
+        link.symlink_to("home/bin/python")
+        script.write_text(f"#! {link} -I\n")
+        script.chmod(0o755)
+        on_path = ("--run-dir", str(node.run_directory), "--env", f"PATH={python.parent}:/none")
+        for done in (
+            *[await node.run_exec("red", str(program)) for program in (python, link, script)],
+            await finished(await start_agent_command("exec", *on_path, "--service=red", "python")),
+        ):
+            assert done.code == 126
+            assert f"Permission denied; the service (uid {node.uids['red']})" in done.stderr
+            assert f"cannot enter {home} to reach" in done.stderr
+        assert f"its interpreter {link};" in (await node.run_exec("red", str(script))).stderr
+        os.chown(home, node.uids["red"], -1)  # as if the service ran as the owner
+        assert (await node.run_exec("red", str(script))).code == 0
+        script.chmod(0o744)
+        assert "may not execute it;" in (await node.run_exec("red", str(script))).stderr
+
+
+async def test_closed_directory_gets_only_advice_that_works(node: Node) -> None:
+    """No service runs as root. A relative path from inside the directory gets the same advice."""
+    words = ("exec", "--run-dir", str(node.run_directory), "--service", "red", "./app")
+    with reachable_directory() as directory:
+        home = directory / "home"
+        home.mkdir(mode=0o700)
+        (home / "app").symlink_to("/bin/true")
+        for uid, ending in (
+            (0, "in /opt"),
+            (1, "`strongroom service update red --account daemon`"),
+        ):
+            os.chown(home, uid, -1)
+            absolute = await node.run_exec("red", str(home / "app"))
+            relative = await finished(await start_agent_command(*words, cwd=home))
+            assert (absolute.code, relative.code) == (126, 127)
+            for done in (absolute, relative):
+                assert f"cannot enter {home} to reach it;" in done.stderr
+                assert done.stderr.endswith(f"{ending}\n")
+
+
+async def test_service_ends_with_its_supervisor(node: Node) -> None:
+    """kill -9 of the supervisor ends pid 1 of the namespace and so every process in it."""
+    script = "import time; print('ready', flush=True); time.sleep(60)"
+    process = await node.start_exec("red", PYTHON, "-I", "-c", script)
+    assert process.stdout is not None
+    assert await process.stdout.readline() == b"ready\n"
+    process.kill()
+    # End of file on the pipe: the last process that held it is gone.
+    async with asyncio.timeout(30):
+        assert await process.stdout.read() == b""
+    await process.wait()
+
+
+async def test_service_outlives_the_agent_and_meets_its_successor(node: Node) -> None:
+    """The agent stops and starts again: the service kept running, and its socket works again."""
+    script = (
+        "import socket, sys\n"
+        "def ask():\n"
+        "    s = socket.socket(socket.AF_UNIX); s.connect('/run/strongroom/workload.sock')\n"
+        '    s.sendall(b\'{"v":1,"op":"get","name":"db"}\\n\')\n'
+        "    print(s.makefile().read().splitlines()[-1], flush=True)\n"
+        "ask(); sys.stdin.readline(); ask()"
+    )
+    process = await node.start_exec("red", PYTHON, "-I", "-c", script)
+    assert process.stdout is not None
+    assert await process.stdout.readline() == b"red-value\n"
+    await node.stop()
+    await node.workload.open("red", "red", node.uids["red"], node.uids["red"])
+    done = await finished(process, stdin=b"\n")
+    assert (done.code, done.stdout) == (0, "red-value\n")
+
+
+async def test_orphans_are_reaped_and_do_not_hold_the_exit(node: Node) -> None:
+    """A daemonised grandchild ends with the service."""
+    done = await node.run_exec("red", "sh", "-c", "(sleep 60 &) ; exit 3")
+    assert done.code == 3
+
+
+async def test_environment_of_root_is_not_inherited(node: Node) -> None:
+    """Root's environment may hold credentials; what is passed is named."""
+    done = await node.run_python("red", "import json, os; print(json.dumps(dict(os.environ)))")
+    assert set(json.loads(done.stdout)) <= {"PATH", "HOME", "TERM", "LANG", "LC_ALL", "TZ"} | {
+        "LC_CTYPE",
+        "USER",
+        "LOGNAME",
+    }
+    assert default_environment({"A": "1", "B": "2"}, ["A"])["A"] == "1"
+    assert "B" not in default_environment({"A": "1", "B": "2"}, ["A"])
+
+
+async def test_variables_are_set_or_passed_by_name(node: Node) -> None:
+    arguments = ["exec", "--run-dir", str(node.run_directory), "--service", "red"]
+    arguments += ["--env", "LEVEL=a=b", "--env", "HOME=/tmp", "--", "sh", "-c", "echo $LEVEL $HOME"]
+    assert (await finished(await start_agent_command(*arguments))).stdout == "a=b /tmp\n"
+    refused = await finished(
+        await start_agent_command(*arguments[:5], "--env", "=s3cret", "--", "true")
+    )
+    assert refused.code != 0
+    assert "--env takes NAME or NAME=VALUE" in refused.stderr
+    assert "s3cret" not in refused.stderr
+
+
+async def test_streams_can_be_opened_by_name(node: Node) -> None:
+    """As programs made for containers do: nginx, php-fpm, httpd."""
+    for logged in (False, True):
+        if logged:
+            node.logged.add("red")
+        done = await node.run_exec(
+            "red", "sh", "-c", "echo a >/dev/stdout; echo b >/proc/self/fd/2"
+        )
+        assert (done.code, done.stdout, done.stderr) == (0, "a\n", "b\n")
+
+
+async def test_program_that_goes_to_the_background_is_told_so(node: Node) -> None:
+    """Its processes end with `exec`, and nothing else would say why."""
+    done = await node.run_exec("red", "sh", "-c", "sleep 60 </dev/null >/dev/null 2>&1 &")
+    assert done.code == 0
+    assert "run it in the foreground" in done.stderr
+    assert (await node.run_exec("red", "true")).stderr == ""
+
+
+async def test_sockets_of_systemd_reach_the_program(node: Node, tmp_path: Path) -> None:
+    """So a service can listen on port 443 without a right to."""
+    script = (
+        "import os, socket; assert os.environ['LISTEN_PID'] == str(os.getpid())\n"
+        "print(os.environ['LISTEN_FDS'], socket.socket(fileno=3).getsockname()[1])"
+    )
+    command = [sys.executable, "-m", "strongroom.agent.cli.main", "exec", "--run-dir"]
+    command += [str(node.run_directory), "--service", "red", "--", PYTHON, "-I", "-c", script]
+    starts = (
+        "import os, sys; os.dup2(int(sys.argv[1]), 3); os.environ['LISTEN_FDS'] = '1'\n"
+        "os.environ['LISTEN_PID'] = str(os.getpid()); os.execv(sys.argv[2], sys.argv[2:])"
+    )
+
+    async def passed(descriptor: int) -> Done:
+        process = await asyncio.create_subprocess_exec(
+            sys.executable, "-c", starts, str(descriptor), *command,
+            stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.PIPE, pass_fds=[descriptor],
+        )  # fmt: skip
+        return await finished(process)
+
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        done = await passed(listening.fileno())
+        assert done.stdout == f"1 {listening.getsockname()[1]}\n"
+    directory = os.open(tmp_path, os.O_RDONLY)
+    try:
+        refused = await passed(directory)
+    finally:
+        os.close(directory)
+    assert refused.code != 0
+    assert "descriptor 3 of LISTEN_FDS is no socket" in refused.stderr
+
+
+async def test_account_gives_its_home_and_groups_but_not_to_the_agents_commands(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As systemd's `User=`. Operators choose the agent's commands, and a group may be `docker`."""
+    account = pwd.getpwnam("games")
+    node.uids["red"] = account.pw_uid
+    done = await node.run_exec("red", "sh", "-c", "echo $HOME $USER")
+    assert done.stdout == f"{account.pw_dir} games\n"
+    arguments = Namespace(ends_with=0, env=["HOME=/x"])
+    monkeypatch.setattr(os, "getgrouplist", lambda *_: [0, 60, 104])
+    known, groups = exec_._account(account.pw_uid, 60, arguments)
+    assert (known, groups) == ({"USER": "games", "LOGNAME": "games"}, (104,))
+    assert exec_._account(account.pw_uid, 60, Namespace(ends_with=1, env=[])) == ({}, ())
+
+
+async def test_missing_service_is_reported_while_exec_still_waits(node):
+    uid = node.uids.pop("red")
+    words = ("exec", "--run-dir", str(node.run_directory), "--service", "red", "true")
+    process = await start_agent_command(*words)
+    assert b"'red' is not placed on this node (check the name" in await process.stderr.readline()
+    node.uids["red"] = uid
+    assert await finished(process) == Done(0, "", "")
+
+
+@pytest.mark.parametrize(("polls", "is_blamed"), [(10, False), (100, True)])
+async def test_name_is_not_blamed_just_after_a_manager_is_reached(
+    tmp_path, monkeypatch, capfd, polls, is_blamed
+):
+    monkeypatch.setattr(exec_, "_POLL_PERIOD_S", 0.001)
+    sessions = iter([False, *[True] * polls])
+    control = ControlServer(tmp_path, lambda _: None, dict, lambda: next(sessions))
+    arguments = Namespace(run_dir=tmp_path, service="red", timeout=polls * 0.001)
+    await control.start()
+    try:
+        with pytest.raises(TimeoutError, match="is not placed"):
+            await asyncio.to_thread(exec_._awaited, arguments)
+    finally:
+        await control.close()
+    printed = capfd.readouterr().err
+    assert printed.count("has reached no manager") == 1
+    assert printed.count("is not placed") == is_blamed
+
+
+async def test_unknown_or_unmounted_service_times_out(node: Node) -> None:
+    """Exit 4 and what was missing."""
+    arguments = ["exec", "--run-dir", str(node.run_directory), "--timeout", "1s"]
+    done = await finished(await start_agent_command(*arguments, "--service", "gone", "--", "true"))
+    assert done.code == 4
+    assert "not placed on this node" in done.stderr
+    node.mounts.pop("red")
+    done = await finished(await start_agent_command(*arguments, "--service", "red", "--", "true"))
+    assert done.code == 4
+    assert "not mounted yet" in done.stderr
+
+
+@pytest.mark.threat("T-57")
+async def test_the_agents_own_command_is_for_one_service_and_waits_for_none(node: Node) -> None:
+    """By its id; whoever has the name now is refused at once, and so is a name that nobody has."""
+    arguments = ["exec", "--run-dir", str(node.run_directory), "--timeout", "300s"]
+
+    async def run_as(service: str, service_id: str) -> tuple[int, str]:
+        words = ["--service-id", service_id, "--service", service, "--", "id", "-u"]
+        done = await finished(await start_agent_command(*arguments, *words))
+        return done.code, done.stdout
+
+    assert await run_as("red", node.ids["red"]) == (0, f"{node.uids['red']}\n")
+    assert await run_as("red", "x" * 26) == (3, "")
+    assert await run_as("gone", node.ids["red"]) == (3, "")
+
+
+async def test_agent_that_has_no_time_is_asked_again(node: Node) -> None:
+    """As when all units of a machine start at once."""
+    answers = iter([TooManyRequests(), TooManyRequests()])
+    describe = node.describe
+
+    def busy(service: str) -> ServiceDescription | None:
+        if (refusal := next(answers, None)) is not None:
+            raise refusal
+        return describe(service)
+
+    node.control._describe = busy  # nothing else makes it busy for a moment
+    assert (await node.run_exec("red", "id", "-u")).stdout == f"{node.uids['red']}\n"
+
+
+@pytest.mark.threat("T-57")
+async def test_program_does_not_start_when_its_service_was_replaced_meanwhile(node: Node) -> None:
+    """Between the agent's answer and the opening of the paths it named."""
+    answers = iter([node.ids["red"], "x" * 26])
+    describe = node.describe
+
+    def replaced(service: str) -> ServiceDescription | None:
+        found = describe(service)
+        return found and replace(found, service_id=next(answers))
+
+    node.control._describe = replaced  # nothing else comes between the two
+    done = await node.run_exec("red", "id", "-u")
+    assert (done.code, done.stdout) == (125, "")
+    assert "was replaced a moment ago" in done.stderr
+
+
+INSTALLED_OUT_OF_REACH = """
+import os, sys
+from strongroom.agent.cli.main import main
+class Closed:
+    def find_spec(self, name, path=None, target=None):
+        if os.geteuid() and name.partition(".")[0] not in sys.stdlib_module_names:
+            raise ModuleNotFoundError(f"no right to read {name}")
+sys.meta_path.insert(0, Closed())
+sys.exit(main(sys.argv[1:]))
+"""
+"""The agent's command in root's home, where the service's user cannot read its modules."""
+
+
+@pytest.mark.threat("T-58")
+async def test_workload_api_ends_when_its_service_is_replaced() -> None:
+    """It has the old one's mount, and never looks at what is at the path by then."""
+    with reachable_directory() as directory:
+        async with running_node(directory) as node:
+            arguments = ["spiffe", "--service", "red", "--run-dir", str(node.run_directory)]
+            pipe = asyncio.subprocess.PIPE
+            process = await asyncio.create_subprocess_exec(
+                sys.executable, "-c", INSTALLED_OUT_OF_REACH, *arguments,
+                stdin=pipe, stdout=pipe, stderr=pipe,
+            )  # fmt: skip
+            socket = node.workload.socket_path("red").with_name("spiffe.sock")
+            async with asyncio.timeout(60):
+                while not socket.exists():  # noqa: ASYNC110  # nothing signals it
+                    await asyncio.sleep(0.05)
+            node.mounts["red"].revoke()
+            node.mount("red")
+            done = await finished(process)
+    assert done.code == 1
+    assert "mounted again" in done.stderr
+
+
+def test_root_is_never_a_service(tmp_path: Path) -> None:
+    """Uid 0 would own its own cage."""
+    with pytest.raises(ValueError, match="never runs as root"):
+        exec_service(Launch(tmp_path, tmp_path / "w", 0, 5, ("true",)))
+
+
+def test_filters_exist_for_both_architectures() -> None:
+    """Same shape; an unknown machine has none, and that is said."""
+    assert len(seccomp.build_filter("x86_64")) == len(seccomp.build_filter("aarch64")) + 16
+    with pytest.raises(KeyError):
+        seccomp.build_filter("riscv64")
+    assert os.uname().machine in ("x86_64", "aarch64") or not seccomp.is_supported()

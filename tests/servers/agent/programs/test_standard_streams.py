@@ -1,0 +1,102 @@
+"""Programs made for containers open /dev/stdout by name, whatever `exec` was given."""
+
+import asyncio
+import os
+import pty
+import sys
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from tests.harness.node import EXEC_TIMEOUT_S, Node, running_node
+
+pytestmark = pytest.mark.needs_root
+
+SHELL = ("sh", "-c")
+BY_NAME = "for i in 1 2 3; do echo out $i >/dev/stdout; echo err $i >/dev/stderr; done; exit 7"
+WRITTEN = "".join(f"out {i}\nerr {i}\n" for i in (1, 2, 3))
+
+
+@pytest.fixture
+async def node(tmp_path: Path) -> AsyncIterator[Node]:
+    async with running_node(tmp_path) as running:
+        yield running
+
+
+async def run(
+    node: Node, script: str, out: int, err: int, *, closed: str = "", shell: tuple[str, ...] = SHELL
+) -> int:
+    """Run a script as service `red` with these streams, and return its exit code.
+
+    `closed`: words that close some of the streams, such as `<&-`.
+    """
+    flags = ["--run-dir", str(node.run_directory), "--service", "red", "--timeout", "5s"]
+    process = await asyncio.create_subprocess_exec(
+        "sh", "-c", f'exec "$@" {closed}', "sh",
+        sys.executable, "-m", "strongroom.agent.cli.main", "exec", *flags, "--", *shell, script,
+        stdin=asyncio.subprocess.DEVNULL, stdout=out, stderr=err, cwd="/",
+    )  # fmt: skip
+    async with asyncio.timeout(EXEC_TIMEOUT_S):
+        return await process.wait()
+
+
+async def test_a_file_of_root_gets_all_in_order_and_stays_roots(node: Node, tmp_path: Path) -> None:
+    log = tmp_path / "log"
+    log.write_text("before\n")
+    log.chmod(0o600)
+    with log.open("ab") as file:
+        assert await run(node, BY_NAME, file.fileno(), file.fileno()) == 7
+        file.write(b"after\n")
+    assert log.read_text() == f"before\n{WRITTEN}after\n"
+    found = log.stat()
+    assert (found.st_uid, found.st_gid, found.st_mode & 0o7777) == (0, 0, 0o600)
+
+
+async def test_two_files_end_with_the_program(node: Node, tmp_path: Path) -> None:
+    with (tmp_path / "out").open("wb") as out, (tmp_path / "err").open("wb") as err:
+        assert await run(node, BY_NAME, out.fileno(), err.fileno()) == 7
+    assert (tmp_path / "out").read_text() == "out 1\nout 2\nout 3\n"
+    assert (tmp_path / "err").read_text() == "err 1\nerr 2\nerr 3\n"
+
+
+async def test_a_terminal_is_lent_for_writing_and_taken_back(node: Node) -> None:
+    """Also root's on Debian, which `mesg n` closed. The service cannot read what is typed there."""
+    reading, terminal = pty.openpty()
+    try:
+        os.fchmod(terminal, 0o600)
+        before = os.fstat(terminal)
+        script = f"test -t 1 && ! test -r {os.ttyname(terminal)} && {BY_NAME}"
+        assert await run(node, script, terminal, terminal) == 7
+        found = os.fstat(terminal)
+        assert (found.st_uid, found.st_gid, found.st_mode) == (
+            before.st_uid, before.st_gid, before.st_mode,
+        )  # fmt: skip
+        assert os.read(reading, 4096).replace(b"\r", b"").decode() == WRITTEN
+    finally:
+        os.close(reading)
+        os.close(terminal)
+
+
+@pytest.mark.parametrize("logged", [False, True])
+@pytest.mark.parametrize(
+    ("closed", "written"),
+    [("<&-", WRITTEN), (">&-", "err 1\nerr 2\nerr 3\n"), ("<&- >&- 2>&-", "")],
+    ids=["stdin", "stdout", "all"],
+)
+async def test_closed_streams_end_no_program(
+    node: Node, tmp_path: Path, closed: str, written: str, *, logged: bool
+) -> None:
+    """A pipe of `exec` would get the number of a closed stream, and be closed or replaced."""
+    node.logged = {"red"} if logged else set()
+    with (tmp_path / "log").open("wb") as file:
+        assert await run(node, BY_NAME, file.fileno(), file.fileno(), closed=closed) == 7
+    found = (tmp_path / "log").read_text()
+    # A log has a pipe for each stream, and so no order between them.
+    assert sorted(found.splitlines()) == sorted(written.splitlines())
+    assert logged or found == written
+
+
+async def test_exit_code_tells_of_a_missing_program_without_standard_error(node: Node) -> None:
+    nowhere = asyncio.subprocess.DEVNULL
+    assert await run(node, "/no/such", nowhere, nowhere, closed="2>&-", shell=()) == 127

@@ -1,0 +1,91 @@
+"""To a shell and its terminal, `exec` behaves like the program itself."""
+
+import os
+import signal
+import time
+
+import pytest
+
+from strongroom.agent.programs.mount_watch import MountWatch
+from tests.harness.dev import TIMEOUT_S, Terminal, new_user
+from tests.harness.job_control import Job, is_stopped
+from tests.harness.node import node_in_thread
+from tests.harness.running import wait_until
+
+pytestmark = pytest.mark.needs_root
+
+
+@pytest.fixture
+def node(tmp_path):
+    with node_in_thread(tmp_path) as running:
+        yield running
+
+
+@pytest.fixture
+def user(tmp_path):
+    with new_user(tmp_path) as made:
+        yield made
+
+
+def test_every_signal_arrives_once_and_ctrl_c_ends_a_loop(node, user):
+    node.logged.add("red")  # the keeper gets the terminal's signals too
+    job = Job(user, node.exec_words("red"), "for round in 1 2; do {}; done")
+    job.check_signals()
+    job.check_interrupt()
+
+
+def test_job_stops_and_continues_also_in_a_pipeline_and_after_a_long_pause(node, user):
+    job = Job(user, node.exec_words("red"), "{} | cat")
+    job.suspend()
+    time.sleep(MountWatch.period_s + 0.1)
+    job.resume()
+    job.check_interrupt()
+
+
+def test_job_stops_when_the_program_stops_itself_or_reads_in_the_background(node, user):
+    job = Job(user, node.exec_words("red"))
+    job.check_job_control()
+    job.suspend()
+    job.answers("bg\n", "Stopped")
+    job.answers("kill %1; kill -CONT %1\n", "Exit 143")
+    job.terminal.close()
+
+
+def test_supervisor_runs_again_when_only_the_program_is_continued(node, user):
+    """Otherwise a program could keep the watches on its mount and its leases from running."""
+    job = Job(user, node.exec_words("red"))
+    job.answers("catch\n", "catching")
+    for number in (signal.SIGCONT, signal.SIGKILL):
+        os.kill(job.program, signal.SIGSTOP)
+        wait_until(lambda: is_stopped(job.pid), "the supervisor has stopped")
+        os.kill(job.program, number)
+        if number == signal.SIGCONT:
+            wait_until(lambda: not is_stopped(job.pid), "the supervisor runs")
+    job.answers("", "Exit 137")
+    job.terminal.close()
+
+
+def test_caller_that_is_no_shell_gets_exit_code_130(node, user):
+    terminal = Terminal(user, *node.exec_words("red"), "sed", "s/a/started/")
+    terminal.type("a\n")
+    terminal.read_until("started")
+    terminal.type("\x03")
+    assert terminal.process.wait(TIMEOUT_S) == 130
+    terminal.close()
+
+
+def test_program_hears_that_its_terminal_has_closed(node, user):
+    """As with `ssh -t HOST strongroom-agent exec`, where only `exec` gets the signal."""
+    words = ("env", "--default-signal=HUP", *node.exec_words("red"))
+    terminal = Terminal(user, *words, "sh", "-c", "echo started; exec sleep 600")
+    terminal.read_until("started")
+    terminal.close()
+    assert terminal.process.wait(TIMEOUT_S) == 128 + signal.SIGHUP
+
+
+def test_server_below_a_wrapper_stops_in_order(node, user):
+    server = "trap 'sleep 0.3; echo stopped; exit' TERM; echo started; while :; do sleep 0.1; done"
+    process = user.start(*node.exec_words("red"), "sh", "-c", 'sh -c "$0"; true', server)
+    assert process.stdout.readline() == b"started\n"
+    process.terminate()
+    assert (process.wait(TIMEOUT_S), process.stdout.read()) == (143, b"stopped\n")

@@ -1,0 +1,157 @@
+"""`exec --secrets-as-env`, on real mounts."""
+
+import os
+import resource
+import subprocess
+import threading
+from pathlib import Path
+
+import pytest
+
+from strongroom.agent.mounts.mounts import File
+from strongroom.agent.programs.launch import Launch
+from strongroom.agent.programs.variables import WipeWatch, read_variables, run_with_variables
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from tests.harness.node import finished, running_node, start_agent_command
+from tests.harness.processes import children_of
+
+LARGEST = 32 * os.sysconf("SC_PAGE_SIZE") - len("KEY=\0")
+WAITS = ("sh", "-c", "echo started; read line")
+
+
+@pytest.fixture
+async def node(tmp_path):
+    async with running_node(tmp_path) as running:
+        yield running
+
+
+async def start(node, values, *words, **owner):
+    files = [File(name, SecretBytes(value), **owner) for name, value in values.items()]
+    node.mounts["red"].publish(files)
+    flags = (f"--run-dir={node.run_directory}", "--service=red", "--secrets-as-env")
+    return await start_agent_command("exec", *flags, *words)
+
+
+async def test_each_file_is_a_variable_byte_for_byte(node):
+    values = {"ALL": bytes(range(1, 256)), "http_proxy": b" $(id)\n\n", "KEY": b"k" * LARGEST}
+    process = await start(node, {**values, "tls.db-key": b"x"}, "--", "env", "-0")
+    output, _ = await process.communicate()
+    expected = {name.encode() + b"=" + value for name, value in values.items()}
+    assert {*expected, b"TLS_DB_KEY=x"} <= set(output.split(b"\0"))
+    assert "TLS_DB_KEY" not in (await node.run_exec("red", "env")).stdout
+
+
+async def test_env_flag_replaces_a_file_and_says_so(node):
+    values = {"key.der": b"\0", "NOT_INHERITED": b"file"}
+    words = ("--env=KEY_DER=flag", "--env=NOT_INHERITED", "printenv", "KEY_DER", "NOT_INHERITED")
+    done = await finished(await start(node, values, *words))
+    assert done.stdout == "flag\nfile\n"
+    assert "KEY_DER comes from --env" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("values", "owner", "message"),
+    [
+        ({"KEY": b"c4nary\0"}, {}, "KEY contains a NUL byte"),
+        ({"KEY": b"c4nary".ljust(LARGEST + 1)}, {}, "KEY is too large"),
+        ({"A_B": b"c4nary", "a-b": b"c4nary"}, {}, "A_B and a-b would both set"),
+        ({"KEY": b"c4nary"}, {"uid": 0, "mode": 0o400}, "may not read the file KEY"),
+    ],
+)
+async def test_file_that_cannot_be_a_variable_prevents_the_start(node, values, owner, message):
+    done = await finished(await start(node, values, "--", *WAITS, **owner))
+    assert (done.code, done.stdout) == (125, "")
+    assert message in done.stderr
+    assert "c4nary" not in done.stderr
+
+
+async def test_files_that_are_too_large_together_prevent_the_start(node):
+    """The kernel allows a quarter of the stack's limit."""
+    await node.control.close()
+    process = await start(node, {"A": b"a" * 100_000, "B": b"b" * 110_000}, "--", *WAITS)
+    resource.prlimit(process.pid, resource.RLIMIT_STACK, (800_000, 800_000))
+    await node.control.start()
+    done = await finished(process)
+    assert (done.code, done.stdout) == (125, "")
+    assert "add --env B=" in done.stderr
+
+
+@pytest.mark.threat("T-187")
+async def test_variables_reach_only_the_final_program(node):
+    values = {"LD_PRELOAD": b"/c4nary.so", "PATH": b"/c4nary"}
+    process = await start(node, values, "--", *WAITS)
+    assert await process.stdout.readline() == b"started\n"
+    (init,) = children_of(process.pid)
+    (program,) = children_of(init)
+    assert [count_canaries(pid) for pid in (process.pid, init, program)] == [0, 0, 2]
+    assert (await finished(process)).stderr.count("cannot be preloaded") == 1
+    done = await finished(await start(node, values, "no-such-program"))
+    assert done.code == 127
+    assert "c4nary" not in done.stderr
+
+
+def count_canaries(pid):
+    parts = (Path(f"/proc/{pid}/{part}").read_bytes() for part in ("environ", "cmdline"))
+    return b"".join(parts).count(b"c4nary")
+
+
+@pytest.mark.threat("T-187")
+async def test_program_ends_when_all_files_are_wiped(node):
+    process = await start(node, {"KEY": b"1"}, "--", "sh", "-c", "echo; exec sleep 50")
+    await process.stdout.readline()
+    node.mounts["red"].revoke()
+    assert (await finished(process)).code == 75
+
+
+@pytest.mark.threat("T-187")
+async def test_program_that_ignores_sigterm_is_killed_after_its_lease(node):
+    script = "trap '' TERM; echo; sleep 50; echo $KEY"
+    process = await start(node, {"KEY": b"1"}, "--", "sh", "-c", script)
+    await process.stdout.readline()
+    node.mounts["red"].publish([], complete=False)
+    done = await finished(process)
+    assert (done.code, done.stdout) == (75, "")
+
+
+@pytest.mark.parametrize("erase", [Path.unlink, lambda path: path.write_text("")])
+def test_rotation_while_files_are_read_gives_only_new_values(tmp_path, erase):
+    """The first file is a pipe, which holds the reader until its generation is erased."""
+    for generation in ("..1", "..2"):
+        (tmp_path / generation).mkdir()
+    os.mkfifo(tmp_path / "..1/A")
+    for name, value in {"..1/B": "old", "..2/A": "new", "..2/B": "new"}.items():
+        (tmp_path / name).write_text(value)
+    (tmp_path / "..data").symlink_to("..1")
+    (tmp_path / "..data.new").symlink_to("..2")
+
+    def rotate():
+        with (tmp_path / "..1/A").open("w"):
+            (tmp_path / "..data.new").replace(tmp_path / "..data")
+            erase(tmp_path / "..1/B")
+
+    threading.Thread(target=rotate, daemon=True).start()
+    assert read_variables(tmp_path) == {b"A": b"new", b"B": b"new"}
+
+
+@pytest.mark.control("T-187", without="agent/programs/variables.py::WipeWatch")
+def test_variable_outlives_its_lease_without_the_watch(tmp_path, monkeypatch):
+    def print_after_lease(launch):
+        environment = launch.read_variables(launch.mount_path)
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        program = subprocess.Popen(launch.argv, env=environment, **pipes)
+        (launch.mount_path / "..1/..incomplete").touch()
+        for watch in launch.watches:
+            watch.look(program.pid)
+        printed.append(program.communicate()[0])
+        (launch.mount_path / "..1/..incomplete").unlink()
+
+    printed = []
+    (tmp_path / "..1").mkdir()
+    (tmp_path / "..1/KEY").write_text("leased")
+    (tmp_path / "..data").symlink_to("..1")
+    launch = Launch(tmp_path, tmp_path, 1, 1, ("/bin/sh", "-c", "read line; echo $KEY"))
+    run_with_variables(launch, (), print_after_lease)
+    assert printed.pop() == b""
+    monkeypatch.setattr(WipeWatch, "look", lambda *_: None)
+    run_with_variables(launch, (), print_after_lease)
+    assert printed.pop() == b"leased\n"

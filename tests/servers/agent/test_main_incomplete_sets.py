@@ -1,0 +1,136 @@
+"""No program starts without all its files: under `exec`, on a given volume, in a Swarm."""
+
+import asyncio
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from strongroom.agent.config import AgentConfig, MountKind
+from strongroom.agent.output import TIMED_OUT
+from strongroom.cluster.system import Clock
+from tests.harness.clock import ManualClock
+from tests.harness.mounts import mount_filesystem, mounts_taken_away, reachable_directory
+from tests.harness.node import finished, start_agent_command
+from tests.harness.running_agent import enrol, running, until
+from tests.harness.scripted_peer import service
+from tests.harness.tls_peer import TlsPeer, served
+from tests.servers.agent.features.volume_plugin.engine import call
+
+pytestmark = pytest.mark.needs_root
+
+WHEN_READY = Path(__file__).parents[3] / "lab/compose/when_ready.sh"
+ASSIGNED = service("red", ("a", 1), ("b", 1), uid=61001, leases={"a": None})
+
+
+@pytest.fixture
+def run_dir() -> Iterator[Path]:
+    with reachable_directory() as directory, mounts_taken_away(directory):
+        yield directory
+
+
+async def try_exec(run_dir: Path, name: str = "red") -> str:
+    """Return the files that a program starts with, or why it does not start."""
+    flags = ("--run-dir", str(run_dir), "--service", name, "--timeout", "0")
+    done = await finished(await start_agent_command("exec", *flags, "--", "ls", "/run/secrets"))
+    assert (done.code, bool(done.stdout)) in ((0, True), (TIMED_OUT, False))
+    return done.stdout or done.stderr
+
+
+async def swarm_error(config: AgentConfig, secret: str) -> str:
+    request = {"SecretName": secret, "ServiceName": "red"}
+    response = await call(config.docker_plugin, "SecretProvider.GetSecret", **request)
+    assert bool(response["Err"]) != bool(response.get("Value"))
+    return response["Err"]
+
+
+async def test_exec_and_swarm_get_nothing_until_the_files_are_there(run_dir, tmp_path):
+    config = AgentConfig(
+        data_dir=tmp_path / "data", run_dir=run_dir, docker_plugin=tmp_path / "plugin.sock"
+    )
+    clock, leased = ManualClock(Clock().now()), config.mount_root / "red" / "a"
+    async with served(TlsPeer(ASSIGNED)) as manager:
+        enrol(config, manager)
+        async with running(config, clock):
+            await until(leased.exists)
+            assert await try_exec(run_dir) == "a\nb\n"
+            assert "see `strongroom service ps`" in await try_exec(run_dir, "rde")
+            manager.grants_leases = False
+            clock.advance(120.0)
+            await until(lambda: not leased.exists())
+            assert "lease has ended" in await try_exec(run_dir)
+            assert await swarm_error(config, "a")
+        # The next agent finds a mount with `b` alone, and a manager that still grants no lease.
+        acknowledged = len(manager.acks)
+        async with running(config, clock):
+            await until(lambda: len(manager.acks) > acknowledged)
+            assert "lease has ended" in await try_exec(run_dir)
+            manager.grants_leases = True
+            clock.advance(25.0)
+            await until(leased.exists)
+            assert await try_exec(run_dir) == "a\nb\n"
+            assert not await swarm_error(config, "a")
+            manager.grants_leases = False
+            clock.advance(120.0)
+            await until(lambda: not leased.exists())
+    async with running(config, clock):  # without any manager
+        await until((run_dir / "control.sock").exists)
+        assert "lease has ended" in await try_exec(run_dir)
+    subprocess.run(["umount", leased.parent], check=True)  # noqa: ASYNC221  # a reboot
+    async with running(config, clock):
+        await until((run_dir / "control.sock").exists)
+        assert "see `strongroom service ps`" in await try_exec(run_dir)
+        assert await swarm_error(config, "b")
+
+
+async def test_service_that_fails_on_the_node_leaves_nothing_to_start_with(run_dir, tmp_path):
+    """A unit that binds the service's directory would start if an empty one were there."""
+    config = AgentConfig(data_dir=tmp_path / "data", run_dir=run_dir, inodes=4)
+    async with served(TlsPeer(ASSIGNED)) as manager:
+        enrol(config, manager)
+        async with running(config):
+            await until(lambda: any(ack.services[0].error for ack in manager.acks))
+            assert not (config.mount_root / "red").exists()
+            assert "see `strongroom service ps`" in await try_exec(run_dir)
+
+
+async def start_waiting(file: Path, volume: Path) -> asyncio.subprocess.Process:
+    """Start `ls` behind when_ready.sh, and return once that says that it waits."""
+    pipe = subprocess.PIPE
+    process = await asyncio.create_subprocess_exec(
+        "sh", WHEN_READY, file, "ls", volume, stdin=pipe, stdout=pipe, stderr=pipe
+    )
+    assert (await process.stderr.readline()).startswith(b"waiting for")
+    return process
+
+
+async def test_program_on_a_given_volume_waits_for_the_whole_set(run_dir, tmp_path):
+    root = run_dir / "given"
+    volume = root / "red"
+    mount_filesystem(volume, "tmpfs", "size=1m,nr_inodes=64,mode=2750,nosuid,nodev,noexec,noswap")
+    config = AgentConfig(
+        data_dir=tmp_path / "data", run_dir=run_dir, mounts=MountKind.GIVEN, given_root=root
+    )
+    clock = ManualClock(Clock().now())
+    (volume / "b").write_text("from the image")
+    waiting = [await start_waiting(volume / "b", volume), await start_waiting(volume, volume)]
+    try:
+        (volume / "b").unlink()
+        async with served(TlsPeer(ASSIGNED)) as manager:
+            enrol(config, manager)
+            async with running(config, clock):
+                for process in waiting:
+                    assert (await finished(process)).stdout == "a\nb\n"
+                manager.grants_leases = False
+                clock.advance(120.0)
+                await until(lambda: not (volume / "a").exists())
+                waiting.append(await start_waiting(volume / "b", volume))
+                manager.grants_leases = True
+                clock.advance(25.0)
+                assert (await finished(waiting[-1])).stdout == "a\nb\n"
+    finally:
+        for process in waiting:
+            if process.returncode is None:
+                process.kill()
+                await process.wait()

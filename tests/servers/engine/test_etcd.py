@@ -1,0 +1,215 @@
+"""The etcd engine on one real member: the conformance suite, and a member killed during writes."""
+
+import asyncio
+import itertools
+from collections.abc import AsyncIterator, Sequence
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from strongroom.cluster.engine import etcd_pb2 as pb
+from strongroom.cluster.engine.etcd import EtcdEngine
+from strongroom.cluster.engine.etcd_calls import transaction
+from strongroom.cluster.engine.etcd_channel import LEASE_REVOKE, TXN, EtcdChannel
+from strongroom.cluster.engine.etcd_lease import (
+    FEW_IDS,
+    IDLE_ROLL_S,
+    ROLL_S,
+    EtcdCampaigns,
+    RollingLease,
+)
+from strongroom.cluster.engine.interface import (
+    Absent,
+    Committed,
+    Compare,
+    CompareFailed,
+    Entry,
+    OutcomeUnknown,
+    Put,
+)
+from strongroom.cluster.protocol.errors import NoQuorum, Unavailable
+from strongroom.cluster.system import Clock, Entropy
+from tests.harness.etcd_cluster import RunningMember, etcd_cluster
+from tests.servers.engine.conformance import (
+    SMALL_QUOTA_BYTES,
+    EngineConformance,
+    commit,
+    present,
+    request_id,
+    take,
+)
+
+
+@pytest.fixture
+async def member(tmp_path: Path, program: Path) -> AsyncIterator[RunningMember]:
+    async with etcd_cluster(tmp_path, program=program) as members:
+        yield members[0]
+
+
+@pytest.fixture
+async def engine(member: RunningMember) -> EtcdEngine:
+    return member.engine
+
+
+@pytest.fixture
+async def small_engine(tmp_path: Path, program: Path) -> AsyncIterator[EtcdEngine]:
+    async with etcd_cluster(tmp_path, program=program, quota_bytes=SMALL_QUOTA_BYTES) as members:
+        yield members[0].engine
+
+
+class TestEtcdConformance(EngineConformance):
+    """The suite every engine passes."""
+
+
+async def test_acknowledged_writes_survive_kill(member: RunningMember) -> None:
+    numbers = itertools.count()
+
+    async def write(count: int) -> None:
+        for number in itertools.islice(numbers, count):
+            await commit(member.engine, Put(b"%08d" % number, b"v" * 900))
+
+    await write(50)
+    async with asyncio.TaskGroup() as group:
+        group.create_task(write(100))
+        await asyncio.sleep(0.02)
+        await member.kill()
+        await member.restart()
+    for number in range(150):
+        assert (await present(member.engine, b"%08d" % number)).value == b"v" * 900
+
+
+async def test_watch_goes_on_after_the_member_was_killed(member: RunningMember) -> None:
+    start = await member.engine.barrier()
+    stream = member.engine.watch(b"", start + 1)
+    made = [await commit(member.engine, Put(b"k", b"%d" % number)) for number in range(3)]
+    met = await take(stream, 3)
+    await member.kill()
+    await member.restart()
+    made += [await commit(member.engine, Put(b"k", b"%d" % number)) for number in range(3)]
+    met += await take(stream, 3)
+    assert [batch.revision for batch in met] == [done.revision for done in made]
+
+
+async def test_without_a_member_writes_are_unknown_and_reads_fail(tmp_path: Path) -> None:
+    engine = await EtcdEngine.connect(tmp_path / "none.sock:0", Clock(), Entropy(), give_up_s=0.3)
+    outcome = await engine.transact(request_id(), [], [Put(b"k", b"v")])
+    assert isinstance(outcome, OutcomeUnknown)
+    with pytest.raises(Unavailable, match="is not running"):
+        await engine.read(b"k")
+    with pytest.raises(Unavailable):
+        await engine.status()
+    await engine.close()
+
+
+async def test_an_unknown_outcome_is_settled_by_sending_again(member: RunningMember) -> None:
+    impatient = await EtcdEngine.connect(
+        member.member.settings.socket_path, Clock(), Entropy(), give_up_s=0.5
+    )
+    warm = partial(impatient.transact, request_id(), [], [Put(b"warm", b"")])
+    async with asyncio.timeout(60):  # a busy machine may take longer than this engine waits
+        while not isinstance(await warm(), Committed):
+            pass
+    once = request_id()
+    member.freeze()
+    outcome = await impatient.transact(once, [Absent(b"k")], [Put(b"k", b"v")])
+    member.thaw()
+    assert isinstance(outcome, OutcomeUnknown)
+    settled = await member.engine.transact(once, [Absent(b"k")], [Put(b"k", b"v")])
+    assert isinstance(settled, Committed)
+    assert (await present(member.engine, b"k")).mod_revision == settled.revision
+    await impatient.close()
+
+
+async def test_a_lost_lease_of_request_ids_is_replaced(engine: EtcdEngine) -> None:
+    await commit(engine, Put(b"k", b"1"))
+    lease = await engine._calls.lease.current()
+    await engine._channel.ask(LEASE_REVOKE, pb.LeaseRevokeRequest(ID=lease))
+    await commit(engine, Put(b"k", b"2"))
+    assert await engine._calls.lease.current() != lease
+
+
+async def test_only_a_busy_lease_of_request_ids_is_replaced_every_minute(engine, clock) -> None:
+    lease = RollingLease(engine._calls._terms, clock)
+    first = await lease.current()
+    clock.advance(IDLE_ROLL_S - 1)
+    assert await lease.current() == first
+    clock.advance(1)
+    (second,) = {await lease.current() for _ in range(FEW_IDS)}
+    clock.advance(ROLL_S)
+    assert first != second != await lease.current()
+
+
+async def test_a_duty_is_lost_when_its_member_is_silent(member: RunningMember) -> None:
+    held = await member.engine.campaign("placement", "m1", 2)
+    member.freeze()
+    async with asyncio.timeout(60):
+        await held.lost()
+    member.thaw()
+
+
+async def test_a_duty_is_won_although_its_write_outlasts_the_lease(member: RunningMember) -> None:
+    class SlowChannel(EtcdChannel):
+        async def ask(self, method, request, *, timeout_s=None):
+            await asyncio.sleep(6 if method is TXN else 0)
+            return await super().ask(method, request, timeout_s=timeout_s)
+
+    channel = SlowChannel(member.member.settings.socket_path)
+    campaigns = EtcdCampaigns(channel, Clock())
+    try:
+        held = await asyncio.wait_for(campaigns.campaign(b"slow", "m1", 5), 30)
+        outcome = await member.engine.transact(request_id(), [held.guard], [Put(b"k", b"v")])
+        assert isinstance(outcome, Committed)
+    finally:
+        campaigns.close()
+        await channel.close()
+
+
+async def test_closed_engine_says_so(member: RunningMember) -> None:
+    engine = await EtcdEngine.connect(member.member.settings.socket_path, Clock(), Entropy())
+    held = await engine.campaign("duty", "me", 10)
+    start = await engine.barrier()
+    watching = asyncio.ensure_future(take(engine.watch(b"", start + 1), 1))
+    await asyncio.sleep(0.1)
+    await engine.close()
+    await held.lost()
+    with pytest.raises(Unavailable):
+        await watching
+    with pytest.raises(Unavailable):
+        await engine.read(b"k")
+    outcome = await engine.transact(request_id(), [], [Put(b"k", b"v")])
+    assert isinstance(outcome, OutcomeUnknown)
+
+
+async def test_reads_without_an_answer_name_the_quorum(member: RunningMember) -> None:
+    member.freeze()
+    with pytest.raises(NoQuorum):
+        await member.engine.read(b"k")
+    member.thaw()
+
+
+@pytest.mark.parametrize("freed", [False, True])
+async def test_a_refusal_tells_what_was_there_then(
+    engine: EtcdEngine, monkeypatch: pytest.MonkeyPatch, freed: bool
+) -> None:
+    first = await commit(engine, Put(b"k", b"one"))
+    look = engine._calls.found
+
+    async def late(compares: Sequence[Compare], revision: int) -> CompareFailed:
+        await commit(engine, Put(b"k", b"two"))
+        if freed:
+            await engine.recover_space()
+        return await look(compares, revision)
+
+    monkeypatch.setattr(engine._calls, "found", late)
+    outcome = await engine.transact(request_id(), [Absent(b"k")], [Put(b"k", b"mine")])
+    then = Entry(b"k", b"one", first.revision, first.revision)
+    assert outcome == CompareFailed(() if freed else (then,))
+    assert (await present(engine, b"k")).value == b"two"
+
+
+def test_a_transaction_reads_no_more_with_more_compares() -> None:
+    """Each member keeps and parses all of it, and nearly none is refused."""
+    compares = [Absent(b"%d" % number) for number in range(40)]
+    message = transaction(request_id(), compares, [Put(b"k", b"v")], lease=0)
+    assert (len(message.compare), len(message.success), len(message.failure)) == (41, 2, 1)

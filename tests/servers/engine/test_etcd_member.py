@@ -1,0 +1,379 @@
+"""The supervised etcd member: accepted programs, restarts and removal."""
+
+import asyncio
+import os
+import re
+import resource
+import shutil
+import signal
+import stat
+import subprocess
+import sys
+from collections.abc import AsyncIterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from structlog.testing import capture_logs
+from structlog.typing import EventDict
+
+from strongroom.cluster.engine import etcd_member
+from strongroom.cluster.engine.etcd_launch import ORPHANED
+from strongroom.cluster.engine.etcd_launch import __file__ as launcher
+from strongroom.cluster.engine.etcd_member import (
+    LOG_BYTES,
+    EtcdMember,
+    check_version,
+    command_line,
+    environment,
+    find_etcd,
+    usable_memory,
+)
+from strongroom.cluster.engine.etcd_peer import fetch_view
+from strongroom.cluster.engine.interface import Put
+from strongroom.cluster.protocol.errors import Unavailable
+from strongroom.cluster.protocol.system_calls import create_memory_file
+from tests.harness.etcd_cluster import (
+    PeerCa,
+    RunningMember,
+    binary_params,
+    etcd_cluster,
+    free_address,
+    member_settings,
+    need_etcd,
+    start_member,
+    wait_until_serving,
+)
+from tests.servers.engine.conformance import commit, present
+
+MANAGER = """
+import asyncio, sys
+from strongroom.cluster.engine.etcd_member import EtcdMember, MemberSettings
+from pathlib import Path
+
+async def main():
+    name, program, data, run, address, pem, ca = sys.argv[1:]
+    settings = MemberSettings(
+        name, Path(program), Path(data), Path(run), address, address, "token", Path(pem), Path(ca)
+    )
+    member = EtcdMember(settings)
+    await member.start({name: address}, "new")
+    print(member.pid, flush=True)
+    await asyncio.sleep(600)
+
+asyncio.run(main())
+"""
+
+
+@pytest.fixture
+async def member(tmp_path: Path) -> AsyncIterator[RunningMember]:
+    async with etcd_cluster(tmp_path) as members:
+        yield members[0]
+
+
+@pytest.mark.parametrize("program", binary_params())
+async def test_version_is_read_from_the_program(program: Path) -> None:
+    assert (await check_version(program)).startswith("3.")
+
+
+async def test_a_program_that_is_not_etcd_is_refused() -> None:
+    with pytest.raises(Unavailable, match="prints no etcd version"):
+        await check_version(Path("/bin/true"))
+
+
+def test_a_missing_program_names_the_package(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(Unavailable, match="Debian package etcd-server"):
+        find_etcd()
+    with pytest.raises(Unavailable, match="Debian package etcd-server"):
+        find_etcd(tmp_path / "etcd")
+
+
+def test_a_program_is_found_where_configured_and_on_path(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    program = tmp_path / "etcd"
+    program.touch(mode=0o700)
+    assert find_etcd(program) == program
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert find_etcd() == program
+
+
+@pytest.mark.parametrize(
+    ("minor", "prefix"), [((3, 5), "experimental-"), ((3, 6), ""), ((3, 7), "")]
+)
+def test_command_line_holds_what_trust_rests_on(
+    tmp_path: Path, minor: tuple[int, int], prefix: str
+) -> None:
+    settings = member_settings(tmp_path, PeerCa(), Path("/bin/etcd"), "m1", "127.0.0.1:2380")
+    members = {"m1": "127.0.0.1:2380", "m2": "127.0.0.1:2381"}
+    command = command_line(settings, members, "existing", minor)
+    assert [one for one in command if "skip-client-san" in one] == [
+        f"--{prefix}peer-skip-client-san-verification=true"
+    ]
+    assert command[0] == "/bin/etcd"
+    assert {
+        "--listen-client-urls=unix://m1.sock:0",
+        "--peer-client-cert-auth=true",
+        "--peer-cert-allowed-cn=strongroom-manager",
+        "--pre-vote=true",
+        "--initial-cluster=m1=https://127.0.0.1:2380,m2=https://127.0.0.1:2381",
+        "--initial-cluster-state=existing",
+    } <= set(command)
+    assert not any("auto-tls" in option for option in command)
+
+
+@pytest.mark.parametrize("program", binary_params())
+async def test_members_may_connect_from_another_address_than_the_advertised_one(
+    tmp_path: Path, program: Path
+) -> None:
+    """Their certificates name 127.0.0.2 alone; Linux connects to it from 127.0.0.1."""
+    address = "127.0.0.2"
+    async with etcd_cluster(
+        tmp_path, size=2, program=program, ca=PeerCa(address), host=address
+    ) as members:
+        await commit(members[1].engine, Put(b"k", b"v"))
+
+
+@pytest.mark.parametrize("program", binary_params())
+async def test_a_peer_needs_the_engines_authority_and_name(tmp_path: Path, program: Path) -> None:
+    ca = PeerCa()
+    async with etcd_cluster(tmp_path, program=program, ca=ca) as (member,):
+        settings = member.member.settings
+        address, trusted = settings.peer_advertise, settings.peer_ca_pem.read_bytes()
+        assert fetch_view(address, ca.write_leaf(tmp_path / "peer.pem"), trusted).voters
+        for stranger in (
+            PeerCa().write_leaf(tmp_path / "foreign.pem"),
+            ca.write_leaf(tmp_path / "misnamed.pem", "somebody"),
+        ):
+            with pytest.raises(Unavailable):
+                fetch_view(address, stranger, trusted)
+
+
+async def test_the_socket_is_behind_a_private_directory(member: RunningMember) -> None:
+    settings = member.member.settings
+    assert settings.socket_path.is_socket()
+    assert stat.S_IMODE(settings.run_dir.stat().st_mode) == 0o700
+    assert stat.S_IMODE(settings.data_dir.stat().st_mode) == 0o700
+    assert stat.S_IMODE(settings.log_path.stat().st_mode) == 0o600
+
+
+async def test_the_member_inherits_no_environment(member: RunningMember) -> None:
+    pid = member.member.pid
+    environment = Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
+    names = {variable.partition(b"=")[0] for variable in environment if variable}
+    # Python sets LC_CTYPE for itself when there is no locale
+    assert names - {b"LC_CTYPE"} == {b"GOGC"}
+
+
+async def test_a_crashed_member_is_started_again(member: RunningMember) -> None:
+    await commit(member.engine, Put(b"k", b"v"))
+    crashed = member.member.pid
+    assert crashed is not None
+    os.kill(crashed, signal.SIGKILL)
+    await commit(member.engine, Put(b"after", b"v"))
+    assert member.member.pid not in {None, crashed}
+    assert (await present(member.engine, b"k")).value == b"v"
+    assert not member.member.removed.is_set()
+
+
+async def test_a_member_whose_log_is_gone_waits_for_it(member: RunningMember) -> None:
+    """An empty member with the old name would lack acknowledged entries. Control: once the log is
+    back, so is the data."""
+    await commit(member.engine, Put(b"k", b"v"))
+    await member.member.stop()
+    member.member = EtcdMember(member.member.settings)
+    await member.member.start(member.initial, "new")
+    await wait_until_serving(member.engine)
+    crashed = member.member.pid
+    assert crashed is not None
+    data_dir = member.member.settings.data_dir
+    with capture_logs() as said:
+        os.kill(crashed, signal.SIGSTOP)
+        data_dir.rename(data_dir.with_name("unmounted"))
+        os.kill(crashed, signal.SIGKILL)
+        async with asyncio.timeout(60):
+            while not any(line["event"] == "engine.member_log_gone" for line in said):  # noqa: ASYNC110  # a log
+                await asyncio.sleep(0.05)
+    assert member.member.pid is None
+    assert not data_dir.exists()
+    data_dir.with_name("unmounted").rename(data_dir)
+    assert (await present(member.engine, b"k")).value == b"v"
+    assert member.member.pid not in {None, crashed}
+
+
+async def test_so_does_one_that_died_before_anybody_looked_for_its_log(
+    member: RunningMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The first start ends before the first check of the log; the disk disappears once that is
+    logged."""
+    await member.member.stop()
+    shutil.rmtree(member.member.settings.data_dir)
+    member.member = EtcdMember(member.member.settings)
+    monkeypatch.setattr(etcd_member, "LOG_POLL_S", 600)
+    await member.member.start(member.initial, "new")
+    await commit(member.engine, Put(b"k", b"v"))
+    crashed = member.member.pid
+    assert crashed is not None
+    data_dir = member.member.settings.data_dir
+    told: list[str] = []
+
+    def take_away(_: object, __: str, event: EventDict) -> EventDict:
+        told.append(event["event"])
+        if told[-1] == "engine.member_ended":
+            data_dir.rename(data_dir.with_name("unmounted"))
+            monkeypatch.setattr(etcd_member, "LOG_POLL_S", 0.05)
+        return event
+
+    with capture_logs(processors=[take_away]):
+        os.kill(crashed, signal.SIGKILL)
+        async with asyncio.timeout(60):
+            while len(told) < 2:  # noqa: ASYNC110  # a log
+                await asyncio.sleep(0.05)
+    assert told == ["engine.member_ended", "engine.member_log_gone"]
+    data_dir.with_name("unmounted").rename(data_dir)
+    assert (await present(member.engine, b"k")).value == b"v"
+
+
+async def test_a_stopped_member_stays_down(member: RunningMember) -> None:
+    pid = member.member.pid
+    await member.member.stop()
+    await asyncio.sleep(0.5)  # longer than the first pause before a restart
+    assert member.member.pid is None
+    assert not Path(f"/proc/{pid}").exists()
+    assert not member.member.removed.is_set()
+
+
+async def test_a_stuck_member_is_killed(member: RunningMember) -> None:
+    member.freeze()
+    pid = member.member.pid
+    await member.member.stop()
+    assert not Path(f"/proc/{pid}").exists()
+
+
+async def test_a_member_can_be_started_again_on_its_data(member: RunningMember) -> None:
+    await commit(member.engine, Put(b"k", b"v"))
+    await member.member.stop()
+    member.member = EtcdMember(member.member.settings)
+    await member.member.start(member.initial, "new")
+    await wait_until_serving(member.engine)
+    assert (await present(member.engine, b"k")).value == b"v"
+
+
+async def test_a_run_directory_with_a_long_path_is_usable(tmp_path: Path) -> None:
+    """Longer than the address of a unix socket may be."""
+    settings = member_settings(tmp_path, PeerCa(), need_etcd(), "m1", free_address())
+    settings = replace(settings, run_dir=tmp_path / ("r" * 120))
+    member = await start_member(settings, {"m1": settings.peer_advertise})
+    try:
+        await wait_until_serving(member.engine)
+        await commit(member.engine, Put(b"k", b"v"))
+    finally:
+        await member.end()
+
+
+async def test_an_identity_in_memory_is_inherited(tmp_path: Path) -> None:
+    settings = member_settings(tmp_path, PeerCa(), need_etcd(), "m1", free_address())
+    memory = create_memory_file("engine-identity")
+    os.write(memory, settings.peer_pem.read_bytes())
+    settings.peer_pem.unlink()
+    inherited = replace(settings, peer_pem=Path(f"/proc/self/fd/{memory}"), inherit=(memory,))
+    member = await start_member(inherited, {"m1": settings.peer_advertise})
+    try:
+        await wait_until_serving(member.engine)
+        await commit(member.engine, Put(b"k", b"v"))
+    finally:
+        await member.end()
+        os.close(memory)
+
+
+async def test_the_member_dies_with_its_manager(tmp_path: Path) -> None:
+    settings = member_settings(tmp_path, PeerCa(), need_etcd(), "m1", free_address())
+    arguments = (
+        settings.name, settings.program, settings.data_dir, settings.run_dir,
+        settings.peer_listen, settings.peer_pem, settings.peer_ca_pem,
+    )  # fmt: skip
+    manager = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", MANAGER, *map(str, arguments), stdout=subprocess.PIPE
+    )
+    assert manager.stdout is not None
+    while not (line := await manager.stdout.readline()).strip().isdigit():
+        assert line  # a log line
+    pid = int(line)
+    async with asyncio.timeout(60):
+        while not settings.socket_path.exists():  # noqa: ASYNC110  # another process makes it
+            await asyncio.sleep(0.02)
+    assert _is_running(pid)
+    manager.kill()
+    await manager.communicate()
+    async with asyncio.timeout(60):
+        while _is_running(pid):  # noqa: ASYNC110  # another process ends
+            await asyncio.sleep(0.02)
+
+
+def _is_running(pid: int) -> bool:
+    try:
+        state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
+    except FileNotFoundError:
+        return False
+    return state != "Z"
+
+
+async def test_output_stays_short_while_the_member_runs(member: RunningMember) -> None:
+    """It is in memory, and etcd may write a line for each request on a slow disk."""
+    output = member.member.settings.log_path
+    earlier = output.with_suffix(".log.1")
+    with output.open("ab") as appended:
+        appended.write(b"x" * 2 * LOG_BYTES + b"\nthe last line\n")
+    while output.stat().st_size > LOG_BYTES:  # noqa: ASYNC110  # the member's supervisor does it
+        await asyncio.sleep(0.05)
+    assert earlier.stat().st_size == LOG_BYTES
+    assert b"the last line\n" in earlier.read_bytes()[-LOG_BYTES // 2 :]
+
+
+def test_etcd_is_told_to_start_on_arm() -> None:
+    """Upstream's 3.4 refuses arm64 without this variable."""
+    assert environment("aarch64", 0)["ETCD_UNSUPPORTED_ARCH"] == "arm64"
+    assert "ETCD_UNSUPPORTED_ARCH" not in environment("x86_64", 0)
+
+
+@pytest.mark.parametrize(
+    ("group", "limit"),
+    [
+        ("0::/system.slice/strongroom.service", "system.slice/memory.max"),
+        ("0::/", "memory.max"),
+        ("4:memory:/docker/abc", "memory/memory.limit_in_bytes"),
+    ],
+)
+def test_etcd_collects_garbage_less_often_where_memory_is_plenty(
+    tmp_path: Path, group: str, limit: str
+) -> None:
+    """A limit of a unit, a slice or a container counts as the machine's memory does."""
+    machine = usable_memory(tmp_path)  # a kernel without control groups
+    (tmp_path / "proc/self").mkdir(parents=True)
+    (tmp_path / "proc/self/cgroup").write_text(f"9:name=systemd:/\n{group}\n")
+    file = tmp_path / "sys/fs/cgroup" / limit
+    file.parent.mkdir(parents=True)
+    file.write_text("max\n")
+    assert usable_memory(tmp_path) == machine
+    file.write_text("1000000000\n")
+    assert usable_memory(tmp_path) == 1_000_000_000
+    assert environment("x86_64", usable_memory(tmp_path))["GOGC"] == "50"
+    assert environment("x86_64", 8_000_000_000)["GOGC"] == "200"
+
+
+def test_engine_leaves_no_core_dump() -> None:
+    """A program that receives dumps gets one at any limit but 1 (core(5))."""
+    command = [sys.executable, "-I", "-S", launcher, str(os.getpid()), "/bin/cat"]
+    done = subprocess.run([*command, "/proc/self/limits"], capture_output=True, check=True)
+    (limit,) = re.findall(rb"Max core file size +(\S+) +(\S+)", done.stdout)
+    assert limit == ((b"1", b"1") if resource.getrlimit(resource.RLIMIT_CORE)[1] else (b"0", b"0"))
+
+
+def test_an_orphaned_launch_starts_nothing() -> None:
+    command = [sys.executable, "-I", "-S", launcher, str(os.getpid() + 1), "/bin/true"]
+    assert subprocess.run(command, check=False).returncode == ORPHANED
+    command[4] = str(os.getpid())
+    assert subprocess.run(command, check=False).returncode == 0

@@ -1,0 +1,60 @@
+"""When a member is polled for its term: only for a late request, which a new term gives up."""
+
+import asyncio
+
+import pytest
+
+from strongroom.cluster.engine import etcd_channel
+from strongroom.cluster.engine import etcd_pb2 as pb
+from strongroom.cluster.engine.etcd_channel import POLL_S, RANGE, NewTerm, TermWatch
+from tests.harness.etcd_cluster import etcd_cluster
+
+PATIENCE_S = 60
+
+
+class LosingChannel:
+    """A channel to a real member that loses the watched requests and counts the polls."""
+
+    def __init__(self, channel):
+        self._channel = channel
+        self.polls = asyncio.Queue()
+        self.reply = channel.reply
+
+    def begin(self, _method, _request):
+        self.lost = asyncio.get_running_loop().create_future()
+        return self.lost
+
+    async def ask(self, *arguments, **options):
+        status = await self._channel.ask(*arguments, **options)
+        self.polls.put_nowait(status.raftTerm)
+        return status
+
+
+@pytest.fixture
+async def channel(tmp_path, program):
+    async with etcd_cluster(tmp_path, program=program) as (member,):
+        yield LosingChannel(member.engine._channel)
+
+
+async def test_a_request_that_is_not_late_causes_no_poll(channel, monkeypatch):
+    monkeypatch.setattr(etcd_channel, "LATE_S", PATIENCE_S)
+    asking = asyncio.create_task(TermWatch(channel).ask(RANGE, pb.RangeRequest()))
+    await asyncio.sleep(8 * POLL_S)
+    channel.lost.set_result("the reply")
+    assert await asking == "the reply"
+    assert channel.polls.empty()
+
+
+async def test_a_late_request_waits_in_its_term_and_is_given_up_in_a_later_one(channel):
+    watch = TermWatch(channel)
+    async with asyncio.timeout(PATIENCE_S):
+        asking = asyncio.create_task(watch.ask(RANGE, pb.RangeRequest()))
+        (term,) = {await channel.polls.get() for _ in range(3)}
+        channel.lost.set_result("the reply")
+        assert await asking == "the reply"
+
+        watch.term = term - 1  # as if the election had been since the last poll
+        with pytest.raises(NewTerm):
+            await watch.ask(RANGE, pb.RangeRequest())
+    assert watch.term == term
+    watch.close()

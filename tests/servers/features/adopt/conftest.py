@@ -1,0 +1,14 @@
+"""The command is tested against a manager with canned responses."""
+
+from tests.unit.cli.conftest import (
+    admin,
+    authority,
+    context,
+    files,
+    home,
+    manager,
+    run,
+    second_manager,
+)
+
+__all__ = ["admin", "authority", "context", "files", "home", "manager", "run", "second_manager"]

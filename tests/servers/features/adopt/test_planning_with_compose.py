@@ -1,0 +1,742 @@
+"""Plans, overrides and edits of `compose adopt`, as the real compose and a real shell read them."""
+
+import json
+import re
+import shlex
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from strongroom.cluster.features.adopt import images, originals, removal
+from strongroom.cluster.features.adopt.credentials import resolve_project
+from strongroom.cluster.features.adopt.engine import Image
+from strongroom.cluster.features.adopt.guard import GUARD_VOLUME
+from strongroom.cluster.features.adopt.moves import Adoption, Corrections
+from strongroom.cluster.features.adopt.override import parse_override, render_override
+from strongroom.cluster.features.adopt.places import find_places
+from strongroom.cluster.features.adopt.planning import check_result, make_plan
+from strongroom.cluster.features.adopt.project import (
+    environment_of,
+    find_project,
+    services_of,
+    words_of,
+)
+from strongroom.cluster.features.adopt.readers import find_readers
+from strongroom.cluster.features.adopt.renewal import plan_renewal
+from strongroom.cluster.features.adopt.repair import plan_repair
+from strongroom.cluster.features.adopt.report import list_notes
+from strongroom.cluster.features.adopt.rotation import list_rotations
+from strongroom.cluster.features.adopt.suspects import find_suspects
+from strongroom.cluster.protocol.errors import InvalidRequest
+from tests.harness.config_readers import path_with_compose
+
+IMAGES = {
+    "app": Image(("printf", "%s|"), ("from the image",), (), has_shell=True),
+    "bare": Image(("/app",), (), (), has_shell=False),
+}
+HARD = 'it\'s $HOME; `x` "y"'
+
+
+@pytest.fixture(autouse=True)
+def _compose(tmp_path_factory, monkeypatch):
+    monkeypatch.setenv("PATH", path_with_compose(tmp_path_factory.mktemp("bin")))
+
+
+class Adopted:
+    """A project with its plan; nothing is stored."""
+
+    def __init__(self, directory: Path, files, **corrections):
+        self.directory = directory / "shop"
+        self.directory.mkdir()
+        for name, text in files.items():
+            (self.directory / name).write_bytes(text.encode())
+        self.project = find_project(self.directory, [], [], "")
+        self.resolved = resolve_project(self.project)
+        adoption = Adoption("shop", "n1", "owner", Corrections(**corrections))
+        self.plan = make_plan(self.resolved, adoption, IMAGES.get)
+        self.override = render_override(self.plan.adoption)
+        result = self.project.resolve(self.override)
+        check_result(self.resolved, self.plan, result)
+        self.services = services_of(result)
+        self.values = {one.secret: one.value for one in self.plan.new}
+        self.left = {(one.service, *one.names): one.reason for one in self.plan.left}
+
+    def remove_originals(self):
+        """Return the files afterwards, without the `volumes:` that were added for guards."""
+        changes = removal.plan_removal(self.project, self.resolved, self.plan.adoption.moves)
+        removal.carry_out(self.project, changes, [self.override], self.plan.adoption.moves)
+        added = rf'volumes: \["{GUARD_VOLUME}:[a-z/]+"\],?\s+'
+        return {name: re.sub(added, "", text) for name, text in self.files().items()}
+
+    def without_override(self, *words):
+        command = ["docker-compose", "-f", "compose.yaml", "config", *words]
+        return subprocess.run(
+            command, cwd=self.directory, capture_output=True, text=True, check=False
+        )
+
+    def plan_repair(self, override, inspect=IMAGES.get):
+        resolved = resolve_project(self.project)
+        return plan_repair(self.project, resolved, parse_override(override), override, inspect)
+
+    def files(self):
+        return {path.name: path.read_bytes().decode() for path in self.directory.iterdir()}
+
+    def run(self, service, *words):
+        """Run the words with the service's shell file, which is written here as a node would."""
+        (move,) = (one for one in self.plan.adoption.moves if one.service == service)
+        lines = [
+            f"strongroom_{number}={shlex.quote(self.values[one.secret])}\n"
+            for number, one in enumerate(move.inserts(), 1)
+        ]
+        (self.directory.parent / "strongroom.sh").write_text("".join(lines))
+        argv = [word.replace(move.directory, str(self.directory.parent)) for word in words]
+        return subprocess.run(argv, capture_output=True, text=True, check=True).stdout
+
+
+WRAPPED = """\
+services:
+  image-command:
+    image: app
+    environment: {API_TOKEN: "${HARD}", COST: 5$$}
+    healthcheck: {test: 'printf %s "$$API_TOKEN"'}
+  own-entrypoint:
+    image: app
+    entrypoint: [printenv, API_TOKEN]
+    environment: ["API_TOKEN=${HARD}"]
+  argument:
+    image: app
+    command: [--requirepass, "${HARD}", $$literal]
+    healthcheck: {test: [CMD, printf, "%s", "-p${HARD}"]}
+  bare: {image: bare, environment: {API_TOKEN: token-of-bare}}
+  absent: {image: absent, environment: {API_TOKEN: token-of-absent}}
+  dotted: {image: app, environment: {API_TOKEN: token-of-dotted, node.name: one}}
+  labelled: {image: app, environment: {API_TOKEN: token-label}, labels: {a: x token-label}}
+"""
+
+
+def test_wrapped_programs_and_healthchecks_get_the_same_bytes(tmp_path):
+    env = 'HARD="it\'s $$HOME; `x` \\"y\\""\n'
+    shop = Adopted(tmp_path, {"compose.yaml": WRAPPED, ".env": env})
+
+    def started(name):
+        words = [*shop.services[name]["entrypoint"], *(shop.services[name].get("command") or ())]
+        return shop.run(name, *words)
+
+    assert shop.values == {"shop-hard": HARD}
+    assert started("image-command") == "from the image|"
+    assert started("own-entrypoint") == f"{HARD}\n"
+    assert started("argument") == f"--requirepass|{HARD}|$literal|"
+    for name, printed in (("image-command", HARD), ("argument", f"-p{HARD}")):
+        assert shop.run(name, *words_of(shop.services[name], "healthcheck")[1:]) == printed
+    assert "HOME" not in repr(shop.services) + shop.override
+    assert parse_override(shop.override) == shop.plan.adoption
+    reasons = {"bare": "no /bin/sh", "absent": "pull", "dotted": "drops", "labelled": "`labels`"}
+    for name, reason in reasons.items():
+        assert reason in shop.left[name, "API_TOKEN"]
+        assert shop.services[name] == services_of(shop.resolved.configuration)[name]
+    without_file = subprocess.run(
+        shop.services["own-entrypoint"]["entrypoint"], capture_output=True, check=False
+    )
+    assert (without_file.returncode != 0, without_file.stdout) == (True, b"")
+    assert shop.remove_originals()[".env"] == 'HARD=""\n'
+
+
+LAYOUT = """\
+# café
+x-shared: &shared
+  API_TOKEN: &token «shared-token»   # one
+x-also-legacy: &both {API_KEY: key-of-both}
+services:
+  db:
+    image: mariadb
+    profiles: [data]
+    environment:
+      - MYSQL_USER=shop
+      - MYSQL_PASSWORD=⟦shop⟧  # two
+      - 'MYSQL_ROOT_PASSWORD=⟦it''s $$5⟧'
+    healthcheck:
+      test: >
+        mysql -ushop
+        -p«shop» shop
+    secrets: [db, both]
+
+  web:
+    image: app
+    env_file: web.env
+    environment:
+      <<: [*shared, *both]
+      URL: db://shop:«shop»@db/shop
+      SECRET_KEY: ${KEY:?}
+      SMTP_PASSWORD: ${SMTP_PASSWORD}
+      ADMIN_PASSWORD: ${UNSET:-«the-default»}
+  legacy:
+    image: bare
+    environment: {<<: *both, SMTP_PASSWORD: }
+    secrets: [both]
+secrets:
+  db: {file: db.txt}
+  both: {file: both.txt}
+"""
+FILES = {
+    "compose.yaml": LAYOUT,
+    ".env": "USER_NAME=shop\nexport KEY=«key-of-web» # three\nSMTP_PASSWORD=mail-of-both\n",
+    "web.env": "DB_USER=shop\nDB_PASS=«'shop'» # four\n",
+    "both.txt": "file-of-both\n",
+}
+
+
+@pytest.mark.parametrize(("start", "line_end"), [("", "\n"), ("\ufeff", "\r\n")])
+def test_removal_changes_only_values_and_none_of_an_unmoved_service(tmp_path, start, line_end):
+    def saved(text):
+        marked = text.translate(dict.fromkeys(map(ord, "«»⟦⟧")))
+        return start + marked.replace("\n", line_end)
+
+    files = {name: saved(text) for name, text in FILES.items()}
+    shop = Adopted(tmp_path, {**files, "db.txt": "file-of-db\n"})
+    expected = {
+        "compose.yaml": LAYOUT.replace("«shared-token»", '""')
+        .replace("⟦shop⟧", "")
+        .replace("⟦it''s $$5⟧", "")
+        .replace("«shop»", "moved-to-strongroom")
+        .replace("«the-default»", "moved-to-strongroom"),
+        ".env": FILES[".env"].replace("«key-of-web»", "moved-to-strongroom"),
+        "web.env": FILES["web.env"].replace("«'shop'»", '""'),
+        "both.txt": FILES["both.txt"],
+    }
+    assert shop.values["shop-db"] == "file-of-db\n"
+    assert shop.values["shop-mysql-root-password"] == "it's $5"
+    assert shop.remove_originals() == {name: saved(text) for name, text in expected.items()}
+    later = expected["compose.yaml"].replace(
+        "  legacy:", "  later: {image: app, environment: {TOKEN: $KEY}}\n  legacy:"
+    )
+    (shop.directory / "compose.yaml").write_text(later)
+    again = make_plan(resolve_project(shop.project), shop.plan.adoption, IMAGES.get)
+    assert (again.new, again.adoption) == ([], shop.plan.adoption)
+    assert [one.service for one in again.left if "no real value" in one.reason] == ["later"]
+
+
+SHARED = {
+    "compose.yaml": """\
+services:
+  db: {image: postgres, environment: {POSTGRES_PASSWORD: "${PASSWORD}"}}
+  legacy: {image: bare, environment: {DB_PASSWORD: "${PASSWORD}"}}
+""",
+    ".env": "PASSWORD=of-both-services\n",
+}
+
+
+def test_edits_that_would_change_a_service_are_undone(tmp_path):
+    shop = Adopted(tmp_path, SHARED)
+    wrong = removal.Removal({shop.directory / ".env": b"PASSWORD=\n"}, [shop.directory / ".env"])
+    with pytest.raises(InvalidRequest, match="nothing was changed"):
+        removal.carry_out(shop.project, wrong, [shop.override], [])
+    assert shop.files() == SHARED
+
+
+MOUNTS = """\
+services:
+  db:
+    image: postgres
+    env_file: .env
+    secrets: [outside, inside]
+  cache:
+    image: app
+    environment: {LICENCE: not-like-a-name, CACHE_TOKEN: no-credential}
+    secrets: [{source: inside, target: key}, {source: other, target: /etc/key}, variable]
+  tls: {image: bare, secrets: [other]}
+secrets:
+  outside: {external: true}
+  inside: {file: inside.txt}
+  other: {file: other.txt}
+  variable: {environment: POSTGRES_PASSWORD}
+"""
+
+
+def test_the_volume_never_collides_with_secrets_that_stay(tmp_path):
+    files = {"inside.txt": "first-file", "other.txt": "second-file", "compose.yaml": MOUNTS}
+    files[".env"] = "POSTGRES_PASSWORD=from-env-file\n"
+    shop = Adopted(tmp_path, files, include=("cache.LICENCE",), exclude=("CACHE_TOKEN",))
+    db, cache = shop.services["db"], shop.services["cache"]
+    assert environment_of(db) == {
+        "POSTGRES_PASSWORD": "",
+        "POSTGRES_PASSWORD_FILE": "/run/strongroom/shop-postgres-password",
+    }
+    assert [one["source"] for one in db["secrets"]] == ["outside", "inside"]
+    assert [one["target"] for one in cache["secrets"]] == ["/etc/key"]
+    assert environment_of(cache) == {"LICENCE": None, "CACHE_TOKEN": "no-credential"}
+    assert set(shop.left) == {("db", "outside"), ("db", "inside"), ("cache", "other")}
+    files[".env"] = 'POSTGRES_PASSWORD=""\n'
+    files["compose.yaml"] = MOUNTS.replace("not-like-a-name", '""')
+    assert shop.remove_originals() == files
+
+    (shop.directory / "other.txt").chmod(0o600)
+    private = make_plan(shop.resolved, Adoption("shop", "n1", "owner"), IMAGES.get).adoption.moves
+    assert private[-1].volume_options["mode"] == "0400"
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        "volumes: ['./app.env:/app/.env']",
+        "volumes: ['.:/app']",
+        "configs: [settings]",
+        "secrets: [{source: settings, target: /app/.env}]",
+    ],
+)
+def test_an_env_file_that_a_container_mounts_is_not_edited(tmp_path, use):
+    compose = f"""\
+services:
+  app: {{image: app, env_file: app.env, environment: {{API_KEY: "literal-key"}}}}
+  cron: {{image: bare, {use}}}
+configs: {{settings: {{file: app.env}}}}
+secrets: {{settings: {{file: app.env}}}}
+"""
+    unused = [key for key in ("configs:", "secrets:") if key not in use]
+    compose = "".join(one for one in compose.splitlines(True) if one.split()[0] not in unused)
+    files = {"compose.yaml": compose, "app.env": "API_TOKEN=read-by-cron\n"}
+    shop = Adopted(tmp_path, files)
+    assert shop.remove_originals() == files | {"compose.yaml": compose.replace("literal-key", "")}
+    mounted = removal.find_mounted_files(shop.project, shop.resolved, shop.plan.adoption.moves)
+    assert mounted == [shop.directory / "app.env"]
+
+
+def test_two_passwords_of_one_command_become_two_secrets(tmp_path):
+    compose = """\
+services:
+  cache:
+    image: app
+    environment: {CACHE_PASSWORD: first-value}
+    command: --requirepass first-value --password second-value --password third-value
+"""
+    shop = Adopted(tmp_path, {"compose.yaml": compose})
+    printed = shop.run("cache", *shop.services["cache"]["entrypoint"])
+    assert printed == "--requirepass|first-value|--password|second-value|--password|third-value|"
+    named = Adoption("shop", "n1", "owner", Corrections(names={"cache.command": "one"}))
+    with pytest.raises(InvalidRequest, match="has several values"):
+        make_plan(shop.resolved, named, IMAGES.get)
+
+
+def test_later_edits_that_the_override_hides_are_named(tmp_path):
+    compose = """\
+services:
+  web:
+    image: app
+    environment: {URL: "db://shop:${PASSWORD}@old/shop", API_TOKEN: a-literal}
+    command: serve --password ${PASSWORD} --on old
+    healthcheck: {test: check old}
+"""
+    shop = Adopted(tmp_path, {"compose.yaml": compose, ".env": "PASSWORD=of-the-shop\n"})
+    (move,) = shop.plan.adoption.moves
+    assert originals.find_hidden_edits(shop.resolved, move) == []
+    removed = shop.remove_originals()["compose.yaml"]
+    assert originals.find_hidden_edits(resolve_project(shop.project), move) == []
+    (shop.directory / "compose.yaml").write_text(removed.replace("old", "new"))
+    edits = originals.find_hidden_edits(resolve_project(shop.project), move)
+    assert edits == ["URL", "command", "healthcheck"]
+
+
+SOURCES = {
+    "compose.yaml": """\
+services:
+  literal: {image: app, profiles: [literal], environment: {API_TOKEN: of-the-compose-file}}
+  inserted: {image: app, profiles: [inserted], environment: {SECRET_KEY: "${KEY:?}"}}
+  listed: {image: app, profiles: [listed], env_file: app.env}
+  word: {image: app, profiles: [word], command: "serve --password ${WORD} --save"}
+  url: {image: app, profiles: [url], environment: {URL: "db://shop:${PASSWORD}@old/shop"}}
+""",
+    ".env": "KEY=of-dot-env\nWORD=of-a-command\nPASSWORD=of-an-address\n",
+    "app.env": "DB_PASS=of-the-env-file\n",
+}
+
+
+@pytest.mark.threat("T-181")
+def test_without_the_override_compose_refuses_each_service(tmp_path, monkeypatch):
+    shop = Adopted(tmp_path, SOURCES)
+    shop.remove_originals()
+    assert services_of(shop.project.resolve(shop.override)) == shop.services
+    for name in shop.services:
+        monkeypatch.setenv("COMPOSE_PROFILES", name)
+        done = shop.without_override(name)
+        assert done.returncode != 0
+        assert "start-with-its-override-file" in done.stderr
+    moves = shop.plan.adoption.moves
+    assert not any(removal.plan_removal(shop.project, resolve_project(shop.project), moves))
+
+
+@pytest.mark.control("T-181", without="cluster/features/adopt/guard.py::add_guards")
+def test_without_guards_a_service_gets_the_placeholder(tmp_path, monkeypatch):
+    monkeypatch.setenv("COMPOSE_PROFILES", "inserted")
+    (tmp_path / "guarded").mkdir()
+    guarded = Adopted(tmp_path / "guarded", SOURCES)
+    guarded.remove_originals()
+    assert GUARD_VOLUME in guarded.without_override("inserted").stderr
+
+    monkeypatch.setattr(removal, "add_guards", lambda text, _: text)
+    monkeypatch.setattr(removal, "_require_guards", lambda *_: None)
+    shop = Adopted(tmp_path, SOURCES)
+    shop.remove_originals()
+    assert "SECRET_KEY: moved-to-strongroom" in shop.without_override("inserted").stdout
+
+
+def test_missing_guards_are_found_once_the_originals_are_gone(tmp_path):
+    shop = Adopted(tmp_path, SOURCES)
+    compose = shop.directory / "compose.yaml"
+    compose.write_text(SOURCES["compose.yaml"].replace("@old", "@new"))
+    assert shop.plan_repair(shop.override).findings == []
+    compose.write_text(shop.remove_originals()["compose.yaml"])
+    assert shop.plan_repair(shop.override).unguarded == list(shop.plan.adoption.moves)
+
+
+VOLUMES = """\
+x-token: &token {image: app, environment: {API_TOKEN: of-all-services}}
+x-shared: &shared
+  volumes: &list
+    - ./a:/a
+    - type: bind
+      source: ${SOURCE:-./b}
+      target: /b
+services:
+  block: &block
+    <<: *token
+    volumes: &own  # - one
+    # two
+    - ./c:/c
+  same: *block
+  heir: {extends: block}
+  empty: {<<: *token, volumes: []}
+  merged:
+    <<: [*token, *shared]
+  alias:
+    <<: *token
+    volumes: *list  # three
+  elsewhere: {<<: *token, tmpfs: /run/secrets, volumes: *list}
+  unmoved: {<<: *shared, image: bare}
+"""
+
+
+def test_guards_join_the_volumes_that_a_service_has(tmp_path):
+    own = "services: {empty: {volumes: !override [./d:/d]}}"
+    shop = Adopted(tmp_path, {"compose.yaml": VOLUMES, "compose.override.yaml": own})
+    edited = shop.remove_originals()["compose.yaml"]
+    assert re.findall("#.*", edited) == re.findall("#.*", VOLUMES)
+    assert resolve_project(shop.project).guarded == shop.services.keys() - {"unmoved"}
+    for name, service in services_of(shop.project.resolve(shop.override)).items():
+        assert sorted(service["volumes"], key=str) == sorted(
+            shop.services[name]["volumes"], key=str
+        )
+
+
+@pytest.mark.parametrize(
+    ("inherits", "reason"), [("<<: *web", "add by hand"), ("extends: web", "always stop plain")]
+)
+def test_no_original_is_removed_where_the_guard_cannot_be_written(tmp_path, inherits, reason):
+    compose = f"""\
+services:
+  web: &web {{image: app, environment: {{API_TOKEN: of-the-web}}}}
+  plain: {{{inherits}, environment: {{API_TOKEN: ""}}}}
+"""
+    shop = Adopted(tmp_path, {"compose.yaml": compose})
+    with pytest.raises(InvalidRequest, match=reason):
+        shop.remove_originals()
+    assert shop.files() == {"compose.yaml": compose}
+
+
+def test_a_file_setting_that_is_no_longer_known_becomes_a_wrapper(tmp_path, monkeypatch):
+    compose = "services: {web: {image: app, environment: {API_TOKEN: of-the-web}}}"
+    with monkeypatch.context() as earlier:
+        earlier.setattr(images, "_CONVENTIONS", [images.Convention("app", "API_TOKEN")])
+        shop = Adopted(tmp_path, {"compose.yaml": compose})
+    own = """\
+    entrypoint:
+      - printenv
+      - API_TOKEN
+    # mine
+    healthcheck: {retries: 7, test: [CMD, printenv, API_TOKEN]}
+"""
+    edited = shop.override.replace("    volumes:", f"{own}    volumes:")
+    stuck = shop.plan_repair(edited, {}.get)
+    assert (stuck.override, "pull" in stuck.obstacles[0]) == (edited, True)
+    repaired = shop.plan_repair(edited).override
+    web = services_of(shop.project.resolve(repaired))["web"]
+    assert shop.run("web", *web["entrypoint"]) == "of-the-web\n"
+    assert shop.run("web", *web["healthcheck"]["test"][1:]) == "of-the-web\n"
+    assert (web["healthcheck"]["retries"], "# mine" in repaired) == (7, True)
+    assert not any(environment_of(web).values())
+    assert renew(shop, repaired, IMAGES["app"]).override == repaired
+
+
+LOGINS = """\
+services:
+  db:
+    image: mariadb
+    container_name: sql
+    environment: {MYSQL_USER: me, MYSQL_PASSWORD: all-equal, MYSQL_ROOT_PASSWORD: all-equal}
+  url: {image: app, environment: {URL: "mysql://me:all-equal@db/shop", ADMIN_PASS: all-equal}}
+  parts: {image: app, environment: {DB_HOST: "sql:3306", DB_USER: me, DB_PASS: all-equal}}
+  root: {image: app, environment: {DB_HOST: db, DB_ROOT_PASSWD: all-equal}}
+  other-user: {image: app, environment: {YOURS: "mysql://you:all-equal@db"}}
+  other-host: {image: app, environment: {FAR: "mysql://me:all-equal@db.example"}}
+  cache: {image: app, command: --requirepass of-the-cache}
+  web: {image: app, env_file: app.env}
+  worker: {image: app, env_file: app.env}
+  zone: {image: app, environment: {API_TOKEN: another-one, APP_KEY: encrypts, SALT: stays}}
+"""
+
+
+def test_one_credential_is_one_secret_and_the_plan_says_how_to_rotate_it(tmp_path):
+    env = "API_TOKEN=of-one-line\nCACHE=redis://:of-the-cache@cache\n"
+    shop = Adopted(tmp_path, {"compose.yaml": LOGINS, "app.env": env, ".env": "OLD_TOKEN=unused"})
+    found = {
+        secret: (kind, *(one.service for one in shop.plan.new if one.secret == secret))
+        for secret, kind, _ in list_rotations(shop.resolved.configuration, shop.plan.adoption.moves)
+    }
+    assert found == {
+        "shop-mysql-password": ("password", "db", "parts", "url"),
+        "shop-mysql-root-password": ("password", "db", "root"),
+        "shop-admin-pass": ("password", "url"),
+        "shop-yours-password": ("password", "other-user"),
+        "shop-far-password": ("password", "other-host"),
+        "shop-cache-requirepass": ("restart", "cache", "web", "worker"),
+        "shop-web-api-token": ("unknown", "web", "worker"),
+        "shop-zone-api-token": ("unknown", "zone"),
+        "shop-app-key": ("key", "zone"),
+    }
+    suspects = find_suspects(shop.project, shop.resolved, shop.plan)
+    assert [left[:2] for left in suspects] == [("zone", ("SALT",)), (".env", ("OLD_TOKEN",))]
+
+    (shop.directory / "compose.yaml").write_text(LOGINS + "  a: {image: app, env_file: app.env}")
+    later = make_plan(resolve_project(shop.project), shop.plan.adoption, IMAGES.get)
+    assert {one.secret for one in later.new} == {"shop-web-api-token", "shop-cache-requirepass"}
+
+
+def renew(shop, override, image):
+    adoption = parse_override(override)
+    return plan_renewal(shop.project, shop.resolved, adoption, override, lambda _: image)
+
+
+@pytest.mark.parametrize(
+    ("old", "edit", "printed"),
+    [
+        ("", "", "<new>"),
+        ('image"]', 'image", --mine]  # mine', "<new><--mine>"),
+        ('["from the image"]', "[mine]", "<mine>"),
+        ("; exec", "; printf mine; exec", "mine<new>"),
+    ],
+)
+def test_a_stale_wrapper_is_renewed_and_edits_stay(tmp_path, old, edit, printed):
+    compose = "services: {web: {image: app, environment: {API_TOKEN: of-the-web}}}"
+    shop = Adopted(tmp_path, {"compose.yaml": compose})
+    image = Image(("printf", "<%s>"), ("new",), ("CMD", "printenv", "API_TOKEN"), has_shell=True)
+    renewal = renew(shop, shop.override.replace(old, edit, 1), image)
+    web = services_of(shop.project.resolve(renewal.override))["web"]
+    assert shop.run("web", *web["entrypoint"], *web["command"]) == printed
+    assert shop.run("web", *web["healthcheck"]["test"][1:]) == "of-the-web\n"
+    assert ("your own `command`" in renewal.notes[-1]) == (edit == "[mine]")
+    assert renew(shop, renewal.override, image).notes == []
+    back = renew(shop, renewal.override, IMAGES["app"]).override
+    assert not words_of(services_of(shop.project.resolve(back))["web"], "healthcheck")
+    assert edit in back.replace('"--mine"', "--mine")
+    again = services_of(shop.project.resolve(renew(shop, back, image).override))
+    assert again["web"] == web
+
+
+def adopt_scripts(tmp_path, scripts):
+    services = {
+        f"s{number}": {
+            "image": "app",
+            "entrypoint": ["/usr/bin/env"],
+            "command": ["/bin/sh", "-ec", script],
+            "healthcheck": {"test": script},
+        }
+        for number, script in enumerate(scripts)
+    }
+    compose = json.dumps({"services": services})
+    return Adopted(tmp_path, {"compose.yaml": compose, ".env": "TOKEN=first-value\n"})
+
+
+def test_a_rotated_value_stays_data_in_a_script(tmp_path):
+    scripts = [
+        "printf %s ${TOKEN} | /bin/cat",
+        "printf %s '${TOKEN}'",
+        'printf %s "${TOKEN}"',
+        """printf %s "$$(printf %s '${TOKEN}')" """,
+        "# it's\n: \\' \"'\" $${HOME}; (printf %s ${TOKEN})",
+    ]
+    shop = adopt_scripts(tmp_path, scripts)
+    shop.values["shop-token"] = rotated = f"a  b$x;/@&c * \\\n{HARD}"
+    for name, service in shop.services.items():
+        assert shop.run(name, *service["entrypoint"]) == rotated
+        assert shop.run(name, *service["healthcheck"]["test"][1:]) == rotated
+    assert renew(shop, shop.override, IMAGES["app"]).notes == []
+
+
+def test_a_script_that_may_run_a_value_is_named(tmp_path):
+    scripts = ["eval a ${TOKEN}", "`a ${TOKEN} b`", "cat <<E\n${TOKEN}\nE", "sh -c 'a ${TOKEN}'"]
+    shop = adopt_scripts(tmp_path, scripts)
+    assert sum("as shell code" in note for note in shop.plan.warnings()) == 2 * len(scripts)
+
+
+CONFIGURED = """\
+services:
+  db: {image: postgres, environment: {POSTGRES_PASSWORD: of-the-database}}
+  known:
+    image: app
+    entrypoint: [printenv, SETTINGS]
+    environment:
+      SETTINGS: |
+        database: {user: shop, password: "of-the-database"}
+        login:
+          password: Harbour Lantern 71
+  unknown: {image: app, environment: {SETTINGS: "password: of-the-database\\nadmin: swordfish"}}
+  argument: {image: app, command: serve --db-pass of-the-argument --admin Harbour-Gate-72}
+"""
+
+
+def test_text_beside_a_value_is_copied_only_if_it_is_known_to_be_harmless(tmp_path):
+    shop = Adopted(tmp_path, {"compose.yaml": CONFIGURED})
+    templates = [move.templates() for move in shop.plan.adoption.moves]
+    assert not re.search("Harbour|swordfish", f"{shop.override}{templates}")
+    original = environment_of(services_of(shop.resolved.configuration)["known"])["SETTINGS"]
+    assert shop.run("known", *shop.services["known"]["entrypoint"]) == f"{original}\n"
+    assert shop.values["shop-settings-password"] == "Harbour Lantern 71"
+    assert len(shop.values) == 2
+    assert "line 2 of SETTINGS" in shop.left["unknown", "SETTINGS"]
+    assert "word 5 of command" in shop.left["argument", "command"]
+    assert shop.plan_repair(shop.override).findings == []
+
+    whole = Adoption("shop", "n1", "owner", Corrections(include=("unknown.SETTINGS",)))
+    corrected = make_plan(shop.resolved, whole, IMAGES.get, ["argument.command"])
+    override = render_override(corrected.adoption)
+    assert (corrected.left, "swordfish" in override, "Gate" in override) == ([], False, True)
+    stored = [originals.Original(one.secret, one.value) for one in corrected.new]
+    (note,) = list_notes(shop.resolved, [], stored)
+    assert note.startswith("shop-settings contains the value of shop-postgres-password")
+
+
+EDITED = {
+    "compose.yaml": """\
+services:
+  web:
+    image: app
+    entrypoint: [printenv, URL, DSN]
+    environment:
+      URL: db://${DB_USER}:${PASSWORD}@db/${DB_NAME}
+      DSN: host=db password=${PASSWORD}
+  job: {image: app, command: "--password ${PASSWORD} --url db://me:literal-one@db/${DB_NAME}"}
+  two: {image: app, environment: {URLS: "db://a:first-value@east db://b:second-value@west"}}
+""",
+    ".env": "PASSWORD=of-the-shop\nDB_USER=me\nDB_NAME=old\n",
+}
+
+
+@pytest.mark.parametrize("are_removed", [False, True])
+def test_a_later_edit_beside_a_value_is_followed_or_named(tmp_path, are_removed):
+    def edit(name, *pairs):
+        text = shop.files()[name]
+        for old, new in pairs:
+            text = text.replace(old, new)
+        (shop.directory / name).write_text(text)
+        shop.resolved = resolve_project(shop.project)
+
+    shop = Adopted(tmp_path, EDITED)
+    if are_removed:
+        shop.remove_originals()
+    edit(".env", ("=me", "=you"), ("=old", "=a$$b"))
+    edit(
+        "compose.yaml", ("{PASSWORD}\n", "{PASSWORD} sslmode=require\n"), ('/${DB_NAME}"', '/new"')
+    )
+    edit("compose.yaml", ("east", "@"), ("west", "east"), ("@@", "@west"))
+    mine = shop.override.replace('"DSN"]', '"DSN", PWD]', 1)
+    renewal = renew(shop, mine, IMAGES["app"])
+    after = services_of(shop.project.resolve(renewal.override))
+    assert after["web"]["entrypoint"][-1] == "PWD"
+    assert shop.run("web", *after["web"]["entrypoint"][:-1]).splitlines() == [
+        "db://you:of-the-shop@db/a$b",
+        "host=db password=of-the-shop sslmode=require",
+    ]
+    printed = shop.run("job", *after["job"]["entrypoint"])
+    assert printed == "--password|of-the-shop|--url|db://me:literal-one@db/new|"
+    hidden = [originals.find_hidden_edits(shop.resolved, move) for move in renewal.adoption.moves]
+    assert hidden == [[], ["URLS"], []]
+
+    edit("compose.yaml", ("sslmode=require", "door=swordfish"))
+    refused = renew(shop, renewal.override, IMAGES["app"])
+    assert refused.override == renewal.override
+    assert ["--harmless web.DSN" in note for note in refused.notes] == [True]
+
+
+def test_a_setting_that_was_emptied_with_the_password_keeps_its_text(tmp_path):
+    compose = "services: {web: {image: app, environment: {URL: 'db://me:${PASS}@db/${PASS}'}}}"
+    shop = Adopted(tmp_path, {"compose.yaml": compose, ".env": "PASS=shop\n"})
+    assert shop.remove_originals()[".env"] == 'PASS=""\n'
+    shop.resolved = resolve_project(shop.project)
+    assert renew(shop, shop.override, IMAGES["app"]).override == shop.override
+
+
+def test_scripts_that_use_a_name_are_listed_before_and_after_it_is_emptied(tmp_path):
+    compose = """\
+services:
+  db:
+    image: mariadb
+    environment: {MYSQL_ROOT_PASSWORD: "${DBROOT}", MYSQL_DATABASE: "${DBNAME}"}
+    labels: {job: "sh -c 'dump -p$$MYSQL_ROOT_PASSWORD'"}
+  tls: {image: app, secrets: [key]}
+secrets: {key: {file: tls.key}}
+"""
+    files = {
+        ".env": "DBROOT=of-the-root\nDBNAME=shop\n",
+        "tls.key": "of-the-file",
+        "backup": "#!/bin/sh\n. ./.env\ndump -p${DBROOT} $DBNAME\n",
+        "Makefile": "check:\n\topenssl pkey -in ./tls.key\n",
+        "other.sh": "echo $DBNAME $OLD_DBROOT\n",
+        "README.md": "Set DBROOT.\n",
+    }
+    shop = Adopted(tmp_path, {"compose.yaml": compose, **files})
+    expected = [
+        ("`labels` of service db", ("MYSQL_ROOT_PASSWORD",), ()),
+        ("Makefile", ("tls.key",), (2,)),
+        ("backup", ("DBROOT",), (3,)),
+    ]
+    moves = shop.plan.adoption.moves
+    assert find_readers(shop.project, shop.resolved, moves) == expected
+    shop.remove_originals()
+    assert find_readers(shop.project, resolve_project(shop.project), moves) == expected
+
+
+def test_an_equal_placeholder_joins_no_variables(tmp_path):
+    compose = """\
+services:
+  api:
+    image: app
+    command: serve --on-error invalid
+    environment:
+      API_KEY: ${API_KEY:-invalid}
+      API_KEY_READ_ONLY: ${API_KEY_READ_ONLY:-invalid}
+      API_ALLOW_FROM: ${API_ALLOW_FROM:-invalid}
+  db: {image: app, environment: {MYSQL_ROOT_PASSWORD: "${DBROOT}", OTHER_TOKEN: changeme}}
+  web: {image: app, environment: {DBROOT: "${DBROOT}"}}
+"""
+    files = {"compose.yaml": compose, ".env": "DBROOT=changeme\n", "code.php": "echo 'invalid';"}
+    shop = Adopted(tmp_path, files)
+    assert {one.key: one.secret for one in shop.plan.new} == {
+        "API_KEY": "shop-api-key",
+        "API_KEY_READ_ONLY": "shop-api-key-read-only",
+        "MYSQL_ROOT_PASSWORD": "shop-dbroot",
+        "OTHER_TOKEN": "shop-other-token",
+        "DBROOT": "shop-dbroot",
+    }
+    suspects = find_suspects(shop.project, shop.resolved, shop.plan)
+    assert [left.names for left in suspects] == [("API_ALLOW_FROM",), ("command",)]
+    values = {"api": [originals.Original("shop-api-key", "invalid")]}
+    places = find_places(shop.project, shop.resolved, values)
+    assert [place.where for place in places if place.secrets] == ["compose.yaml"]
+
+
+def test_a_container_that_is_not_yet_recreated_keeps_its_values(tmp_path):
+    compose = "services: {web: {image: app, command: '--password of-the-first', environment: {}}}"
+    shop = Adopted(tmp_path, {"compose.yaml": compose})
+    (shop.directory / "compose.yaml").write_text(compose.replace("{}", "{TOKEN: of-the-second}"))
+    shop.plan = make_plan(resolve_project(shop.project), shop.plan.adoption, IMAGES.get)
+    shop.values["shop-token"] = "of-the-second"
+    assert shop.run("web", *shop.services["web"]["entrypoint"]) == "--password|of-the-first|"

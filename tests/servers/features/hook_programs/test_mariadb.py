@@ -1,0 +1,261 @@
+"""The hook for MariaDB against a real server that logs every statement."""
+
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from strongroom.cluster.features.hook_programs import mariadb_client
+from strongroom.cluster.features.hook_programs.server import read_server
+from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookResult
+from strongroom.cluster.hook.description import read_fields
+from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.protocol.errors import HookFailed
+from tests.harness.database import (
+    MANAGERS,
+    SEEMS_REMOTE,
+    describe,
+    mariadb,
+    mariadb_admits,
+    restart,
+    run_hook_test,
+    tell,
+)
+from tests.harness.hook_endpoint import Authority
+from tests.harness.ports import free_ports
+
+OLD, NEW = "canary-old' OR 1", "canary-new"
+GENERATED = "g" * 32
+READ_RIGHT = "GRANT SELECT ON mysql.global_priv TO strongroom@localhost"
+
+
+@pytest.fixture(scope="module")
+def port() -> int:
+    return free_ports(1)[0]
+
+
+@pytest.fixture(scope="module")
+def certificates() -> Iterator[Path]:
+    """A directory that the server's user can read."""
+    with tempfile.TemporaryDirectory() as name:
+        directory, authority = Path(name), Authority()
+        directory.chmod(0o755)
+        authority.write(directory)
+        authority.issue(directory, "client", server=False)
+        issuing = Authority("issuing", parent=authority)
+        issuing.write_der(directory)
+        issuing.issue(directory, "server", server=True)[1].chmod(0o644)
+        yield directory
+
+
+@pytest.fixture(scope="module")
+def running(port: int, certificates: Path) -> Iterator[Path]:
+    files = {"ca": "ca.crt", "cert": "server.crt", "key": "server.key"}
+    tls = [f"--ssl-{option}={certificates / name}" for option, name in files.items()]
+    with mariadb(*tls, port=port) as base:
+        yield base
+
+
+@pytest.fixture
+def server(running: Path) -> Path:
+    """The server with the service's account, and the hook's with the one right that it needs."""
+    password = MANAGERS.replace("\\", "\\\\").replace("'", "''")
+    run_as_root(
+        running,
+        f"CREATE OR REPLACE USER strongroom@localhost IDENTIFIED BY '{password}'",
+        "GRANT CREATE USER ON *.* TO strongroom@localhost",
+        "CREATE OR REPLACE USER web@localhost IDENTIFIED BY 'first'",
+        "DROP USER IF EXISTS web@'%', web@'192.0.2.1'",
+    )
+    return running
+
+
+def run_as_root(server: Path, *statements: str) -> None:
+    assert mariadb_admits(server, "root", "", ";".join(statements))
+
+
+@contextmanager
+def plugin(server: Path, name: str) -> Iterator[None]:
+    run_as_root(server, f"INSTALL SONAME '{name}'")
+    try:
+        yield
+    finally:
+        run_as_root(server, f"UNINSTALL SONAME '{name}'")
+
+
+def hook(server: Path, tmp_path: Path, **fields: str) -> HookDirectory:
+    content = {
+        "type": "mariadb",
+        "address": f"{server}/socket",
+        "user": "strongroom",
+        "account": "web@localhost",
+        **fields,
+    }
+    return describe(tmp_path / "hooks", **content)
+
+
+def accepted(server: Path) -> tuple[bool, bool]:
+    return mariadb_admits(server, "web", OLD), mariadb_admits(server, "web", NEW)
+
+
+async def test_both_passwords_are_accepted_until_one_is_retired(
+    server: Path, tmp_path: Path
+) -> None:
+    hooks = hook(server, tmp_path)
+    for action in (HookAction.PREPARE, HookAction.PREPARE, HookAction.CONFIRM):
+        await tell(hooks, action, NEW, OLD)
+        assert accepted(server) == (True, True)
+    for _ in range(2):
+        await tell(hooks, HookAction.RETIRE, NEW, OLD)
+        assert accepted(server) == (False, True)
+    for _ in range(2):
+        await tell(hooks, HookAction.ROLLBACK, NEW, OLD)
+        assert accepted(server) == (True, False)
+    assert "IDENTIFIED VIA" in (server / "log").read_text()
+    assert "canary" not in (server / "log").read_text()
+
+
+async def test_test_changes_nothing_and_says_what_is_wrong(server: Path, tmp_path: Path) -> None:
+    await hook(server, tmp_path).test("db", "a" * 26, "")
+    assert mariadb_admits(server, "web", "first")
+    assert not mariadb_admits(
+        server, "root", "", "SHOW GRANTS FOR 'strongroom-aaaaaaaaaaaa'@localhost"
+    )
+    for field, value, problem in (
+        ("account", "nobody", "there is no account nobody"),
+        ("user", "missing", "refused the connection: ERROR 1045 .*Access denied"),
+        ("address", f"{tmp_path}/none", "refused the connection: ERROR 2002"),
+    ):
+        with pytest.raises(HookFailed, match=problem):
+            await hook(server, tmp_path, **{field: value}).test("db", "a" * 26, "")
+    assert mariadb_admits(server, "root", "", "REVOKE CREATE USER ON *.* FROM strongroom@localhost")
+    with pytest.raises(HookFailed, match="user strongroom needs the right CREATE USER"):
+        await hook(server, tmp_path).test("db", "a" * 26, "")
+
+
+async def assert_refused(hooks: HookDirectory, current: str, reason: str) -> None:
+    """The test and the rotation name the reason, and the rollback that follows succeeds."""
+    with pytest.raises(HookFailed, match=reason):
+        await run_hook_test(hooks, current)
+    with pytest.raises(CredentialRefused, match=reason):
+        await tell(hooks, HookAction.PREPARE, NEW, current)
+    await tell(hooks, HookAction.ROLLBACK, NEW, current)
+
+
+async def test_existing_password_is_retained_and_named(server: Path, tmp_path: Path) -> None:
+    """The secret was created without a file, so no version has that password."""
+    hooks = hook(server, tmp_path)
+    await assert_refused(hooks, GENERATED, "GRANT SELECT ON mysql.global_priv TO 'strongroom'@")
+    run_as_root(server, READ_RIGHT)
+    assert await tell(hooks, HookAction.PREPARE, NEW, GENERATED) == HookResult()
+    restart(server)
+    result = await tell(hooks, HookAction.RETIRE, NEW, GENERATED)
+    (other,) = result.other_passwords
+    assert "rule 1 of 2 in `SHOW CREATE USER 'web'@'localhost'`" in other
+    assert (result.checked, result.open_sessions) == (True, 0)
+    logins = [mariadb_admits(server, "web", one) for one in ("first", GENERATED, NEW)]
+    assert logins == [True, False, True]
+
+
+async def test_late_retire_leaves_active_versions_and_the_socket_rule(
+    server: Path, tmp_path: Path
+) -> None:
+    rules = "unix_socket OR mysql_native_password USING PASSWORD('first')"
+    run_as_root(server, f"ALTER USER web@localhost IDENTIFIED VIA {rules}")
+    hooks = hook(server, tmp_path)
+    await tell(hooks, HookAction.PREPARE, OLD, "first")
+    await tell(hooks, HookAction.PREPARE, NEW, OLD, active=["first"])
+    result = await tell(hooks, HookAction.RETIRE, NEW, "first", active=[OLD])
+    assert result == HookResult(open_sessions=0)
+    assert (mariadb_admits(server, "web", "first"), *accepted(server)) == (False, True, True)
+    last = (server / "log").read_text().rpartition("ALTER USER")[2]
+    assert last.startswith(" 'web'@'localhost' IDENTIFIED VIA unix_socket OR ")
+
+
+async def test_second_entry_with_the_password_is_refused(server: Path, tmp_path: Path) -> None:
+    run_as_root(server, "CREATE USER web@'%' IDENTIFIED BY 'first'")
+    await assert_refused(hook(server, tmp_path, account="web"), "first", "clients at web@localhost")
+    # An entry that the manager's own login does not reach.
+    run_as_root(server, "RENAME USER web@'%' TO web@'192.0.2.1'", READ_RIGHT)
+    await assert_refused(hook(server, tmp_path), "first", "clients at web@192.0.2.1")
+    assert (mariadb_admits(server, "web", "first"), *accepted(server)) == (True, False, False)
+
+
+async def test_account_that_does_not_admit_the_manager_is_not_checked(
+    server: Path, tmp_path: Path
+) -> None:
+    run_as_root(server, "RENAME USER web@localhost TO web@'192.0.2.1'")
+    hooks = hook(server, tmp_path, account="web@192.0.2.1")
+    for action in (HookAction.PREPARE, HookAction.RETIRE):
+        result = await tell(hooks, action, NEW, "first", active=[OLD])
+        assert not result.checked
+        assert "this manager cannot log in as the account" in result.not_checked_reason
+    run_as_root(server, "RENAME USER web@'192.0.2.1' TO web@localhost")
+    assert (mariadb_admits(server, "web", "first"), *accepted(server)) == (False, True, True)
+
+
+async def test_other_plugin_is_never_replaced(server: Path, tmp_path: Path) -> None:
+    with plugin(server, "auth_ed25519"):
+        run_as_root(server, "ALTER USER web@localhost IDENTIFIED VIA ed25519 USING PASSWORD('ed')")
+        await assert_refused(hook(server, tmp_path), "ed", "account web@localhost authenticates by")
+        await assert_refused(hook(server, tmp_path), "unknown", "cannot see whether account")
+        assert mariadb_admits(server, "web", "ed")
+
+
+async def test_password_policy_is_named_with_a_way_on(server: Path, tmp_path: Path) -> None:
+    hooks = hook(server, tmp_path)
+    with plugin(server, "simple_password_check"):
+        await assert_refused(hooks, "first", "simple_password_check .* strict_password_validation")
+        run_as_root(server, "SET GLOBAL strict_password_validation = OFF")
+        assert await run_hook_test(hooks, "first") == HookResult()
+        assert await tell(hooks, HookAction.PREPARE, NEW, "first") == HookResult()
+        run_as_root(server, "SET GLOBAL strict_password_validation = ON")
+
+
+async def test_own_or_locked_account_is_refused(server: Path, tmp_path: Path) -> None:
+    own = hook(server, tmp_path, account="strongroom@localhost")
+    await assert_refused(own, MANAGERS, "would lock itself out")
+    run_as_root(server, "ALTER USER web@localhost ACCOUNT LOCK")
+    await assert_refused(hook(server, tmp_path), "first", "is locked")
+
+
+@pytest.mark.threat("T-113")
+async def test_plugin_that_sends_the_password_is_not_loaded_without_tls(
+    server: Path, port: int, tmp_path: Path
+) -> None:
+    remote = {"address": f"{SEEMS_REMOTE}:{port}", "ca_file": ""}
+    hooks = hook(server, tmp_path, **remote)
+    assert await tell(hooks, HookAction.PREPARE, NEW, "first") == HookResult()
+    with plugin(server, "auth_pam_v1"):
+        run_as_root(server, "ALTER USER web@localhost IDENTIFIED VIA pam")
+        description = tmp_path / "hooks" / "db.toml"
+        described = read_server(description, read_fields(description))
+        login = await mariadb_client.log_in(described, NEW, "", 60)
+        assert "Plugin dialog could not be loaded" in login.reason
+
+
+async def test_client_certificate_is_presented(
+    server: Path, port: int, certificates: Path, tmp_path: Path
+) -> None:
+    run_as_root(server, "ALTER USER strongroom@localhost, web@localhost REQUIRE X509")
+    tls = {"address": f"127.0.0.1:{port}", "ca_file": f"{certificates}/ca.crt"}
+    with pytest.raises(HookFailed, match="Access denied"):
+        await run_hook_test(hook(server, tmp_path, **tls))
+    tls |= {
+        "certificate_file": f"{certificates}/client.crt",
+        "key_file": f"{certificates}/client.key",
+    }
+    assert (
+        await tell(hook(server, tmp_path, **tls), HookAction.PREPARE, NEW, "first") == HookResult()
+    )
+
+
+async def test_issuing_ca_alone_verifies_the_server(server, port, certificates, tmp_path):
+    tls = {"address": f"127.0.0.1:{port}", "ca_file": f"{certificates}/ca.cer"}
+    await tell(hook(server, tmp_path, **tls), HookAction.PREPARE, NEW, "first")
+    assert accepted(server) == (False, True)
+    tls["ca_file"] = str(Authority("issuing", parent=Authority()).write_der(tmp_path))
+    with pytest.raises(HookFailed, match="certificate"):
+        await run_hook_test(hook(server, tmp_path, **tls))

@@ -1,0 +1,322 @@
+"""The hooks for PostgreSQL against a real server that logs every statement."""
+
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookResult
+from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.protocol.errors import HookFailed
+from tests.harness.database import MANAGERS, SEEMS_REMOTE, describe, run_hook_test, tell
+from tests.harness.hook_endpoint import Authority
+from tests.harness.postgresql import PostgreSQL, postgresql
+
+OLD, NEW = "aaaaaaaa-canary-old-0123456789", "BBBB_bb-" + "canary-new-0123456789-_"
+INJECTED = "x'; ALTER ROLE red SUPERUSER; --"
+ACCEPTED = (HookAction.PREPARE, HookAction.PREPARE, HookAction.CONFIRM)
+
+
+@pytest.fixture(scope="module")
+def running() -> Iterator[PostgreSQL]:
+    with postgresql(log_connections="on") as server:
+        yield server
+
+
+@pytest.fixture
+def server(running: PostgreSQL) -> PostgreSQL:
+    """The server with the service's role, and the hook's, which is no superuser."""
+    running.set_hba()
+    running.query("DROP DATABASE IF EXISTS app")
+    roles = running.query(
+        "SELECT quote_ident(rolname) FROM pg_roles WHERE rolname !~ '^(pg_|admin)'"
+    )
+    password = MANAGERS.replace("'", "''")
+    running.query(
+        "".join(f"DROP OWNED BY {role}; DROP ROLE {role};" for role in roles.split())
+        + f"CREATE ROLE strongroom LOGIN CREATEROLE PASSWORD '{password}';"
+        "CREATE ROLE web LOGIN PASSWORD 'first';"
+        "GRANT web TO strongroom WITH ADMIN OPTION;"
+        "CREATE ROLE red LOGIN"
+    )
+    return running
+
+
+def hook(server: PostgreSQL, tmp_path: Path, **fields: str) -> HookDirectory:
+    content = {
+        "type": "postgresql",
+        "address": server.socket,
+        "user": "strongroom",
+        "account": "web",
+        **fields,
+    }
+    return describe(tmp_path / "hooks", **content)
+
+
+def admits(server: PostgreSQL, value: str) -> bool:
+    """Log in as an application does: the value's first characters end the user's name."""
+    return server.admits(f"web_{value[:8]}", value[8:])
+
+
+async def test_each_version_has_a_role_until_it_is_retired(
+    server: PostgreSQL, tmp_path: Path
+) -> None:
+    hooks = hook(server, tmp_path)
+    await tell(hooks, HookAction.PREPARE, OLD, "typed by hand")
+    for action in ACCEPTED:
+        await tell(hooks, action, NEW, OLD)
+        assert admits(server, OLD)
+        assert admits(server, NEW)
+    for _ in range(2):
+        await tell(hooks, HookAction.RETIRE, NEW, OLD)
+        assert (admits(server, OLD), admits(server, NEW)) == (False, True)
+    login = {"user": f"web_{NEW[:8]}", "password": NEW[8:]}
+    assert server.query("SELECT current_user", **login) == "web"
+    for _ in range(2):
+        await tell(hooks, HookAction.ROLLBACK, NEW, OLD)
+        assert not admits(server, NEW)
+    assert server.query("SELECT rolname FROM pg_roles WHERE rolname LIKE 'web_%'") == ""
+
+
+async def test_role_of_somebody_else_stays(server: PostgreSQL, tmp_path: Path) -> None:
+    """The value before the first rotation was typed, and can begin like another role's name."""
+    server.query("CREATE ROLE web_archiver LOGIN PASSWORD 'theirs'")
+    server.query("CREATE ROLE web_disabled LOGIN VALID UNTIL '-infinity'")
+    await tell(hook(server, tmp_path), HookAction.RETIRE, NEW, "archiver-0123456789-0123456789")
+    assert server.admits("web_archiver", "theirs")
+    assert server.query("SELECT count(*) FROM pg_roles WHERE rolname = 'web_disabled'") == "1"
+
+
+async def test_session_of_a_retired_version_goes_on(server: PostgreSQL, tmp_path: Path) -> None:
+    """Its role goes with a later rotation; a pool would fail without it."""
+    hooks = hook(server, tmp_path)
+    await tell(hooks, HookAction.PREPARE, OLD, "-")
+    with server.session(f"web_{OLD[:8]}", OLD[8:]) as ask:
+        result = await tell(hooks, HookAction.RETIRE, NEW, OLD)
+        assert (result.checked, result.open_sessions) == (True, 1)
+        assert not admits(server, OLD)
+        assert ask("SELECT session_user") == f"web_{OLD[:8]}"
+    await tell(hooks, HookAction.RETIRE, NEW, OLD)
+    assert server.query("SELECT rolname FROM pg_roles WHERE rolname LIKE 'web_%'") == ""
+
+
+async def test_one_role_gets_the_new_password_and_the_old_one_back(
+    server: PostgreSQL, tmp_path: Path
+) -> None:
+    hooks = hook(server, tmp_path, type="postgresql-one-role")
+    for action in (*ACCEPTED, HookAction.RETIRE):
+        await tell(hooks, action, "second", "first\n")
+        assert (server.admits("web", "first"), server.admits("web", "second")) == (False, True)
+    await tell(hooks, HookAction.ROLLBACK, "second", "first\n")
+    assert (server.admits("web", "first"), server.admits("web", "second")) == (True, False)
+
+
+@pytest.mark.parametrize("kind", ["postgresql", "postgresql-one-role"])
+async def test_servers_log_has_no_password(server: PostgreSQL, tmp_path: Path, kind: str) -> None:
+    """The server logs every statement, and failed ones twice; here the role is gone in the end."""
+    hooks = hook(server, tmp_path, type=kind)
+    for action in (*ACCEPTED, HookAction.RETIRE, HookAction.ROLLBACK):
+        await tell(hooks, action, NEW, OLD)
+    server.query("DROP ROLE web")
+    with pytest.raises(HookFailed, match="there is no role web"):
+        await tell(hooks, HookAction.PREPARE, NEW, OLD)
+    assert "ALTER ROLE" in server.log
+    assert "canary" not in server.log
+
+
+@pytest.mark.threat("T-68")
+async def test_operators_text_is_a_password_and_no_program(
+    server: PostgreSQL, tmp_path: Path
+) -> None:
+    hooks = hook(server, tmp_path, type="postgresql-one-role")
+    await tell(hooks, HookAction.ROLLBACK, "second", INJECTED)
+    assert server.admits("web", INJECTED)
+    with pytest.raises(HookFailed, match="version 1 is not a password"):
+        await tell(hooks, HookAction.ROLLBACK, "second", f"x\n\\! touch {tmp_path}/owned\n")
+    assert not (tmp_path / "owned").exists()
+    with pytest.raises(HookFailed, match="names no role"):
+        await tell(hook(server, tmp_path), HookAction.PREPARE, INJECTED, "first")
+    assert server.query("SELECT rolname FROM pg_roles WHERE rolsuper") == "admin"
+
+
+@pytest.mark.parametrize("kind", ["postgresql", "postgresql-one-role"])
+async def test_test_changes_nothing_and_says_what_is_wrong(
+    server: PostgreSQL, tmp_path: Path, kind: str
+) -> None:
+    state = "SELECT rolname, rolpassword, rolvaliduntil FROM pg_authid ORDER BY 1"
+    before = server.query(state)
+    await hook(server, tmp_path, type=kind).test("db", "a" * 26, "")
+    assert server.query(state) == before
+    for field, value, problem in (
+        ("account", "nobody", "there is no role nobody"),
+        ("user", "missing", "refused the connection.*password authentication failed"),
+        ("address", f"{tmp_path}/none", "refused the connection.*No such file"),
+    ):
+        with pytest.raises(HookFailed, match=problem):
+            await hook(server, tmp_path, type=kind, **{field: value}).test("db", "a" * 26, "")
+    server.query("ALTER ROLE strongroom NOCREATEROLE; REVOKE web FROM strongroom")
+    with pytest.raises(HookFailed, match="user strongroom lacks a right"):
+        await hook(server, tmp_path, type=kind).test("db", "a" * 26, "")
+
+
+async def test_hook_is_for_the_secret_it_names(server: PostgreSQL, tmp_path: Path) -> None:
+    with pytest.raises(HookFailed, match="is for secret 'db-password' only"):
+        await tell(hook(server, tmp_path), HookAction.PREPARE, NEW, OLD, secret="other")
+
+
+def version_roles(server: PostgreSQL) -> list[str]:
+    return server.query("SELECT rolname FROM pg_roles WHERE rolname LIKE 'web_%'").split()
+
+
+@pytest.mark.parametrize("has_version", [False, True])
+async def test_hba_that_admits_the_account_by_name_is_refused(
+    server: PostgreSQL, tmp_path: Path, has_version: bool
+) -> None:
+    """Only for the application's database: a login to `postgres` would not show it."""
+    server.query("CREATE DATABASE app OWNER web")
+    hooks = hook(server, tmp_path)
+    if has_version:
+        assert await tell(hooks, HookAction.PREPARE, OLD, "-") == HookResult()
+    by_name = f"web_{OLD[:8]}" if has_version else "web"
+    server.set_hba("local postgres all scram-sha-256", f"local app {by_name} scram-sha-256")
+    with pytest.raises(HookFailed, match=r"pg_hba.conf must admit .* as \+web"):
+        await run_hook_test(hooks, OLD)
+    for _attempt in range(2):
+        with pytest.raises(CredentialRefused, match=r"no pg_hba\.conf entry") as refused:
+            await tell(hooks, HookAction.PREPARE, NEW, OLD)
+    assert NEW[:8] not in refused.value.message
+    await tell(hooks, HookAction.ROLLBACK, NEW, OLD)
+    assert version_roles(server) == ([by_name] if has_version else [])
+
+
+@pytest.mark.parametrize(
+    ("method", "reason"),
+    [("reject", "cannot log in as the account"), ("trust", "without a password")],
+)
+async def test_login_that_proves_nothing_is_not_checked(
+    server: PostgreSQL, tmp_path: Path, method: str, reason: str
+) -> None:
+    server.set_hba("local all strongroom scram-sha-256", f"local all all {method}")
+    hooks = hook(server, tmp_path, type="postgresql-one-role")
+    for action in (HookAction.PREPARE, HookAction.RETIRE):
+        result = await tell(hooks, action, "second", "first")
+        assert not result.checked
+        assert reason in result.not_checked_reason
+    server.set_hba()
+    assert server.admits("web", "second")
+
+
+async def test_ordinary_password_is_not_replaced_by_a_role(
+    server: PostgreSQL, tmp_path: Path
+) -> None:
+    hooks = hook(server, tmp_path)
+    with pytest.raises(HookFailed, match="version 1 is an ordinary password"):
+        await run_hook_test(hooks, "first")
+    server.query(f"ALTER ROLE web PASSWORD '{OLD[::-1]}'")  # it looks like a generated one
+    with pytest.raises(CredentialRefused, match="version 1 is an ordinary password"):
+        await tell(hooks, HookAction.PREPARE, NEW, OLD[::-1])
+    assert version_roles(server) == []
+    with pytest.raises(HookFailed, match='ALTER ROLE "web" PASSWORD NULL'):
+        await tell(hooks, HookAction.RETIRE, NEW, OLD[::-1])
+
+
+async def test_retire_names_the_other_logins_until_its_commands_are_run(
+    server: PostgreSQL, tmp_path: Path
+) -> None:
+    hooks, lost, pinned = hook(server, tmp_path), "l" * 32, "p" * 32
+    for value in (lost, pinned, OLD, NEW):
+        await tell(hooks, HookAction.PREPARE, value, "-")
+    server.stop()
+    with pytest.raises(HookFailed, match="refused the connection"):
+        await tell(hooks, HookAction.RETIRE, NEW, OLD, active=[pinned])
+    server.start()
+    result = await tell(hooks, HookAction.RETIRE, NEW, OLD, active=[pinned])
+    assert (admits(server, lost), server.admits("web", "first")) == (True, True)
+    assert "only after every client logs in with a version's role" in result.other_passwords[-1]
+    for other in result.other_passwords:
+        server.query(other.split("`")[1])
+    assert (admits(server, lost), server.admits("web", "first")) == (False, False)
+    assert [admits(server, value) for value in (pinned, OLD, NEW)] == [True, False, True]
+    result = await tell(hooks, HookAction.RETIRE, NEW, OLD, active=[pinned])
+    assert result == HookResult(open_sessions=0)
+
+
+async def test_settings_of_the_account_carry_over(server: PostgreSQL, tmp_path: Path) -> None:
+    server.query(
+        """ALTER ROLE web CONNECTION LIMIT 7;
+        ALTER ROLE web SET search_path = '$user', 'Odd, "name''s', public;
+        ALTER ROLE web SET statement_timeout = '9s';
+        ALTER ROLE web SET datestyle = 'SQL, DMY';
+        ALTER ROLE web SET log_min_duration_statement = 50;
+        ALTER ROLE web IN DATABASE postgres SET timezone = 'Asia/Tokyo'"""
+    )
+    hooks = hook(server, tmp_path)
+    with pytest.raises(HookFailed, match="log_min_duration_statement") as refused:
+        await run_hook_test(hooks)
+    server.query(refused.value.message.split("`")[1])
+    await tell(hooks, HookAction.PREPARE, NEW, "-")
+    show = (
+        "SELECT name, setting FROM pg_settings WHERE source LIKE '%user' UNION SELECT 'limit', "
+        "rolconnlimit::text FROM pg_roles WHERE rolname = session_user ORDER BY 1"
+    )
+    expected = server.query(show, user="web", password="first")
+    assert len(expected.splitlines()) == 6
+    assert server.query(show, user=f"web_{NEW[:8]}", password=NEW[8:]) == expected
+
+
+async def test_expired_role_is_refused_and_retains_its_password(
+    server: PostgreSQL, tmp_path: Path
+) -> None:
+    server.query("ALTER ROLE web VALID UNTIL '2001-01-01'")
+    hooks = hook(server, tmp_path, type="postgresql-one-role")
+    with pytest.raises(HookFailed, match="role web has expired"):
+        await run_hook_test(hooks)
+    with pytest.raises(CredentialRefused, match="role web has expired") as refused:
+        await tell(hooks, HookAction.PREPARE, NEW, OLD)
+    await tell(hooks, HookAction.ROLLBACK, NEW, OLD)
+    server.query(refused.value.message.split("`")[1])
+    assert server.admits("web", "first")
+    with pytest.raises(HookFailed, match="version 1 is still the one password of role web"):
+        await tell(hooks, HookAction.RETIRE, NEW, "first")
+    with pytest.raises(CredentialRefused, match="password authentication failed"):
+        await tell(hooks, HookAction.CONFIRM, NEW, "first")
+
+
+@pytest.mark.parametrize(
+    ("method", "permission", "is_checked"),
+    [("password", "refuse", False), ("password", "allow", True), ("scram-sha-256", "refuse", True)],
+)
+@pytest.mark.threat("T-113")
+async def test_password_crosses_the_network_in_clear_only_with_permission(
+    server: PostgreSQL, tmp_path: Path, method: str, permission: str, is_checked: bool
+) -> None:
+    server.set_hba(
+        "host all strongroom 127.0.0.1/32 scram-sha-256", f"host all all 127.0.0.1/32 {method}"
+    )
+    remote = {"address": f"{SEEMS_REMOTE}:{server.port}", "ca_file": ""}
+    hooks = hook(server, tmp_path, **remote, type="postgresql-one-role", cleartext_check=permission)
+    start = len(server.log)
+    result = await tell(hooks, HookAction.PREPARE, "second", "first")
+    assert result.checked == is_checked
+    assert ('connection authenticated: identity="web"' in server.log[start:]) == is_checked
+
+
+async def test_both_sides_are_verified_by_certificates(server: PostgreSQL, tmp_path: Path) -> None:
+    authority, data = Authority(), server.base / "data"
+    issuing = Authority("issuing", parent=authority)
+    for file in (*issuing.issue(data, "server", server=True), authority.write(data)):
+        shutil.chown(file, data.stat().st_uid)
+    server.query("ALTER SYSTEM SET ssl_ca_file = 'ca.crt'")
+    server.query("ALTER SYSTEM SET ssl = on")
+    server.set_hba("hostssl all all 127.0.0.1/32 scram-sha-256 clientcert=verify-ca")
+    tls = {"address": f"127.0.0.1:{server.port}", "ca_file": str(authority.write(tmp_path))}
+    with pytest.raises(HookFailed, match="requires a valid client certificate"):
+        await run_hook_test(hook(server, tmp_path, **tls))
+    chain, key = authority.issue(tmp_path, "client", server=False)
+    tls["ca_file"] = str(issuing.write_der(tmp_path))
+    hooks = hook(server, tmp_path, **tls, certificate_file=str(chain), key_file=str(key))
+    assert await run_hook_test(hooks) == HookResult()
+    Authority("issuing", parent=authority).write_der(tmp_path)
+    with pytest.raises(HookFailed, match="certificate verify failed"):
+        await run_hook_test(hooks)

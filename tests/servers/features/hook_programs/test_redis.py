@@ -1,0 +1,319 @@
+"""The hook for Redis against real servers, which keep its changes in their files."""
+
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from strongroom.cluster.features.hook_programs.server import Server
+from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookResult
+from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.protocol.errors import HookFailed
+from tests.harness.database import (
+    MANAGERS,
+    SEEMS_REMOTE,
+    describe,
+    redis,
+    redis_admits,
+    redis_says,
+    restart,
+    run_hook_test,
+    tell,
+)
+from tests.harness.hook_endpoint import Authority
+from tests.harness.ports import free_ports
+from tests.harness.running import wait_until
+
+OLD, NEW = "canary-old", "canary-new"
+RIGHTS = ("+acl", "+config", "+info")
+"""Of the hook's login, as docs/how-to/rotate.md#rotate-a-database-password says."""
+USERS = ("user web on >canary-old ~* +@all", "user strongroom on >hook +acl +config +info")
+
+
+@pytest.fixture(params=["redis.conf", "users.acl"])
+def server(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Path, Path]]:
+    """A server, and the file where it keeps its users."""
+    users = tmp_path / "users.acl"
+    users.touch()
+    is_list = request.param == users.name
+    with redis(f"aclfile {users}" if is_list else "maxclients 100") as base:
+        redis_says(base, "ACL", "SETUSER", "strongroom", "on", f">{MANAGERS}", *RIGHTS)
+        redis_says(base, "ACL", "SETUSER", "web", "on", ">first", "+@all", "~*")
+        yield base, users if is_list else base / "redis.conf"
+
+
+def hook(base: Path, tmp_path: Path, **fields: str) -> HookDirectory:
+    content = {
+        "type": "redis",
+        "address": f"{base}/socket",
+        "user": "strongroom",
+        "account": "web",
+        **fields,
+    }
+    return describe(tmp_path / "hooks", **content)
+
+
+def accepted(base: Path) -> tuple[bool, bool]:
+    return redis_admits(base, "web", OLD), redis_admits(base, "web", NEW)
+
+
+async def test_both_passwords_are_accepted_until_one_is_retired(
+    server: tuple[Path, Path], tmp_path: Path
+) -> None:
+    base, users = server
+    hooks = hook(base, tmp_path)
+    for action in (HookAction.PREPARE, HookAction.PREPARE, HookAction.CONFIRM):
+        await tell(hooks, action, NEW, OLD)
+        assert accepted(base) == (True, True)
+    for _ in range(2):
+        await tell(hooks, HookAction.RETIRE, NEW, OLD)
+        assert accepted(base) == (False, True)
+    for _ in range(2):
+        await tell(hooks, HookAction.ROLLBACK, NEW, OLD)
+        assert accepted(base) == (True, False)
+    assert redis_admits(base, "web", "first"), "another client's password stays"
+    kept = redis_says(base, "ACL", "LIST")
+    assert any(
+        line in users.read_text() for line in kept.splitlines() if line.startswith("user web")
+    )
+
+
+async def test_test_changes_nothing_and_says_what_is_wrong(
+    server: tuple[Path, Path], tmp_path: Path
+) -> None:
+    base, users = server
+    before = redis_says(base, "ACL", "LIST"), users.read_text()
+    await hook(base, tmp_path).test("db", "a" * 26, "")
+    assert (redis_says(base, "ACL", "LIST"), users.read_text()) == before
+    for field, value, problem in (
+        ("account", "nobody", "Redis has no user nobody"),
+        ("user", "missing", "the password of user missing is wrong"),
+        ("address", f"{tmp_path}/none", "Redis was not reached: No such file"),
+    ):
+        with pytest.raises(HookFailed, match=problem):
+            await hook(base, tmp_path, **{field: value}).test("db", "a" * 26, "")
+    redis_says(base, "ACL", "SETUSER", "strongroom", "-acl")
+    with pytest.raises(HookFailed, match="user strongroom lacks a right"):
+        await hook(base, tmp_path).test("db", "a" * 26, "")
+
+
+async def test_server_that_would_forget_the_password_is_refused(tmp_path: Path) -> None:
+    with redis() as base:
+        redis_says(base, "ACL", "SETUSER", "web", "on", ">first")
+        redis_says(base, "ACL", "SETUSER", "strongroom", "on", f">{MANAGERS}", *RIGHTS)
+        with pytest.raises(HookFailed, match="a restart of Redis would bring the old password"):
+            await tell(hook(base, tmp_path), HookAction.PREPARE, NEW, OLD)
+        assert accepted(base) == (False, False)
+
+
+@pytest.mark.threat("T-38")
+async def test_login_goes_to_no_server_but_the_one_that_is_named(tmp_path: Path) -> None:
+    """A certificate of another authority, or for another host, ends the connection."""
+    authority = Authority("issuing", parent=Authority())
+    chain, key = authority.issue(tmp_path, "server", server=True)
+    (port,) = free_ports(1)
+    tls = (f"tls-port {port}", f"tls-cert-file {chain}", f"tls-key-file {key}")
+    with redis(*tls, "tls-auth-clients no") as base:
+        redis_says(base, "ACL", "SETUSER", "strongroom", "on", f">{MANAGERS}", *RIGHTS)
+        redis_says(base, "ACL", "SETUSER", "web", "on", ">first")
+        named = {"address": f"127.0.0.1:{port}", "ca_file": str(authority.write_der(tmp_path))}
+        await hook(base, tmp_path, **named).test("db", "a" * 26, "")
+        other_name = {**named, "address": f"localhost:{port}"}
+        with pytest.raises(HookFailed, match="certificate of Redis does not verify"):
+            await hook(base, tmp_path, **other_name).test("db", "a" * 26, "")
+        Authority("stranger").write_der(tmp_path)
+        with pytest.raises(HookFailed, match="certificate of Redis does not verify"):
+            await hook(base, tmp_path, **named).test("db", "a" * 26, "")
+
+
+def add_users(base: Path) -> None:
+    redis_says(base, "ACL", "SETUSER", "strongroom", "on", f">{MANAGERS}", *RIGHTS)
+    redis_says(base, "ACL", "SETUSER", "web", "on", f">{OLD}")
+
+
+def hook_for_listed_users(base: Path, tmp_path: Path, **fields: str) -> HookDirectory:
+    hooks = hook(base, tmp_path, **fields)
+    (tmp_path / "hooks" / "db.password").write_text("hook")
+    return hooks
+
+
+async def assert_refused_unchanged(hooks: HookDirectory, base: Path, reason: str) -> None:
+    """The test and the rotation name the reason, and the rollback that follows succeeds."""
+    before = redis_says(base, "ACL", "LIST")
+    with pytest.raises(HookFailed, match=reason):
+        await run_hook_test(hooks, OLD)
+    with pytest.raises(CredentialRefused, match=reason):
+        await tell(hooks, HookAction.PREPARE, NEW, OLD)
+    await tell(hooks, HookAction.ROLLBACK, NEW, OLD)
+    assert redis_says(base, "ACL", "LIST") == before
+
+
+async def test_rotations_survive_restarts(server: tuple[Path, Path], tmp_path: Path) -> None:
+    base, _users = server
+    hooks = hook(base, tmp_path)
+    for old, new in (("first", OLD), (OLD, NEW)):
+        assert await tell(hooks, HookAction.PREPARE, new, old) == HookResult()
+        restart(base)
+        assert await tell(hooks, HookAction.RETIRE, new, old) == HookResult()
+        restart(base)
+        assert (redis_admits(base, "web", old), redis_admits(base, "web", new)) == (False, True)
+
+
+async def test_retire_names_other_passwords_and_sessions(
+    server: tuple[Path, Path], tmp_path: Path
+) -> None:
+    base, _users = server
+    hooks = hook(base, tmp_path)
+    redis_says(base, "ACL", "SETUSER", "web", ">pinned")
+    redis_says(base, "ACL", "SETUSER", "strongroom", "+client|list")
+    await tell(hooks, HookAction.PREPARE, NEW, OLD)
+    with socket.socket(socket.AF_UNIX) as session:
+        session.connect(f"{base}/socket")
+        session.sendall(f"AUTH web {OLD}\r\n".encode())
+        assert session.recv(5) == b"+OK\r\n"
+        result = await tell(hooks, HookAction.RETIRE, NEW, OLD, active=["pinned"])
+    (other,) = result.other_passwords
+    assert "number 1 of 3 in `ACL GETUSER web`" in other
+    assert (result.checked, result.open_sessions) == (True, 1)
+    with pytest.raises(HookFailed, match="has the same value as version 10"):
+        await tell(hooks, HookAction.RETIRE, NEW, "pinned", active=["pinned\n"])
+    assert all(redis_admits(base, "web", one) for one in ("first", "pinned", NEW))
+
+
+async def test_user_that_admits_nobody_or_everybody_is_found(
+    server: tuple[Path, Path], tmp_path: Path
+) -> None:
+    base, _users = server
+    hooks = hook(base, tmp_path)
+    await tell(hooks, HookAction.PREPARE, NEW, OLD)
+    redis_says(base, "ACL", "SETUSER", "web", "off")
+    with pytest.raises(CredentialRefused, match="refuses the new credential"):
+        await tell(hooks, HookAction.CONFIRM, NEW, OLD)
+    with pytest.raises(HookFailed, match="web is disabled"):
+        await run_hook_test(hooks)
+    redis_says(base, "ACL", "SETUSER", "web", "on", "nopass")
+    with pytest.raises(HookFailed, match="still accepts version 1"):
+        await tell(hooks, HookAction.RETIRE, NEW, OLD)
+    with pytest.raises(HookFailed, match="would lock out its clients"):
+        await run_hook_test(hooks)
+
+
+@pytest.mark.parametrize("source", ["include", "arguments"])
+async def test_rewrite_that_would_stop_the_next_start_is_refused(
+    tmp_path: Path, source: str
+) -> None:
+    included = tmp_path / "users.conf"
+    included.write_text("\n".join(USERS) if source == "include" else "")
+    words = [f"--{line}".split() for line in USERS if source == "arguments"]
+    with redis(f"include {included}", arguments=[w for line in words for w in line]) as base:
+        await assert_refused_unchanged(
+            hook_for_listed_users(base, tmp_path), base, "move its users to an aclfile"
+        )
+        restart(base)
+        assert accepted(base) == (True, False)
+
+
+async def test_unseen_configuration_is_rewritten_with_permission_or_as_before(
+    tmp_path: Path,
+) -> None:
+    (port,) = free_ports(1)
+    remote = {"address": f"{SEEMS_REMOTE}:{port}", "ca_file": ""}
+    generated = "g" * 32
+    with redis(*USERS, "bind 127.0.0.1", arguments=["--port", str(port)]) as base:
+        hooks = hook_for_listed_users(base, tmp_path, **remote)
+        await assert_refused_unchanged(hooks, base, 'set config_rewrite = "allow"')
+        hooks = hook_for_listed_users(base, tmp_path, **remote, config_rewrite="allow")
+        await tell(hooks, HookAction.PREPARE, generated, OLD)
+        hooks = hook_for_listed_users(base, tmp_path, **remote)
+        await tell(hooks, HookAction.PREPARE, NEW, generated, old_version=2)
+        await tell(hooks, HookAction.RETIRE, NEW, OLD, active=[generated])
+        restart(base)
+        assert accepted(base) == (False, True)
+
+
+@pytest.mark.needs_root
+async def test_aclfile_mounted_alone_is_refused(tmp_path: Path) -> None:
+    users = tmp_path / "users.acl"
+    users.write_text("\n".join(USERS))
+    mounted = ["unshare", "--mount", "sh", "-c", 'mount --bind "$0" "$0" && exec "$@"', str(users)]
+    with redis(f"aclfile {users}", launcher=mounted) as base:
+        await assert_refused_unchanged(
+            hook_for_listed_users(base, tmp_path), base, "mount the directory instead"
+        )
+
+
+async def test_replica_is_refused_and_named(tmp_path: Path) -> None:
+    (port,) = free_ports(1)
+    with (
+        redis("bind 127.0.0.1", arguments=["--port", str(port)]) as primary,
+        redis(f"replicaof 127.0.0.1 {port}") as replica,
+    ):
+        add_users(primary)
+        add_users(replica)
+        await assert_refused_unchanged(hook(replica, tmp_path), replica, "is a replica")
+        await tell(hook(replica, tmp_path, replica="allow"), HookAction.PREPARE, NEW, OLD)
+        assert (accepted(primary), accepted(replica)) == ((True, False), (True, True))
+        wait_until(lambda: "connected_slaves:1" in redis_says(primary, "INFO"), "it replicates")
+        result = await tell(hook(primary, tmp_path), HookAction.PREPARE, NEW, OLD)
+        assert "does not copy passwords to its replicas" in result.not_checked_reason
+
+
+async def test_hook_may_be_the_account_only_with_a_password_of_its_own(tmp_path: Path) -> None:
+    with redis("maxclients 100") as base:
+        redis_says(base, "ACL", "SETUSER", "web", "on", f">{MANAGERS}", *RIGHTS)
+        hooks = hook(base, tmp_path, user="web")
+        with pytest.raises(HookFailed, match="would lock itself out"):
+            await run_hook_test(hooks)
+        with pytest.raises(CredentialRefused, match="would lock itself out"):
+            await tell(hooks, HookAction.PREPARE, NEW, MANAGERS)
+        await tell(hooks, HookAction.PREPARE, NEW, OLD)
+        assert await tell(hooks, HookAction.RETIRE, NEW, OLD) == HookResult()
+        assert accepted(base) == (False, True)
+
+
+async def count_logins_in_clear(tmp_path: Path, **fields: str) -> tuple[HookResult, int]:
+    """Rotate over a connection without TLS; count the logins that are not the hook's own."""
+    (port,) = free_ports(1)
+    users = tmp_path / "users.acl"
+    users.write_text(f"{USERS[0]}\nuser default on nopass +@all\n")
+    with redis(f"aclfile {users}", "bind 127.0.0.1", arguments=["--port", str(port)]) as base:
+        hooks = hook(base, tmp_path, address=f"{SEEMS_REMOTE}:{port}", ca_file="", **fields)
+        description = tmp_path / "hooks" / "db.toml"
+        description.write_text(description.read_text().partition("\n")[2])  # no password_file
+        result = await tell(hooks, HookAction.PREPARE, NEW, OLD)
+        assert (await tell(hooks, HookAction.RETIRE, NEW, OLD)).checked
+        calls = redis_says(base, "INFO", "commandstats").partition("cmdstat_auth:calls=")[2]
+        assert accepted(base) == (False, True)
+        return result, int(calls.partition(",")[0] or 0)
+
+
+@pytest.mark.control("T-113", without="cluster/features/hook_programs/server.py::Server")
+async def test_password_crosses_the_network_in_clear_only_with_permission(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Without the description's decision, every check sends the password."""
+    result, logins = await count_logins_in_clear(tmp_path)
+    assert (result.checked, logins) == (False, 0)
+    assert 'cleartext_check = "allow"' in result.not_checked_reason
+    assert await count_logins_in_clear(tmp_path, cleartext_check="allow") == (HookResult(), 3)
+    monkeypatch.setattr(Server, "may_send_password", True)
+    assert await count_logins_in_clear(tmp_path) == (HookResult(), 3)
+
+
+async def test_client_certificate_is_presented(tmp_path: Path) -> None:
+    authority = Authority()
+    chain, key = authority.issue(tmp_path, "server", server=True)
+    client, client_key = authority.issue(tmp_path, "client", server=False)
+    (port,) = free_ports(1)
+    named = {"address": f"127.0.0.1:{port}", "ca_file": str(authority.write(tmp_path))}
+    tls = (f"tls-port {port}", f"tls-cert-file {chain}", f"tls-key-file {key}")
+    with redis(*tls, "bind 127.0.0.1", f"tls-ca-cert-file {named['ca_file']}") as base:
+        add_users(base)
+        with pytest.raises(HookFailed, match="set certificate_file and key_file"):
+            await run_hook_test(hook(base, tmp_path, **named))
+        hooks = hook(
+            base, tmp_path, **named, certificate_file=str(client), key_file=str(client_key)
+        )
+        assert await tell(hooks, HookAction.PREPARE, NEW, OLD) == HookResult()
+        assert accepted(base) == (True, True)

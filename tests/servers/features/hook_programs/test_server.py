@@ -1,0 +1,103 @@
+"""Descriptions of hooks for databases: what is refused before a server is asked, and the list."""
+
+from pathlib import Path
+
+import pytest
+
+from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.protocol.errors import HookFailed
+from tests.harness.database import describe
+
+FIELDS = {"type": "redis", "address": "localhost", "user": "strongroom", "account": "web"}
+
+
+def problem(directory: Path, **fields: str) -> str:
+    hooks = describe(directory / "hooks", **{**FIELDS, **fields})
+    try:
+        hooks.check("db")
+    except HookFailed as error:
+        return error.message
+    return ""
+
+
+@pytest.mark.parametrize(
+    "address",
+    ["localhost", "127.0.0.1:6380", "::1", "[::1]:6380", "/run/redis/redis.sock"],
+)
+def test_this_machine_needs_no_certificate(tmp_path: Path, address: str) -> None:
+    assert problem(tmp_path, address=address) == ""
+
+
+@pytest.mark.threat("T-38")
+@pytest.mark.parametrize("address", ["db.example", "192.0.2.1:6379", "localhost.example"])
+def test_connection_without_tls_must_be_asked_for(tmp_path: Path, address: str) -> None:
+    assert "db.toml lacks ca_file" in problem(tmp_path, address=address)
+    assert problem(tmp_path, address=address, ca_file="") == ""
+
+
+@pytest.mark.parametrize(
+    ("fields", "told"),
+    [
+        ({"type": "oracle"}, "takes postgresql, postgresql-one-role, mariadb, redis"),
+        ({"account": "x' OR"}, "account of db.toml takes letters"),
+        ({"user": "a b"}, "user of db.toml takes letters"),
+        ({"address": "db:port"}, "HOST:PORT"),
+        ({"address": "db:70000"}, "port above 65535"),
+        ({"address": "db host=other"}, "HOST:PORT"),
+        ({"ca_file": "a\\u0000"}, "takes a string of one line"),
+        ({"port": "1"}, "has a field that hooks do not know"),
+        ({"ca_file": "db.password"}, "ca_file holds no certificate"),
+        ({"ca_file": "missing.crt"}, "ca_file cannot be read"),
+        ({"cleartext_check": "yes"}, 'takes "allow" or "refuse"'),
+        ({"database": "app"}, "has a field that hooks do not know"),
+        ({"key_file": "db.password"}, "needs certificate_file, key_file and ca_file"),
+        ({"type": "postgresql-one-role", "user": "web"}, "would lock itself out"),
+        ({"password_file": "missing"}, "password_file cannot be read"),
+    ],
+)
+def test_mistake_is_named(tmp_path: Path, fields: dict[str, str], told: str) -> None:
+    assert told in problem(tmp_path, **fields)
+
+
+def test_password_is_for_the_managers_user_alone(tmp_path: Path) -> None:
+    hooks = describe(tmp_path / "hooks", **FIELDS)
+    (tmp_path / "hooks" / "db.password").chmod(0o640)
+    with pytest.raises(HookFailed, match=r"password_file is readable by others.*chmod 0600"):
+        hooks.check("db")
+
+
+def test_hook_is_set_only_on_the_secret_it_names(tmp_path: Path) -> None:
+    hooks = describe(tmp_path / "hooks", **FIELDS)
+    hooks.check("db", "db-password")
+    with pytest.raises(HookFailed, match="is for secret 'db-password' only"):
+        hooks.check("db", "other")
+
+
+@pytest.mark.parametrize("content", [b"", b"\n", b"one\ntwo\n"])
+def test_password_file_holds_one_line(tmp_path: Path, content: bytes) -> None:
+    hooks = describe(tmp_path / "hooks", **FIELDS)
+    (tmp_path / "hooks" / "db.password").write_bytes(content)
+    with pytest.raises(HookFailed, match="the password alone, on one line"):
+        hooks.check("db")
+
+
+def test_files_of_descriptions_are_no_hooks(tmp_path: Path) -> None:
+    """Whatever their names are: advice to make a private key executable would expose it."""
+    directory = tmp_path / "hooks"
+    hooks = describe(directory, **FIELDS, password_file="login")
+    (directory / "login").write_text("x")
+    (directory / "login").chmod(0o600)
+    (directory / "old.password").write_text("x")
+    (directory / "broken.toml").write_text("no TOML")
+    (directory / "forgotten").write_text("#!/bin/sh")
+    listed = {name: (kind, problem) for name, kind, problem in hooks.listed()}
+    assert listed["db"] == ("redis", "")
+    assert listed["broken"] == ("https", "broken.toml is not TOML")
+    assert "chmod 0755" in listed["forgotten"][1]
+    assert listed.keys() == {"db", "broken", "forgotten"}
+
+
+def test_manager_without_this_feature_refuses_a_description(tmp_path):
+    assert problem(tmp_path) == ""
+    with pytest.raises(HookFailed):
+        HookDirectory(tmp_path / "hooks").check("db")

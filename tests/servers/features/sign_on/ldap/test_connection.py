@@ -1,0 +1,163 @@
+"""No password goes to a server that is not verified; a broken server fails quickly."""
+
+import asyncio
+import re
+import ssl
+from contextlib import asynccontextmanager, closing, suppress
+from pathlib import Path
+
+import pytest
+import uvloop
+
+from strongroom.cluster.features.sign_on.ldap import connection, reader
+from strongroom.cluster.features.sign_on.ldap.connection import Connection, Decoder
+from strongroom.cluster.features.sign_on.ldap.names import parse_server
+from strongroom.cluster.features.sign_on.ldap.searches import Match, ServerFailed
+from strongroom.cluster.pki.ca_files import tls_context
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from tests.harness.directory import READER, READER_PASSWORD, SUFFIX
+from tests.harness.hook_endpoint import Authority
+
+START_TLS_DONE = bytes.fromhex("300c 020101 7807 0a0100 0400 0400")
+BIND_DONE = bytes.fromhex("300c 020102 6107 0a0100 0400 0400")
+
+
+@pytest.mark.parametrize("scheme", ["url", "start_tls_url"])
+def test_both_kinds_of_tls_work_on_the_managers_event_loop(slapd, scheme):
+    async def search():
+        server = parse_server(getattr(slapd, scheme))
+        with closing(await Connection.open(server, tls_context(slapd.ca_file.read_text()))) as one:
+            assert await one.bind(READER, SecretBytes(READER_PASSWORD.encode()))
+            return await one.search(SUFFIX, [[Match("cn", b"strongroom")]], ["cn"])
+
+    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        (entry,) = runner.run(search())
+    assert entry.get_values("CN") == [b"strongroom"]
+
+
+@pytest.mark.threat("T-157")
+@pytest.mark.control("T-157", without="cluster/pki/ca_files.py::tls_context")
+@pytest.mark.parametrize("scheme", ["url", "start_tls_url"])
+async def test_no_password_goes_to_an_unverified_server(scene, scheme, tmp_path, monkeypatch):
+    monkeypatch.setenv("LDAPTLS_REQCERT", "never")
+    url, other = getattr(scene.server, scheme), Authority().write(tmp_path).read_text()
+    scene.server.add_person("bob")
+    for settings in (
+        {"urls": [url], "authorities": other},
+        {"urls": [url], "authorities": ""},
+    ):
+        with pytest.raises(InvalidRequest, match="certificate is not trusted"):
+            await scene.connect(**settings)
+    assert scene.server.count_binds(READER) == 0
+
+    def trusting(_authorities):
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        return context
+
+    monkeypatch.setattr(reader, "tls_context", trusting)
+    await scene.connect(urls=[url], authorities=other)
+    assert scene.server.count_binds(READER) > 0
+
+
+@pytest.mark.threat("T-157")
+async def test_a_certificate_for_another_address_is_refused(scene):
+    server = scene.server
+    urls = [url.replace("127.0.0.1", "127.0.0.2") for url in (server.url, server.start_tls_url)]
+    server.process.argv[server.process.argv.index("-h") + 1] += " " + " ".join(urls)
+    server.restart()
+    for url in urls:
+        with pytest.raises(InvalidRequest, match="not trusted: IP address mismatch"):
+            await scene.connect(urls=[url])
+    assert server.count_binds(READER) == 0
+
+
+@pytest.mark.threat("T-157")
+async def test_a_server_without_start_tls_gets_no_password(scene):
+    scene.server.restart(tls=False)
+    with pytest.raises(InvalidRequest, match="does not offer StartTLS"):
+        await scene.connect(urls=[scene.server.start_tls_url])
+    assert scene.server.count_binds(READER) == 0
+
+
+@asynccontextmanager
+async def serving(handle):
+    async def serve(incoming, outgoing):
+        with closing(outgoing), suppress(OSError):
+            await incoming.read(100)
+            await handle(outgoing)
+            await incoming.read()
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        yield parse_server(f"ldap://127.0.0.1:{server.sockets[0].getsockname()[1]}")
+        await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
+
+
+@pytest.mark.threat("T-157")
+async def test_a_response_that_was_sent_before_tls_is_not_used(tmp_path):
+    authority = Authority()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*authority.issue(tmp_path, "server", server=True))
+
+    async def inject(outgoing):
+        outgoing.write(START_TLS_DONE + BIND_DONE)
+        await outgoing.start_tls(context)
+
+    async with serving(inject) as server:
+        with pytest.raises(ServerFailed, match="before TLS"):
+            await Connection.open(server, tls_context(authority.write(tmp_path).read_text()))
+
+
+@pytest.mark.parametrize(
+    ("sent", "reason"),
+    [
+        (b"", "no response in time"),
+        (b"HTTP/1.1 400 Bad Request\r\n", "not LDAP"),
+        (bytes.fromhex("30847fffffff"), "too large"),
+    ],
+)
+async def test_a_server_that_is_no_directory_fails_with_the_reason(sent, reason, monkeypatch):
+    monkeypatch.setattr(connection, "RESPONSE_S", 3.0 if sent else 0.05)
+
+    async def send(outgoing):
+        outgoing.write(sent)
+
+    async with serving(send) as server:
+        with pytest.raises(ServerFailed, match=reason):
+            await Connection.open(server, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+
+
+def test_an_entry_that_is_truncated_inside_is_not_dropped_silently():
+    decoder = Decoder()
+    decoder.session.search_request(SUFFIX)
+    decoder.pending += bytes.fromhex("3009 020101 6404 0409 6162")
+    with pytest.raises(ServerFailed):
+        decoder.take_message()
+
+
+def test_no_other_module_imports_the_library():
+    modules = Path(connection.__file__).resolve().parents[2].rglob("*.py")
+    importing = [
+        one.name for one in modules if re.search(r"(from|import) sansldap", one.read_text())
+    ]
+    assert importing == ["connection.py"]
+
+
+async def test_a_server_that_hangs_up_at_the_first_bind_may_want_a_certificate(tmp_path):
+    authority = Authority()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*authority.issue(tmp_path, "server", server=True))
+    context.verify_mode = ssl.CERT_REQUIRED
+
+    async def demand(outgoing):
+        outgoing.write(START_TLS_DONE)
+        await outgoing.start_tls(context)
+
+    async with serving(demand) as server:
+        trusted = tls_context(authority.write(tmp_path).read_text())
+        with (
+            closing(await Connection.open(server, trusted)) as opened,
+            pytest.raises(ServerFailed, match="client certificate"),
+        ):
+            await opened.bind(READER, SecretBytes(b"any"))

@@ -1,0 +1,63 @@
+"""What counts of an ID token's claims and of userinfo."""
+
+import pytest
+
+from strongroom.cluster.features.sign_on.claims import (
+    IdToken,
+    find_claim,
+    read_person,
+    with_userinfo,
+)
+from strongroom.cluster.protocol.errors import PermissionDenied
+from tests.harness.id_tokens import sign_on_record
+
+GOOGLE = "https://accounts.google.com"
+
+
+def read(own, userinfo=None, **settings):
+    token = IdToken({"sub": "1", **own}, "", 0.0)
+    if userinfo is not None:
+        token = with_userinfo(token, {"sub": "1", **userinfo})
+    return read_person(token, sign_on_record(**settings))
+
+
+def test_a_claim_is_nested_or_has_dots_in_its_name():
+    claims = {"https://x.org/g": 1, "a": {"b.c": {"d": 2}, "e": [3]}, "a.e": 4}
+    paths = ("https://x.org/g", "a.b.c.d", "a.e", "a.b", "a.e.0")
+    assert [find_claim(claims, path) for path in paths] == [1, 2, 4, None, None]
+
+
+def test_userinfo_adds_claims_and_replaces_none():
+    who = read({"email": "a@x.org", "groups": None}, {"email": "b@x.org", "groups": ["web"]})
+    assert (who.claim.value, who.groups) == ("a@x.org", ("web",))
+    with pytest.raises(PermissionDenied, match="another person"):
+        read({"email": "a@x.org"}, {"sub": "2"})
+    with pytest.raises(PermissionDenied, match="did not verify"):
+        read({"email": "a@x.org"}, {"email": "a@x.org", "email_verified": False})
+
+
+@pytest.mark.parametrize(
+    ("own", "userinfo", "is_verified"),
+    [
+        ({"email": "a@X.org", "email_verified": True}, None, True),
+        ({"email": "a@x.org"}, {"email": "a@x.org", "email_verified": "true"}, True),
+        ({"email": "a@x.org"}, None, False),
+        ({"email": "a@x.org"}, {"email": "b@x.org", "email_verified": True}, False),
+        ({"email_verified": True}, {"email": "a@x.org"}, False),
+    ],
+)
+def test_an_address_is_verified_only_by_the_claim_that_came_with_it(own, userinfo, is_verified):
+    who = read(own, userinfo)
+    assert (who.claim.verified, who.domain) == (is_verified, "x.org" if is_verified else "")
+
+
+def test_only_an_address_is_verified():
+    claims = {"nick": "a@x.org", "email": "b@y.org", "email_verified": True}
+    who = read(claims, name_claim="nick")
+    assert (who.claim.verified, who.domain) == (False, "y.org")
+
+
+def test_a_private_google_account_proves_no_domain():
+    claims = {"email": "a@x.org", "email_verified": True}
+    assert read(claims, issuer=GOOGLE).domain == ""
+    assert read({**claims, "hd": "x.org"}, issuer=GOOGLE).domain == "x.org"

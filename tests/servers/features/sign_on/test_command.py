@@ -1,0 +1,126 @@
+"""`operator login` against a manager and a provider with answers given before."""
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from strongroom.cluster.client.context_files import ContextFiles
+from strongroom.cluster.pki.tls import server_context
+from strongroom.cluster.protocol.identity import Kind
+from tests.harness.authority import ClusterAuthority
+from tests.harness.id_tokens import SigningProvider, signing_provider
+from tests.unit.cli.canned import Asked, Canned, tls_manager
+from tests.unit.cli.conftest import (
+    Run,
+    authority,
+    context,
+    context_for,
+    files,
+    home,
+    manager,
+    reply_to,
+    run,
+)
+
+__all__ = ["authority", "context", "files", "home", "manager", "run"]  # fixtures
+
+CODE = {"device_code": "d", "user_code": "ABCD", "verification_uri": "https://x", "interval": 0}
+
+
+@pytest.fixture
+def provider(tmp_path: Path) -> Iterator[SigningProvider]:
+    with signing_provider(tmp_path) as provider:
+        provider.replies = [CODE, {"id_token": "c4n4ry"}] * 4
+        yield provider
+
+
+@pytest.fixture
+def cluster(authority: ClusterAuthority, provider: SigningProvider) -> Iterator[Canned]:
+    """A manager's join listener, where bob signs on."""
+    served = authority.issue(Kind.MANAGER, "m1")
+    offer = {
+        "issuer": provider.issuer,
+        "client_id": "strongroom",
+        "claims": ["email", "groups"],
+        "authorities": provider.authorities,
+        "device_codes": True,
+        "port": 0,
+    }
+    with tls_manager(server_context(served.chain_pem, served.key_pem, None)) as canned:
+        canned.on("GET /v1/ca", (200, msgspec.to_builtins(authority.bundle())))
+        canned.on("GET /v1/login", (200, offer))
+        canned.on("POST /v1/login", (0, None), signed_on(authority, "bob"))
+        yield canned
+
+
+def signed_on(authority: ClusterAuthority, name: str) -> Any:
+    def reply(asked: Asked) -> tuple[int, Any]:
+        assert asked.json["id_token"] == "c4n4ry"
+        more = {"role": "member", "groups": ["web"], "teams": []}
+        return 200, {**reply_to(authority, asked.json["csr"], "127.0.0.1:1", name), **more}
+
+    return reply
+
+
+def test_login_needs_an_address_once(
+    run: Run, files: ContextFiles, cluster: Canned, authority: ClusterAuthority
+) -> None:
+    """The first answer is lost: the same ID token and key are sent again."""
+    login = ("operator", "login", "--device")
+    assert "--manager ADDRESS" in run(*login).err
+    address = f"{cluster.endpoint}@sha256:{authority.bundle().root_digest()}"
+    done = run(*login, "--manager", address)
+    assert (done.code, done.out.split(" until ")[0]) == (
+        0,
+        "https://x  ABCD\nsigned on as bob (member)",
+    )
+    assert "not in any team yet" in done.err
+    lost, repeated = (one.json for one in cluster.asked if one.method == "POST")
+    assert lost == repeated
+    context = files.load("default")
+    assert context.sign_on is not None
+    assert context.sign_on.managers == (cluster.endpoint, "127.0.0.1:7444")
+    assert run(*login).code == 0
+    assert files.load("default").key_pem != context.key_pem
+    cluster.on("POST /v1/login", signed_on(authority, "mallory"))
+    refused = run(*login)
+    assert (refused.code, "you signed on as mallory" in refused.err) == (3, True)
+    assert files.load("default").operator == "bob"
+
+
+def test_a_sign_on_that_ended_is_not_renewed(
+    run: Run, files: ContextFiles, cluster: Canned, authority: ClusterAuthority
+) -> None:
+    address = f"{cluster.endpoint}@sha256:{authority.bundle().root_digest()}"
+    run("operator", "login", "--device", "--context", "work", "--manager", address)
+    files.save(files.load("work")._replace(not_after=1.0))
+    done = run("status")
+    assert (done.code, "strongroom operator login --context work" in done.err) == (3, True)
+
+
+def test_a_context_with_a_certificate_of_its_own_is_kept(
+    run: Run, files: ContextFiles, cluster: Canned, authority: ClusterAuthority
+) -> None:
+    files.save(context_for(authority, ("127.0.0.1:1",)))
+    login = ("operator", "login", "--device", "--context", files.names()[0])
+    address = f"{cluster.endpoint}@sha256:{authority.bundle().root_digest()}"
+    for words, told in (
+        ((), "does not use single sign-on"),
+        (("--manager", address), "a new name"),
+    ):
+        done = run(*login, *words)
+        assert (done.code, told in done.err) == (1, True), done
+    other = ClusterAuthority(authority.trust_domain).bundle().root_digest()
+    strange = f"{cluster.endpoint}@sha256:{other}"
+    wrong = (
+        (("--manager", address, "--manager", strange), 1, "different clusters"),
+        (("--manager", strange, "--context", "new"), 3, "does not belong to the cluster"),
+        (("--manager", cluster.endpoint), 2, "HOST:7444@sha256:DIGEST"),
+    )
+    for words, code, told in wrong:
+        done = run(*login, *words)
+        assert (done.code, told in done.err) == (code, True), done
+    assert files.names() == [files.names()[0]]

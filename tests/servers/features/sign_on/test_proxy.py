@@ -1,0 +1,52 @@
+"""Calls to the provider follow HTTPS_PROXY and NO_PROXY."""
+
+from base64 import b64encode
+
+import pytest
+
+from strongroom.cluster.features.sign_on.provider import Web
+from strongroom.cluster.protocol.errors import Unavailable
+from strongroom.cluster.system import Clock
+from tests.harness.id_tokens import signing_provider
+from tests.harness.ports import free_ports
+from tests.harness.proxy import tunnel_proxy
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    """A provider, a proxy, and the URL of its keys at a port that only the proxy leads to it."""
+    for name in ("https_proxy", "no_proxy", "NO_PROXY"):
+        monkeypatch.delenv(name, raising=False)
+    with signing_provider(tmp_path) as provider, tunnel_proxy(provider.issuer) as proxy:
+        monkeypatch.setenv("HTTPS_PROXY", proxy.url.replace("//", "//ada:c4n4ry%40@"))
+        yield provider, proxy, f"https://127.0.0.1:{free_ports(1)[0]}/keys"
+
+
+def test_a_provider_is_reached_through_the_proxy_unless_it_is_exempt(site, monkeypatch):
+    provider, proxy, hidden = site
+    web = Web(provider.authorities, Clock())
+    assert web.get(hidden, dict)["keys"]
+    login = "Basic " + b64encode(b"ada:c4n4ry@").decode()
+    assert proxy.requests == [(hidden.split("/")[2], login)]
+    monkeypatch.setenv("NO_PROXY", "example.org,127.0.0.1")
+    assert web.find(provider.issuer).issuer == provider.issuer
+    assert len(proxy.requests) == 1
+
+
+def test_the_certificate_is_verified_behind_the_proxy(site):
+    provider, _, hidden = site
+    with pytest.raises(Unavailable, match="HTTPS_PROXY: the certificate does not verify"):
+        Web("", Clock()).get(hidden, dict)
+    assert provider.asked == []
+
+
+def test_a_provider_that_the_proxy_refuses_is_called_directly(site, monkeypatch):
+    provider, proxy, hidden = site
+    web, proxy.status = Web(provider.authorities, Clock()), 407
+    assert web.find(provider.issuer).issuer == provider.issuer
+    with pytest.raises(Unavailable, match=r"cannot be used .*HTTPS_PROXY: status 407"):
+        web.get(hidden, dict)
+    monkeypatch.setenv("HTTPS_PROXY", "socks5://ada:c4n4ry@127.0.0.1:1")
+    with pytest.raises(Unavailable, match="must read http://") as refused:
+        web.get(hidden, dict)
+    assert "c4n4ry" not in refused.value.message

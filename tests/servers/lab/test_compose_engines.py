@@ -1,0 +1,183 @@
+"""What any_engine.sh and the small cluster's script do on engines that lack something.
+
+Compose is real, and the engine is a mock. tests/systems/rootless/test_rootless.py has a real one.
+"""
+
+import json
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.harness.config_readers import compose_program
+
+REPOSITORY = Path(__file__).resolve().parents[3]
+ANY_ENGINE = "lab/compose/any_engine.sh"
+SMALL_CLUSTER = "packaging/small-cluster/small-cluster"
+SETTINGS = "docs/examples/compose"
+DOCKER = """#!/bin/sh
+case "$*" in
+compose*" build "*) touch "$HOME/built"; exit 1 ;;
+compose*) shift; exec docker-compose "$@" ;;
+info*) echo "$ENGINE" ;;
+import*) cat >/dev/null ;;
+ps*service=agent*) printf %s "$AGENT" ;;
+"volume ls"*) echo "$VOLUME" ;;
+"volume inspect"*) echo "$VOLUME map[o:size=4m,noswap type:tmpfs]" ;;
+ps*volume=clone_lab-unlock) echo 0123abcd ;;
+run*memlock*) echo "$MEMLOCK_ERROR" ;;
+run*noswap*) echo "$NOSWAP_ERROR" ;;
+esac
+"""
+ROOTLESS = {"ENGINE": "[name=seccomp name=rootless]"}
+NO_MEMLOCK = {"MEMLOCK_ERROR": "error setting rlimit type 8: operation not permitted"}
+NO_NOSWAP = {"NOSWAP_ERROR": "failed to mount local volume: data: noswap: invalid argument"}
+
+
+@pytest.fixture
+def clone(tmp_path: Path) -> Path:
+    clone = tmp_path / "clone"
+    for directory in ("lab/compose", "packaging/small-cluster"):
+        shutil.copytree(REPOSITORY / directory, clone / directory)
+    for name in ("docker-compose.yml", "Dockerfile"):
+        shutil.copy(REPOSITORY / name, clone)
+    (clone / SETTINGS).mkdir(parents=True)
+    (tmp_path / "docker-compose").symlink_to(compose_program().resolve())
+    add_program(clone, "docker", DOCKER)
+    return clone
+
+
+def add_program(clone: Path, name: str, text: str) -> None:
+    (clone.parent / name).write_text(text)
+    (clone.parent / name).chmod(0o755)
+
+
+def enter(clone: Path, line: str, **variables: str) -> subprocess.CompletedProcess[str]:
+    environment = {"PATH": f"{clone.parent}:{os.defpath}", "HOME": str(clone.parent), **variables}
+    return subprocess.run(
+        ["sh", "-c", line],
+        cwd=clone,
+        env=environment,
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
+
+
+def resolve(clone: Path, command: str) -> dict:
+    return json.loads(enter(clone, f"{command} config --format json").stdout)
+
+
+def list_protections(project: dict, agent: str) -> list[bool]:
+    """Return whether memory is locked, volumes have noswap, and the agent insists on that."""
+    options = [
+        one["driver_opts"]["o"] for one in project["volumes"].values() if "driver_opts" in one
+    ]
+    return [
+        project["services"]["m1"]["ulimits"]["memlock"] == -1,
+        all("noswap" in one for one in options),
+        not project["services"][agent].get("environment", {}).get("STRONGROOM_ALLOW_SWAP"),
+    ]
+
+
+@pytest.mark.threat("T-203")
+def test_only_the_lab_is_weakened_and_only_when_asked(clone: Path) -> None:
+    assert list_protections(resolve(clone, "docker compose"), "node1") == [True] * 3
+    small_cluster = resolve(clone, f"{SMALL_CLUSTER} compose")
+    assert enter(clone, ANY_ENGINE).returncode == 0
+    assert list_protections(resolve(clone, "docker compose"), "node1") == [False] * 3
+    assert resolve(clone, f"{SMALL_CLUSTER} compose") == small_cluster
+    by_hand = resolve(clone, "docker compose -f packaging/small-cluster/strongroom.yml")
+    assert list_protections(by_hand, "agent") == [True] * 3
+
+
+@pytest.mark.control("T-203", without="packaging/small-cluster/small-cluster")
+def test_small_cluster_with_the_labs_settings_can_be_swapped(clone: Path) -> None:
+    enter(clone, ANY_ENGINE)
+    assert list_protections(resolve(clone, f"{SMALL_CLUSTER} compose"), "agent") == [True] * 3
+    script = clone / SMALL_CLUSTER
+    script.write_text(script.read_text().replace(f"=$checkout/{SETTINGS}", "=$checkout"))
+    weakened = list_protections(resolve(clone, f"{SMALL_CLUSTER} compose"), "agent")
+    assert weakened == [False, False, True]
+
+
+def test_no_image_of_the_lab_is_looked_for_in_a_registry(clone: Path) -> None:
+    services = resolve(clone, "docker compose --profile '*'")["services"]
+    assert "lesson" in services
+    assert {service.get("pull_policy") for service in services.values()} == {"never"}
+
+
+@pytest.mark.parametrize("last_line", ["", "\nSTRONGROOM_MEMLOCK=-1", "\n# no newline"])
+def test_settings_are_added_once_and_others_stay(clone: Path, last_line: str) -> None:
+    (clone / ".env").write_text(f"STRONGROOM_PAGE=8001{last_line}")
+    enter(clone, ANY_ENGINE)
+    once = (clone / ".env").read_text()
+    assert enter(clone, f"cd lab && ../{ANY_ENGINE}").returncode == 0
+    assert (clone / ".env").read_text() == once
+    lab = resolve(clone, "docker compose --profile page")
+    assert lab["services"]["page"]["command"][-1] == "8001"
+    assert list_protections(lab, "node1") == [False] * 3
+
+
+def test_running_lab_is_left_alone(clone: Path) -> None:
+    done = enter(clone, ANY_ENGINE, VOLUME="clone_lab-unlock")
+    assert (done.returncode, (clone / ".env").exists()) == (1, False)
+    assert enter(clone, ANY_ENGINE, VOLUME="clone_unlock").returncode == 0, "a small cluster's"
+
+
+def start(clone: Path, **variables: str) -> tuple[bool, str]:
+    """Return whether `start` gets as far as the build, and its messages."""
+    done = enter(clone, f"{SMALL_CLUSTER} start --key ~/key", **variables)
+    return (clone.parent / "built").exists(), done.stderr
+
+
+@pytest.mark.parametrize(
+    ("engine", "setting"),
+    [
+        (NO_MEMLOCK, "STRONGROOM_MEMLOCK=65536"),
+        (NO_NOSWAP, "STRONGROOM_NOSWAP="),
+    ],
+)
+def test_small_cluster_is_refused_until_a_setting_helps(clone, engine, setting) -> None:
+    assert not start(clone, **engine)[0]
+    (clone / SETTINGS / ".env").write_text(f"{setting}\n")
+    assert start(clone, **engine) == (True, "")
+
+
+def test_rootless_engine_is_refused_unless_it_has_a_small_cluster(clone: Path) -> None:
+    assert not start(clone, **ROOTLESS)[0]
+    assert start(clone, **ROOTLESS, AGENT="0123abcd")[0]
+
+
+def test_small_cluster_with_an_override_is_only_warned(clone: Path) -> None:
+    (clone / SETTINGS / "strongroom.override.yml").write_text("services: {}\n")
+    is_built, messages = start(clone, **NO_MEMLOCK)
+    assert (is_built, "STRONGROOM_MEMLOCK" in messages) == (True, True)
+
+
+@pytest.mark.parametrize(
+    ("engine", "named"),
+    [
+        ("Podman Engine", "Podman"),
+        ("Docker Desktop /var/lib/docker", "Docker Desktop"),
+        ("Ubuntu Core 22 /var/snap/docker/common/var-lib-docker", "snap"),
+        ("Fedora Linux /var/lib/docker [name=selinux]", "SELinux"),
+    ],
+)
+def test_untried_engine_gets_a_warning(clone: Path, engine: str, named: str) -> None:
+    is_built, messages = start(clone, ENGINE=engine)
+    assert (is_built, named in messages) == (True, True)
+
+
+def test_other_system_is_refused_only_without_gnu_programs(clone: Path) -> None:
+    add_program(clone, "uname", "#!/bin/sh\necho Darwin\n")
+    realpath = f'#!/bin/sh\n[ "$1" != -m ] && exec {shutil.which("realpath")} "$@"\n'
+    add_program(clone, "realpath", realpath)
+    is_built, messages = start(clone)
+    assert (is_built, "coreutils" in messages) == (False, True)
+    (clone.parent / "realpath").unlink()
+    is_built, messages = start(clone)
+    assert (is_built, "made for Linux" in messages) == (True, True)

@@ -1,0 +1,23 @@
+"""What the exercise says about the real scanner does not depend on the keys."""
+
+import json
+import random
+import string
+import subprocess
+import sys
+
+from strongroom.lab.tasks.leaks import kubernetes_manifest, leak
+
+ALPHABET = string.ascii_letters + string.digits + "-_"
+
+
+def test_scanner_reports_the_secret_and_misses_the_job(tmp_path) -> None:
+    """With each first character, and from the lowest entropy to the highest."""
+    draw = random.Random(0)
+    keys = [first + "".join(draw.choices(ALPHABET, k=39)) for first in ALPHABET]
+    keys += ["a" * 40, "-" * 40, ALPHABET[:40]]
+    for number, key in enumerate(keys):
+        leak.write_files(tmp_path / str(number), kubernetes_manifest.LEAK.load_files([key, key]))
+    scan = [sys.executable, "-m", "detect_secrets", "scan", "--all-files", "--no-verify"]
+    results = json.loads(subprocess.check_output(scan, cwd=tmp_path))["results"]
+    assert set(results) == {f"{number}/shop/secret.yaml" for number in range(len(keys))}

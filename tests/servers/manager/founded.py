@@ -1,0 +1,99 @@
+"""A cluster founded in this process: the records of `init` in a real store, without listeners."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from strongroom.cluster.config import Config
+from strongroom.cluster.engine.interface import Engine, EngineStatus
+from strongroom.cluster.engine.sqlite import SqliteEngine
+from strongroom.cluster.manager.engine_start import StartedEngine
+from strongroom.cluster.manager.new_cluster import Founder, Founding
+from strongroom.cluster.manager.use_cases import UseCases
+from strongroom.cluster.pki.csr import make_csr, new_key
+from strongroom.cluster.protocol.addresses import Address
+from strongroom.cluster.protocol.ids import ManagerId
+from strongroom.cluster.seal.unlock import SealKey, UnlockKey, create_seal_file
+from strongroom.cluster.store.key_epochs import bootstrap_store
+from strongroom.cluster.store.sealed_store import SealedStore
+from tests.harness.clock import ManualClock
+from tests.harness.entropy import SeededEntropy
+
+TRUST_DOMAIN = "test.strongroom"
+
+
+@dataclass
+class Founded:
+    """A founded cluster and its parts."""
+
+    config: Config
+    clock: ManualClock
+    entropy: SeededEntropy
+    unlock_key: UnlockKey
+    founding: Founding
+    seal_key: SealKey
+    store: SealedStore
+    started: StartedEngine
+    cases: UseCases
+
+
+def config_in(directory: Path) -> Config:
+    """Return a configuration whose directories exist."""
+    for name in ("data", "run"):
+        (directory / name).mkdir(mode=0o700)
+    any_port = Address("127.0.0.1", 7443)
+    return Config(
+        "m1", "127.0.0.1", directory / "data", directory / "run", any_port, any_port, any_port
+    )
+
+
+@asynccontextmanager
+async def founded_cluster(directory: Path, clock: ManualClock, seed: int) -> AsyncIterator[Founded]:
+    """Found a cluster and open its store."""
+    config, entropy = config_in(directory), SeededEntropy(seed)
+    unlock_key = UnlockKey.generate(entropy)
+    founding = Founder(config, clock, entropy).found(
+        TRUST_DOMAIN, unlock_key, "ada", make_csr(new_key()), node_ttl_s=3_600.0
+    )
+    contents = founding.contents
+    engine = await SqliteEngine.open(directory / "store.db", clock)
+    wrapped = founding.keyring.wrap(contents.root_key, entropy)
+    await bootstrap_store(engine, founding.keyring, wrapped, founding.records, entropy)
+    store = await SealedStore.open(
+        engine,
+        founding.keyring,
+        root_key=contents.root_key,
+        manager_id=ManagerId(contents.manager_id),
+        boot="b1",
+        clock=clock,
+        entropy=entropy,
+    )
+    try:
+        yield Founded(
+            config=config,
+            clock=clock,
+            entropy=entropy,
+            unlock_key=unlock_key,
+            founding=founding,
+            seal_key=create_seal_file(config.seal_file, unlock_key, contents, entropy),
+            store=store,
+            started=StartedEngine(engine),
+            cases=UseCases.build(
+                store, TRUST_DOMAIN, contents.manager_id, clock, entropy, admits_managers=True
+            ),
+        )
+    finally:
+        await store.close()
+        await engine.close()
+
+
+class OnEtcd:
+    """An engine that says it is a version of etcd."""
+
+    def __init__(self, engine: Engine, version: str) -> None:
+        self._engine, self._version = engine, version
+        self.holders = engine.holders
+
+    async def status(self) -> EngineStatus:
+        return replace(await self._engine.status(), kind="etcd", version=self._version)

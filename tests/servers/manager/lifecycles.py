@@ -1,0 +1,58 @@
+"""A manager's lifecycle, from its founding."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+from strongroom.cluster.config import Config
+from strongroom.cluster.manager.lifecycle import Lifecycle, State
+from strongroom.cluster.pki.csr import make_csr, new_key
+from strongroom.cluster.protocol.addresses import Address
+from strongroom.cluster.protocol.api.admin import InitRequest
+from strongroom.cluster.system import Clock, Entropy
+from tests.harness.ports import free_ports
+
+
+@pytest.fixture
+def config(tmp_path: Path) -> Config:
+    api, join, peer = (Address("127.0.0.1", port) for port in free_ports(3))
+    data_dir, run_dir = tmp_path / "data", tmp_path / "run"
+    for directory in (data_dir, run_dir):
+        directory.mkdir(mode=0o700)
+    return Config("m1", "127.0.0.1", data_dir, run_dir, api, join, peer)
+
+
+@asynccontextmanager
+async def lifecycle(config: Config) -> AsyncIterator[Lifecycle]:
+    """Yield a manager's lifecycle, and stop it at the end."""
+    life = Lifecycle(config, Clock(), Entropy())
+    try:
+        yield life
+    finally:
+        await life.stop()
+
+
+def stands(life: Lifecycle, state: State) -> bool:
+    """Return whether a manager is in this state. (A function, so that mypy keeps no old state.)"""
+    return life.state is state
+
+
+def founding(unlock_key: str, /, **changes: object) -> InitRequest:
+    asked = InitRequest(
+        unlock_key=unlock_key,
+        engine="sqlite",
+        trust_domain="test.strongroom",
+        operator="ada",
+        csr=make_csr(new_key()),
+    )
+    return InitRequest(**vars(asked) | changes)
+
+
+async def founded(config: Config) -> str:
+    """Found a cluster, stop the manager, and return the unlock key."""
+    async with lifecycle(config) as life:
+        unlock_key = life.new_unlock_key()
+        await life.init(founding(unlock_key))
+    return unlock_key

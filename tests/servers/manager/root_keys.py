@@ -1,0 +1,61 @@
+"""Managers that follow a change of the root key."""
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from strongroom.cluster.control.duties.audit import AuditDuty
+from strongroom.cluster.control.duties.reconcile_loop import DutyHolder
+from strongroom.cluster.features.audit_reports.operations import AuditArchives
+from strongroom.cluster.manager.root_key import RootKeyDuty, RootKeyShares
+from strongroom.cluster.manager.unlocking import SealFile
+from strongroom.cluster.manager.use_cases import UseCases
+from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
+from strongroom.cluster.store.audit_trim import AuditTrim
+from strongroom.cluster.store.sealed_store import SealedStore
+from tests.harness.entropy import SeededEntropy
+from tests.unit.backup.lab import ADA
+
+
+@dataclass
+class Manager:
+    """A manager's seal file, and its parts that replace the root key."""
+
+    seal: Path
+    store: SealedStore
+    shares: RootKeyShares
+    duty: RootKeyDuty
+    audit: AuditDuty
+    archives: AuditArchives
+    cases: UseCases
+
+    @classmethod
+    def of(cls, seal: Path, key: UnlockKey, store: SealedStore, cases: UseCases) -> "Manager":
+        """Return the manager with this seal file and view."""
+        contents, seal_key = open_seal_file(seal, key)
+        clock = cases.requests.clock
+        entropy = SeededEntropy(int.from_bytes(cases.manager_id.encode()))
+        exports, own = seal.parent / "audit", cases.own
+        trim = AuditTrim(store, clock, entropy, exports, cases.manager_id)
+        audit = AuditDuty(trim, clock, own, ())
+        file = SealFile(seal, contents, seal_key, entropy)
+        shares = RootKeyShares(file, store, cases.manager_id, entropy)
+        holder = DutyHolder(store, clock, own, lambda write: write, lambda: {cases.manager_id})
+        duty = RootKeyDuty(holder, shares, audit.look_soon)
+        archives = AuditArchives(cases.requests, exports, cases.manager_id)
+        return cls(seal, store, shares, duty, audit, archives, cases)
+
+    async def rotation(self) -> dict[str, Any]:
+        """Return how far the rotation is, in the newest state."""
+        await self.store.barrier()
+        return dict(self.cases.root_key.show(ADA))
+
+
+async def settle(*managers: Manager, rounds: int = 8) -> None:
+    """Let the managers do their parts; the first has the duties."""
+    for _ in range(rounds):
+        for one in managers:
+            await one.store.barrier()
+            await one.shares.look()
+        await managers[0].duty.round()
+        await managers[0].audit.look()

@@ -1,0 +1,74 @@
+"""Records that `status` reports on."""
+
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from strongroom.cluster.control.policy import Role
+from strongroom.cluster.manager.status import ClusterStatus
+from strongroom.cluster.protocol.ids import ManagerId, NodeId, ServiceId
+from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
+from strongroom.cluster.store.records.kinds import Record
+from strongroom.cluster.store.records.members import NodeState, NodeStatusRecord
+from strongroom.cluster.store.records.services import (
+    ServiceRecord,
+    ServiceSpec,
+    TaskRecord,
+    TaskState,
+    TaskStatusRecord,
+    task_id,
+)
+from strongroom.cluster.store.steps import Create, Write
+from tests.servers.manager.founded import Founded
+from tests.unit.control.lab import operator
+
+ADMIN = operator("ada", Role.ADMIN)
+RED = operator("dan", Role.DEPLOYER, team="red")
+
+
+def status_of(founded: Founded, provider: Path | None = None) -> ClusterStatus:
+    return ClusterStatus(
+        replace(founded.config, unlock_key_file=provider),
+        founded.store,
+        founded.started,
+        founded.cases.requests,
+        founded.cases.presence,
+    )
+
+
+async def write(founded: Founded, *records: Record) -> None:
+    await founded.store.commit(Write(tuple(Create(record) for record in records)))
+
+
+def manager(name: str, state: ManagerState = ManagerState.ACTIVE) -> ManagerRecord:
+    return ManagerRecord(
+        id=name, name=name, state=state, api_address="a:1", join_address="a:2", joined_at=0.0
+    )
+
+
+def standing(name: str, state: NodeState, strength: str = "secure") -> NodeStatusRecord:
+    return NodeStatusRecord(
+        id=name,
+        state=state,
+        manager_id=ManagerId("m"),
+        session_id="s",
+        since=0.0,
+        strength=strength,
+    )
+
+
+async def run_service(
+    founded: Founded, name: str, team: str, *nodes: str, **reported: Any
+) -> ServiceRecord:
+    """Store a service with a task on each node, and what their agents reported."""
+    spec = ServiceSpec(replicas=len(nodes), labels={"team": team})
+    service = ServiceRecord(id=name, name=name, spec=spec, created_at=0.0, updated_at=0.0)
+    await write(founded, service)
+    for node_id in map(NodeId, nodes):
+        task = task_id(ServiceId(name), node_id)
+        placed = TaskRecord(
+            id=task, service_id=ServiceId(name), node_id=node_id, state=TaskState.RUNNING,
+            created_at=0.0,
+        )  # fmt: skip
+        await write(founded, placed, TaskStatusRecord(id=task, spec_number=1, at=0.0, **reported))
+    return service

@@ -1,0 +1,341 @@
+"""The duties, and the test whether this manager can write."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, cast
+
+import pytest
+
+from strongroom.cluster.control.operations.upgrade import ALIVE_PREFIX
+from strongroom.cluster.control.policy import Principal, Role
+from strongroom.cluster.dispatcher.presence import mark_down
+from strongroom.cluster.engine.interface import Engine, EngineStatus, OutcomeUnknown, Put
+from strongroom.cluster.manager import duties
+from strongroom.cluster.manager.duties import ORPHAN_AFTER_S, Duties, Writability
+from strongroom.cluster.protocol.errors import Conflict, NoQuorum, StorageFull
+from strongroom.cluster.protocol.identity import Kind, SpiffeId
+from strongroom.cluster.protocol.ids import ManagerId, NodeId
+from strongroom.cluster.store.records.audit import AuditEntry, RequestRecord
+from strongroom.cluster.store.records.members import NodeState
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Create, Write
+from tests.harness.stores import StoreLab, sqlite_lab
+from tests.unit.control.lab import TRUST_DOMAIN, ControlLab
+
+PATIENCE_S = 30.0
+
+
+class EngineWithoutHolders:
+    """A real engine whose `holders` can fail."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self.fail_next = 0
+        self.asked = 0
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self._engine, name)
+
+    async def holders(self) -> dict[str, str]:
+        """Ask the engine, or fail as if there were no quorum."""
+        self.asked += 1
+        if self.fail_next:
+            self.fail_next -= 1
+            raise NoQuorum
+        return await self._engine.holders()
+
+
+@pytest.fixture
+async def stores(tmp_path: Path, seed: int) -> AsyncIterator[StoreLab]:
+    async with sqlite_lab(tmp_path, seed) as lab:
+        yield lab
+
+
+@pytest.fixture
+async def lab(stores: StoreLab) -> ControlLab:
+    lab = ControlLab(stores, await stores.open("m1"))
+    await lab.initialise()
+    return lab
+
+
+def duties_of(lab: ControlLab, engine: Engine, name: str = "m1") -> Duties:
+    identity = SpiffeId(TRUST_DOMAIN, Kind.MANAGER, name)
+    principal = Principal(identity, str(identity), Role.MANAGER)
+    return Duties(engine, lab.store, principal, lab.clock, ManagerId(name))
+
+
+@asynccontextmanager
+async def running(*tasks: asyncio.Task[None]) -> AsyncIterator[None]:
+    try:
+        yield
+    finally:
+        for task in tasks:
+            task.cancel()
+            with suppress(asyncio.CancelledError):
+                await task
+
+
+async def placed(lab: ControlLab, service: str) -> None:
+    async with asyncio.timeout(PATIENCE_S):
+        while not lab.placed(service):  # noqa: ASYNC110  # polled, as a person would
+            await asyncio.sleep(0.01)
+
+
+def state(lab: ControlLab, node_id: NodeId) -> NodeState:
+    stored = lab.view.node_statuses.get(node_id)
+    assert stored is not None
+    return stored.record.state
+
+
+async def test_holder_places_services_and_resigns_when_it_stops(
+    lab: ControlLab, stores: StoreLab
+) -> None:
+    await lab.join("one")
+    duties = duties_of(lab, stores.engine)
+    async with running(asyncio.create_task(duties.run())):
+        await lab.service("red")
+        await placed(lab, "red")
+        assert (await stores.engine.holders())["placement"] == "m1"
+    assert "placement" not in await stores.engine.holders()
+
+
+async def test_duty_that_failed_is_given_up_and_taken_again(
+    lab: ControlLab, stores: StoreLab
+) -> None:
+    """If a failed manager kept the duties, no manager would place services any more."""
+    engine = EngineWithoutHolders(stores.engine)
+    engine.fail_next = 1
+    await lab.join("one")
+    duties = duties_of(lab, cast("Engine", engine))
+    async with running(asyncio.create_task(duties.run())):
+        await lab.service("red")
+        await placed(lab, "red")
+    assert engine.asked > 1
+
+
+async def test_manager_gives_the_duties_up_while_it_cannot_write(
+    lab: ControlLab, stores: StoreLab
+) -> None:
+    able = True
+    duties = replace(duties_of(lab, stores.engine), is_able=lambda: able)
+
+    async def held(by: str | None) -> None:
+        async with asyncio.timeout(PATIENCE_S):
+            while (await stores.engine.holders()).get("placement") != by:  # noqa: ASYNC110  # polled
+                await asyncio.sleep(0.01)
+
+    async with running(asyncio.create_task(duties.run())):
+        await held("m1")
+        able = False
+        await held(None)
+        other = await stores.engine.campaign("placement", "m2", 5.0)
+        able = True
+        await other.resign()
+        await held("m1")
+
+
+async def test_liveness_campaign_is_held_while_the_manager_runs(
+    lab: ControlLab, stores: StoreLab
+) -> None:
+    duties = duties_of(lab, stores.engine)
+    async with running(asyncio.create_task(duties.stay_alive())), asyncio.timeout(PATIENCE_S):
+        while ALIVE_PREFIX + "m1" not in await stores.engine.holders():  # noqa: ASYNC110  # polled
+            await asyncio.sleep(0.01)
+
+
+async def test_restarted_manager_stays_alive_when_its_former_lease_ends(
+    lab: ControlLab, stores: StoreLab
+) -> None:
+    name = ALIVE_PREFIX + "m1"
+    former = await stores.engine.campaign(name, "former", 60.0)
+    duties = duties_of(lab, stores.engine)
+    async with running(asyncio.create_task(duties.stay_alive())), asyncio.timeout(PATIENCE_S):
+        while (await stores.engine.holders())[name] == "former":  # noqa: ASYNC110  # polled
+            await asyncio.sleep(0.01)
+        await former.resign()
+        assert name in await stores.engine.holders()
+
+
+async def test_nodes_of_a_dead_manager_are_down_unless_they_come_back(
+    lab: ControlLab, stores: StoreLab
+) -> None:
+    lost, back = await lab.join("lost", ready=False), await lab.join("back", ready=False)
+    for node_id in (lost, back):
+        await lab.state(node_id, NodeState.READY, manager_id=ManagerId("dead"))
+    guard = (await stores.engine.campaign("placement", "m1", 5.0)).guard
+    duties = duties_of(lab, stores.engine)
+    await duties._look_for_orphans(guard)
+    await lab.state(back, NodeState.READY, manager_id=ManagerId("m1"))
+    lab.clock.advance(ORPHAN_AFTER_S - 1)
+    await duties._look_for_orphans(guard)
+    assert state(lab, lost) is NodeState.READY
+    lab.clock.advance(1)
+    await duties._look_for_orphans(guard)
+    assert (state(lab, lost), state(lab, back)) == (NodeState.DOWN, NodeState.READY)
+
+
+async def test_holder_that_was_replaced_cannot_write(lab: ControlLab, stores: StoreLab) -> None:
+    node_id = await lab.join("one")
+    status = lab.view.node_statuses.get(node_id)
+    assert status is not None
+    duty = await stores.engine.campaign("placement", "m1", 5.0)
+    await duty.resign()
+    await stores.engine.campaign("placement", "m2", 5.0)
+    with pytest.raises(Conflict):
+        await mark_down(lab.store, status.record, lab.clock, (duty.guard,))
+    assert state(lab, node_id) is NodeState.READY
+
+
+class Failing:
+    """A real engine whose writes and alarms a test can replace."""
+
+    def __init__(self, lab: StoreLab) -> None:
+        self._engine = lab.engine
+        self.outcome: Any = None
+        self.alarms: tuple[str, ...] = ()
+
+    async def status(self) -> EngineStatus:
+        return replace(await self._engine.status(), alarms=self.alarms)
+
+    async def transact(self, *asked: Any) -> Any:
+        if isinstance(self.outcome, Exception):
+            raise self.outcome
+        return self.outcome or await self._engine.transact(*asked)
+
+
+@pytest.fixture
+async def store(stores: StoreLab) -> SealedStore:
+    return await stores.open("m1")
+
+
+@pytest.fixture
+def engine(stores: StoreLab) -> Failing:
+    return Failing(stores)
+
+
+@pytest.fixture
+def looking(stores: StoreLab, store: SealedStore, engine: Failing, tmp_path: Path) -> Writability:
+    port = cast("Engine", engine)
+    return Writability(port, store, ManagerId("m1"), stores.clock, stores.entropy, tmp_path)
+
+
+async def look_writes(looking: Writability) -> bool:
+    before = (await looking.engine.status()).revision
+    await looking.look()
+    assert looking.reason == ""
+    return (await looking.engine.status()).revision > before
+
+
+@pytest.fixture
+def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A stall of the machine does not make a test slow."""
+    monkeypatch.setattr(duties, "SLOW_WRITE_S", PATIENCE_S)
+
+
+@pytest.mark.usefixtures("patient")
+async def test_idle_manager_writes_rarely(stores: StoreLab, looking: Writability) -> None:
+    assert await look_writes(looking)
+    stores.clock.advance(duties.IDLE_WRITE_S - 1)
+    assert not await look_writes(looking)
+    stores.clock.advance(1)
+    assert await look_writes(looking)
+
+
+@pytest.mark.usefixtures("patient")
+async def test_every_test_writes_while_the_disk_has_little_room(
+    looking: Writability, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await looking.look()
+    monkeypatch.setattr(duties, "ROOM_BYTES", 1 << 60)
+    assert await look_writes(looking)
+    assert await look_writes(looking)
+
+
+@pytest.mark.usefixtures("patient")
+async def test_write_that_failed_makes_the_next_test_write(
+    stores: StoreLab, store: SealedStore, looking: Writability
+) -> None:
+    """A quota or a disk error does not show in the free space."""
+    await looking.look()
+    stores.engine._file.quota_pages = (await stores.engine.status()).size_bytes // 4096 + 20
+    record = RequestRecord(
+        id="large", caller="", digest="", status=200, answer=bytes(500_000), expires_at=0.0
+    )
+    entry = AuditEntry(at=0.0, caller="", action="test", resource="", allowed=True)
+    with pytest.raises(StorageFull):
+        await store.commit(Write((Create(record),), (entry,)))
+    assert await look_writes(looking)
+    assert not await look_writes(looking)
+
+
+async def test_idle_manager_notices_at_once_that_it_is_cut_off(
+    store: SealedStore, engine: Failing, looking: Writability
+) -> None:
+    await looking.look()
+    store.majority.record(is_lost=True)
+    engine.outcome = OutcomeUnknown("lost")
+    await looking.look()
+    assert looking.reason == duties.NO_QUORUM
+
+
+@pytest.mark.parametrize(
+    ("outcome", "alarms", "reason"),
+    [
+        (OutcomeUnknown("lost"), (), duties.NO_QUORUM),
+        (StorageFull(), (), duties.FULL),
+        (None, ("memberID:1 alarm:NOSPACE",), duties.FULL),
+        (None, ("no space",), duties.FULL),
+        (None, ("memberID:1 alarm:CORRUPT",), duties.ALARM),
+    ],
+)
+async def test_store_that_reads_but_does_not_write_is_reported(
+    store: SealedStore,
+    engine: Failing,
+    looking: Writability,
+    outcome: object,
+    alarms: tuple[str, ...],
+    reason: str,
+) -> None:
+    """A barrier still succeeds."""
+    engine.outcome, engine.alarms = outcome, alarms
+    await store.barrier()
+    await looking.look()
+    assert looking.reason == reason
+    engine.outcome, engine.alarms = None, ()
+    await looking.look()
+    assert looking.reason == ""
+
+
+async def test_duties_are_given_up_only_after_a_while(
+    stores: StoreLab, engine: Failing, looking: Writability
+) -> None:
+    await looking.look()
+    stores.clock.advance(duties.IDLE_WRITE_S)
+    assert not looking.is_lost()
+    engine.outcome = OutcomeUnknown("lost")
+    await looking.look()
+    assert looking.is_lost()
+    engine.outcome = None
+    await looking.look()
+    assert not looking.is_lost()
+    engine.alarms = ("no space",)
+    await looking.look()
+    assert looking.reason
+    assert not looking.is_lost()
+
+
+async def test_view_that_lags_behind_writes_is_reported(
+    looking: Writability, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The engine accepts writes, but the manager's watch has ended."""
+    await looking.look()
+    assert looking.reason == ""
+    await looking.store.close()
+    await looking.engine.transact(bytes(16), (), (Put(b"of another manager", b""),))
+    monkeypatch.setattr(duties, "SLOW_WRITE_S", 0.01)
+    monkeypatch.setattr(duties, "SLOW_TEST_S", 0.3)
+    await looking.look()
+    assert looking.reason == duties.BEHIND

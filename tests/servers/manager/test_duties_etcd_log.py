@@ -1,0 +1,41 @@
+"""The test writes of an idle manager turn etcd's log over as fast as those of a busy one."""
+
+from strongroom.cluster.manager import duties
+from strongroom.cluster.protocol.ids import ManagerId
+from tests.harness.etcd_cluster import etcd_cluster
+from tests.harness.stores import initialised
+
+
+def used_bytes(root):
+    """etcd allocates a file of its log in advance, with zeros."""
+    (log,) = root.rglob("*.wal")
+    with log.open("rb") as file:
+        return len(file.read(1 << 20).rstrip(b"\0"))
+
+
+async def test_rare_write_is_as_large_as_those_that_it_replaces(tmp_path, seed, monkeypatch):
+    monkeypatch.setattr(duties, "SLOW_WRITE_S", 60.0)  # a stall of the machine is no slow test
+    async with etcd_cluster(tmp_path) as (member,):
+        lab = await initialised(member.engine, seed)
+        store = await lab.open("m1")
+        tester = duties.Writability(
+            member.engine, store, ManagerId("m1"), lab.clock, lab.entropy, tmp_path
+        )
+
+        async def run_period():
+            before = used_bytes(tmp_path), await member.engine.barrier()
+            for _ in range(int(duties.IDLE_WRITE_S / duties.WRITE_TEST_S)):
+                lab.clock.advance(duties.WRITE_TEST_S)
+                await tester.look()
+                assert tester.reason == ""
+            return used_bytes(tmp_path) - before[0], await member.engine.barrier() - before[1]
+
+        try:
+            await tester.look()
+            idle_bytes, idle_writes = await run_period()
+            monkeypatch.setattr(duties, "ROOM_BYTES", 1 << 60)  # every test writes
+            busy_bytes, busy_writes = await run_period()
+        finally:
+            await lab.close()
+    assert 10 * idle_writes < busy_writes
+    assert busy_bytes <= idle_bytes < 2 * busy_bytes

@@ -1,0 +1,88 @@
+"""A feature's routes appear at the first request for them, and its code is not loaded before."""
+
+import re
+import subprocess
+import sys
+from unittest.mock import MagicMock, Mock
+
+import pytest
+
+from strongroom.cluster.config import load
+from strongroom.cluster.features.events.routes import event_places
+from strongroom.cluster.manager.feature_interfaces import Features
+from strongroom.cluster.manager.features import FEATURES
+from strongroom.cluster.manager.use_cases import UseCases
+from strongroom.cluster.protocol.errors import InvalidRequest
+from tests.harness.applications import applications_of
+from tests.unit.api.lab import ask
+from tests.unit.settings import LEAST
+
+
+@pytest.fixture
+def cases():
+    return UseCases.build(MagicMock(), "test", "m1", Mock(), Mock(), admits_managers=False)
+
+
+def example_path(route):
+    return re.sub(r"\{.*?\}", "41", route.path)
+
+
+@pytest.mark.parametrize("feature", FEATURES.routes, ids=lambda feature: feature.paths)
+def test_each_route_is_within_the_paths_of_its_feature(cases, feature):
+    loaded = feature.load(applications_of(cases).parts)
+    assert bool(loaded.join) == bool(feature.join_paths)
+    for paths, routers in (
+        (feature.paths, [*loaded.api, *loaded.local]),
+        (feature.join_paths, loaded.join),
+    ):
+        examples = [example_path(route) for router in routers for route in router.routes]
+        assert [path for path in examples if not re.match(paths, path)] == []
+
+
+@pytest.mark.parametrize("create", ["create_api", "create_join_api", "create_local_api"])
+def test_routes_of_the_core_neither_load_nor_hide_a_feature(cases, create):
+    app = getattr(applications_of(cases), create)()
+    core = list(app.routes)
+    for route in core:
+        app.load_deferred(example_path(route))
+    assert len(app.routes) == len(core)
+    app.load_deferred()
+    added = [example_path(route) for route in app.routes[len(core) :]]
+    assert added
+    assert [path for path in added if any(route.path_regex.match(path) for route in core)] == []
+
+
+async def test_first_request_finds_the_routes_and_the_second_adds_none(cases):
+    app = applications_of(cases).create_join_api()
+    assert (await ask(app, "PUT", "/v1/login")).headers["allow"] == "GET, POST"
+    count = len(app.routes)
+    await ask(app, "PUT", "/v1/login")
+    assert len(app.routes) == count
+
+
+def test_description_has_routes_that_nobody_has_called(cases):
+    assert "/v1/login" in applications_of(cases).create_join_api().openapi()["paths"]
+
+
+def test_features_share_a_limit_on_one_manager_only(cases):
+    first, second = (applications_of(cases).parts for _ in range(2))
+    assert first.create_once(event_places) is first.create_once(event_places)
+    assert first.create_once(event_places) is not second.create_once(event_places)
+
+
+def test_metrics_address_is_refused_without_the_feature():
+    config = load(None, {**LEAST, "metrics_listen": "127.0.0.1:7446"})
+    FEATURES.check_settings(config)
+    Features().check_settings(load(None, LEAST))
+    with pytest.raises(InvalidRequest):
+        Features().check_settings(config)
+
+
+def test_manager_starts_without_the_code_of_unused_features():
+    code = "import sys, strongroom.cluster.manager.process; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
+    unused = r"joserfc|sansldap|api\.docker|features\..*\.(routes|operations|check|provider)"
+    assert "strongroom.cluster.features.sign_on.manager" in loaded
+    assert [name for name in loaded if re.search(unused, name)] == []
+    # Only etcd needs them, and they would be a tenth of the memory of a manager on SQLite.
+    assert {"grpc", "google.protobuf"}.isdisjoint(loaded)

@@ -1,0 +1,338 @@
+"""A manager's lifecycle: founded once, locked after every restart, never over existing data."""
+
+import asyncio
+import hashlib
+import socket
+import sqlite3
+import subprocess
+import sys
+from contextlib import closing
+from dataclasses import replace
+
+import pytest
+
+from strongroom.cluster.config import Config
+from strongroom.cluster.manager.lifecycle import Lifecycle, State, loggable
+from strongroom.cluster.manager.new_cluster import FOUNDING_MARK
+from strongroom.cluster.pki.csr import make_csr, new_key
+from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.protocol.addresses import Address
+from strongroom.cluster.protocol.api.admin import (
+    JoinRequest,
+    RenewRequest,
+    Step,
+    UnlockRequest,
+)
+from strongroom.cluster.protocol.errors import (
+    AlreadyExists,
+    ClusterError,
+    Conflict,
+    InvalidRequest,
+    Locked,
+    PermissionDenied,
+    Unavailable,
+)
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.system import Clock, Entropy
+from tests.harness.etcd_cluster import need_etcd
+from tests.servers.manager.lifecycles import config, founded, founding, lifecycle, stands
+
+__all__ = ["config"]  # fixtures
+
+PATIENCE_S = 60.0
+
+
+async def steps(life: Lifecycle, unlock_key: str) -> list[Step]:
+    async with asyncio.timeout(PATIENCE_S):
+        return [step async for step in life.unlock(UnlockRequest(unlock_key=unlock_key))]
+
+
+# --- founding -----------------------------------------------------------------------------------
+
+
+async def test_founded_manager_serves(config: Config) -> None:
+    async with lifecycle(config) as life:
+        assert stands(life, State.EMPTY)
+        reply = await life.init(founding(life.new_unlock_key()))
+        assert stands(life, State.SERVING)
+        assert life.health() == (True, "")
+        assert reply["managers"] == [config.api_address]
+        status = await life.status()
+        assert isinstance(status["cluster"], dict)
+        assert status["cluster"]["lock"] == "unlocked"
+    assert not (config.data_dir / FOUNDING_MARK).exists()
+    assert config.seal_file.stat().st_mode & 0o777 == 0o600
+
+
+async def test_an_engine_that_is_missing_is_named_before_there_is_a_key(config: Config) -> None:
+    config = replace(config, etcd=config.data_dir / "no-etcd")
+    async with lifecycle(config) as life:
+        await life.check_engine("sqlite")
+        with pytest.raises(Unavailable, match=r"no etcd program at .*`strongroom manager run"):
+            await life.check_engine("etcd")
+
+
+async def test_cluster_is_founded_once(config: Config) -> None:
+    async with lifecycle(config) as life:
+        await life.init(founding(life.new_unlock_key()))
+        with pytest.raises(AlreadyExists):
+            await life.init(founding(life.new_unlock_key()))
+        assert stands(life, State.SERVING)
+    async with lifecycle(config) as life:
+        with pytest.raises(AlreadyExists):
+            await life.init(founding(life.new_unlock_key()))
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"unlock_key": "SRKEY-1-none"},
+        {"engine": "raftos"},
+        {"trust_domain": "Not A Domain"},
+        {"operator": "../ada"},
+        {"csr": b"junk"},
+    ],
+    ids=lambda changes: next(iter(changes)),
+)
+async def test_refused_founding_leaves_nothing(config: Config, changes: dict[str, object]) -> None:
+    async with lifecycle(config) as life:
+        with pytest.raises(InvalidRequest):
+            await life.init(founding(life.new_unlock_key(), **changes))
+        assert stands(life, State.EMPTY)
+    assert list(config.data_dir.iterdir()) == []
+
+
+async def test_founding_that_failed_half_way_can_be_repeated(config: Config) -> None:
+    """Another process writes a seal file meanwhile: the store exists, but its key is not saved."""
+    async with lifecycle(config) as life:
+        founding_ = asyncio.create_task(life.init(founding(life.new_unlock_key())))
+        async with asyncio.timeout(PATIENCE_S):
+            while not (config.data_dir / FOUNDING_MARK).exists():  # noqa: ASYNC110  # a file
+                await asyncio.sleep(0)
+        config.seal_file.write_bytes(b"of another process")
+        with pytest.raises(AlreadyExists):
+            await founding_
+        assert stands(life, State.EMPTY)
+        config.seal_file.unlink()
+        await life.init(founding(life.new_unlock_key()))
+        assert stands(life, State.SERVING)
+
+
+async def test_interrupted_founding_is_deleted_and_repeated(config: Config) -> None:
+    await founded(config)
+    config.seal_file.unlink()
+    (config.data_dir / FOUNDING_MARK).touch()
+    async with lifecycle(config) as life:
+        assert stands(life, State.EMPTY)
+        await life.init(founding(life.new_unlock_key()))
+        assert stands(life, State.SERVING)
+
+
+async def test_data_without_a_seal_file_are_not_overwritten(config: Config) -> None:
+    await founded(config)
+    config.seal_file.rename(config.data_dir.parent / "seal")
+    for attempt in (_init, _join):
+        async with lifecycle(config) as life:
+            with pytest.raises(AlreadyExists, match="restore the seal file"):
+                await attempt(life)
+    assert (config.engine_dir / "store.db").exists()
+
+
+async def _init(life: Lifecycle) -> None:
+    await life.init(founding(life.new_unlock_key()))
+
+
+async def _join(life: Lifecycle) -> None:
+    token = JoinToken.new(hashlib.sha256(b"root").hexdigest(), Entropy()).format()
+    async for _ in life.join(
+        JoinRequest(unlock_key=life.new_unlock_key(), token=token, managers=("127.0.0.1:1",))
+    ):
+        pass
+
+
+async def test_leftover_founding_mark_does_no_harm(config: Config) -> None:
+    """With the mark and without the seal file, `init` would delete a whole cluster."""
+    unlock_key = await founded(config)
+    (config.data_dir / FOUNDING_MARK).touch()
+    async with lifecycle(config) as life:
+        await steps(life, unlock_key)
+    config.seal_file.unlink()
+    async with lifecycle(config) as life:
+        with pytest.raises(AlreadyExists):
+            await life.init(founding(life.new_unlock_key()))
+
+
+# --- unlocking ----------------------------------------------------------------------------------
+
+
+@pytest.mark.threat("T-24")
+async def test_restarted_manager_is_locked_until_unlocked(config: Config) -> None:
+    unlock_key = await founded(config)
+    async with lifecycle(config) as life:
+        assert stands(life, State.LOCKED)
+        assert life.health() == (False, "the manager is locked")
+        assert "cluster" not in await life.status()
+        with pytest.raises(Locked):
+            await life.renew_operator(RenewRequest(name="ada", csr=make_csr(new_key())))
+        assert (await steps(life, unlock_key))[-1] == Step(done=True)
+        assert stands(life, State.SERVING)
+        assert await steps(life, unlock_key) == [Step(done=True)]
+
+
+@pytest.mark.threat("T-24")
+async def test_wrong_unlock_key_changes_nothing(config: Config) -> None:
+    unlock_key = await founded(config)
+    async with lifecycle(config) as life:
+        with pytest.raises(PermissionDenied):
+            await steps(life, life.new_unlock_key())
+        assert stands(life, State.LOCKED)
+        assert (await steps(life, unlock_key))[-1] == Step(done=True)
+
+
+async def test_a_saved_key_can_be_checked_without_a_restart(config: Config) -> None:
+    unlock_key = await founded(config)
+    async with lifecycle(config) as life:
+        for _ in range(2):
+            assert (await steps(life, unlock_key))[-1]["done"]
+        with pytest.raises(PermissionDenied):
+            await steps(life, life.new_unlock_key())
+        assert life.state is State.SERVING
+
+
+async def test_empty_manager_cannot_be_unlocked(config: Config) -> None:
+    async with lifecycle(config) as life:
+        with pytest.raises(Conflict, match="strongroom init"):
+            await steps(life, life.new_unlock_key())
+        with pytest.raises(Unavailable):
+            await life.renew_operator(RenewRequest(name="ada", csr=b""))
+
+
+async def test_store_that_was_replaced_is_not_served(config: Config) -> None:
+    """An empty store with a seal file means lost data, which must not go unnoticed."""
+    unlock_key = await founded(config)
+    for file in config.engine_dir.iterdir():
+        file.unlink()
+    (config.engine_dir / "store.db").touch()
+    async with lifecycle(config) as life:
+        with pytest.raises(ClusterError):
+            await steps(life, unlock_key)
+        assert stands(life, State.FAILED)
+        assert life.failed.is_set()
+
+
+async def test_manager_stays_up_to_report_a_corrupt_sqlite_file(config: Config) -> None:
+    unlock_key = await founded(config)
+    path = config.engine_dir / "store.db"
+    with closing(sqlite3.connect(path)) as db:
+        (page,) = db.execute("SELECT rootpage FROM sqlite_schema WHERE name = 'record'").fetchone()
+        (page_bytes,) = db.execute("PRAGMA page_size").fetchone()
+    content = bytearray(path.read_bytes())
+    content[(page - 1) * page_bytes] ^= 0x40
+    path.write_bytes(content)
+    async with lifecycle(config) as life:
+        with pytest.raises(ClusterError, match="SQLITE_CORRUPT"):
+            await steps(life, unlock_key)
+        assert (life.state, life.failed.is_set()) == (State.FAILED, False)
+        assert "SQLITE_CORRUPT" in str((await life.status())["reason"])
+
+
+async def test_local_root_renews_an_operator(config: Config) -> None:
+    async with lifecycle(config) as life:
+        await life.init(founding(life.new_unlock_key()))
+        reply = await life.renew_operator(RenewRequest(name="ada", csr=make_csr(new_key())))
+        assert reply["certificate_chain"]
+
+
+# --- faults -------------------------------------------------------------------------------------
+
+
+async def test_damaged_store_is_reported_as_not_ready(config: Config) -> None:
+    async with lifecycle(config) as life:
+        await life.init(founding(life.new_unlock_key()))
+        assert life._unlocked is not None
+        life._unlocked.store.view.fault(Kind.NODE, "a record cannot be opened")
+        ready, reason = life.health()
+        assert not ready
+        assert "node" in reason
+        status = await life.status()
+        assert status["reason"] == reason
+        assert (status["cluster"]["nodes"], status["cluster"]["secrets"]) == (None, 0)
+
+
+async def test_port_in_use_is_reported_before_a_secret_is_requested(config: Config) -> None:
+    listening = (config.api_listen.host, config.api_listen.port)
+    with (
+        socket.create_server(listening),
+        pytest.raises(Unavailable, match=str(config.api_listen.port)),
+    ):
+        Lifecycle(config, Clock(), Entropy())
+
+
+def require_held(*addresses: Address) -> None:
+    for address in addresses:
+        with pytest.raises(OSError, match="in use"):
+            socket.create_server(tuple(address)).close()
+        with pytest.raises(ConnectionRefusedError):  # so clients try the next manager at once
+            socket.create_connection(tuple(address)).close()
+
+
+async def test_ports_are_held_while_the_manager_is_empty_paused_or_locked(config: Config) -> None:
+    config = replace(config, etcd=need_etcd())
+    async with lifecycle(config) as life:
+        require_held(config.api_listen, config.join_listen)
+        with pytest.raises(Unavailable, match=f"{config.api_listen} cannot be used"):
+            Lifecycle(config, Clock(), Entropy())
+        key = life.new_unlock_key()
+        await life.init(founding(key, engine="etcd"))
+        # A connection that the manager closes first lingers on its port.
+        reader, writer = await asyncio.open_connection(*config.api_listen)
+        writer.write(b"not TLS")
+        await reader.read()
+        writer.close()
+        started = life.engine()
+        held = await life.pause(State.MIGRATING)
+        try:
+            require_held(config.api_listen, config.join_listen)
+        finally:
+            await life.resume(*held, started)
+    async with lifecycle(config) as life:
+        require_held(config.api_listen, config.join_listen, config.peer_listen)
+        async for _ in life.unlock(UnlockRequest(unlock_key=key)):
+            pass
+        assert stands(life, State.SERVING)
+
+
+async def test_peer_port_in_use_is_reported_before_anything_is_founded(config: Config) -> None:
+    """For example a second cluster on one machine, configured with other ports for its API only."""
+    told = f"{config.peer_listen} cannot be used"
+    with socket.create_server((config.peer_listen.host, config.peer_listen.port)):
+        async with lifecycle(config) as life:
+            with pytest.raises(Unavailable, match=told):
+                await life.init(founding(life.new_unlock_key(), engine="etcd"))
+            with pytest.raises(Unavailable, match=told):
+                await _join(life)
+            assert stands(life, State.EMPTY)
+            assert list(config.data_dir.iterdir()) == []
+            # SQLite does not need that port.
+            await life.init(founding(life.new_unlock_key()))
+            assert stands(life, State.SERVING)
+
+
+NO_MEMORY = """
+import resource, threading
+from strongroom.cluster.manager.lifecycle import loggable
+resource.setrlimit(resource.RLIMIT_AS, (1 << 20, 1 << 20))
+try:
+    threading.Thread(target=print).start()
+except RuntimeError as error:
+    print(loggable(error))
+"""
+
+
+def test_log_says_that_no_thread_can_start() -> None:
+    """Texts of other errors could quote a secret, so the log has only their type."""
+    done = subprocess.run(
+        [sys.executable, "-c", NO_MEMORY], capture_output=True, text=True, check=True
+    )
+    assert done.stdout.startswith("RuntimeError: can't start new thread; raise the limits")
+    assert loggable(RuntimeError("canary")) == "RuntimeError"

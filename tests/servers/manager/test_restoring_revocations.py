@@ -1,0 +1,66 @@
+"""A revocation that is owed at a backup is carried out by the restored cluster, once it resumes."""
+
+import asyncio
+import base64
+import json
+from dataclasses import replace
+from pathlib import Path
+
+from strongroom.cluster.config import Config
+from strongroom.cluster.control.duties.reconcile_loop import DutyHolder
+from strongroom.cluster.control.duties.rotations import RotationDuty
+from strongroom.cluster.control.operations.scheduled import Scheduled
+from strongroom.cluster.control.policy import Role
+from strongroom.cluster.control.rules.restored import PAUSE_ID, may_be_drill
+from strongroom.cluster.hook.contract import HookAction
+from strongroom.cluster.protocol.addresses import Address
+from strongroom.cluster.protocol.api.rotations import ScheduleDraft
+from strongroom.cluster.protocol.api.secrets import Prune
+from strongroom.cluster.store.steps import Remove, Write
+from tests.harness.hooks import CredentialIssuer
+from tests.harness.ports import free_ports
+from tests.servers.manager.founded import config_in
+from tests.servers.manager.restoring import PATIENCE_S, lifecycle, request, restore, send
+from tests.unit.backup.lab import ADA, BackupLab
+
+
+async def owe_revocation(lab: BackupLab) -> None:
+    """Rotate `db` while its hook fails to revoke, cancel the rotation, and retain no old value."""
+    founded, party = lab.founded, CredentialIssuer(refuses={HookAction.RETIRE})
+    scheduled = Scheduled(founded.cases.requests, founded.entropy, party)
+    await lab.add_secret("db", b"leaked")
+    await scheduled.set_schedule(lab.context(), "db", ScheduleDraft(generator="hex", hook="party"))
+    await scheduled.start(lab.context(), "db")
+    manager = replace(ADA, role=Role.MANAGER)
+    holder = DutyHolder(founded.store, founded.clock, manager, lambda write: write, set)
+    duty = RotationDuty(holder, founded.entropy, party)
+    for _ in range(6):
+        await duty.round()
+    await scheduled.give_up(lab.context(), "db")
+    await founded.cases.versions.prune(lab.context(), "db", Prune(keep=0))
+    assert [one["state"] for one in scheduled.inspect(ADA, "db")["revocations"]] == ["failing"]
+
+
+async def test_restored_cluster_revokes_what_was_owed(lab: BackupLab, tmp_path: Path) -> None:
+    await owe_revocation(lab)
+    hooks, call = tmp_path / "hooks", tmp_path / "call.json"
+    hooks.mkdir(mode=0o700)
+    (hooks / "party").write_text(f"#!/bin/sh\ncat > '{call}'\n")
+    (hooks / "party").chmod(0o700)
+    (tmp_path / "new").mkdir(mode=0o700)
+    api, join, peer = (Address("127.0.0.1", port) for port in free_ports(3))
+    empty = config_in(tmp_path / "new")
+    config = Config(
+        "m1", "127.0.0.1", empty.data_dir, empty.run_dir, api, join, peer, hook_directory=hooks
+    )
+    async with lifecycle(config) as life:
+        await send(life, (await lab.create()).read_bytes())
+        await restore(life, request(unlock_key=lab.founded.unlock_key.text().reveal().decode()))
+        view = life.serving().store.view
+        assert may_be_drill(view)
+        await life.serving().store.commit(Write((Remove(view.names[PAUSE_ID]),)))
+        async with asyncio.timeout(PATIENCE_S):
+            while view.secrets_owing():  # noqa: ASYNC110  # the view has no event for this
+                await asyncio.sleep(0.05)
+    told = json.loads(call.read_text())
+    assert (told["action"], base64.b64decode(told["previous"]["value"])) == ("retire", b"leaked")

@@ -1,0 +1,47 @@
+"""A backup of a large rollout in progress has its steps."""
+
+import dataclasses
+
+from msgspec.structs import replace
+
+from strongroom.cluster.control.rules.rollout_steps import released
+from strongroom.cluster.seal.keyring import FORMAT_3
+from strongroom.cluster.store.records.deliveries import RolloutKind, RolloutRecord, RolloutTarget
+from strongroom.cluster.store.records.services import UpdatePolicy
+from strongroom.cluster.store.rollout_journal import FEW_TARGETS
+from strongroom.cluster.store.steps import Create, Write
+from tests.servers.manager.restoring import config, create_backup, lifecycle, request, restore, send
+
+__all__ = ["config"]
+
+
+async def test_a_restored_rollout_knows_whom_its_steps_released(config, tmp_path, monkeypatch):
+    async def no_round(*_):
+        """The duty would find that these tasks do not exist."""
+
+    monkeypatch.setattr("strongroom.cluster.control.duties.rollouts.RolloutDuty.round", no_round)
+    rollout = RolloutRecord(
+        id="r", what=RolloutKind.SERVICE, name="web", service_id="s", policy=UpdatePolicy(),
+        targets=tuple(RolloutTarget("s", f"n{number}") for number in range(FEW_TARGETS + 1)),
+        started_at=1.0, started_by="test",
+    )  # fmt: skip
+    async with lifecycle(config) as life:
+        await send(life)
+        await restore(life, request())
+        store = life.serving().store
+        await store.replace_keyring(dataclasses.replace(store.keyring, format=FORMAT_3))
+        await store.commit(Write((Create(rollout),)))
+        for place in range(3):
+            stored = store.view.rollouts["r"]
+            targets = list(stored.record.targets)
+            targets[place] = released(targets[place], 2.0)
+            after = replace(stored.record, targets=tuple(targets))
+            await store.commit(Write(tuple(store.view.rollout_steps.write(stored, after))))
+        backup = await create_backup(life, tmp_path / "backup")
+    (tmp_path / "other").mkdir(mode=0o700)
+    async with lifecycle(dataclasses.replace(config, data_dir=tmp_path / "other")) as life:
+        await send(life, backup.read_bytes())
+        await restore(life, request())
+        view = life.serving().store.view
+        assert view.rollouts["r"].record == replace(after, steps=3)
+        assert view.faults == ()

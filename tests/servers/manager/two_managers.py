@@ -1,0 +1,134 @@
+"""Two managers on etcd, one of which is to be lost."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import pytest
+
+from strongroom.cluster.config import Config
+from strongroom.cluster.control.operations.keys import UnlockKeys
+from strongroom.cluster.control.policy import Principal, Role
+from strongroom.cluster.control.requests import RequestContext
+from strongroom.cluster.manager.engine_start import StartedEngine, start_engine
+from strongroom.cluster.manager.lifecycle import Lifecycle
+from strongroom.cluster.pki.csr import make_csr, new_key
+from strongroom.cluster.protocol.addresses import Address
+from strongroom.cluster.protocol.api.admin import InitRequest, RecoverRequest
+from strongroom.cluster.protocol.ids import Incarnation
+from strongroom.cluster.seal.unlock import SealFileContents, UnlockKey
+from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState, RecoveryKeyRecord
+from strongroom.cluster.store.records.kinds import Kind, Record
+from strongroom.cluster.store.records.members import (
+    JoinTokenRecord,
+    Level,
+    NameRecord,
+    TeamRecord,
+    TokenRole,
+    name_id,
+)
+from strongroom.cluster.store.steps import Create, Write
+from strongroom.cluster.system import Clock, Entropy
+from tests.harness.etcd_cluster import need_etcd
+from tests.harness.id_tokens import sign_on_record
+from tests.harness.ports import free_ports
+from tests.harness.stores import secret, value
+
+YES = RecoverRequest(data_may_be_lost=True)
+
+
+def _config(base: Path, name: str) -> Config:
+    api, join, peer = (Address("127.0.0.1", port) for port in free_ports(3))
+    data_dir, run_dir = base / name / "data", base / name / "run"
+    for directory in (data_dir, run_dir):
+        directory.mkdir(mode=0o700, parents=True)
+    return Config(name, "127.0.0.1", data_dir, run_dir, api, join, peer, etcd=need_etcd())
+
+
+@dataclass
+class Two:
+    """A manager, and a second voter that is lost."""
+
+    survivor: Config
+    lost: Config
+    key: str = ""
+    before: Incarnation = field(default_factory=lambda: Incarnation(0, ""))
+    contents: SealFileContents | None = None
+
+    async def start_lost(self, members: dict[str, str] | None = None) -> StartedEngine:
+        """Start the second voter, for the first time with `members`."""
+        assert self.contents is not None
+        return await start_engine(
+            self.lost, "etcd", self.contents, Clock(), Entropy(),
+            initial_cluster=members, state="existing",
+        )  # fmt: skip
+
+
+@asynccontextmanager
+async def lifecycle(config: Config) -> AsyncIterator[Lifecycle]:
+    life = Lifecycle(config, Clock(), Entropy())
+    try:
+        yield life
+    finally:
+        await life.stop()
+
+
+def _records(lost: Config) -> tuple[Record, ...]:
+    """Return the second manager's records, join tokens, and rights that may be removed later."""
+    return (
+        sign_on_record(),
+        TeamRecord(id="red", members={}, groups={"dev": Level.USE}, grants={}, created_at=0.0),
+        RecoveryKeyRecord(
+            id="k", public_key=b"k" * 32, proof_key=b"p" * 32, created_at=0.0,
+            created_by="",
+        ),
+        ManagerRecord(
+            id="m2-id", name="m2", state=ManagerState.ACTIVE, api_address=lost.api_address,
+            join_address=lost.join_address, peer_address=lost.peer_address, joined_at=0.0,
+            serials=("aa",),
+        ),
+        NameRecord(id=name_id(Kind.MANAGER, "m2"), owner="m2-id"),
+        *(
+            JoinTokenRecord(
+                id=role.value, role=role, digest=b"d", expires_at=4e9, uses_left=1,
+                created_at=0.0, created_by="ada",
+            )
+            for role in (TokenRole.MANAGER, TokenRole.WORKER)
+        ),
+    )  # fmt: skip
+
+
+@pytest.fixture
+async def two(tmp_path: Path) -> Two:
+    """Two voters that hold a secret; both are stopped."""
+    two = Two(_config(tmp_path, "m1"), _config(tmp_path, "m2"))
+    async with lifecycle(two.survivor) as life:
+        two.key = life.new_unlock_key()
+        csr = make_csr(new_key())
+        await life.init(
+            InitRequest(
+                unlock_key=two.key,
+                engine="etcd",
+                trust_domain="test.strongroom",
+                operator="ada",
+                csr=csr,
+            )
+        )
+        serving = life.serving()
+        two.contents, two.before = serving.contents, serving.store.incarnation
+        creations = (secret("s", 1), value("s", 1, b"kept"), *_records(two.lost))
+        await serving.store.commit(Write(tuple(map(Create, creations))))
+        context = RequestContext(Principal(None, "ada", Role.ADMIN), Entropy().id(), "")
+        await UnlockKeys(serving.cases.requests).add(
+            context, "bob", UnlockKey.generate(Entropy()).for_cluster()
+        )
+        assert serving.started.etcd is not None
+        membership = serving.started.etcd.membership
+        members = await membership.add_learner(two.lost.peer_address)
+        named = {one.name or two.lost.name: one.peer_address for one in members}
+        second = await two.start_lost(named)
+        (learner,) = (one for one in members if one.is_learner)
+        await membership.promote(learner.member_id)
+        await second.stop()
+    return two

@@ -1,0 +1,107 @@
+"""The real client against real managers, of which one is stopped or cut off."""
+
+import asyncio
+
+import pytest
+
+from strongroom.cluster.client.connection import Connection
+from strongroom.cluster.client.context_files import ContextFiles, read_settings
+from strongroom.cluster.client.enrolment import enrol
+from strongroom.cluster.protocol.api import operators, restrictions, secrets, services
+from strongroom.cluster.protocol.api.service_specs import ServiceDraft
+from strongroom.cluster.protocol.api.status import read_status
+from strongroom.cluster.protocol.errors import PermissionDenied
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.system import Clock, Entropy
+from tests.harness.simulation.cluster import simulate
+
+
+@pytest.fixture
+def files(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    return ContextFiles(read_settings())
+
+
+async def enrol_bob(cluster, role="admin", **more):
+    """Return the context of a new operator, who enrols with all join addresses, m1's first."""
+    body = operators.OperatorDraft(name="bob", role=role, **more)
+    token = (await cluster.send(operators.add_operator(body=body), "m2"))["token"]
+    addresses = [manager.config.join_address for manager in cluster.managers.values()]
+    return await asyncio.to_thread(enrol, addresses, SecretBytes(token.encode()), "bob")
+
+
+async def command(files, request):
+    def send():
+        return Connection(files, files.load("bob"), Clock(), Entropy()).send(request)
+
+    return await asyncio.to_thread(send)
+
+
+def test_any_response_teaches_the_other_managers(files):
+    async def story(cluster):
+        bob = await enrol_bob(cluster)
+        files.save(bob._replace(endpoints=(cluster.managers["m1"].config.api_address,)))
+        await command(files, secrets.list_secrets())
+        await cluster.stop_manager("m1")
+        created = await command(files, secrets.create_secret(body=SecretBytes(b"v"), name="db"))
+        assert created["version"] == 1
+
+    simulate(story, 1)
+
+
+def test_an_operator_whom_a_cut_off_manager_does_not_know_loses_no_command(files):
+    async def story(cluster):
+        with cluster.cut_off("m1"):
+            await asyncio.sleep(20)
+            await enrol_bob(cluster)
+            first = (cluster.managers["m1"].config.api_address,)
+            files.remember("bob", files.seen("bob")._replace(given=first))
+            assert (await command(files, read_status()))["manager"] != "m1"
+            await command(files, secrets.create_secret(body=SecretBytes(b"v"), name="db"))
+            assert len((await command(files, secrets.list_secrets()))["secrets"]) == 1
+
+    simulate(story, 1)
+
+
+def test_a_manager_that_was_just_cut_off_refuses_no_write_by_its_old_records(files):
+    async def story(cluster):
+        bob = await enrol_bob(cluster)
+        addresses = tuple(manager.config.api_address for manager in cluster.managers.values())
+        files.save(bob._replace(endpoints=addresses))
+        await asyncio.sleep(1)
+        with cluster.cut_off("m1"):
+            await cluster.send(secrets.create_secret(body=SecretBytes(b"v"), name="db"), "m2")
+            rotated = await command(files, secrets.rotate_secret("db", body=SecretBytes(b"w")))
+            assert rotated["version"] == 2
+
+    simulate(story, 1)
+
+
+@pytest.mark.threat("T-141")
+def test_a_lagging_manager_gives_nobody_a_label_that_was_just_reserved(files):
+    async def story(cluster):
+        bob = await enrol_bob(cluster, role="deployer", labels={"team": "blue"})
+        files.save(bob._replace(endpoints=(cluster.managers["m1"].config.api_address,)))
+        await asyncio.sleep(1)
+        cluster.engine("m1").lag_s = 2
+        change = restrictions.RestrictionChange(add=["pool=red"])
+        await cluster.send(restrictions.update_reservation("n3", body=change), "m2")
+        draft = ServiceDraft(name="web", labels={"team": "blue", "pool": "red"})
+        with pytest.raises(PermissionDenied, match="reserved for label pool=red"):
+            await command(files, services.create_service(body=draft))
+
+    simulate(story, 1)
+
+
+def test_a_lagging_manager_previews_a_change_by_the_current_records(files):
+    async def story(cluster):
+        bob = await enrol_bob(cluster)
+        files.save(bob._replace(endpoints=(cluster.managers["m1"].config.api_address,)))
+        await asyncio.sleep(1)
+        cluster.engine("m1").lag_s = 2
+        await cluster.send(secrets.create_secret(body=SecretBytes(b"v"), name="db"), "m2")
+        change = restrictions.RestrictionChange(add=["node.name==n1"])
+        preview = await command(files, restrictions.preview_confinement("db", body=change))
+        assert preview["name"] == "db"
+
+    simulate(story, 1)

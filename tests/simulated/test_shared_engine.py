@@ -1,0 +1,19 @@
+"""The stand-in for etcd passes the suite of the real engines, except for the quota."""
+
+from collections.abc import AsyncIterator
+
+import pytest
+
+from strongroom.cluster.engine.interface import Engine
+from tests.harness.simulation.shared_engine import SharedStore
+from tests.servers.engine.conformance import EngineConformance
+
+
+class TestSharedEngine(EngineConformance):
+    test_reached_quota_is_told_and_recovered = None  # type: ignore[assignment]  # it has no quota
+
+    @pytest.fixture
+    async def engine(self) -> AsyncIterator[Engine]:
+        engine = SharedStore().start("m1", "m1:1")
+        yield engine
+        await engine.close()

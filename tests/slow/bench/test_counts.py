@@ -1,0 +1,285 @@
+"""What a create, an issue and a rotation may cost, in counts: they hold on any machine.
+
+The bounds are what it takes now, calls with some room. A change that needs more must say why here.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from pathlib import Path
+from typing import cast
+
+import pytest
+
+from strongroom.cluster.dispatcher.sessions import AgentSession
+from strongroom.cluster.engine.interface import Engine
+from strongroom.cluster.features.audit_reports.operations import AuditFilter, AuditQuery
+from strongroom.cluster.pki.node_envelope import ISSUE, NodeKeys, Recipient
+from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.errors import SessionExpired
+from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from tests.harness.stores import StoreLab, sqlite_lab
+from tests.slow.bench.counting import CountingEngine, Counts
+from tests.unit.control.lab import AUDITOR
+from tests.unit.dispatcher.lab import DispatchLab, FakeLink, Talk, hello_of
+
+VALUE = bytes(1_024)
+TOGETHER = 64
+FEW, MANY = 10, 400
+
+
+@pytest.fixture
+async def stores(tmp_path: Path, seed: int) -> AsyncIterator[StoreLab]:
+    async with sqlite_lab(tmp_path, seed) as lab:
+        yield lab
+
+
+@pytest.fixture
+def engine(stores: StoreLab) -> CountingEngine:
+    return CountingEngine(stores.engine)
+
+
+@pytest.fixture
+async def lab(stores: StoreLab, engine: CountingEngine) -> DispatchLab:
+    lab = DispatchLab(stores, await stores.open("m1", engine=cast("Engine", engine)))
+    await lab.initialise()
+    return lab
+
+
+async def create(lab: DispatchLab, name: str) -> None:
+    await lab.secrets.create(lab.context(), name, {}, SecretBytes(VALUE))
+
+
+async def filled(lab: DispatchLab, first: int, last: int) -> None:
+    await asyncio.gather(*(create(lab, f"other-{number}") for number in range(first, last)))
+
+
+async def counted_rotation(
+    lab: DispatchLab, engine: CountingEngine, node_id: NodeId
+) -> tuple[Counts, list[wire.FromManager]]:
+    """Rotate what a node holds, up to its acknowledgement; return the messages it took too."""
+    async with conversation(lab, node_id) as talk:
+        link = talk.link
+        await talk.carry_out(await link.next(wire.Snapshot))
+        before = len(link.sent)
+        with engine.counting() as counts:
+            await lab.secrets.rotate(lab.context(), "db", SecretBytes(VALUE))
+            await talk.carry_out(await link.next(wire.Delta))
+        sent: list[wire.FromManager] = []
+        sent += [one for one in link.sent[before:] if not isinstance(one, wire.Lease)]
+    return counts, sent
+
+
+@asynccontextmanager
+async def conversation(lab: DispatchLab, node_id: NodeId) -> AsyncIterator[Talk]:
+    """Open a session without any check of what it sends, which would be counted too."""
+
+    async def nothing(_: wire.FromManager) -> None: ...
+
+    keys = NodeKeys.generate(node_id)
+    link = FakeLink(nothing, keys)
+    session = AgentSession(lab.parts, node_id, link, "127.0.0.1")
+    link.say(hello_of(envelope_keys=keys.public_keys()))
+    running = asyncio.create_task(session.run())
+    talk = Talk(session, link, running)
+    try:
+        yield talk
+    finally:
+        link.say(SessionExpired())
+        with suppress(SessionExpired):
+            await talk.ended()
+
+
+async def rotated_to_many(lab: DispatchLab, engine: CountingEngine, count: int) -> Counts:
+    """Rotate what a service has on many nodes, up to the acks, which come at one moment."""
+    nodes = [await lab.join(f"node-{number}") for number in range(count)]
+    await lab.secret("db", VALUE)
+    await lab.service("red", "db", is_global=True)
+    await lab.settle(lab.duty())
+    async with AsyncExitStack() as sessions:
+        talks = [await sessions.enter_async_context(conversation(lab, one)) for one in nodes]
+        await answered(talks, wire.Snapshot)
+        with engine.counting() as counts:
+            await lab.secrets.rotate(lab.context(), "db", SecretBytes(VALUE))
+            await answered(talks, wire.Delta)
+    return counts
+
+
+async def answered(talks: list[Talk], kind: type[wire.Snapshot] | type[wire.Delta]) -> None:
+    manifests = [await talk.link.next(kind) for talk in talks]
+    await asyncio.gather(*(talk.carry_out(one) for talk, one in zip(talks, manifests, strict=True)))
+
+
+async def test_a_create_is_one_transaction(lab: DispatchLab, engine: CountingEngine) -> None:
+    await create(lab, "first")  # registers the audit chain
+    with engine.counting() as counts:
+        await create(lab, "one")
+    assert counts.transactions == 1
+    assert counts.barriers == counts.reads == 0
+    assert counts.operations <= 5, "the audit link, the request, the secret, its value, a name"
+    assert counts.sealed <= 5
+    assert counts.opened == 0, "what the watch brings back is what was sealed here"
+    assert counts.written_bytes <= len(VALUE) + 2_200
+    assert counts.work <= 550
+
+
+async def test_creates_at_once_share_transactions(lab: DispatchLab, engine: CountingEngine) -> None:
+    with engine.counting() as counts:
+        await filled(lab, 0, TOGETHER)
+    assert counts.transactions <= TOGETHER // 10
+    assert counts.operations <= 4 * TOGETHER + 2 * counts.transactions
+    assert counts.work <= 430 * TOGETHER
+
+
+async def test_the_first_issue_is_a_receipt_and_each_further_one_a_barrier(
+    lab: DispatchLab, engine: CountingEngine
+) -> None:
+    node_id = await lab.running("db")
+    recipient = Recipient.choose(NodeKeys.generate(node_id).public_keys(), node_id, ISSUE)
+    with engine.counting() as first:
+        await lab.issue.issue(node_id, "red", "db", recipient)
+    with engine.counting() as again:
+        await lab.issue.issue(node_id, "red", "db", recipient)
+    assert (first.transactions, again.transactions) == (1, 0)
+    assert (first.barriers, again.barriers) == (0, 1), "a receipt's transaction is a barrier"
+    assert first.reads == again.reads == 0
+    assert again.opened == 1, "the value, and nothing else"
+    assert again.sealed == 0
+    assert again.work <= 175, "each of two decisions asks the delivery rules"
+    assert first.work <= 530, "a write also looks for urgent nodes, groups and steps"
+
+
+async def test_a_rotation_is_three_transactions_and_two_messages(
+    lab: DispatchLab, engine: CountingEngine
+) -> None:
+    node_id = await lab.running("db")
+    await counted_rotation(lab, engine, node_id)
+    counts, sent = await counted_rotation(lab, engine, node_id)
+    assert counts.transactions <= 3, "the version, the receipt, the acknowledgement"
+    assert counts.barriers <= 1, "the lease; the receipt's transaction is the delivery's own"
+    assert counts.reads == 0
+    assert counts.operations <= 12
+    assert counts.sealed <= 12
+    assert counts.opened <= 1, "the value, and nothing that was sealed here"
+    assert [type(one) for one in sent] == [wire.Values, wire.Delta]
+    assert sum(len(wire.encode(one)) for one in sent) <= len(VALUE) + 1_600
+    assert counts.work <= 2_100
+
+
+async def test_a_rotation_to_many_nodes_shares_transactions_and_records(
+    lab: DispatchLab, engine: CountingEngine
+) -> None:
+    """What grows with the nodes is their values, their audit entries and a few bytes of state."""
+    count = 100
+    counts = await rotated_to_many(lab, engine, count)
+    assert counts.transactions <= 7, "the version, two of receipts, two of answers, the rollout"
+    assert counts.barriers <= 5
+    assert counts.operations <= 25, "four a node if each had records of its own"
+    assert counts.sealed <= 25
+    assert counts.opened <= count, "each session opens the value for itself"
+    assert counts.written_bytes <= 750 * count
+    assert counts.work <= 770 * count, "sessions also check policies, restrictions, holds, claims"
+
+
+@pytest.mark.parametrize("grown", ["secrets", "services"])
+async def test_a_rotation_costs_the_same_in_a_larger_cluster(
+    lab: DispatchLab, engine: CountingEngine, grown: str
+) -> None:
+    node_id = await lab.running("db")
+    await filled(lab, 0, FEW)
+    await counted_rotation(lab, engine, node_id)
+    small, _ = await counted_rotation(lab, engine, node_id)
+    if grown == "secrets":
+        await filled(lab, FEW, MANY)
+    else:
+        for number in range(MANY // 4):
+            await lab.service(f"elsewhere-{number}", "other-1", constraints=("node.name==none",))
+    await counted_rotation(lab, engine, node_id)
+    large, _ = await counted_rotation(lab, engine, node_id)
+    assert large.transactions <= small.transactions
+    assert large.opened <= small.opened + 1
+    assert large.work <= 1.2 * small.work
+
+
+async def test_a_further_search_of_the_audit_opens_no_link_again(
+    lab: DispatchLab, engine: CountingEngine
+) -> None:
+    await filled(lab, 0, FEW)
+    audit, wanted = AuditQuery(lab.requests), AuditFilter(action="secret.create")
+    with engine.counting() as first:
+        found = await audit.read(AUDITOR, wanted)
+    with engine.counting() as again:
+        assert await audit.read(AUDITOR, wanted) == found
+    assert first.opened > 0
+    assert again.opened == 0
+
+
+async def test_what_is_counted_is_there(lab: DispatchLab, engine: CountingEngine) -> None:
+    """The counters see what they are meant to: a count that is always 0 would pass everything."""
+    with engine.counting() as counts:
+        await create(lab, "one")
+        [secret] = lab.store.view.secrets.values()
+        lab.store.open_value(SecretId(secret.record.id), VersionNumber(1))
+        await lab.store.barrier()
+        await engine.read(b"nothing")
+        await engine.list_page(b"")
+    assert counts.transactions == counts.barriers == 1
+    assert counts.reads > 1
+    assert counts.sealed == counts.operations
+    assert counts.opened > 0
+    assert counts.work > counts.sealed + counts.opened
+
+
+async def test_sessions_that_open_together_share_transactions(
+    lab: DispatchLab, engine: CountingEngine
+) -> None:
+    """As when a manager dies and its agents turn to another."""
+    nodes = [await lab.join(f"n{number}") for number in range(TOGETHER)]
+    await create(lab, "first")
+
+    async def nothing(_: wire.FromManager) -> None: ...
+
+    links = [FakeLink(nothing, NodeKeys.generate(node_id)) for node_id in nodes]
+    with engine.counting() as counts:
+        running = []
+        for node_id, link in zip(nodes, links, strict=True):
+            session = AgentSession(lab.parts, node_id, link, "127.0.0.1")
+            link.say(hello_of(envelope_keys=link._keys.public_keys()))
+            running.append(asyncio.create_task(session.run()))
+        for link in links:
+            await link.next(wire.Snapshot)
+    for link in links:
+        link.say(SessionExpired())
+    await asyncio.gather(*running, return_exceptions=True)
+    assert counts.transactions <= TOGETHER // 10
+    assert counts.barriers <= TOGETHER // 10
+    assert counts.operations <= TOGETHER + counts.transactions, "a status each"
+    assert counts.reads == counts.opened == 0
+    assert counts.work <= 400 * TOGETHER
+
+
+async def test_the_counts_do_not_depend_on_which_thread_answers_first(
+    lab: DispatchLab, engine: CountingEngine, stores: StoreLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A write waits for the view if the watch is late, and does not if the answer is."""
+    transact, watch = stores.engine.transact, lab.store.view.wait_for
+
+    async def answered_late(*arguments):
+        outcome = await transact(*arguments)
+        await asyncio.sleep(0.2)
+        return outcome
+
+    async def shown_late(*arguments):
+        await asyncio.sleep(0.2)
+        return await watch(*arguments)
+
+    await create(lab, "first")
+    with monkeypatch.context() as patch, engine.counting() as late_answer:
+        patch.setattr(stores.engine, "transact", answered_late)
+        await create(lab, "one")
+    with monkeypatch.context() as patch, engine.counting() as late_watch:
+        patch.setattr(lab.store.view, "wait_for", shown_late)
+        await create(lab, "two")
+    code = type(lab.secrets).create.__code__
+    assert late_answer.calls[code] == late_watch.calls[code] == 1

@@ -1,0 +1,116 @@
+"""The tables, the chart and the README's figures say what the published runs say."""
+
+import shutil
+from xml.etree import ElementTree as ET
+
+import pytest
+
+from bench import targets
+from bench.chart import chart
+from bench.peers.sides import Work
+from bench.published import (
+    BESIDE_RELEASE,
+    CHART,
+    PAGE,
+    PERFORMANCE,
+    README,
+    ROOT,
+    RUNS,
+    load_runs,
+    publish,
+    render,
+)
+from bench.release.run import merge
+from bench.release.sides import compare
+from bench.rows import Row
+from bench.summary import NOT_MEASURED
+
+SVG = "{http://www.w3.org/2000/svg}"
+
+
+@pytest.fixture
+def copy(tmp_path):
+    for path in (RUNS, PAGE, PERFORMANCE, CHART, README):
+        target = tmp_path / path.relative_to(ROOT)
+        target.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(path, target)
+    return tmp_path
+
+
+def text_of(root, path):
+    return (root / path.relative_to(ROOT)).read_text()
+
+
+def compared(work, unit, ours, peer, theirs, ahead):
+    return [
+        Row.of(f"{work}: Strongroom", unit, [ours]),
+        Row.of(f"{work}: {peer}", unit, [theirs]),
+        Row.of(f"{work}: ahead of {peer}", "times", [ahead]),
+    ]
+
+
+def test_pages_and_chart_agree_with_the_published_runs():
+    stale = [path.name for path, text in render().items() if path.read_text() != text]
+    assert stale == [], "run: python -m bench.published"
+    assert NOT_MEASURED not in README.read_text()
+
+
+def test_rows_are_read_back_as_they_were_published(copy):
+    rows = [
+        Row.of(targets.TO_FILE, "ms", [9.0, 12.5, 14.0], note='a | b {"name": []},'),
+        Row.missing("a peer", "no program"),
+    ]
+    publish("deliveries", rows, copy)
+    assert load_runs(copy)["deliveries"].rows == rows
+
+
+def test_publishing_a_section_rewrites_its_table_the_chart_and_the_readme(copy):
+    work = [
+        *compared(Work.CREATE_TOGETHER, "1/s", 1500, "OpenBao", 1000, 1.5),
+        *compared(Work.LOSE_LEADER, "s", 0.5, "OpenBao", 3, 6),
+        *compared(Work.LOSE_LEADER, "s", 0.5, "OpenBao with default timing", 11, 22)[1:],
+        Row.missing("swarm", "needs root"),
+    ]
+    rest = [
+        *compared("resident memory of a server", "MB", 120, "Docker Swarm", 60, 0.5),
+        Row.of("resident memory of a server: Strongroom on SQLite", "MB", [90]),
+        *compared("idle writes of a server", "MB a day", 100, "OpenBao", 0, 0)[:2],
+    ]
+    for section, rows in {"socket": [], "peers": work, "rest": rest}.items():
+        publish(section, rows, copy)
+    page, readme = text_of(copy, PAGE), text_of(copy, README)
+    assert "| 1,500/s | 1,000/s (1.5) |  | OpenBao ≥ 2: **missed** |" in page
+    assert "| 500 ms | 3 s (6); with default timing 11 s (22) |  |  |" in page
+    assert "| idle writes of a server | 100 MB a day | 0 MB a day |  |  |" in page
+    assert "swarm: not run: needs root." in page
+    assert "4 ratios to the peers, from 0.5 to 22. Strongroom is behind in 1 of them" in page
+    assert "has the new value | not measured |" in readme
+    assert "| 120 MB; on SQLite 90 MB |  | 60 MB |" in readme
+    assert "resident memory of a server: 0.5 times Docker Swarm." in text_of(copy, CHART)
+
+
+def test_a_row_beside_the_release_replaces_only_itself_and_shows_a_miss(copy):
+    kept = compare(targets.FAILOVER, "ms", [[500], [1_000]])
+    old, new = (compare(targets.RESIDENT, "MB", [[ours], [100]]) for ours in (80, 95))
+    publish(BESIDE_RELEASE, merge([kept, old], [new]), copy)
+    assert (
+        f"| {targets.RESIDENT} | 0.95 | 1 | ≤ 0.9: **missed** | 95 MB; 0.4.0: 100 MB |\n"
+        "| failover | 0.5 | 1 | ≤ 1: met | 500 ms; 0.4.0: 1,000 ms |\n"
+    ) in text_of(copy, PERFORMANCE)
+
+
+@pytest.mark.parametrize("times", [2, 400])
+def test_being_behind_is_drawn_as_long_as_being_ahead(times):
+    rows = [
+        Row.of("a: ahead of <x>", "times", [times]),
+        Row.of("b: ahead of y", "times", [1 / times]),
+    ]
+    picture = ET.fromstring(chart(rows))  # noqa: S314  # our own text
+    bars = {
+        bar.get("class"): (float(bar.get("x", 0)), float(bar.get("width")))
+        for bar in picture.iter(f"{SVG}rect")
+    }
+    (ahead_x, ahead), (behind_x, behind) = bars["ahead"], bars["behind"]
+    assert ahead == pytest.approx(behind, abs=0.2)
+    assert behind_x + behind == pytest.approx(ahead_x, abs=0.2)
+    assert 0 < behind_x < ahead_x < ahead_x + ahead < float(picture.get("width"))

@@ -1,0 +1,139 @@
+"""The commands of a rotation, judged by the logins of two restarted replicas at a real Redis."""
+
+import math
+import re
+import time
+
+import pytest
+
+from tests.search.simulation.stage import new_stage
+
+ROTATE = "secret rotate cache --generate"
+FIRST = "first-cache"
+
+
+@pytest.fixture
+def stage():
+    with new_stage(1) as stage:
+        time.sleep(3)
+        yield stage
+
+
+@pytest.fixture
+def replicas(stage):
+    return [program for place, program in stage.programs.items() if place[1] == "shop"]
+
+
+def assert_in_order(stage, replicas):
+    (password,) = {program.password for program in replicas}
+    assert stage.redis.accepted_passwords("cache", [password]) == {password}
+    assert not any(program.refused for program in replicas)
+
+
+def test_default_timeout_outlasts_slow_restarts_at_once_and_in_turn(stage, replicas):
+    for program in replicas:
+        program.drain_s = 28
+    assert stage.run(f"{ROTATE} --timeout 5s").code == 4
+    assert stage.run(ROTATE).code == 0
+    assert_in_order(stage, replicas)
+    assert stage.run("secret rotate cookie", stdin="typed").code == 0
+    assert stage.run("service update shop --update-parallelism 1").code == 0
+    assert stage.run(ROTATE).code == 0
+    assert_in_order(stage, replicas)
+
+
+def test_no_login_fails_when_a_manager_or_an_agent_fails_midway(stage, replicas):
+    for program in replicas:
+        program.drain_s = 25
+    for how, nodes in (("stopped", ["n2", "n3"]), ("stopped", []), ("isolated", [])):
+        members = nodes or [stage.find_duty_holder()]
+        assert stage.run(f"{ROTATE} --detach").code == 0
+        time.sleep(3)
+        for member in members:
+            stage.fail(member, how)
+        time.sleep(3 if nodes else 30)
+        for member in members:
+            stage.repair(member)
+        time.sleep(40)
+        assert_in_order(stage, replicas)
+
+
+def test_node_that_returns_late_gets_the_time_for_its_restart(stage, replicas):
+    for node in ("n2", "n3"):
+        stage.fail(node, "stopped")
+    assert stage.run(ROTATE).code == 4
+    time.sleep(60)
+    for node in ("n2", "n3"):
+        stage.repair(node)
+    time.sleep(30)
+    assert_in_order(stage, replicas)
+
+
+@pytest.mark.parametrize("attempts", [1, 2])
+def test_failed_program_exits_with_6_and_the_printed_way_back_works(stage, replicas, attempts):
+    for program in replicas:
+        program.crashes_with = lambda password: password != FIRST
+    for _ in range(attempts):
+        done = stage.run(ROTATE)
+        assert (done.code, "revoked" in done.stdout, "queued" in done.stderr) == (6, False, False)
+    time.sleep(70)
+    (way_back,) = re.findall("`strongroom (secret rollback .*)`", done.stderr)
+    status = str(stage.call("GET", "/v1/status")["findings"])
+    assert "version 1 of secret cache must still be revoked: a restarted program" in status
+    assert way_back in status
+    assert stage.run(way_back).code == 0
+    time.sleep(30)
+    assert {program.password for program in replicas} == {FIRST}
+    assert stage.redis.logs_in("cache", FIRST)
+    assert "rotation failed" not in str(stage.call("GET", "/v1/status")["findings"])
+    for program in replicas:
+        program.crashes_with = lambda _password: False
+        program.refused &= {FIRST}  # a rollback waits for no restart
+    assert stage.run(ROTATE).code == 0
+    assert_in_order(stage, replicas)
+
+
+def test_reboots_revoke_nothing_until_the_failed_programs_run(stage, replicas):
+    for program in replicas:
+        program.crashes_with = lambda password: password != FIRST
+    assert stage.run(ROTATE).code == 6
+    time.sleep(20)
+    for _ in range(2):
+        for node in ("n2", "n3"):
+            stage.restart_agent(node, "lose_power")
+        time.sleep(70)
+        assert stage.redis.logs_in("cache", FIRST)
+        assert "must still be revoked" in str(stage.call("GET", "/v1/status")["findings"])
+    for program in replicas:
+        program.crashes_with = lambda _password: False
+    time.sleep(30)
+    assert not stage.redis.logs_in("cache", FIRST)
+    assert_in_order(stage, replicas)
+
+
+@pytest.mark.parametrize("works", [False, True])
+def test_next_rotation_waits_for_failed_programs_that_their_units_start(stage, replicas, works):
+    for program in replicas:
+        program.crashes_with = lambda password: password != FIRST
+    assert stage.run(ROTATE).code == 6
+    for node in ("n2", "n3"):
+        stage.restart_agent(node, "lose_power")
+    time.sleep(70)
+    assert "shop does not run" in str(stage.call("GET", "/v1/status")["findings"])
+    for program in replicas:
+        program.restart_s = 15  # so that the rotation finds no `exec`
+    while any(program.password for program in replicas):
+        time.sleep(1)
+    for program in replicas:
+        program.crashes_with = lambda _password: not works
+    assert stage.run(ROTATE).code == (0 if works else 6)
+    assert stage.redis.logs_in("cache", FIRST) != works
+    if works:
+        assert_in_order(stage, replicas)
+
+
+def test_restart_that_never_ends_only_warns_after_the_patience(stage, replicas):
+    replicas[0].drain_s = math.inf
+    done = stage.run(ROTATE)
+    assert (done.code, "version 1 is revoked" in done.stdout) == (0, True)
+    assert "has not finished its restart" in done.stderr

@@ -1,0 +1,422 @@
+"""The store goes back in time, a node only says so, or it looks so and is not."""
+
+import asyncio
+import contextlib
+import shutil
+import time
+
+import pytest
+
+from strongroom.agent.identity import DataDirectory
+from strongroom.agent.joining import renew_expired
+from strongroom.agent.trust import TrustHandover
+from strongroom.cluster.control.rules import restored
+from strongroom.cluster.dispatcher import sessions
+from strongroom.cluster.dispatcher.assignments import assignments_of
+from strongroom.cluster.dispatcher.receipts import Receipts
+from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.protocol import message_parts
+from strongroom.cluster.protocol.errors import PermissionDenied
+from tests.harness.command_line import admin_shell
+from tests.harness.running import wait_until
+from tests.harness.simulation.processes import InProcessCommandLine, simulated_cluster
+from tests.harness.snapshots import Site, Snapshot
+
+HOUR = 3_600.0
+KEPT = (b"lost", b"only copy")
+
+
+@contextlib.contextmanager
+def new_site(managers=1, agents=1):
+    # OpenSSL reads the real date, so the calendar can move by up to these hours.
+    with simulated_cluster(managers, agents, start_s=time.time() - 12 * HOUR) as cluster:
+        yield Site(cluster, admin_shell(cluster, InProcessCommandLine))
+
+
+@pytest.fixture
+def site():
+    with new_site() as made:
+        yield made
+
+
+@pytest.fixture
+def two_nodes():
+    with new_site(agents=2) as made:
+        yield made
+
+
+def pass_time(site, seconds):
+    site.cluster.members.loop.run_until_complete(asyncio.sleep(seconds))
+
+
+def lose_changes(site):
+    """Revert while n1 is away with newer files, and let the store overtake it."""
+    snapshot = Snapshot(site.cluster)
+    site.change()
+    site.node.stop()
+    site.revert(snapshot)
+    site.overtake()
+    return snapshot
+
+
+def incarnation(site):
+    return site.shell.json("status")["incarnation"]
+
+
+def renew(site, agent):
+    """Renew the certificate of an agent that is stopped."""
+    pass_time(site, 2)
+    data = DataDirectory(agent.data_dir)
+    renew_expired(data.fetch_identity(), data)
+
+
+def trust(site, agent):
+    token = site.cluster.managers[0].admin("POST", f"/v1/nodes/{agent.name}/trust", {}).body
+    TrustHandover(DataDirectory(agent.data_dir)).request(JoinToken.parse(token["token"]))
+
+
+def lie(site, agent):
+    """Let a node claim a revision that never existed."""
+    agent.stop()
+    data = DataDirectory(agent.data_dir)
+    highest = data.load_highest()
+    data.save_highest(type(highest)(highest.counter, highest.unique, 10**9))
+    agent.start()
+    wait_until(lambda: site.waits(agent.name), "the node waits")
+
+
+@pytest.mark.threat("T-26")
+def test_three_managers_notice_it_while_one_is_cut_off_and_other_nodes_go_on():
+    with new_site(managers=3, agents=2) as site:
+        site.type("secret create own -", b"one")
+        site.type("service create shop --secret own --constraint node.name==n2")
+        lose_changes(site)
+        with site.cluster.members.isolated("m3"):
+            site.node.start()
+            wait_until(site.waits, "the node waits")
+            pass_time(site, 20)
+            assert site.files() == KEPT
+            assert "n1 by a version" in site.findings()
+            wait_until(lambda: site.shell.run("node", "admit", "n1").code == 0, "it is admitted")
+            site.store_again()
+        site.type("secret rotate own -", b"two")
+        assert site.cluster.agents[1].read("shop", "own") == b"two"
+        assert not site.waits("n2")
+
+
+@pytest.mark.control("T-26", without="cluster/control/went_back.py::suspend_if_ahead")
+def test_without_the_check_the_last_copy_is_deleted(monkeypatch):
+    def files_after_a_revert():
+        with new_site() as site:
+            lose_changes(site)
+            site.node.start()
+            pass_time(site, 10)
+            return site.files()
+
+    assert files_after_a_revert() == KEPT
+    monkeypatch.setattr(sessions, "suspend_if_ahead", lambda *_: asyncio.sleep(0, False))
+    assert files_after_a_revert() == (b"old", None)
+
+
+def test_context_that_is_ahead_gets_a_next_step_while_no_node_reports_it(site):
+    site.node.stop()
+    snapshot = Snapshot(site.cluster)
+    for number in range(30):
+        site.type(f"secret create lost-{number} -", b"x")
+    snapshot.revert()
+    site.type_advice(site.shell.refused(5, "secret", "ls"), "context use")
+    assert site.type("secret ls -q").split() == ["db"]
+
+
+def test_rotation_before_the_admission_replaces_nothing_and_the_list_says_so(site):
+    lose_changes(site)
+    site.node.start()
+    site.wait_for_claim("version")
+    site.type("secret rotate db - --detach", b"too early")
+    pass_time(site, 5)
+    site.type_advice(site.lost()["db"]["detail"], "node admit")
+    pass_time(site, 60)
+    assert site.lost()["db"]["outcome"] == "must be rotated"
+    site.store_again()
+
+
+def test_receipt_that_no_node_acknowledged_does_not_hide_a_reused_number(site):
+    lose_changes(site)
+    site.type("secret rotate db - --detach", b"other bytes")
+    # As the dead session does that a snapshot with memory brings back.
+    store = site.cluster.members.managers["m1"].serving().store
+    node_id = site.shell.json("node", "inspect", "n1")["id"]
+    assignments = assignments_of(store.view, node_id).values()
+    receipts = Receipts(store, site.cluster.members.clock, "m" * 26, store._entropy)
+    site.cluster.members.loop.run_until_complete(receipts.ensure(node_id, assignments))
+    site.node.start()
+    site.type_advice(site.wait_for_claim("version"), "node admit")
+    site.store_again()
+
+
+def test_versions_beyond_the_first_message_are_checked_too(site, monkeypatch):
+    lose_changes(site)
+    monkeypatch.setattr(
+        "strongroom.agent.session.session.split_held",
+        lambda held, names: [
+            *message_parts.split_held((), {}),
+            *message_parts.split_held(held, names),
+        ],
+    )
+    site.node.start()
+    site.wait_for_claim("version")
+    assert site.files() == KEPT
+
+
+@pytest.mark.parametrize("has_renewed", [False, True])
+def test_node_that_returns_after_the_admission_of_another_waits_too(two_nodes, has_renewed):
+    site, other = two_nodes, two_nodes.cluster.agents[1]
+    snapshot = Snapshot(site.cluster)
+    site.change()
+    site.type("service create shop --secret key --constraint node.name==n2")
+    site.node.stop()
+    if has_renewed:
+        renew(site, site.node)
+    site.revert(snapshot)
+    site.type("secret rotate db - --detach", b"other bytes")
+    wait_until(lambda: site.waits("n2"), "n2 waits")
+    pass_time(site, 5)
+    site.type("node admit n2")
+    site.type("backup lost --discard-all --node n2")
+    wait_until(lambda: other.read("shop", "key") is None, "n2 follows")
+    begun = incarnation(site)
+
+    site.node.start()
+    site.type_advice(site.wait_for_claim("certificate" if has_renewed else "version"), "node admit")
+    assert incarnation(site) == begun
+    site.store_again()
+
+
+def test_value_stored_from_one_node_does_not_replace_the_newer_one_of_a_late_node(two_nodes):
+    site, late = two_nodes, two_nodes.cluster.agents[1]
+    site.type("service create shop --secret db --constraint node.name==n2")
+    snapshot = Snapshot(site.cluster)
+    site.type("secret rotate db -", b"lost")
+    site.node.stop()
+    site.type("secret rotate db - --detach", b"newest")
+    wait_until(lambda: late.read("shop", "db") == b"newest", "n2 has it")
+    late.stop()
+    site.revert(snapshot)
+    site.node.start()
+    wait_until(site.lost, "n1 reports")
+    site.type("node admit n1")
+    site.type("secret rotate db - --detach", b"lost")
+    wait_until(lambda: not site.lost(), "n1 follows")
+
+    late.start()
+    wait_until(site.lost, "n2 reports")
+    site.type_advice(site.lost()["db"]["detail"], "node admit")
+    pass_time(site, 10)
+    assert (site.lost()["db"]["outcome"], late.read("shop", "db")) == ("must be rotated", b"newest")
+    site.type("secret rotate db -", b"newest")
+    assert (site.lost(), site.node.read("web", "db")) == ({}, b"newest")
+
+
+def test_lost_value_of_an_exposed_secret_is_not_offered_for_storing_again(two_nodes):
+    site = two_nodes
+    site.type("service create shop --secret db --constraint node.name==n2")
+    site.cluster.agents[1].stop()
+    snapshot = Snapshot(site.cluster)
+    site.type("secret rotate db - --detach", b"lost")
+    wait_until(lambda: site.files()[0] == b"lost", "n1 has it")
+    site.revert(snapshot)
+    wait_until(site.lost, "n1 reports")
+    site.type("node admit n1")
+    assert "export" in site.lost()["db"]["detail"]
+    site.shell.run("node", "evict", "n2", "--rotate")
+    assert "export" not in site.lost()["db"]["detail"]
+
+
+def test_second_revert_to_a_later_snapshot_is_noticed_as_the_first(site):
+    for _ in range(2):
+        lose_changes(site)
+        site.node.start()
+        site.type_advice(site.wait_for_claim("version"), "node admit")
+        site.store_again()
+        site.type("service update web --secret-rm key")
+        site.type("secret rm key --drop-rollback")
+
+
+def test_second_revert_to_the_same_snapshot_needs_a_trust_token_and_loses_nothing(site):
+    snapshot = lose_changes(site)
+    site.node.start()
+    site.type_advice(site.wait_for_claim("version"), "node admit")
+    site.store_again()
+    site.revert(snapshot)
+    wait_until(lambda: "n1 obeyed a later incarnation" in site.findings(), "it is reported")
+    assert not site.waits()
+    trust(site, site.node)
+    assert "later incarnation" not in site.wait_for_claim("version")
+    site.type("node admit n1")
+    pass_time(site, 60)
+    assert site.files() == (b"newest", b"only copy")
+    assert site.lost().keys() == {"db", "key"}
+
+
+def test_trust_token_admits_a_node_that_is_ahead(site):
+    lose_changes(site)
+    site.node.start()
+    site.wait_for_claim("version")
+    trust(site, site.node)
+    wait_until(lambda: site.shell.json("node", "inspect", "n1")["state"] == "ready", "it is ready")
+    site.store_again()
+
+
+def test_expired_certificate_of_a_lost_renewal_is_noticed(site):
+    snapshot = Snapshot(site.cluster)
+    site.change()
+    site.node.stop()
+    renew(site, site.node)
+    site.revert(snapshot)
+    with pytest.raises(PermissionDenied, match="strongroom node admit n1"):
+        renew(site, site.node)  # the request of an agent whose certificate has expired
+    assert "n1 by a certificate" in site.findings()
+    site.node.start()
+    site.type("node admit n1")
+    site.store_again()
+
+
+def test_clock_that_went_back_with_the_snapshot_hides_nothing(site):
+    snapshot = Snapshot(site.cluster)
+    site.cluster.members.clock.move_calendar(HOUR)
+    site.change()
+    site.node.stop()
+    site.cluster.members.clock.move_calendar(-HOUR)
+    site.revert(snapshot)
+    site.type("secret rotate db - --detach", b"other bytes")
+    site.overtake()
+    site.node.start()
+    site.type_advice(site.wait_for_claim("version"), "node admit")
+    site.store_again()
+
+
+def test_rebooted_node_with_a_later_revision_gets_no_old_value(site):
+    snapshot = Snapshot(site.cluster)
+    for _ in range(10):
+        site.type("secret rotate db -", b"lost")
+    site.node.stop()
+    shutil.rmtree(site.node.mount("web"))
+    site.revert(snapshot)
+    site.node.start()
+    wait_until(site.waits, "the node waits")
+    assert site.files() == (None, None)
+    site.type("node admit n1")
+    wait_until(lambda: site.files() == (b"old", None), "the node follows")
+
+
+# A node that lies.
+
+
+def share_a_scheduled_secret(site):
+    site.type("secret create token --generate password --rotate-every 1m --overlap 10s")
+    site.type("service create all --secret token --replicas 2")
+
+
+def follows_the_schedule(site):
+    seen = set()
+    for seconds in (70, 70, 0):
+        seen.add(site.node.read("all", "token"))
+        pass_time(site, seconds)
+    return len(seen) == 3
+
+
+@pytest.mark.threat("T-26")
+def test_liar_gets_nothing_changes_nothing_and_delays_nobody(two_nodes):
+    site, liar = two_nodes, two_nodes.cluster.agents[1]
+    share_a_scheduled_secret(site)
+    site.type(
+        "service create leased --secret source=db,on-lease-loss=wipe --constraint node.name==n2"
+    )
+    before, had = incarnation(site), liar.read("all", "token")
+    lie(site, liar)
+
+    assert follows_the_schedule(site)
+    versions = site.shell.json("secret", "inspect", "token")["versions"]
+    assert [one["state"] for one in versions].count("active") <= 1, "old versions are retired"
+    site.type("secret rotate db - --detach", b"new")
+    wait_until(lambda: site.files() == (b"new", None), "the other node has it", patience_s=2)
+    assert (incarnation(site), liar.read("all", "token")) == (before, had)
+    assert liar.read("leased", "db") is None
+    assert not site.waits("n1")
+
+    site.type("node evict n2")
+    wait_until(lambda: liar.read("all", "token") is None, "the node wipes")
+    assert "claim" not in site.findings()
+    names = site.cluster.members.managers["m1"].serving().store.view.names
+    assert not [one for one in names if "ahead" in one]
+
+
+@pytest.mark.control("T-26", without="cluster/control/rules/went_back.py::get_open_claim")
+def test_liar_that_counts_as_awaited_holds_back_the_others(monkeypatch):
+    def others_go_on():
+        with new_site(agents=2) as site:
+            share_a_scheduled_secret(site)
+            lie(site, site.cluster.agents[1])
+            site.cluster.agents[1].stop()
+            return follows_the_schedule(site)
+
+    assert others_go_on()
+    monkeypatch.setattr(restored, "get_open_claim", lambda *_: None)
+    assert not others_go_on()
+
+
+def test_node_that_waits_again_is_admitted_with_its_present_certificate(site):
+    for _ in range(2):
+        lie(site, site.node)
+        site.type("node admit n1")
+        site.node.stop()
+        renew(site, site.node)
+    site.node.start()
+    site.type("secret rotate db -", b"new")
+    assert site.files()[0] == b"new"
+
+
+def test_liar_does_not_stop_the_rotation_of_an_authority(two_nodes):
+    lie(two_nodes, two_nodes.cluster.agents[1])
+    two_nodes.cluster.agents[1].stop()
+    two_nodes.type("ca rotate workload --detach")
+    pass_time(two_nodes, 300)
+    assert not any(one.get("step") for one in two_nodes.shell.json("ca", "ls"))
+
+
+# No false alarm.
+
+
+def test_lagging_manager_and_restarts_raise_no_alarm():
+    with new_site(managers=3) as site:
+        members = site.cluster.members
+        for number in range(3):
+            for name in ("m1", "m2", "m3"):
+                members.engine(name).lag_s = 0.0
+            names = {one["id"]: one["name"] for one in site.shell.json("manager", "ls")}
+            holder = names[site.shell.json("node", "inspect", "n1")["manager"]]
+            for name in {"m1", "m2", "m3"} - {holder}:
+                members.engine(name).lag_s = 3.0
+            manager = site.cluster.managers[int(holder[1]) - 1]
+            site.cluster.call("POST", "/v1/secrets/db/versions", b"%d" % number, managers=[manager])
+            wait_until(lambda n=number: site.files()[0] == b"%d" % n, "the node has it")
+            manager.stop()
+            pass_time(site, 30)
+            manager.start()
+            site.cluster.unlock_all()
+        Snapshot(site.cluster)
+        site.type("secret rotate db -", b"last")
+        assert site.files()[0] == b"last"
+        assert "node.ahead_of_store" not in {one.name for one in members.events}
+
+
+def test_certificate_that_a_trust_token_replaced_suspends_nobody(site):
+    stolen = site.node.base / "stolen"
+    site.node.stop()
+    shutil.copytree(site.node.data_dir, stolen)
+    trust(site, site.node)
+    site.node.start()
+    with pytest.raises(PermissionDenied, match="cannot return"):
+        renew_expired(DataDirectory(stolen).fetch_identity(), DataDirectory(stolen))
+    site.type("secret rotate db -", b"new")
+    assert site.files()[0] == b"new"

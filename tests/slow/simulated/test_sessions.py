@@ -1,0 +1,110 @@
+"""What passes between an agent and the managers at a rotation, a failover and a lost lease."""
+
+import asyncio
+
+import pytest
+from websockets.asyncio.client import ClientConnection
+
+from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.api import nodes, secrets, services
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from tests.harness.simulation.cluster import simulate
+from tests.harness.simulation.network import MEMBER
+
+DB, API = ReferenceDraft(source="db"), ReferenceDraft(source="api")
+
+
+@pytest.fixture
+def received(monkeypatch):
+    """The messages that reach n1."""
+    messages, receive = [], ClientConnection.recv
+
+    async def record(connection, *args, **options):
+        frame = await receive(connection, *args, **options)
+        if MEMBER.get() == "n1":
+            messages.append(wire.decode_from_manager(frame))
+        return frame
+
+    monkeypatch.setattr(ClientConnection, "recv", record)
+    return messages
+
+
+def versions_in(messages):
+    batches = [message.values for message in messages if isinstance(message, wire.Values)]
+    return [value.version for batch in batches for value in batch]
+
+
+def manifests_in(messages):
+    return [kind for kind in map(type, messages) if kind in {wire.Snapshot, wire.Delta}]
+
+
+async def deliver(cluster, *references):
+    for reference in references:
+        await cluster.send(secrets.create_secret(name=reference.source, body=SecretBytes(b"one")))
+    draft = ServiceDraft(name="red", references=references, constraints=["node.name==n1"])
+    await cluster.send(services.create_service(body=draft))
+    await asyncio.sleep(20)  # placement may not know yet of a manager that has just joined
+    assert files(cluster) == {reference.source: b"one" for reference in references}
+
+
+def files(cluster):
+    paths = cluster.path("n1", "red", "").glob("[a-z]*")
+    return {path.name: path.read_bytes() for path in paths if path.is_file()}
+
+
+def test_a_rotation_sends_one_value_and_a_failover_none(seed, received):
+    async def story(cluster):
+        await deliver(cluster, DB, API)
+        received.clear()
+        await cluster.send(secrets.rotate_secret("db", body=SecretBytes(b"two")))
+        await asyncio.sleep(1)
+        assert (versions_in(received), manifests_in(received)) == ([2], [wire.Delta])
+
+        received.clear()
+        await cluster.stop_manager(await cluster.manager_of("n1"))
+        await asyncio.sleep(2)
+        assert (versions_in(received), manifests_in(received)) == ([], [wire.Snapshot])
+        assert files(cluster) == {"db": b"two", "api": b"one"}
+
+    simulate(story, seed, agents=1)
+
+
+def test_each_file_goes_with_its_own_lease_despite_a_restart_and_comes_back(seed):
+    leases = {"short": 30.0, "node": None, "long": 80.0}
+    leased = [ReferenceDraft(source=s, on_lease_loss="wipe", lease_s=t) for s, t in leases.items()]
+
+    async def story(cluster):
+        async def files_at(second):
+            await asyncio.sleep(cut_s + second - cluster.loop.time())
+            return files(cluster).keys()
+
+        await deliver(cluster, API, *leased)
+        cut_s = cluster.loop.time()  # the last lease is up to 10 s older
+        with cluster.cut_off("m2"):
+            assert await files_at(19) == {"api", "long", "node", "short"}
+            assert await files_at(31) == {"api", "long", "node"}
+            await cluster.stop_agent("n1")
+            cluster.start_agent("n1")
+            assert await files_at(49) == {"api", "long", "node"}
+            assert await files_at(61) == await files_at(69) == {"api", "long"}
+            assert await files_at(81) == {"api"}
+        assert await files_at(100) == {"api", "long", "node", "short"}
+
+    simulate(story, seed, managers=2, agents=1)
+
+
+def test_an_evicted_node_wipes_and_asks_again_only_after_a_minute(seed, received):
+    async def story(cluster):
+        await deliver(cluster, DB)
+        await cluster.send(nodes.remove_node("n1"))
+        await asyncio.sleep(2)
+        assert files(cluster) == {}
+        received.clear()
+        await asyncio.sleep(55)
+        assert received == []
+        await asyncio.sleep(10)
+        assert [refusal.code for refusal in received] == ["evicted"]
+        assert files(cluster) == {}
+
+    simulate(story, seed, managers=2, agents=1)

@@ -1,0 +1,59 @@
+"""What the managers do when a node has been silent for long enough."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.harness import large_services as large
+from tests.harness.running import wait_until
+from tests.harness.simulation.processes import SimulatedCluster, simulated_cluster
+
+
+@pytest.fixture
+def cluster() -> Iterator[SimulatedCluster]:
+    with simulated_cluster(agents=2) as running:
+        yield running
+
+
+def _nodes_of(cluster: SimulatedCluster, service: str) -> set[str]:
+    return {task["node"] for task in cluster.ok("GET", f"/v1/services/{service}/tasks")["tasks"]}
+
+
+def test_the_tasks_of_a_node_that_is_down_move_after_patience(cluster: SimulatedCluster) -> None:
+    """Its agent stopped: at first nothing moves, for it may come back; then the other node serves.
+    When it is back, it gives up what moved."""
+    cluster.create_secret("moving", b"value")
+    cluster.create_service("moves", 21_090, "moving")
+    (before,) = [a for a in cluster.agents if a.running and a.read("moves", "moving")]
+    before.stop()
+    assert _nodes_of(cluster, "moves") == {before.name}
+    wait_until(lambda: cluster.node(before.name)["state"] == "down", "the node is down")
+    wait_until(
+        lambda: before.name not in _nodes_of(cluster, "moves"), "its task moved", patience_s=120
+    )
+    (after,) = _nodes_of(cluster, "moves")
+    (other,) = [agent for agent in cluster.agents if agent.name == after]
+    wait_until(lambda: other.read("moves", "moving") == b"value", "the other node serves")
+    before.start()
+    wait_until(lambda: before.read("moves", "moving") is None, "the first one gave it up")
+
+
+@pytest.mark.threat("T-112")
+def test_status_names_a_node_that_acknowledges_nothing_until_it_does(
+    cluster: SimulatedCluster,
+) -> None:
+    def is_named() -> bool:
+        findings = cluster.ok("GET", "/v1/status")["findings"]
+        return any("acknowledge nothing" in one["why"] and "n1" in one["why"] for one in findings)
+
+    agent = cluster.agents[0]
+    cluster.create_secret("key", b"first")
+    cluster.create_service("pay", 23_301, "key", constraints=["node.name==n1"])
+    large.rotate_bystander(cluster, agent, b"second")
+    assert not is_named()
+    with cluster.members.isolated("n1"):
+        cluster.ok("POST", "/v1/secrets/key/versions", b"third")
+        wait_until(is_named, "status names the node")
+        assert cluster.node("n1")["state"] == "ready"
+    wait_until(lambda: not is_named(), "the finding ends")
+    large.await_file(agent, "pay", "key", b"third")

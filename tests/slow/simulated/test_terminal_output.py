@@ -1,0 +1,216 @@
+"""Every list and `inspect` fits a terminal, and stays as released for programs."""
+
+import argparse
+import asyncio
+import contextlib
+import functools
+import re
+from collections.abc import Iterator
+
+import pytest
+
+from strongroom.cluster.cli.arguments import Parser
+from strongroom.cluster.cli.main import COMMANDS, command_module, main
+from tests.harness.command_line import admin_shell
+from tests.harness.screen import on_screen
+from tests.harness.simulation.processes import InProcessCommandLine, simulated_cluster
+
+NODE = "build-server-eu-west-3"
+READS = {
+    "audit archives": "--admin-socket {socket}",
+    "audit query": "--until {ready_at}",
+    "audit tail": "--until {ready_at}",
+    "audit verify": "",
+    "backup key ls": "",
+    "backup lost": "",
+    "backup ls": ".",
+    "backup rights ls": "",
+    "backup verify": "nightly.backup",
+    "ca ls": "",
+    "config inspect": "nginx.conf",
+    "config ls": "",
+    "context ls": "",
+    "context show": "",
+    "events": "",
+    "hook ls": "",
+    "image ls": "",
+    "image policies": "",
+    "key unlock ls": "",
+    "manager ls": "",
+    "node evict": "n1 --rotate",
+    "node exposure": "n1",
+    "node inspect": NODE,
+    "node ls": "",
+    "operator leftovers": "",
+    "operator ls": "",
+    "operator signing-key ls": "",
+    "project ls": "",
+    "rollout inspect": "{paused}",
+    "rollout ls": "",
+    "secret access": "db",
+    "secret inspect": "db shop-payment-password-1",
+    "secret ls": "",
+    "secret rotation": "db",
+    "secret versions": "db",
+    "secret where": "db",
+    "service ids": "",
+    "service inspect": "shop web",
+    "service ls": "",
+    "service names": "",
+    "service ps": "shop web",
+    "team inspect": "shop",
+    "team ls": "",
+    "token ls": "",
+}
+"""The commands that print a list or an object, with their arguments."""
+OTHER_VERBS = (
+    "accept activate add admit adopt check checkpoint create discard doctor drain export finish "
+    "import label logs pause prune resume rm rollback rotate set sign status test trust ui update "
+    "wait withdraw"
+)
+"""They change something or have a layout of their own."""
+UNTRIED = {"key unlock verify", "sign-on show"}
+"""One prints a sentence. The other needs a provider, and prints as `context show` does."""
+SET_UP = (
+    "secret import .env --service shop",
+    "secret create db --generate password --rotate-every 30d --label team=shop",
+    "config create nginx.conf .env",
+    "service create web --secret db --config nginx.conf --global",
+    "secret rotate db --generate password",
+    "secret rollback db",
+    (
+        "service update web --secret-add shop-payment-password-1 --detach --update-delay 1h "
+        "--update-parallelism 1"
+    ),
+    f"node update {NODE} --label-add zone=eu-west-1a --label-add disk=ssd",
+    "operator add alice --role member --output alice.token",
+    "team create shop --member alice:view --grant team=shop:control --grant tier=web:use",
+    "project create shop --label team=shop --max-bytes 1000000",
+    "backup key create --output recovery.key",
+    "backup create nightly.backup",
+)
+
+
+class Shell(InProcessCommandLine):
+    arguments: dict[str, str]
+
+    def words(self, command: str) -> list[str]:
+        return f"{command} {READS[command]}".format(**self.arguments).split()
+
+    @functools.cache  # noqa: B019  # there is one shell
+    def screen(self, command: str, *flags: str, width: int = 80) -> list[str]:
+        with on_screen(width, **self.env) as screen, contextlib.chdir(self.home):
+            assert main([*self.words(command), *flags]) == 0, command
+        return screen.lines()
+
+
+@pytest.fixture(scope="module")
+def shell() -> Iterator[Shell]:
+    """A cluster with an imported file of 40 entries, which the evicted node n1 has had."""
+    with simulated_cluster(agents=1) as cluster:
+        shell = admin_shell(cluster, Shell)
+        shell.env = {key: shell.env[key] for key in ("HOME", "XDG_CONFIG_HOME")}
+        (shell.home / ".env").write_text("".join(f"PAYMENT_PASSWORD_{n}={n}\n" for n in range(40)))
+        shell.ok(*SET_UP[0].split())
+        cluster.add_agent(name=NODE)
+        for line in SET_UP[1:]:
+            shell.ok(*line.split())
+        (paused,) = (one["id"] for one in shell.json("rollout", "ls") if one["spec_number"] == 2)
+        shell.ok("rollout", "pause", paused)
+        shell.ok("node", "evict", "n1", "--rotate")
+        shell.arguments = {
+            "paused": paused,
+            "socket": str(cluster.managers[0].admin_socket),
+            "ready_at": cluster.members.clock.now().isoformat(),
+        }
+        cluster.members.loop.run_until_complete(asyncio.sleep(30))
+        yield shell
+
+
+def with_format(parser: argparse.ArgumentParser, words: str) -> Iterator[str]:
+    if "--format" in parser._option_string_actions:
+        yield words
+    for action in parser._actions:
+        if isinstance(action, argparse._SubParsersAction):
+            for verb, below in action.choices.items():
+                yield from with_format(below, f"{words} {verb}")
+
+
+def test_every_command_that_prints_a_list_or_an_object_is_tried() -> None:
+    commands = set()
+    for name in COMMANDS:
+        parser = Parser(prog=name)
+        command_module(name).add_commands(parser)
+        commands |= set(with_format(parser, name))
+    assert {one for one in commands if one.split()[-1] not in OTHER_VERBS.split()} == {
+        *READS,
+        *UNTRIED,
+    }
+
+
+@pytest.mark.parametrize("width", [80, 120])
+def test_every_line_fits_and_shows_no_raw_field(shell: Shell, width: int) -> None:
+    raw = re.compile(r"\dT\d\d:|spiffe://| \d+\.0$|: -$")
+    lines = [(one, line) for one in READS for line in shell.screen(one, width=width)]
+    assert [one for one in lines if len(one[1]) > width or raw.search(one[1])] == []
+
+
+def test_an_explicit_format_gives_what_a_pipe_gets(shell: Shell) -> None:
+    # These write to the audit log, and report that write or its id.
+    for command in READS.keys() - {"audit verify", "node evict"}:
+        piped = shell.ok(*shell.words(command))
+        assert "\x1b" not in piped
+        assert shell.screen(command, "--format", "table") == piped.splitlines(), command
+
+
+def test_a_pipe_gets_the_released_layout(shell: Shell) -> None:
+    heading, shop, _ = shell.ok("service", "ls").splitlines()
+    assert " ".join(heading.split()) == "NAME TASKS SECRETS CONFIGS CONSTRAINTS SPEC UPDATED"
+    assert re.fullmatch(r"shop  1/1 +([\w-]+,){39}[\w-]+  - +- +1 +[\d-]{10}T[\d:.]{12}Z", shop)
+    assert "\n  every s: 2592000.0\n" in shell.ok("secret", "inspect", "db")
+    assert "rollback" not in shell.ok("rollout", "ls")
+    assert shell.screen("service ls", "-q") == ["shop", "web"]
+
+
+def test_a_pipe_gets_no_field_that_the_release_lacked(shell: Shell) -> None:
+    assert "imported" in shell.json("secret", "inspect", "db")["versions"][0]
+    assert re.search(r"^  NUMBER .* EXPOSED BY$", shell.ok("secret", "inspect", "db"), re.MULTILINE)
+    create = "service create lonely --constraint node.labels.a==b --detach"
+    created = shell.json(*create.split())
+    try:
+        assert shell.json("rollout", "inspect", created["rollout"])["waiting"]
+        assert "\nwaiting:" not in shell.ok("rollout", "inspect", created["rollout"])
+    finally:
+        shell.ok("service", "rm", "lonely")
+
+
+def test_a_wait_is_shown_within_the_screen_and_removed(shell: Shell) -> None:
+    with on_screen(30, **shell.env) as screen, contextlib.redirect_stderr(screen):
+        assert main(["audit", "verify"]) == 0
+    assert screen.getvalue().startswith("\r\x1b[Jwaiting for the manager to ve\r\x1b[J")
+
+
+@pytest.mark.parametrize("command", ["node exposure", "node evict", "secret ls", "service inspect"])
+def test_no_secret_is_left_out(shell: Shell, command: str) -> None:
+    words = " ".join(shell.screen(command, width=40)).split()
+    assert {f"shop-payment-password-{n}" for n in range(40)} <= set(words)
+
+
+@pytest.mark.parametrize(
+    ("command", "pattern"),
+    [
+        ("service ls", r"^shop .* and 3\d more "),
+        ("secret inspect", r"\Adb: version 3, used by web\nRotates every 30d .* next in \d+ days"),
+        ("secret inspect", r"^It must be rotated: node n1 was evicted"),
+        ("service inspect", r"\Ashop: 1 of 1 task running"),
+        ("node inspect", rf"\A{NODE}: ready, availability active, 2 tasks"),
+        ("rollout inspect", r"\Aweb: the rollout of spec 2 is paused(?![\s\S]*done: )"),
+        ("rollout ls", r" rollback +db +version 1 "),
+        ("team inspect", r"^grants: +team=shop:control, tier=web:use$"),
+        ("events", r"secret db updated by operator/admin: version from 2 to 1"),
+        ("secret where", r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d"),
+        ("node exposure", r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d"),
+    ],
+)
+def test_a_terminal_shows_what_matters(shell: Shell, command: str, pattern: str) -> None:
+    assert re.search(pattern, "\n".join(shell.screen(command)), re.MULTILINE)

@@ -1,0 +1,57 @@
+"""A command that does less than was typed, or something dangerous, says so."""
+
+import contextlib
+import json
+
+from strongroom.cluster.cli.main import main
+from tests.harness.screen import on_screen
+from tests.harness.simulation.user import admin, cluster
+
+__all__ = ["admin", "cluster"]
+
+
+def test_a_removal_from_a_team_takes_what_is_printed_or_names_what_exists(admin):
+    admin.types("operator add alice --role member")
+    entries = "--member alice:use --group 'Dev Ops:view' --grant env=shared:use"
+    admin.types(f"team create blue {entries} --grant a=b:view --grant a=b:view:use")
+    before = admin.inspects("team", "blue")
+    for flag, told in {
+        "--no-member Alice": "no member Alice; it has alice:use",
+        "--no-group 'Dev Ops:use'": "no group Dev Ops:use; it has Dev Ops:view",
+        "--no-grant env=shared:view": "no grant env=shared:view; it has env=shared:use, a=b",
+    }.items():
+        admin.types(f"team update blue {flag} --format json")
+        assert told in admin.message
+    admin.fails(1, "team update blue --no-member alice:view")
+    assert "it has alice:use" in admin.message
+    assert admin.inspects("team", "blue") == before
+
+    admin.types(f"team update blue {entries.replace('--', '--no-')} --no-grant a=b:view -q")
+    assert admin.message == "blue\n"
+    team = admin.inspects("team", "blue")
+    assert (team["members"], team["groups"], team["grants"]) == ({}, {}, {"a=b": "view"})
+    admin.types("team update blue --no-grant a=b:view --grant a=b:use")
+    assert admin.inspects("team", "blue")["grants"] == {"a=b": "use"}
+
+
+def test_a_rollback_to_an_exposed_version_is_never_silent(cluster, admin):
+    def at_terminal(*words):
+        with on_screen(200, **admin.shell.env) as screen, contextlib.redirect_stderr(screen):
+            assert main(list(words)) == 0
+        return " ".join(" ".join(screen.lines()).split())
+
+    for name in ("n2", "n3"):
+        cluster.add_agent(name=name)
+    admin.types("service update web --global")
+    admin.types("node evict n1 --rotate")
+    rotate = "secret rotate db --parallelism 1 --delay 1h --detach --format json"
+    rollout = json.loads(admin.types(rotate, b"two"))["rollout"]
+    admin.types(f"rollout pause {rollout}")
+    exposed = "whose value an evicted node or a former manager had"
+    findings = json.loads(admin.shell.run("status", "--format", "json").stdout)["findings"]
+    (paused,) = (one for one in findings if one["code"] == "rollout_paused")
+    assert exposed in json.dumps(paused["fixes"][-1])
+    assert f"version 1 primary again, {exposed}" in at_terminal("rollout", "inspect", rollout)
+    told = at_terminal("rollout", "rollback", rollout)
+    assert f"version 1 primary again, {exposed}" in told
+    assert "taken back by operator/admin" in told

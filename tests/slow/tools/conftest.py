@@ -1,0 +1,5 @@
+"""The checkout, as the rules read it."""
+
+from tests.rules.conftest import root
+
+__all__ = ["root"]

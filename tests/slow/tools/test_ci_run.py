@@ -1,0 +1,118 @@
+"""`.ci/run` and `make test-all`, in a copy whose make targets are a line of shell each."""
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[3]
+PARTS = ["part-static", "part-quick", "part-release"]
+
+
+@pytest.fixture
+def run(tmp_path):
+    shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
+    for folder in ("tools", "tests"):
+        (tmp_path / folder).mkdir()
+    shutil.copy(ROOT / "tools/test_all.sh", tmp_path / "tools")
+    (tmp_path / "tests/long.mk").write_text("".join(f"{part}: ## a part\n" for part in PARTS))
+    (tmp_path / "tools/install_test_packages.sh").touch(0o755)
+    (tmp_path / ".gitignore").write_text("/Makefile\n/begun\n/build\n")
+
+    def run(command, recipes):
+        """Return the exit code, the last line, and the targets that were begun."""
+        (tmp_path / "begun").write_text("")
+        rules = {"%": "true", **recipes}
+        (tmp_path / "Makefile").write_text(
+            "Makefile: ;\n"
+            + "".join(f"{name}:\n\t@echo $@ >>begun; {line}\n" for name, line in rules.items())
+        )
+        done = subprocess.run(
+            command.split(), cwd=tmp_path, env={"PATH": os.environ["PATH"]}, text=True,
+            stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False, timeout=120,
+        )  # fmt: skip
+        begun = (tmp_path / "begun").read_text().split()
+        return done.returncode, done.stdout.splitlines()[-1], begun
+
+    return run
+
+
+def summary(words):
+    return f"echo '===== {words} in 61.20s (0:01:01) ====='"
+
+
+def test_last_line_counts_the_tests_of_all_steps(run):
+    recipes = {
+        "test": summary("70 passed, 3 deselected"),
+        "e2e": summary("5 passed, 1 xfailed"),
+    }
+    assert run(".ci/run", recipes)[:2] == (0, "75 passed, 0 failed")
+
+
+def test_failed_unit_test_is_reported_before_any_slow_part_begins(run):
+    code, last, begun = run(".ci/run", {"test": summary("2 failed, 7 passed, 1 error") + "; false"})
+    assert (code, last) == (2, "7 passed, 3 failed")
+    assert begun[-1] == "test"
+    assert {"lint", "type"} <= set(begun)
+
+
+def test_first_failure_interrupts_the_other_lanes(run, tmp_path):
+    endless = "trap 'touch $@.cleaned; exit' INT; touch $@.runs; while :; do sleep 0.1; done"
+    failing = "until test -e e2e.runs -a -e test-containers.runs; do sleep 0.1; done; false"
+    recipes = {"e2e": endless, "test-containers": endless, "test-release": failing}
+    code, last, begun = run(".ci/run", recipes)
+    assert (code, last) == (2, "0 passed, 1 failed")
+    assert {path.stem for path in tmp_path.glob("*.cleaned")} == {"e2e", "test-containers"}
+    assert "test-package" not in begun
+
+
+def test_all_parts_run_also_after_one_has_failed(run):
+    recipes = {"part-static": "false", "part-release": summary("4 passed")}
+    code, last, begun = run("tools/test_all.sh", recipes)
+    assert (code, last) == (1, "4 passed, 1 failed")
+    assert begun == PARTS
+
+
+def commit(checkout):
+    script = "git init -q; git add -A; git -c user.name=t -c user.email=t@t.test commit -qm t"
+    subprocess.run(["sh", "-ec", script], cwd=checkout, check=True)
+
+
+def test_second_run_repeats_only_what_has_not_passed(run, tmp_path):
+    commit(tmp_path)
+    recipes = {"part-static": "false", "part-quick": summary("4 passed")}
+    run("tools/test_all.sh static quick", recipes)
+    code, last, begun = run("tools/test_all.sh", {})
+    assert (code, last) == (0, "4 passed, 0 failed")
+    assert begun == ["part-static", "part-release"]
+    assert run("tools/test_all.sh", {}) == (0, "4 passed, 0 failed", [])
+    assert run("tools/test_all.sh quick", {"part-quick": "false"})[0] == 1
+    assert run("tools/test_all.sh", {})[2] == ["part-quick"]
+
+
+@pytest.mark.parametrize("change", ["edit", "new file", "commit", "narrowed", "edit meanwhile"])
+def test_part_that_passed_on_something_else_runs_again(run, tmp_path, change):
+    commit(tmp_path)
+    narrowing = "env EVENTS=one " if change == "narrowed" else ""
+    recipes = {"part-static": "touch new"} if change == "edit meanwhile" else {}
+    run(f"{narrowing}tools/test_all.sh static", recipes)
+    (tmp_path / "new").unlink(missing_ok=True)
+    if change in {"edit", "commit"}:
+        (tmp_path / "tools/install_test_packages.sh").write_text("edited")
+    if change == "commit":
+        commit(tmp_path)
+    if change == "new file":
+        (tmp_path / "new").touch()
+    assert run("tools/test_all.sh", {})[2] == PARTS
+
+
+def test_parts_run_singly(run):
+    assert run("tools/test_all.sh release", {}) == (0, "0 passed, 0 failed", ["part-release"])
+
+
+def test_unknown_part_is_refused_before_any_runs(run):
+    code, last, begun = run("tools/test_all.sh release older", {})
+    assert (code, begun) == (2, [])
+    assert last.startswith("there is no part older; the parts are: static quick ")

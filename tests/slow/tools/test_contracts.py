@@ -1,0 +1,78 @@
+"""Each contract of import-linter can fail: it names an import that is planted against it."""
+
+import os
+import re
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from tests.harness.planted import plant_tree
+
+VIOLATIONS = [
+    # the start of the contract's name, the importing module, the imported one
+    ("The manager's layers", "cluster.store.batch", "strongroom.cluster.control.policy"),
+    ("The manager's layers", "cluster.backup.file", "strongroom.cluster.manager.duties"),
+    ("The manager's layers", "cluster.client.output", "strongroom.cluster.cli.backup"),
+    ("The agent's layers", "agent.config", "strongroom.agent.mounts.mounts"),
+    ("The core imports", "cluster.cli.node", "strongroom.cluster.features.ui.listing"),
+    ("The core imports", "agent.trust", "strongroom.agent.features.doctor"),
+    ("A feature", "cluster.features.ui.guard", "strongroom.cluster.features.dev.shell"),
+    ("A feature", "agent.features.spiffe.server", "strongroom.agent.features.metrics"),
+    ("The command line", "cluster.features.ui.guard", "strongroom.cluster.store.batch"),
+    ("Rules lie", "cluster.control.rules.versions", "strongroom.cluster.control.operations.keys"),
+    ("Decisions are pure", "cluster.control.rules.generators", "asyncio"),
+    ("The command line", "cluster.client.output", "strongroom.cluster.store.batch"),
+    ("The agent shares", "agent.config", "strongroom.cluster.config"),
+    ("The agent shares", "agent.main", "strongroom.cluster.logs"),
+    ("The agent shares", "agent.session.lease", "strongroom.cluster.hook.program"),
+    ("The agent shares", "agent.linux", "strongroom.cluster.features.metrics.counters"),
+    ("Decisions are pure", "cluster.control.policy", "time"),
+    ("The manager never", "cluster.manager.duties", "strongroom.agent.linux"),
+    ("Only `strongroom lab`", "agent.main", "strongroom.lab.layout"),
+    ("The protocol", "cluster.protocol.ids", "cryptography"),
+]
+
+
+@pytest.fixture(scope="module")
+def reports(tmp_path_factory):
+    """Return what the linter says of a copy with all violations, by broken contract.
+
+    They are imports for types only, which count as any other.
+    """
+    place = tmp_path_factory.mktemp("contracts")
+    plant_tree((), place)
+    for _, importer, imported in VIOLATIONS:
+        with (place / f"{importer.replace('.', '/')}.py").open("a") as module:
+            module.write(f"if TYPE_CHECKING:\n    import {imported}\n")
+    for package in ("agent", "cluster"):
+        (place / package / "unlisted.py").touch()
+    done = subprocess.run(
+        [Path(sys.executable).with_name("lint-imports"), "--no-cache"],
+        cwd=place, env=os.environ | {"COLUMNS": "500"}, capture_output=True, text=True, check=False,
+    )  # fmt: skip
+    assert done.returncode == 1, done.stdout + done.stderr
+    _, *parts = re.split(r"^(.+)\n-+\n", done.stdout, flags=re.MULTILINE)
+    return dict(zip(parts[::2], parts[1::2], strict=True))
+
+
+@pytest.mark.parametrize(("contract", "importer", "imported"), VIOLATIONS)
+def test_contract_names_a_planted_import(reports, contract, importer, imported):
+    report = "".join(text for name, text in reports.items() if name.startswith(contract))
+    assert f"strongroom.{importer} -> {imported} " in report, reports
+
+
+@pytest.mark.parametrize(
+    ("contract", "package"), [("The manager's layers", "cluster"), ("The agent's layers", "agent")]
+)
+def test_package_without_a_layer_is_named(reports, contract, package):
+    report = "".join(text for name, text in reports.items() if name.startswith(contract))
+    assert f"strongroom.{package}.unlisted" in report, reports
+
+
+def test_every_contract_has_a_planted_import(root):
+    linter = tomllib.loads((root / "pyproject.toml").read_text())["tool"]["importlinter"]
+    planted = tuple(contract for contract, _, _ in VIOLATIONS)
+    assert [one["name"] for one in linter["contracts"] if not one["name"].startswith(planted)] == []

@@ -1,0 +1,156 @@
+"""The suite's own rules hold: skips fail in CI, few tests run twice, and a seed replays a run."""
+
+import contextlib
+import os
+import re
+import subprocess
+import sys
+from importlib.util import find_spec
+from pathlib import Path
+
+import pytest
+
+from tests.harness import ports
+from tests.harness.preloaded import MODULES
+
+SKIPS = {
+    "call": "import pytest\ndef test_it() -> None:\n    pytest.skip('no zsh; get it')\n",
+    "mark": "import pytest\n@pytest.mark.skip('needs root')\ndef test_it() -> None: ...\n",
+    "module": "import pytest\npytest.skip('why', allow_module_level=True)\n",
+}
+OTHERS = {
+    "expected": (
+        "import pytest\n@pytest.mark.xfail(reason='why')\n"
+        "def test_it() -> None:\n    assert False\n"
+    ),
+    "draw": (
+        "def test_it(entropy) -> None:\n"
+        "    print('drew', entropy.token(8).hex(), entropy.uniform(0, 1))\n"
+    ),
+}
+
+
+def run(root: Path, directory: Path, **environment: str) -> tuple[int, str]:
+    """Run a file for each of them under our conftest; return pytest's exit code and output."""
+    for name, source in {**SKIPS, **OTHERS}.items():
+        (directory / f"test_{name}.py").write_text(source)
+    ours = {"CI", "SEED", "PYTEST_ADDOPTS"}
+    inherited = {name: value for name, value in os.environ.items() if name not in ours}
+    result = subprocess.run(
+        [
+            sys.executable, "-m", "pytest", "-p", "tests.conftest", "-p", "no:cacheprovider",
+            "-rA", "--continue-on-collection-errors", ".",
+        ],
+        cwd=directory,
+        env=inherited | {"PYTHONPATH": str(root)} | environment,
+        capture_output=True,
+        text=True,
+        check=False,
+    )  # fmt: skip
+    return result.returncode, result.stdout
+
+
+@pytest.fixture(scope="module")
+def by_person(root: Path, tmp_path_factory: pytest.TempPathFactory) -> tuple[int, str]:
+    return run(root, tmp_path_factory.mktemp("person"), SEED="7")
+
+
+@pytest.fixture(scope="module")
+def in_ci(root: Path, tmp_path_factory: pytest.TempPathFactory) -> tuple[int, str]:
+    return run(root, tmp_path_factory.mktemp("ci"), SEED="7", CI="true")
+
+
+def outcomes(output: str, name: str) -> set[str]:
+    """Return the words before a file's lines in the summary."""
+    return set(re.findall(rf"^([A-Z]+)(?: \[1\])? test_{name}\.py\b", output, re.MULTILINE))
+
+
+@pytest.mark.parametrize("kind", SKIPS)
+def test_skip_passes_for_a_person_and_fails_in_ci(
+    by_person: tuple[int, str], in_ci: tuple[int, str], kind: str
+) -> None:
+    code, output = by_person
+    assert (code, outcomes(output, kind)) == (pytest.ExitCode.OK, {"SKIPPED"}), output
+    code, output = in_ci
+    assert code == pytest.ExitCode.TESTS_FAILED, output
+    assert outcomes(output, kind) in ({"FAILED"}, {"ERROR"}), output
+    assert output.count("skipped in CI, where skips fail") >= len(SKIPS)
+
+
+def test_expected_failure_is_no_skip(in_ci: tuple[int, str]) -> None:
+    assert outcomes(in_ci[1], "expected") == {"XFAIL"}, in_ci[1]
+
+
+def test_last_line_names_what_skipped_tests_lack(by_person: tuple[int, str]) -> None:
+    last = by_person[1].splitlines()[-1]
+    assert last.startswith("3 skipped: tests of mounts and isolation need root's right to mount (")
+    assert ("(run with sudo)" in last) == (os.geteuid() != 0)
+    assert last.endswith(
+        "; why; missing zsh; "
+        "to install on Debian, run: sudo tools/install_test_packages.sh && make test-tools"
+    )
+
+
+def test_seed_replays_the_draws(
+    root: Path, tmp_path: Path, by_person: tuple[int, str], in_ci: tuple[int, str]
+) -> None:
+    first, again, other = (
+        [line for line in output.splitlines() if line.startswith("drew")]
+        for _, output in (by_person, in_ci, run(root, tmp_path, SEED="8"))
+    )
+    assert len(first) == 1
+    assert first == again != other
+
+
+def test_workers_use_the_seed_that_is_printed(root: Path, tmp_path: Path) -> None:
+    (tmp_path / "test_seed.py").write_text("def test_it(seed):\n    print('used', seed)\n")
+    _, output = run(root, tmp_path, PYTEST_ADDOPTS="-n 1")
+    (printed,) = re.findall(r"^SEED=(\d+)", output, re.MULTILINE)
+    assert f"used {printed}\n" in output
+
+
+def test_failure_names_its_seed(in_ci: tuple[int, str]) -> None:
+    assert "replay with SEED=7" in in_ci[1]
+
+
+def test_ci_reruns_only_tests_of_real_processes(root: Path, tmp_path: Path) -> None:
+    """With the options of `.ci/run`, on tests that fail only the first time."""
+    (options,) = re.findall(r'reruns="(.*)"', (root / ".ci/steps.sh").read_text())
+    repeatable = ("unit", "property", "simulated", "rules", "vectors", "slow", "servers", "search")
+    expected = dict.fromkeys(repeatable, "FAILED") | {"processes": "PASSED"}
+    for suite in expected:
+        (tmp_path / "tests" / suite).mkdir(parents=True)
+        (tmp_path / "tests" / suite / f"test_{suite}.py").write_text(
+            "runs = []\ndef test_it():\n    runs.append(1)\n    assert len(runs) > 1\n"
+        )
+    output = subprocess.run(
+        [sys.executable, "-P", "-m", "pytest", "-p", "tests.conftest", "-rA", "."],
+        cwd=tmp_path,
+        env=os.environ | {"PYTHONPATH": str(root), "PYTEST_ADDOPTS": options},
+        capture_output=True,
+        text=True,
+        check=False,
+    ).stdout
+    found = re.findall(r"^(PASSED|FAILED) tests/(\w+)/", output, re.MULTILINE)
+    assert {suite: outcome for outcome, suite in found} == expected, output
+
+
+def test_modules_of_preloaded_programs_are_there() -> None:
+    """What cannot be imported is left out without a word, and each start of a program pays."""
+    assert [name for name in MODULES if find_spec(name) is None] == []
+
+
+def test_concurrent_runs_get_different_ports() -> None:
+    """By chance alone, three runs would share dozens of these ports."""
+    program = (
+        "import runpy, sys; ports = runpy.run_path(sys.argv[1]); "
+        "labs = [ports['lab_ports']() for _ in range(10)]; "
+        "print(*ports['free_ports'](450), *labs, flush=True); sys.stdin.read()"
+    )
+    argv = [sys.executable, "-I", "-c", program, ports.__file__]
+    given = []
+    with contextlib.ExitStack() as runs:
+        for _ in range(3):
+            process = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+            given += runs.enter_context(process).stdout.readline().split()
+    assert len(set(given)) == len(given) == 3 * 460

@@ -1,0 +1,3 @@
+"""Tests in Debian's Docker 20.10."""
+
+from tests.harness.containers.fixtures import *  # noqa: F403

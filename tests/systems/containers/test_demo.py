@@ -1,0 +1,54 @@
+"""The demo and plain `up` after interruptions. tutorial.py has their ordinary course."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.harness.containers import tutorial
+from tests.harness.containers.example import LAB, enter, ok, prepare, wait_until
+from tests.harness.containers.machine import Machine
+from tests.processes.e2e.how_to_pages import commands_of
+
+pytestmark = pytest.mark.usefixtures("without_lab", "reader")
+
+DEMO = "docker compose run --rm demo"
+
+
+@pytest.fixture
+def reader() -> Iterator[None]:
+    prepare()
+    yield
+    tutorial.follow_section("clean-up")
+
+
+def test_demo_continues_after_an_interruption_and_returns_after_a_power_cut() -> None:
+    ok("docker compose run -d --name interrupted demo", directory=LAB)
+    m2 = tutorial.VOLUMES / "strongroom_lab-m2-data/_data"
+    wait_until(lambda: any(m2.glob("*seal*")), "m2 has begun to join")
+    assert ok("docker kill -s INT interrupted; docker wait interrupted").endswith("130\n")
+    ok("docker rm interrupted; docker compose down", directory=LAB)
+    first = tutorial.check_last_screen(ok(DEMO, directory=LAB))
+    assert "$ " not in ok(DEMO, directory=LAB), "a second run changes nothing"
+    Machine().power_cut()
+    again = tutorial.check_last_screen(ok(DEMO, directory=LAB))
+    assert (again["red"], again["blue"]) == (first["red"], first["blue"])
+    ok("docker compose stop; docker compose up -d", directory=LAB)
+    assert tutorial.read_advice() == [DEMO]
+
+
+def test_advice_of_a_locked_lab_unlocks_it_or_starts_over() -> None:
+    tutorial.start_without_demo()
+    save, _ = tutorial.read_advice()
+    restart = "docker compose down; docker compose up -d"
+    ok(restart, directory=LAB)
+    *unlock, delete, demo = tutorial.read_advice()
+    assert unlock == commands_of(f"{tutorial.PAGE}#unlock")
+    refused = enter(DEMO, directory=LAB)
+    assert (refused.returncode, tutorial.list_commands(refused.stdout)[-2:]) == (1, [delete, demo])
+    ok("\n".join(unlock), directory=LAB)
+    assert "The demo has no unlock key" in ok(DEMO, directory=LAB)
+
+    tutorial.LAB_KEY.unlink()
+    assert enter(save, directory=LAB).returncode != 0
+    assert not tutorial.LAB_KEY.exists(), "an empty file would prevent the next attempt"
+    tutorial.check_last_screen(ok(f"{delete}\n{demo}", directory=LAB))

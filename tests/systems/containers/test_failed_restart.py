@@ -1,0 +1,28 @@
+"""A value that ends a container with `on-change-restart` fails its rotation, in a real engine."""
+
+import os
+
+import pytest
+
+from tests.harness.running import wait_until
+
+PROGRAM = "cat /run/secrets/pw; echo; grep -q bad /run/secrets/pw && sleep 2 && exit 3; sleep 600"
+
+
+@pytest.mark.parametrize("policy", ["always", "no"])
+def test_rotation_exits_with_6_and_the_next_one_succeeds(machine, policy):
+    name = f"restart-{policy}"
+    machine.ok(f"strongroom secret create {name} -", "first")
+    machine.ok(
+        f"strongroom service create {name} --secret source={name},target=pw\n"
+        f"docker volume create -d strongroom -o service={name} -o on-change-restart=true {name}\n"
+        f"docker run -d --name {name} --restart {policy} --stop-timeout 0 --network none"
+        f" -v {name}:/run/secrets {os.environ['BASE_IMAGE']} sh -c '{PROGRAM}'"
+    )
+    wait_until(lambda: "first" in machine.ok(f"docker logs {name}"), "it has started")
+    done = machine.run(f"printf bad | strongroom secret rotate {name} -")
+    assert (done.returncode, f"secret rollback {name} --to 1" in done.stderr) == (6, True)
+    machine.ok(f"strongroom secret rotate {name} -", "good")
+    assert machine.state(name)["Running"] is (policy == "always")
+    assert ("good" in machine.ok(f"docker logs {name}")) is (policy == "always")
+    machine.ok(f"docker rm -f {name}")

@@ -1,0 +1,134 @@
+"""No container runs without its password, and the agent starts those that it refused.
+
+The program would run happily without its file. It prints what it read, so a container's log has
+each of its starts.
+"""
+
+import os
+
+import pytest
+
+from tests.harness.running import wait_until
+
+IMAGE = os.environ["BASE_IMAGE"]
+PROGRAM = """sh -c 'echo "[$(cat /run/secrets/pw)]"; exec sleep infinity'"""
+COMPOSE = "docker-compose -p shop"
+STACK = f"""
+version: "2.4"
+x-program: &program
+  image: {IMAGE}
+  command: >-
+    {PROGRAM.replace("$", "$$")}
+  stop_signal: SIGKILL
+  network_mode: none
+  restart: unless-stopped
+  volumes: ["db:/run/secrets"]
+services:
+  db: {{<<: *program, container_name: db, restart: always}}
+  both: {{<<: *program, container_name: both, volumes: ["db:/run/secrets", "mail:/mnt"]}}
+  stopped: {{<<: *program, container_name: stopped}}
+  sidecar: {{<<: *program, container_name: sidecar, volumes: [], network_mode: "service:db"}}
+  unrelated: {{<<: *program, container_name: unrelated, volumes: []}}
+volumes:
+  db: {{driver: strongroom, driver_opts: {{service: db}}}}
+  mail: {{driver: strongroom, driver_opts: {{service: mail}}}}
+"""
+RECOVERED = {"db", "both", "sidecar", "unrelated"}
+
+
+@pytest.fixture(scope="module")
+def shop(machine):
+    machine.ok("strongroom secret create pw -", "hunter2")
+    machine.ok("strongroom service create db --secret pw; strongroom service create mail")
+    (machine.directory / "docker-compose.yml").write_text(STACK)
+    machine.ok(f"{COMPOSE} up -d; docker stop stopped")
+    return machine
+
+
+def running(machine) -> set[str]:
+    return set(machine.ok("docker ps --filter status=running --format '{{.Names}}'").split())
+
+
+def starts(machine, container: str) -> list[str]:
+    return machine.ok(f"docker logs {container} 2>/dev/null").split()
+
+
+def findings(machine) -> str:
+    return "\n".join(one["why"] for one in machine.json("status")["findings"])
+
+
+def run(machine, name: str, volume: str, **options: str):
+    given = " ".join(f"--opt {key.replace('_', '-')}={value}" for key, value in options.items())
+    return machine.run(
+        f"docker volume create --driver strongroom {given} {volume}\n"
+        f"docker run -d --name {name} --network none -v {volume}:/run/secrets {IMAGE} {PROGRAM}"
+    )
+
+
+def test_refused_containers_start_after_each_unlock_and_no_others(shop):
+    shop.ok(f"docker create --name created -v shop_db:/run/secrets {IMAGE} {PROGRAM}")
+    shop.power_cut()
+    assert running(shop) == {"unrelated"}
+    assert "`strongroom unlock`" in shop.state("db")["Error"]
+    assert shop.run(f"{COMPOSE} run -d --no-deps --name once db").returncode != 0
+    assert "is held" in shop.state("once")["Error"]
+    assert shop.run("docker cp stopped:/etc/passwd /dev/null").returncode != 0
+    shop.stop_agent("KILL")
+    shop.start_agent()
+    shop.unlock()
+    wait_until(lambda: running(shop) >= RECOVERED, "the held containers")
+
+    shop.power_cut()
+    assert running(shop) == {"unrelated"}
+    # The engine records nothing of this, as the manual says.
+    before = shop.ok("docker inspect both")
+    shop.ok(f"{COMPOSE} stop both; docker stop both")
+    assert sorted(shop.ok("docker inspect both")) == sorted(before)
+    shop.unlock()
+    wait_until(lambda: running(shop) >= RECOVERED, "the held containers again")
+    wait_until(lambda: "held" not in findings(shop), "a status without them")
+
+    assert running(shop) == RECOVERED
+    wait_until(lambda: len(starts(shop, "both")) == 3, "its output")
+    assert starts(shop, "db") == starts(shop, "both") == ["[hunter2]"] * 3
+    assert starts(shop, "stopped") == ["[hunter2]"]
+    assert starts(shop, "created") == starts(shop, "once") == []
+
+
+def test_misspelt_service_is_refused_and_shown_until_it_exists(shop):
+    refused = run(shop, "typo", "typo", service="cachet", wait="0")
+    assert "service cachet does not exist or is not placed on this node" in refused.stderr
+    wait_until(lambda: "container typo on node n1 is held" in findings(shop), "the finding")
+    assert "container typo on node n1 is held" in shop.run("strongroom service ps cachet").stderr
+
+    shop.ok("strongroom service create cachet --secret pw --constraint node.name==n2 --detach")
+    assert "container typo is held" in shop.ok("strongroom service ps cachet")
+    (row,) = shop.json("service ps cachet")
+    assert (row["node"], row["held"][0]["container"]) == ("n1", "typo")
+    assert starts(shop, "typo") == []
+
+    shop.ok("strongroom service rm cachet; strongroom service create cachet --secret pw")
+    wait_until(lambda: starts(shop, "typo") == ["[hunter2]"], "its start")
+
+
+def test_restart_policy_starts_nothing_with_a_wiped_volume(shop):
+    before = starts(shop, "db")
+    shop.ok("strongroom service rm db")
+    wait_until(lambda: shop.run("docker exec db cat /run/secrets/pw").returncode, "the wipe")
+    shop.stop_manager()
+    shop.ok(f"kill -KILL {shop.state('db')['Pid']}")
+    wait_until(lambda: "is held" in shop.state("db")["Error"], "the refused restart")
+    shop.start_manager()
+    shop.unlock()
+    shop.ok("strongroom service create db --secret pw")
+    wait_until(lambda: starts(shop, "db") == [*before, "[hunter2]"], "its start")
+
+
+def test_without_the_engines_socket_status_and_refusal_name_the_command(shop):
+    shop.stop_agent()
+    shop.start_agent(flags=())
+    wait_until(lambda: "`docker compose up -d`" in findings(shop), "the warning")
+    assert "`docker compose up -d`" in run(shop, "late", "late", wait="0").stderr
+    assert run(shop, "empty", "empty", wait="0", allow_empty="true").returncode == 0
+    wait_until(lambda: starts(shop, "empty") == ["[]"], "the start that was allowed")
+    assert starts(shop, "late") == []

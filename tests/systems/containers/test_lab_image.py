@@ -1,0 +1,358 @@
+"""The lab image, started as the README says: tour, tasks and `dev`, and who reaches its page."""
+
+import json
+import os
+import re
+import shlex
+import subprocess
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from ipaddress import ip_network
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from strongroom.lab.tasks.registry import TASKS, task_named
+from tests.harness.dev import Terminal, User
+from tests.processes.e2e.how_to_pages import ROOT, commands_of
+
+PATIENCE_S = 600
+PROMPT_PATIENCE_S = 180
+ENVIRONMENT = os.environ | {"COMPOSE_PROJECT_NAME": "laptop"}
+RUN = ("docker-compose", "run", "--rm", "-T", "lab")
+FETCH = """
+import json, sys
+from http.client import HTTPConnection
+address, port, path, headers = sys.argv[1:]
+connection = HTTPConnection(address, int(port), timeout=60)
+try:
+    connection.request("GET", path, headers=json.loads(headers))
+except ConnectionRefusedError:
+    sys.exit(print(json.dumps({"status": "refused"})))
+response = connection.getresponse()
+cookie = response.getheader("set-cookie", "").partition(";")[0]
+print(json.dumps({"status": response.status, "cookie": cookie, "body": response.read().decode()}))
+"""
+OTHER_ADDRESS = ("docker", "network", "inspect", "bridge", "--format", "{{json .IPAM.Config}}")
+THIS_MACHINE, OTHER_MACHINE = "192.0.2.1", "192.0.2.7"
+FORWARD = f"""
+import asyncio, sys
+async def copy(source, sink):
+    while data := await source.read(65536):
+        sink.write(data)
+    sink.close()
+async def connect(reader, writer):
+    far_reader, far_writer = await asyncio.open_connection("{THIS_MACHINE}", 8080)
+    await asyncio.gather(copy(reader, far_writer), copy(far_reader, writer))
+async def main():
+    await asyncio.start_server(connect, "{OTHER_MACHINE}", 8080)
+    print(flush=True)
+    await asyncio.to_thread(sys.stdin.read)
+asyncio.run(main())
+"""
+"""Forwards from the other machine to the board until its input ends. Student and trainer share one
+engine here, and without Docker's userland proxy no container reaches another's published port."""
+ROOM = f"""
+ip netns add room
+ip link add to-room type veth peer name eth0 netns room
+ip address add {THIS_MACHINE}/24 dev to-room
+ip link set to-room up
+nsenter --net=/run/netns/room ip address add {OTHER_MACHINE}/24 dev eth0
+nsenter --net=/run/netns/room ip link set eth0 up
+"""
+JOIN = re.compile(r"(strongroom lab class join \S+ \S+) NAME")
+BUILD, SAVE, LOAD, _, START_BOARD, RUN_LESSON, COMPOSE_LESSON = commands_of("teach-a-class")
+COMPOSE_CLASS = COMPOSE_LESSON.replace("lesson", "class")
+UNPRIVILEGED = ("Uid:\t64020", "CapBnd:\t0000000000000000", "NoNewPrivs:\t1")
+"""Lines of a process's status."""
+
+
+def attempt(*words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        words,
+        input=stdin,
+        env=ENVIRONMENT,
+        capture_output=True,
+        text=True,
+        timeout=PATIENCE_S,
+        check=False,
+    )
+
+
+def run(*words: str, stdin: str = "") -> str:
+    done = attempt(*words, stdin=stdin)
+    assert done.returncode == 0, f"{words}\n{done.stdout}{done.stderr}"
+    return done.stdout
+
+
+def fetch(address: str, port: int, path: str, **headers: str) -> dict[str, Any]:
+    """Send a request from the engine's machine."""
+    words = ("on-host", "python", "-ISc", FETCH, address, str(port), path, json.dumps(headers))
+    return json.loads(run(*words))
+
+
+def find_other_address() -> str:
+    """Return an address of the engine's machine that is not on loopback."""
+    return str(ip_network(json.loads(run(*OTHER_ADDRESS))[0]["Subnet"])[1])
+
+
+def find_page(shown: str) -> tuple[str, str]:
+    """Return host and path of the one-time address in a terminal's text."""
+    ((host, path),) = re.findall(r"http://(\S+:8000)(/enter/\w+)", shown)
+    return host, path
+
+
+def list_containers() -> list[str]:
+    project = f"label=com.docker.compose.project={ENVIRONMENT['COMPOSE_PROJECT_NAME']}"
+    listing = ("docker", "ps", "--all", "--quiet", "--filter")
+    return run(*listing, project).split() + run(*listing, "name=^lesson$").split()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _image() -> Iterator[None]:
+    run("docker-compose", "build", "--quiet", "lab")
+    yield
+    run(
+        "docker-compose",
+        "--profile",
+        "lab",
+        "--profile",
+        "class",
+        "--profile",
+        "board",
+        "--profile",
+        "lesson",
+        "down",
+        "--volumes",
+        "--remove-orphans",
+    )
+    run("docker", "volume", "rm", "--force", "strongroom-lesson")
+
+
+def split_command(command: str) -> list[str]:
+    """Return the words of a command of the manual; the engine's compose has a hyphen."""
+    return command.replace("docker compose", "docker-compose").split()
+
+
+@contextmanager
+def open_terminal(place: Path, command: str) -> Iterator[Terminal]:
+    words = split_command(command)
+    with closing(Terminal(User(place, place), *words, env=ENVIRONMENT)) as terminal:
+        try:
+            yield terminal
+        finally:
+            for container in list_containers():
+                attempt("docker", "rm", "--force", container)
+            terminal.process.kill()
+            terminal.process.wait()
+
+
+def enter(terminal: Terminal, line: str, prompt: str) -> str:
+    terminal.type(f"{line}\n")
+    # Docker sets the window's size after the start, and bash then prints its last prompt again.
+    terminal.read_until("\n", PROMPT_PATIENCE_S)
+    return terminal.read_until(prompt, PROMPT_PATIENCE_S)
+
+
+@pytest.mark.threat("T-129")
+def test_readme_command_gives_a_task_and_dev_with_their_page(tmp_path: Path) -> None:
+    demo, command = re.findall(
+        r"^docker compose run .*$", (ROOT / "README.md").read_text(), re.MULTILINE
+    )
+    assert commands_of("../tutorial/compose#start")[0] == demo
+    # docker-compose 1.29 lacks the flag, and the image is new. test_rootless.py types it.
+    command = command.replace(" --build", "")
+    (in_tutorial,) = commands_of("../tutorial/lab#run-the-lab-in-docker")
+    assert in_tutorial.replace(" --build", "") == command
+    with open_terminal(tmp_path, command) as terminal:
+        assert "strongroom lab task --list" in terminal.read_until("lab# ", PROMPT_PATIENCE_S)
+        (container,) = list_containers()
+        (found,) = json.loads(run("docker", "inspect", container))
+        assert not found["HostConfig"]["Privileged"]
+        assert (found["Mounts"], list(found["NetworkSettings"]["Networks"])) == ([], ["laptop_lab"])
+        assert "Seccomp:\t2" in run("docker", "exec", container, "cat", "/proc/1/status")
+
+        host, path = find_page(enter(terminal, "strongroom lab task rotate", "task$ "))
+        assert fetch(find_other_address(), 8000, path, Host=host)["status"] == "refused"
+        assert fetch("127.0.0.1", 8000, path, Host="localhost:8000")["status"] == 421
+        foreign = {"Host": host, "Origin": "http://localhost:9"}
+        assert fetch("127.0.0.1", 8000, path, **foreign)["status"] == 403
+        cookie = fetch("127.0.0.1", 8000, path, Host=host)["cookie"]
+        assert fetch("127.0.0.1", 8000, path, Host=host)["status"] == 403
+        assert "twitter" in fetch("127.0.0.1", 8000, "/picture", Host=host, Cookie=cookie)["body"]
+
+        assert "code 1" in enter(terminal, "check; echo code $?", "task$ ")
+        for line in task_named("rotate").solution.splitlines():
+            enter(terminal, line, "task$ ")
+        assert "code 0" in enter(terminal, "check; echo code $?", "task$ ")
+        enter(terminal, "exit", "lab# ")
+
+        # The next cluster's page has the same port.
+        dev = ":/lab# "  # how its prompt ends
+        host, path = find_page(enter(terminal, "strongroom dev", dev))
+        cookie = fetch("127.0.0.1", 8000, path, Host=host)["cookie"]
+        enter(terminal, "echo $((6 * 7))x | strongroom secret create db-password", dev)
+        enter(terminal, "strongroom service create web --secret db-password", dev)
+        read = "strongroom-agent exec --service web -- cat /run/secrets/db-password"
+        assert "42x" in enter(terminal, read, dev)
+        listed = fetch("127.0.0.1", 8000, "/secrets", Host=host, Cookie=cookie)
+        assert "db-password" in listed["body"]
+        enter(terminal, "exit", "lab# ")
+        terminal.type("exit\n")
+        assert (terminal.process.wait(PATIENCE_S), list_containers()) == (0, [])
+
+
+@pytest.mark.control("T-129", without="./docker-compose.yml")
+def test_page_on_a_port_without_an_address_is_open_to_the_network(tmp_path: Path) -> None:
+    wide = {"services": {"lab": {"ports": ["8001:8000"]}}}
+    (Path(os.environ["STRONGROOM_LAB"]) / "wide.yml").write_text(yaml.safe_dump(wide))
+    files = "-f docker-compose.yml -f wide.yml"
+    command = f"docker compose {files} run --rm --service-ports lab strongroom dev"
+    with open_terminal(tmp_path, command) as terminal:
+        host, path = find_page(terminal.read_until("(strongroom dev) ", PROMPT_PATIENCE_S))
+        assert fetch(find_other_address(), 8000, path, Host=host)["status"] == "refused"
+        assert fetch(find_other_address(), 8001, path, Host=host)["status"] == 200
+
+
+@pytest.fixture(scope="module")
+def room() -> Iterator[tuple[str, ...]]:
+    """Connect a second machine to the engine's; yield what runs a program there.
+
+    Like a laptop in a classroom, it has no route to the networks of the engine's containers.
+    """
+    run("docker-compose", "build", "--quiet", "class")
+    run(*split_command(BUILD))
+    run("on-host", "sh", "-ec", ROOM)
+    yield ("on-host", "nsenter", "--net=/run/netns/room")
+    run("on-host", "sh", "-ec", "ip link del to-room; ip netns del room")
+
+
+@pytest.mark.threat("T-171")
+@pytest.mark.control("T-171", without="./docker-compose.yml")
+def test_only_the_service_class_reaches_another_machine(room: tuple[str, ...]) -> None:
+    listen = ("--listen", OTHER_MACHINE, "--file", "/tmp/room.key")
+    # The board ends when its input does.
+    until_eof = ("sh", "-c", '"$@" & cat; kill $!', "sh")
+    command = [*room, *until_eof, "strongroom", "lab", "class", "page", *listen]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen(command, **pipes, text=True) as board:
+        (join,) = JOIN.findall(board.stdout.readline() + board.stdout.readline())
+        closed = attempt(*RUN, *join.split(), "bob")
+        assert "cannot be reached" in closed.stdout + closed.stderr
+        assert "You are in the class" in run(*RUN[:-1], "class", *join.split(), "bob")
+
+
+@pytest.fixture
+def join(tmp_path: Path, room: tuple[str, ...]) -> Iterator[str]:
+    """Start a new class's board; yield the line with which a container joins it."""
+    start_board = f"{START_BOARD.replace(OTHER_MACHINE, THIS_MACHINE)} --file {tmp_path.name}.key"
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with (
+        subprocess.Popen([*room, "python", "-ISc", FORWARD], **pipes) as forwarder,
+        open_terminal(tmp_path, start_board) as trainer,
+    ):
+        forwarder.stdout.readline()
+        printed = trainer.read_until("Solutions are off", PROMPT_PATIENCE_S)
+        (board,) = json.loads(run("docker", "inspect", *list_containers()))
+        assert (board["HostConfig"]["CapDrop"], board["HostConfig"]["CapAdd"]) == (["ALL"], None)
+        (line,) = JOIN.findall(printed)
+        run(*room, *line.split(), "bob", "--student", "/tmp/bob.key")
+        yield f"{line.replace(THIS_MACHINE, OTHER_MACHINE)} alice"
+
+
+def solve_in_class(student: Terminal, name: str, prompt: str = "lab$ ") -> None:
+    """Solve a task, and look at its page and at the board."""
+    solved_before = fetch(find_other_address(), 8080, "/")["body"].count(">solved<")
+    host, path = find_page(enter(student, f"strongroom lab task {name}", "task$ "))
+    assert fetch(find_other_address(), 8000, path, Host=host)["status"] == "refused"
+    cookie = fetch("127.0.0.1", 8000, path, Host=host)["cookie"]
+    assert "turned solutions off" in enter(student, "solution", "task$ ")
+    enter(student, f"bash -c {shlex.quote(task_named(name).solution)}", "task$ ")
+    assert "It is on the trainer's board" in enter(student, "check", "task$ ")
+    assert "MITRE" in fetch("127.0.0.1", 8000, "/task", Host=host, Cookie=cookie)["body"]
+    assert fetch(find_other_address(), 8080, "/")["body"].count(">solved<") > solved_before
+    enter(student, "exit", prompt)
+
+
+def without_terminal(command: str) -> list[str]:
+    return split_command(command.replace(" -it ", " -i ").replace("--service-ports", "-T"))
+
+
+@pytest.mark.parametrize(
+    ("start", "prompt", "task"),
+    [
+        (RUN_LESSON, "lab$ ", "kubernetes-manifest"),
+        (COMPOSE_LESSON, "lab$ ", "move-it"),
+        (COMPOSE_CLASS, "lab# ", "git-history"),
+    ],
+    ids=["docker-run", "lesson", "class"],
+)
+def test_class_runs_as_the_manual_says(tmp_path, join, start, prompt, task) -> None:
+    run(*without_terminal(start), *join.split())  # the volume keeps the key for the next container
+    with open_terminal(tmp_path, start) as student:
+        student.read_until(prompt, PROMPT_PATIENCE_S)
+        solve_in_class(student, task, prompt)
+
+
+@pytest.mark.threat("T-171")
+@pytest.mark.usefixtures("room")
+@pytest.mark.parametrize("start", [RUN_LESSON, COMPOSE_LESSON], ids=["docker-run", "compose"])
+def test_lesson_has_no_root_and_no_capability(tmp_path: Path, start: str) -> None:
+    with open_terminal(tmp_path, start) as student:
+        student.read_until("lab$ ", PROMPT_PATIENCE_S)
+        status = enter(student, "cat /proc/self/status", "lab$ ")
+        (found,) = json.loads(run("docker", "inspect", *list_containers()))
+    for line in (*UNPRIVILEGED, "Seccomp:\t2"):
+        assert line in status
+    assert "unconfined" not in str(found["HostConfig"]["SecurityOpt"])
+    assert [mount["Type"] for mount in found["Mounts"]] == ["volume"]
+
+
+@pytest.mark.control("T-171", without="./docker-compose.yml")
+@pytest.mark.usefixtures("room")
+def test_lesson_without_its_options_can_gain_privileges() -> None:
+    read = ("cat", "/proc/self/status")
+    guarded = run(*without_terminal(COMPOSE_LESSON), *read)
+    assert [line in guarded for line in UNPRIVILEGED] == [True, True, True]
+    bare = run("docker", "run", "--rm", "strongroom-lesson", *read)
+    assert [line in bare for line in UNPRIVILEGED] == [True, False, False]
+
+
+def test_whole_lesson_runs_from_the_image_file(tmp_path, join, monkeypatch) -> None:
+    page = (ROOT / "docs/how-to/teach-a-class.md").read_text()
+    plan = "".join(re.findall(r"^\| \d+-\d+ .*$", page, re.MULTILINE))
+    tasks = [task.name for task in TASKS if f"`{task.name}`" in plan]
+    assert set(tasks) == set(re.findall(r"`([\w-]+)`", plan))
+    (scenario,) = re.findall(r"`(strongroom lab --scenario \S+)`", plan)
+
+    monkeypatch.setitem(ENVIRONMENT, "STRONGROOM_DIRECTORY", "../../tmp")  # outside the clone
+    run(*SAVE.split())
+    run("docker", "image", "rm", "strongroom-lesson")
+    run(*LOAD.split())
+    run("on-host", "rm", "lesson.tar")
+    with open_terminal(tmp_path, RUN_LESSON) as student:
+        student.read_until("lab$ ", PROMPT_PATIENCE_S)
+        enter(student, join, "lab$ ")
+        for name in tasks:
+            solve_in_class(student, name)
+
+        host, path = find_page(enter(student, scenario, "Press Enter"))
+        cookie = fetch("127.0.0.1", 8000, path, Host=host)["cookie"]
+        assert "twitter" in fetch("127.0.0.1", 8000, "/picture", Host=host, Cookie=cookie)["body"]
+        student.type("\x03")
+        student.read_until("lab$ ", PROMPT_PATIENCE_S)
+        assert "code 0" in enter(student, f"{scenario} --auto; echo code $?", "lab$ ")
+
+
+def test_only_the_compose_file_takes_the_page_off_loopback() -> None:
+    variables = run("docker", "image", "inspect", "--format", "{{.Config.Env}}", "strongroom-lab")
+    assert "STRONGROOM_UI" not in variables
+    assert "PATH=" in variables
+
+
+@pytest.mark.parametrize("scenario", ["tour", "hostile-app"])
+def test_scenario_shows_everything(scenario: str) -> None:
+    """Exit code 0: no claim differs, and none is left out for lack of a capability."""
+    assert "  OK  " in run(*RUN, "strongroom", "lab", "--auto", "--scenario", scenario)

@@ -1,0 +1,48 @@
+"""docs/how-to/signed-images.md#try-a-moved-tag-in-the-lab, typed word for word into the lab.
+
+It is the last user of the lab: the page ends with a restart of the engine.
+"""
+
+import re
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.harness.containers.machine import Machine
+from tests.harness.pages import section
+from tests.processes.e2e.how_to_pages import PAGES, commands_of
+
+PLACE = "signed-images#try-a-moved-tag-in-the-lab"
+
+
+@pytest.fixture
+def engine_restart() -> Iterator[None]:
+    yield
+    Machine().power_cut()
+
+
+@pytest.mark.usefixtures("lab", "engine_restart")
+def test_lab_refuses_the_moved_tag_and_runs_the_signed_image(tmp_path: Path) -> None:
+    results = []
+    for command in commands_of(PLACE):
+        typed = command.replace("/tmp/lab-", f"{tmp_path}/")
+        typed = typed.replace("docker compose ", "docker-compose ")
+        done = subprocess.run(
+            ["bash", "-o", "pipefail", "-c", typed],
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=600,
+            check=False,
+        )
+        if command.endswith("green.yml up -d"):
+            results.append((done.returncode == 0, done.stdout + done.stderr))
+        else:
+            assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
+        assert " wc -c " not in command or int(done.stdout.split()[0]) > 0
+    assert [is_started for is_started, _ in results] == [True, False, True], results
+    (shown,) = re.findall(r"^\.\.\. .*$", section(PAGES, PLACE), re.MULTILINE)
+    assert re.search(".*".join(map(re.escape, shown.split("..."))), results[1][1]), results[1][1]
+    assert list(tmp_path.iterdir()) == []

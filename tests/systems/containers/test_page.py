@@ -1,0 +1,34 @@
+"""The web page in containers: the machine's browser reaches it, and no other container does."""
+
+import re
+from pathlib import Path
+
+from strongroom.lab.compose.driver import ContainerLab
+from tests.harness.containers.browser import ADDRESS, OPEN
+from tests.harness.running import wait_until
+
+
+def test_page_is_for_the_machine_alone(lab: ContainerLab) -> None:
+    lab.engine.run("docker-compose", "up", "--detach", "page")
+    address = wait_until(
+        lambda: re.search(ADDRESS, lab.engine.logs("page")),
+        "the page has an address",
+    )
+    name, port, path = address.groups()
+    networks = lab.engine.inspect("page")["NetworkSettings"]["Networks"]
+    assert set(networks) == {"strongroom_control", "strongroom_page"}
+    (published,) = lab.engine.inspect("page")["HostConfig"]["PortBindings"][f"{port}/tcp"]
+    assert published == {"HostIp": "127.0.0.1", "HostPort": port}
+
+    def from_manager(host: str) -> str:
+        words = ("docker-compose", "exec", "-T", "m1", "python3", "-c", OPEN)
+        return lab.engine.run(*words, host, port, name, path, check=False)
+
+    control = networks["strongroom_control"]["IPAddress"]
+    assert "ConnectionRefusedError" in from_manager(control)
+    # The engine's own network is this machine's for its containers.
+    shim = Path(f"/proc/{lab.engine.pid('page')}/status").read_text()
+    (parent,) = re.findall(r"^PPid:\t(\d+)$", shim, re.MULTILINE)
+    here = ("nsenter", "--net", "--target", parent, "python3", "-c", OPEN)
+    assert lab.engine.run(*here, "127.0.0.1", port, name, path).strip() == "200"
+    lab.engine.run("docker-compose", "rm", "--stop", "--force", "page")

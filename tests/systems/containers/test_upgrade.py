@@ -1,0 +1,169 @@
+"""docs/how-to/upgrade.md: the lab of each release keeps its data in today's checkout."""
+
+import json
+import os
+import subprocess
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+import yaml
+
+from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from tests.harness.containers.example import EXAMPLE, LAB, enter, ok
+from tests.harness.containers.machine import Machine
+from tests.harness.containers.releases import (
+    NEWEST,
+    OLDER,
+    RELEASES,
+    REPOSITORY,
+    WITH_ETCD_3_4,
+    unpack_release,
+)
+from tests.harness.running import wait_until
+from tests.processes.e2e.how_to_pages import commands_of
+
+MANAGERS = ("m1", "m2", "m3")
+WITH_EARLIER_VOLUMES = ("0.1.0", "0.2.0", "0.3.0")
+
+
+def compose(*words: str, release: str = "", stdin: str = "", check: bool = True) -> str:
+    """Run docker-compose in today's checkout, or in that of a release."""
+    checkout = unpack_release(release) if release else LAB
+    place = {"STRONGROOM_DIRECTORY": os.path.relpath(checkout, LAB)}
+    done = subprocess.run(
+        ["docker-compose", *words],
+        input=stdin,
+        env=os.environ | place,
+        capture_output=True,
+        text=True,
+        timeout=900,
+        check=False,
+    )
+    assert done.returncode == 0 or not check, f"{words}\n{done.stdout}{done.stderr}"
+    return done.stdout
+
+
+def strongroom(*words: str, stdin: str = "") -> str:
+    return compose("exec", "-T", "operator", "strongroom", *words, stdin=stdin)
+
+
+def fetch_status(manager: str) -> dict[str, Any]:
+    words = ("exec", "-T", manager, "strongroom", "status", "--admin-socket", "--format", "json")
+    return json.loads(compose(*words, check=False) or "{}")
+
+
+def wait_until_ready(manager: str) -> dict[str, Any]:
+    """Return a manager's status once it shows all three as ready."""
+
+    def ready() -> dict[str, Any]:
+        status = fetch_status(manager).get("cluster") or {}
+        states = [one["state"] for one in status.get("managers", ())]
+        return status if states == ["ready"] * len(MANAGERS) else {}
+
+    return wait_until(ready, f"{manager} shows three ready managers", 180)
+
+
+def read_delivered(service: str, name: str) -> str:
+    return compose("exec", "-T", service, "cat", f"/run/secrets/{name}", check=False)
+
+
+def unlock_if_locked(manager: str, key: str) -> None:
+    def settled() -> set[str]:
+        return {fetch_status(manager).get("state")} & {"locked", "serving"}
+
+    if wait_until(settled, f"{manager} has found its store", 180) == {"locked"}:
+        compose("exec", "-T", manager, "strongroom", "unlock", "--detach", stdin=key)
+
+
+def replace_manager(manager: str, key: str, release: str = "") -> str:
+    """Return the version of its etcd once it is ready."""
+    compose("up", "--detach", "--no-build", "--no-deps", manager, release=release)
+    unlock_if_locked(manager, key)
+    return wait_until_ready(manager)["engine"]["version"]
+
+
+def start_lab(release: str = "") -> None:
+    compose("up", "--detach", "--no-build", release=release)
+    bootstrap = compose("ps", "--all", "--quiet", "bootstrap").strip()
+    waited = subprocess.check_output(["docker", "wait", bootstrap], timeout=600)
+    assert waited.strip() == b"0", compose("logs", "bootstrap")
+
+
+@pytest.fixture(params=[NEWEST, *OLDER])
+def release(request: pytest.FixtureRequest, images: None, without_lab: None) -> Iterator[str]:
+    """Return a release whose lab runs."""
+    for service in ("m1", "bootstrap", "node1", "red"):
+        compose("build", "--quiet", service, release=request.param)
+    try:
+        start_lab(request.param)
+        yield request.param
+    finally:
+        (LAB / ".env").unlink(missing_ok=True)
+        Machine().remove()
+
+
+@pytest.mark.parametrize("version", RELEASES)
+def test_no_volume_of_a_release_has_other_options_today(version: str) -> None:
+    """Compose would refuse the existing volume, or keep its old options."""
+    git = ["git", "-C", REPOSITORY]
+    files = ["docker-compose.yml", f"{EXAMPLE}/strongroom.yml"]
+    if version not in WITH_EARLIER_VOLUMES:  # the example's file has become a link to this one
+        files[1] = "packaging/small-cluster/strongroom.yml"
+    listing = [*git, "ls-tree", "--name-only", RELEASES[version], *files]
+    for file in subprocess.check_output(listing, text=True).split():
+        released = subprocess.check_output([*git, "show", f"{RELEASES[version]}:{file}"])
+        then = yaml.safe_load(released)["volumes"]
+        now = yaml.safe_load((REPOSITORY / file).read_text())["volumes"]
+        assert [name for name in then.keys() & now.keys() if then[name] != now[name]] == []
+
+
+def test_managers_are_upgraded_in_turn_and_lose_nothing(release: str) -> None:
+    old_etcd = "3.4." if release in WITH_ETCD_3_4 else "3.5."
+    created = wait_until_ready("m1")
+    assert created["engine"]["version"].startswith(old_etcd)
+    old_format = created.get("format", 1)  # 0.1.0 does not name it
+    key = compose("exec", "-T", "m1", "cat", "/run/unlock/key")
+    # An earlier lab has a volume strongroom_m1-data, and still is not taken for a small cluster.
+    containers = "./small-cluster compose ps --quiet"
+    assert ok(containers, as_root=True).strip() == ""
+    if release in WITH_EARLIER_VOLUMES:
+        named = enter(f"STRONGROOM_PROJECT=strongroom {containers}", as_root=True)
+        assert "is the lab" in named.stderr
+    strongroom("secret", "create", "waiting", stdin="stored by the release")
+    strongroom("secret", "create", "rotating", stdin="first")
+    on_node1 = ("--constraint", "node.name==node1")
+    strongroom("service", "create", "red", "--secret", "rotating", *on_node1)
+    audit = strongroom("audit", "query", "--action", "secret.create", "--format", "json")
+
+    if release in WITH_EARLIER_VOLUMES:
+        commands = commands_of("upgrade#upgrade-the-lab-in-containers")
+        ok("\n".join(commands), as_root=True, directory=LAB)
+    for manager in MANAGERS:
+        assert replace_manager(manager, key).startswith("3.5.")
+        strongroom("secret", "rotate", "rotating", stdin=f"after {manager}")
+        assert read_delivered("red", "rotating") == f"after {manager}"
+        if manager == MANAGERS[0]:  # while another one runs the release, there is a way back
+            assert replace_manager(manager, key, release).startswith(old_etcd)
+            replace_manager(manager, key)
+
+    assert strongroom("audit", "query", "--action", "secret.create", "--format", "json") == audit
+    assert "waiting" in audit
+    start_lab()
+    wait_until(lambda: read_delivered("red", "rotating") == "after m3", "red has its file", 180)
+    finished = json.loads(strongroom("upgrade", "finish", "--format", "json"))
+    assert finished == {"format": NEWEST_FORMAT, "changed": old_format < NEWEST_FORMAT}
+    # From the release's volumes alone. The lab's clean-up leaves those with the earlier names.
+    compose("down", *(["--volumes"] if release in WITH_EARLIER_VOLUMES else []))
+    start_lab()
+    for manager in MANAGERS:
+        unlock_if_locked(manager, key)
+    wait_until(lambda: read_delivered("red", "rotating") == "after m3", "red has its file", 180)
+    for manager in MANAGERS:
+        findings = [one["why"] for one in wait_until_ready(manager)["findings"]]
+        assert [why for why in findings if "etcd" in why] == []
+    strongroom("service", "create", "blue", "--secret", "waiting", *on_node1)
+    assert read_delivered("blue", "waiting") == "stored by the release"
+    strongroom("secret", "rollback", "rotating")
+    assert read_delivered("red", "rotating") == "after m2"
+    strongroom("audit", "verify")

@@ -1,0 +1,238 @@
+"""One small cluster, from the newest release through the events of a year: docs/design/year.md.
+
+The owner types the manual's commands, and what the product prints. The events share the cluster,
+and run in their order. `-k` chooses some; the upgrade and the hook always come first.
+"""
+
+import json
+import re
+from collections.abc import Iterator
+
+import pytest
+
+from strongroom import __version__
+from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from tests.harness.containers.example import (
+    CLIENT,
+    CLUSTER,
+    COMPOSE_2,
+    HERE,
+    KEY,
+    LAB,
+    READER,
+    ROOT,
+    container,
+    end,
+    enter,
+    owner_and_mode,
+    prepare,
+    typed,
+    wait_until,
+)
+from tests.harness.containers.machine import PLUGIN_SOCKET, Machine
+from tests.harness.containers.releases import NEWEST, unpack_release
+from tests.harness.containers.shop import DB, FIRST_PASSWORD, WEB, Shop
+from tests.harness.pages import section
+from tests.processes.e2e.how_to_pages import PAGES, commands_of
+
+pytestmark = pytest.mark.usefixtures("images", "without_lab")
+
+PASSWORD, TOKEN = "shop-postgres-password", "shop-api-token"
+ROTATE = f"strongroom secret rotate {PASSWORD} --generate"
+ENGINE_LOG = ROOT / "var/log/dockerd.log"
+# adopt needs compose 2. The cluster keeps the engine's own, whose builds find the lab's layers.
+TWO_COMPOSES = f"""#!/bin/sh
+case $* in *strongroom.yml*)
+{CLIENT.format(name="docker-compose")}esac
+{COMPOSE_2}"""
+
+
+@pytest.fixture(scope="module")
+def adopted(request: pytest.FixtureRequest) -> Iterator[Shop]:
+    """Return the shop, which a release has adopted into its small cluster."""
+    release = getattr(request, "param", NEWEST)
+    prepare()
+    (HERE / "bin/docker-compose").write_text(TWO_COMPOSES)
+    try:
+        shop = Shop(unpack_release(release))
+        shop.type("docker compose up -d")
+        shop.type(*typed("start-a-small-cluster"), directory=shop.checkout)
+        assert release in shop.type("strongroom --version")
+        removal = "\n".join(commands_of("adopt#remove-the-originals"))
+        shop.type(*commands_of("adopt#plan-and-apply")[1:])
+        shop.wait_for_logins()
+        shop.type(removal.replace("../unlock.key", "/mnt/usb/unlock.key"))
+        yield shop
+    finally:
+        end()
+
+
+@pytest.fixture(scope="module")
+def upgraded(adopted: Shop) -> Shop:
+    """The manager is replaced only with a key that unlocks it, and the shop does not notice."""
+    shop, manager = adopted, container("m1", CLUSTER)
+    shop.checkout = LAB
+    with shop.undisturbed():
+        shop.type("umask 077; : >~/emptied.key")
+        for wrong in ("~/emptied.key", "~/absent.key"):
+            assert "Nothing was changed" in shop.refused(f"./small-cluster start --key {wrong}")
+        assert container("m1", CLUSTER) == manager
+        shop.maintain(*commands_of("upgrade#upgrade-the-small-cluster"))
+        assert container("m1", CLUSTER) not in {manager, ""}
+        shop.type(f"printf upgraded | strongroom secret rotate {TOKEN}")
+        assert shop.read(TOKEN) == "upgraded"
+    return shop
+
+
+@pytest.fixture(scope="module")
+def hooked(upgraded: Shop) -> Shop:
+    """One description and three commands replace the first password."""
+    (description,) = re.findall(r"(?s)```toml\n(.*?)```", section(PAGES, "compose#hooks"))
+    upgraded.write("db.toml", description)
+    assert len(typed("hooks")) <= 3
+    assert "a login with it succeeded" in upgraded.type(*typed("hooks"))
+    upgraded.wait_for_logins()
+    assert_refused_by_database(upgraded, FIRST_PASSWORD)
+    return upgraded
+
+
+@pytest.fixture
+def shop(hooked: Shop) -> Iterator[Shop]:
+    hooked.wait_for_logins()
+    yield hooked
+    hooked.wait_for_logins()
+
+
+def assert_refused_by_database(shop: Shop, password: str) -> None:
+    shop.write("old", password)
+    log_in = f"docker exec -i {WEB} sh -c 'PGPASSWORD=$(cat) psql -wl -h db -U shop' <~/shop/old"
+    assert "password authentication failed" in shop.refused(log_in)
+
+
+def rotate_by_hook(shop: Shop, command: str = ROTATE) -> None:
+    """The old password ends, and the shop has the new one without another command."""
+    old = shop.read(PASSWORD)
+    assert "only once" not in shop.type(command)
+    shop.wait_for_logins()
+    assert_refused_by_database(shop, old)
+
+
+def admit_recovery_key(shop: Shop, printed: str) -> None:
+    shop.type(*re.findall(r"(?m)^  (strongroom backup rights admit recovery-key/.*)$", printed))
+
+
+def back_up(shop: Shop) -> None:
+    """Make the one backup, which the recovery key opens too."""
+    create_key, create, _ = typed("backup")
+    if not KEY.with_name("recovery.key").exists():
+        shop.maintain(create_key)
+    shop.maintain("rm -f /mnt/backups/*", create)
+
+
+@pytest.mark.parametrize("adopted", ["0.4.0"], indirect=True)
+def test_upgrade_raises_an_older_format(upgraded: Shop) -> None:
+    """It has a cluster of its own, which ends before the next test."""
+    assert json.loads(upgraded.type("strongroom status --format json"))["format"] == NEWEST_FORMAT
+
+
+def test_upgrade_from_the_newest_release(upgraded: Shop) -> None:
+    assert upgraded.type("strongroom --version").split() == ["strongroom", __version__]
+
+
+def test_second_rotation_follows_at_once(shop: Shop) -> None:
+    rotate_by_hook(shop)
+
+
+def test_restart_of_docker_with_ten_volumes(shop: Shop) -> None:
+    """The engine must wait for the plugin neither when it stops nor when it starts."""
+    others = [f"other-{number}" for number in range(8)]
+    for name in others:
+        shop.type(
+            f"docker volume create -d strongroom -o service=shop-web {name}",
+            f"docker run -d --name {name} --restart always --init --network none"
+            f" -v {name}:/run/secrets --entrypoint sleep postgres:year infinity",
+        )
+    machine, logged = Machine(), len(ENGINE_LOG.read_text())
+    with machine.docker_stopped():
+        assert machine.run(f"test -e {PLUGIN_SOCKET}").returncode == 1
+    assert re.findall(r".*retrying in.*", ENGINE_LOG.read_text()[logged:]) == []
+    shop.maintain(*typed("after-a-restart"))
+    shop.wait_for_logins()
+    wait_until(
+        lambda: set(others) <= set(shop.type("docker ps --format '{{.Names}}'").split()),
+        "every container runs again",
+    )
+    shop.type(f"docker rm -f {' '.join(others)}", f"docker volume rm {' '.join(others)}")
+    rotate_by_hook(shop)
+
+
+def test_reboot(shop: Shop) -> None:
+    """The engine and all containers end at once; the volumes' memory is new."""
+    old = shop.read(PASSWORD)
+    Machine().power_cut()
+    wait_until(lambda: container("m1", CLUSTER), "the manager is back")
+    assert (container("db", "shop"), container("web", "shop")) == ("", "")
+    error = f"docker inspect --format '{{{{.State.Error}}}}' {DB}"
+    wait_until(lambda: "`strongroom unlock`" in enter(error).stdout, "the engine has the reason")
+    assert container("db", "shop") == ""
+    shop.maintain(*typed("after-a-restart"))
+    assert "unlocks by itself" not in enter("strongroom status").stdout != ""
+    shop.wait_for_logins()
+    assert shop.read(PASSWORD) == old
+
+
+def test_edit_of_a_setting_inside_the_moved_url(shop: Shop) -> None:
+    shop.type(f"docker exec {DB} psql -U shop -c 'CREATE DATABASE outlet'")
+    shop.type("sed -i s/DB_NAME=shop/DB_NAME=outlet/ .env")
+    shop.type(*commands_of("adopt#plan-and-apply")[1:])
+    shop.database = "outlet"
+    shop.wait_for_logins()
+    rotate_by_hook(shop)
+
+
+def test_restore_in_place_of_a_backup_older_than_the_password(shop: Shop) -> None:
+    restore, compare, admit, rotate, discard = typed("restore-in-place")
+    back_up(shop)
+    rotate_by_hook(shop)
+    agent = container("agent", CLUSTER)
+    with shop.undisturbed():
+        printed = shop.maintain(restore)
+        assert f"  {compare}\n  {admit}\n" in printed
+        assert PASSWORD in shop.maintain(compare)
+        shop.maintain(admit)
+        admit_recovery_key(shop, printed)
+    assert container("agent", CLUSTER) == agent
+    rotate_by_hook(shop, rotate)
+    shop.maintain(discard, "strongroom status")
+
+
+def test_recovery_key_restores_a_lost_store_and_the_node_keeps_newer_files(shop: Shop) -> None:
+    back_up(shop)
+    shop.type(f"printf newer | strongroom secret rotate {TOKEN}")
+    with shop.undisturbed():
+        shop.type(f"docker rm -f {container('m1', CLUSTER)}; docker volume rm {CLUSTER}_m1-data")
+        printed = shop.maintain(typed("restore")[1])
+        assert "strongroom node admit node1" in printed
+        assert owner_and_mode(KEY.with_name("new.key")) == (READER, 0o600)
+        KEY.with_name("new.key").replace(KEY)
+        assert shop.read(TOKEN) == "newer"
+        wait_until(lambda: enter("strongroom node admit node1").returncode == 0, "the node calls")
+        assert shop.read(TOKEN) == "newer"
+    shop.type(f"strongroom backup lost --discard {TOKEN}")
+    read = f"docker exec {WEB} cat /run/secrets/{TOKEN}"
+    wait_until(lambda: enter(read).stdout == "upgraded", "the node has the backup's value")
+
+
+def test_restore_without_the_agents_data_names_the_containers(shop: Shop) -> None:
+    back_up(shop)
+    shop.maintain("./small-cluster compose down --volumes")
+    printed = shop.maintain(typed("restore")[0])
+    assert "these containers have lost their files" in printed
+    assert (WEB in printed, DB in printed) == (True, True)
+    assert "No such file" in shop.refused(f"docker exec {WEB} cat /run/secrets/{PASSWORD}")
+    shop.type(*re.findall(r"(?m)^  (docker[ -].*)$", printed))
+    shop.wait_for_logins()
+    assert shop.type(f"docker exec {DB} ls /run/secrets") != ""
+    (resume,) = re.findall(r"(?m)^  (strongroom backup lost --resume)$", printed)
+    shop.type(resume, typed("hooks")[-1])
+    rotate_by_hook(shop)

@@ -1,0 +1,525 @@
+"""docs/how-to/compose.md in a real engine, and what happens to the volumes of any container.
+
+The tests share one cluster, and run in their order. The lab's tutorial is typed beside it.
+
+Comes after the tests of the lab: its power cut ends the lab's containers too.
+"""
+
+import json
+import os
+import pty
+import re
+import select
+import shlex
+import signal
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.harness.containers import tutorial
+from tests.harness.containers.example import (
+    CLUSTER,
+    COMPOSE_2,
+    EXAMPLE,
+    HERE,
+    HOME,
+    IMAGE,
+    KEY,
+    LAB,
+    READER,
+    ROOT,
+    SECRET,
+    SMALL_CLUSTER,
+    assert_rotation_arrives,
+    begin,
+    command_line,
+    connected,
+    container,
+    containers_of,
+    end,
+    enter,
+    follow,
+    inside,
+    ok,
+    owner_and_mode,
+    prepare,
+    remove_cluster,
+    strongroom,
+    typed,
+    wait_until,
+)  # fmt: skip
+from tests.harness.containers.machine import PLUGIN_SOCKET, Machine
+from tests.harness.containers.releases import unpack_release
+from tests.harness.pages import section
+from tests.processes.e2e.how_to_pages import PAGES, commands_of
+
+pytestmark = pytest.mark.usefixtures("without_lab")
+
+START = "./small-cluster start --key"
+SHARED = "strongroom"
+"""The project of the lab, and of the small clusters of releases up to 0.3.0."""
+
+
+def refused(script: str) -> str:
+    done = enter(script)
+    assert done.returncode != 0, f"{script}\n{done.stdout}{done.stderr}"
+    return done.stderr
+
+
+@pytest.mark.threat("T-127")
+def test_wrong_place_for_the_key_is_refused_before_anything_exists() -> None:
+    prepare()
+    ok('ln -s "$PWD" ~/link; ln -s "$PWD/new" ~/file-link; ln -s ~/unmounted ~/dangling')
+    for place, reason in (
+        ("unlock.key", "inside the checkout"),
+        ("../../../k", "inside the checkout"),
+        ("~/link/k", "inside the checkout"),
+        ("~/file-link", "inside the checkout"),
+        ("~/dangling", "never overwritten"),
+        ("~/missing/k", "cannot be created"),
+        ("/srv/k", "cannot be created"),
+        ("~/app", "not a file"),
+        ("''", "name the file"),
+    ):
+        assert reason in refused(f"{START} {place}"), place
+    assert not re.search(r"(?m)_m1-data$", ok("docker volume ls -q"))
+
+
+@pytest.fixture(scope="module")
+def example() -> Iterator[None]:
+    begin()
+    yield
+    end()
+
+
+def test_cluster_starts_beside_the_lab_and_outlives_its_clean_up(request) -> None:
+    prepare()
+    tutorial.start_without_demo()
+    lab = containers_of(SHARED)
+    request.getfixturevalue("example")
+    assert containers_of(SHARED) == lab != set()
+    tutorial.add_demo()
+    assert "red-password" not in strongroom("secret ls -q")
+    tutorial.follow_section("clean-up")
+    assert f"{SHARED}_" not in ok("docker volume ls -q")
+    assert_rotation_arrives("lab-first")
+
+
+@pytest.mark.usefixtures("example")
+def test_readers_own_project_gets_a_secret_and_its_rotation() -> None:
+    title = "give-your-project-a-secret"
+    (file,) = re.findall(r"(?s)```yaml\n(.*?)```", section(PAGES, f"compose#{title}"))
+    file = file.replace("debian:13", os.environ["BASE_IMAGE"])
+    ok(f"mkdir ~/own; cat >~/own/docker-compose.yml <<'END'\n{file}END\n")
+    *_, old, _, new = (ok(f"cd ~/own; {command}") for command in typed(title))
+    assert "" != old != new != ""
+    ok("cd ~/own; docker compose down --volumes --timeout 0")
+    ok("strongroom service rm app; strongroom secret rm api-key")
+
+
+@pytest.mark.usefixtures("example")
+def test_container_without_root_and_rights_reads_its_file() -> None:
+    rights = "--user nobody --cap-drop ALL --security-opt no-new-privileges --read-only"
+    volume = "-v compose_db-secrets:/run/secrets"
+    read = f"docker run --rm {rights} {volume} --entrypoint cat {IMAGE} {SECRET}\n"
+    assert ok(read) == inside("db", f"cat {SECRET}") != ""
+
+
+@pytest.mark.usefixtures("example")
+def test_agents_container_takes_a_new_key_while_containers_read_on() -> None:
+    agent, old = container("agent", CLUSTER), inside("web", f"cat {SECRET}")
+    started = f"docker inspect --format '{{{{.State.StartedAt}}}}' {agent}"
+    before = ok(started)
+    ok(f"strongroom node trust node1 | docker exec -i {agent} strongroom-agent trust")
+    assert inside("web", f"cat {SECRET}") == old != ""
+    ok("printf trusted | strongroom secret rotate admin-password")
+    assert (inside("web", "cat /run/secrets/admin-password"), ok(started)) == ("trusted", before)
+
+
+@pytest.mark.usefixtures("example")
+def test_containers_read_on_without_the_agent_and_wait_for_it() -> None:
+    agent, old = container("agent", CLUSTER), inside("web", f"cat {SECRET}")
+    assert "restart Docker" in ok("./small-cluster compose kill agent 2>&1")
+    assert inside("web", f"cat {SECRET}") == old != ""
+    ok(f"docker start {agent}")  # docker-compose 1.29 would wait 15 s for each volume
+    ok("docker compose restart web\n")
+    assert inside("web", f"cat {SECRET}") == old
+
+
+@pytest.mark.usefixtures("example")
+def test_stopped_cluster_delays_nobody_after_the_restart_that_it_advises() -> None:
+    wait_until(connected, "the database is initialised")
+    old = inside("web", f"cat {SECRET}")
+    assert "Nothing was changed" in refused("./small-cluster stop --key ~/absent.key")
+    for _ in range(2):
+        assert "restart Docker" in ok(f"{typed('stop')[0]} 2>&1", directory=LAB / SMALL_CLUSTER)
+    assert inside("web", f"cat {SECRET}") == old != ""
+    ok(f"test ! -e {PLUGIN_SOCKET}", as_root=True)  # a restart of Docker alone would leave it
+    log = ROOT / "var/log/dockerd.log"
+    Machine().power_cut()
+    pauses = log.read_text().count("retrying in")
+    ok("docker volume create bystander; docker volume ls; docker volume rm bystander")
+    assert (containers_of(CLUSTER), log.read_text().count("retrying in")) == (set(), pauses)
+    for command in ("status", "unlock < /mnt/usb/unlock.key"):
+        done = enter(f"strongroom {command}")
+        assert (done.returncode, done.stdout) == (5, "")
+        assert "small-cluster start --key FILE" in done.stderr.splitlines()[-1]
+    follow("after-a-restart")
+    wait_until(connected, "the application has started by itself, and logs in")
+
+
+@pytest.mark.usefixtures("example")
+def test_removed_service_takes_the_file_from_a_running_container() -> None:
+    strongroom("service rm web")
+    assert inside("web", f"cat {SECRET}") == ""
+    assert "`strongroom service ps web`" in ok("docker volume inspect compose_web-secrets\n")
+    strongroom("service create web --secret db-password --secret admin-password")
+    assert inside("web", f"cat {SECRET}") != ""
+
+
+@pytest.mark.usefixtures("example")
+def test_second_project_has_volumes_of_its_own_that_go_with_it() -> None:
+    other = "docker compose -p other"
+    ok(f"{other} up -d --no-deps db\n")
+    assert enter(f"{other} exec -T db cat {SECRET}\n").stdout == inside("db", f"cat {SECRET}")
+    ok(f"{other} down --volumes --timeout 2\n")
+    assert "other_" not in ok("docker volume ls -q\n")
+    assert inside("db", f"cat {SECRET}") != ""
+
+
+@pytest.mark.usefixtures("example")
+def test_user_of_an_engine_that_maps_users_reads_their_file() -> None:
+    """A second engine, with `userns-remap`, asks the same plugin."""
+    etc = Path(os.environ["STRONGROOM_ENGINE_ROOT"]) / "etc"
+    for name, line in (
+        ("passwd", "mapped:x:100000:100000::/:/bin/false"),
+        ("group", "mapped:x:100000:"),
+        ("subuid", "mapped:100000:65536"),
+        ("subgid", "mapped:100000:65536"),
+    ):
+        with (etc / name).open("a") as file:
+            file.write(f"{line}\n")
+    mapped = "docker -H unix:///run/mapped.sock"
+    engine = subprocess.Popen(
+        [
+            "dockerd", "--userns-remap=mapped", "--host=unix:///run/mapped.sock", "--bridge=none",
+            "--iptables=false", "--ip6tables=false", "--data-root=/var/lib/mapped",
+            "--exec-root=/run/mapped", "--pidfile=/run/mapped.pid", "--log-level=error",
+        ]
+    )  # fmt: skip
+    try:
+        wait_until(lambda: enter(f"{mapped} info\n").returncode == 0, "the engine answers")
+        ok(f"tar c --files-from /dev/null | {mapped} import - empty\n")
+        own = "-o uid=999 -o gid=999 -o mode=0400"
+        ok(f"{mapped} volume create -d strongroom -o service=db {own} own\n")
+        programs = " ".join(f"-v /{one}:/{one}:ro" for one in ("bin", "lib", "lib64", "usr"))
+        run = f"{mapped} run --rm --network none {programs} -v own:/run/secrets --user"
+        assert ok(f"{run} 999:999 empty cat {SECRET}\n") == inside("db", f"cat {SECRET}") != ""
+        assert enter(f"{run} 998:998 empty cat {SECRET}\n").returncode != 0
+        ok(f"{mapped} volume rm own\n")
+    finally:
+        (own_pid,) = Path(f"/proc/{engine.pid}/task/{engine.pid}/children").read_text().split()
+        os.kill(int(own_pid), signal.SIGTERM)
+        engine.wait()
+
+
+@pytest.mark.usefixtures("example")
+def test_mistake_in_the_file_is_told_at_once() -> None:
+    done = enter("docker volume create -d strongroom -o service=db -o mode=256 wrong\n")
+    assert done.returncode != 0
+    assert "mode takes four octal digits in quotes" in done.stderr
+    assert json.loads(ok("docker volume inspect compose_db-secrets\n"))[0]["Driver"] == "strongroom"
+
+
+@pytest.mark.usefixtures("example")
+def test_container_is_restarted_where_the_agent_may() -> None:
+    """For a program that reads its files only once."""
+    options = "-o service=web -o on-change-restart=true"
+    admin = "cat /run/secrets/admin-password"
+    ok(f"docker volume create -d strongroom {options} once\n")
+    once = f"docker run --rm --name once -v once:/run/secrets --entrypoint bash {IMAGE} -c"
+    ok(f"{once} 'exit 0'\n")
+    ok(f"{once.replace('--rm', '-d')} '{admin}; echo; exec sleep 600'\n")
+    wait_until(lambda: ok("docker logs once\n").strip(), "the program has read its file")
+    strongroom("secret rotate admin-password --generate password")
+    wait_until(
+        lambda: ok("docker logs once\n").split()[-1] == inside("web", admin),
+        "the program has read the new file",
+    )
+    ok("docker rm -f once && docker volume rm once\n")
+
+
+WITHOUT_PROPAGATION = """
+services:
+  agent:
+    volumes: ["/run/strongroom-agent:/run/strongroom-agent"]
+"""
+
+
+@pytest.mark.usefixtures("example")
+def test_volume_that_containers_would_not_see_is_refused() -> None:
+    """They would start with an empty directory that they can write to."""
+    project = "./small-cluster compose"
+    (LAB / EXAMPLE / "private.yml").write_text(WITHOUT_PROPAGATION)
+    ok(f"{project} -f private.yml up -d --no-deps agent\n")
+    ok("docker volume create -d strongroom -o service=db unseen\n")
+    done = enter(f"docker run --rm -v unseen:/run/secrets --entrypoint true {IMAGE}\n")
+    assert done.returncode != 0
+    assert "/run/strongroom-agent:/run/strongroom-agent:rshared" in done.stderr
+    ok(f"docker volume rm unseen\n{project} up -d --no-deps agent\n")
+    assert inside("db", f"cat {SECRET}") != ""
+
+
+@pytest.mark.usefixtures("example")
+@pytest.mark.threat("T-127")
+def test_second_start_changes_nothing_and_the_key_is_in_one_place() -> None:
+    key, running = KEY.read_text(), ok("docker ps -q")
+    done = enter(f"{START} /mnt/usb/unlock.key")
+    assert done.returncode == 0, done.stderr
+    assert "on the same disk as the store" in done.stderr
+    assert (KEY.read_text(), ok("docker ps -q")) == (key, running)
+    assert owner_and_mode(KEY) == (READER, 0o600)
+    places = [ROOT / "var/lib/docker" / name for name in ("containers", "volumes")]
+    search = ["grep", "-rlF", "-D", "skip", "-f", KEY, HERE, LAB / EXAMPLE, *places]
+    assert subprocess.run(search, capture_output=True, text=True, check=False).stdout == f"{KEY}\n"
+
+
+def answer_on_a_terminal(command: str, prompt: str, answer: str) -> str:
+    """Return all that a terminal shows of a command that prompts."""
+    ours, theirs = pty.openpty()
+    shown = ""
+    with subprocess.Popen(command_line(command), stdin=theirs, stdout=theirs, stderr=theirs) as run:
+        while (ready := select.select([ours], [], [], 0.2)[0]) or run.poll() is None:
+            shown += os.read(ours, 4096).decode() if ready else ""
+            if answer and prompt in shown:
+                os.write(ours, f"{answer}\n".encode())
+                answer = ""
+    os.close(ours)
+    os.close(theirs)
+    assert run.returncode == 0, shown
+    return shown
+
+
+@pytest.mark.usefixtures("example")
+def test_command_takes_files_pipes_and_a_terminal() -> None:
+    ok("umask 077; echo IMPORTED=one >~/app/.env; mkdir ~/'a, b:c'; printf two >~/'a, b:c/value'")
+    ok(typed("files-and-the-command")[0])
+    ok("cd ~/'a, b:c'; strongroom secret create relative value; strongroom backup create .")
+    ok("printf three | strongroom secret create piped")
+    assert "four" not in answer_on_a_terminal("strongroom secret create typed", "Value:", "four")
+    (backup,) = (HERE / "a, b:c").glob("*.backup")
+    assert owner_and_mode(backup) == (READER, 0o600)
+    ok("cat ~/a,*/*.backup | strongroom backup verify /dev/stdin")
+    (imported,) = (one for one in strongroom("secret ls -q").split() if one.lower() == "imported")
+    names = (imported, "relative", "piped", "typed")
+    # As compose calls its provider, which has to find this machine's node without an option.
+    options = " ".join(f"--secret={name}" for name in names)
+    strongroom(f"compose --project-name files up --service=files {options} secrets")
+    ok("docker volume create -d strongroom files")
+    read = f"docker run --rm -v files:/files -w /files --entrypoint cat {IMAGE} {' '.join(names)}"
+    assert ok(f"{read}; docker volume rm files >/dev/null") == "onetwothreefour"
+
+
+ADOPTED = f"""
+services:
+  app:
+    image: {IMAGE}
+    entrypoint: [sh, -c, 'echo "$$API_TOKEN $$QUEUE_PASSWORD"; exec sleep infinity']
+    environment: {{API_TOKEN: "${{SHELL_TOKEN}}", DB_PASSWORD: written-in-the-file}}
+    env_file: ../outside.env
+    network_mode: none
+    stop_signal: SIGKILL
+"""
+
+
+@pytest.mark.usefixtures("example")
+@pytest.mark.threat("T-76")
+def test_script_adopts_a_project_with_the_shells_variables_and_files_elsewhere() -> None:
+    ok(
+        f"""cd; mkdir adopted newer; echo QUEUE_PASSWORD=from-outside >outside.env
+        echo {shlex.quote(COMPOSE_2)} >newer/docker-compose; chmod +x newer/docker-compose
+        ln -s "$OLDPWD/strongroom" newer/
+        echo {shlex.quote(ADOPTED)} >adopted/compose.yaml; echo 'exit(9)' >adopted/json.py"""
+    )
+    start = "cd ~/adopted; export PATH=~/newer:$PATH SHELL_TOKEN=from-the-shell PYTHONPATH=.\n"
+    ok(start + "\n".join(commands_of("adopt#plan-and-apply")))
+    removal = "\n".join(commands_of("adopt#remove-the-originals"))
+    ok(start + removal.replace("../unlock.key", "/mnt/usb/unlock.key"))
+    app = container("app", "adopted")
+    assert ok(f"docker logs {app}") == "from-the-shell from-outside\n"
+    assert "from-the-shell" not in ok(f"docker inspect {app}")
+    assert "written-in-the-file" not in (HERE / "adopted/compose.yaml").read_text()
+    assert owner_and_mode(HERE / "adopted/compose.override.yaml")[0] == READER
+    assert "of your own" in enter("./strongroom compose adopt", as_root=True).stderr
+    ok(f"{start}docker compose down --volumes; strongroom service rm adopted-app")
+
+
+@pytest.mark.usefixtures("example")
+def test_every_path_reads_the_settings_at_the_released_one() -> None:
+    override = LAB / EXAMPLE / "strongroom.override.yml"
+    override.write_text('services: {m1: {volumes: ["./hooks:/hooks/${DB_IMAGE}"]}}')
+    direct = f"docker compose -p {CLUSTER} -f strongroom.yml"
+    try:
+        resolved = ok(f"{direct} -f {override.name} config")
+        for place in (EXAMPLE, SMALL_CLUSTER):
+            assert ok(f"cd ../../..; {place}/small-cluster compose config") == resolved
+    finally:
+        override.unlink()
+    assert f"/{EXAMPLE}/hooks" in resolved
+    assert f"/hooks/{IMAGE}" in resolved
+    manager = container("m1", CLUSTER)
+    ok(f"{direct} up -d m1")
+    assert container("m1", CLUSTER) == manager
+
+
+@pytest.mark.usefixtures("example")
+def test_installed_command_has_the_readers_context() -> None:
+    """tools/test_wheel.sh does the installation; root has it here."""
+    command = typed("the-installed-command")[-1].removeprefix("~/.local/strongroom/bin/")
+    copy = f"cp -r {HOME}/.config /tmp/copy; XDG_CONFIG_HOME=/tmp/copy"
+    assert "node1" in ok(f"{copy} {command}; rm -r /tmp/copy", as_root=True)
+
+
+OPEN = "import sys, http.client as h; c = h.HTTPConnection('127.0.0.1', 8000, timeout=10);\
+c.request('GET', sys.argv[1], headers={'Host': sys.argv[2]}); print(c.getresponse().status)"
+
+
+@pytest.mark.usefixtures("example")
+def test_page_and_manager_are_published_on_loopback_only() -> None:
+    (command,) = typed("web-page")
+    ok(command.replace(" up ", " up -d "))
+    page = container("page", CLUSTER)
+    wait_until(lambda: "/enter/" in ok(f"docker logs {page}"), "the page has an address")
+    ((host, path),) = re.findall(r"http://(\S+)(/enter/\w+)", ok(f"docker logs {page}"))
+    assert ok(f'python -c "{OPEN}" {path} {host}', as_root=True) == "200\n"
+    ports = ok(f"docker port {page}; docker port {container('m1', CLUSTER)}")
+    assert sorted(ports.split()[2::3]) == [f"127.0.0.1:{port}" for port in (7443, 7444, 8000)]
+    ok(f"docker rm -f {page}")
+
+
+@pytest.mark.usefixtures("example")
+def test_backup_brings_the_applications_files_to_a_new_machine() -> None:
+    old = inside("web", f"cat {SECRET}")
+    strongroom("node update node1 --label-add room=cellar")
+    assert re.search(r"verified:? +(yes|true)", follow("backup"), re.IGNORECASE)
+    assert owner_and_mode(KEY.with_name("recovery.key")) == (READER, 0o600)
+    ok("./small-cluster compose down --volumes --timeout 2")
+    assert list((ROOT / "var/lib/docker/volumes").glob(f"{CLUSTER}_*")) == []
+    remove_cluster()
+    ok("./small-cluster compose up --no-start m1")  # the default name is that of 0.3.0
+    assert f"{SHARED}_m1-data" in ok("docker volume ls -q")
+    ok("./small-cluster compose down --volumes")
+    key = KEY.read_text()
+    assert "never overwritten" in refused(f"{START} /mnt/usb/unlock.key --own-project")
+    said = ok(f"{typed('restore')[0]} 2>&1", directory=LAB / SMALL_CLUSTER)
+    ok("docker compose up -d")
+    (admit_key,) = re.findall(r"(?m)^  (strongroom backup rights admit recovery-key/.*)$", said)
+    ok(admit_key)
+    wait_until(connected, "the application logs in")
+    assert (inside("web", f"cat {SECRET}"), KEY.read_text()) == (old, key)
+    assert "cellar" in strongroom("node ls --format json")
+    assert "has a cluster already" in refused(typed("restore")[0])
+
+
+@pytest.fixture(scope="module")
+def cluster_of_0_3_0(example: None) -> None:
+    """Replace the cluster by one with the lab's project name; the container `kept` reads a file."""
+    remove_cluster()
+    ok(
+        f"""{START} ~/earlier.key
+        printf old | strongroom secret create old; strongroom service create old --secret old
+        docker volume create -d strongroom old
+        docker run -d --name kept -v old:/files --entrypoint sleep {IMAGE} infinity""",
+        directory=unpack_release("0.3.0") / EXAMPLE,
+    )
+
+
+def assert_start_repairs(value: str) -> None:
+    assert ok("docker exec kept cat /files/old") not in {"", value}
+    ok(f"{START} ~/earlier.key --own-project; printf {value} | strongroom secret rotate old")
+    assert ok("docker exec kept cat /files/old") == value
+    assert f"{CLUSTER}_" not in ok("docker volume ls -q")
+
+
+@pytest.mark.usefixtures("cluster_of_0_3_0")
+def test_start_repairs_the_manager_that_the_lab_of_0_3_0_replaced() -> None:
+    manager = container("m1", SHARED)
+    ok("docker-compose build --quiet; docker-compose up -d", directory=unpack_release("0.3.0"))
+    assert container("m1", SHARED) not in {manager, ""}
+    assert_start_repairs("upgraded")
+    assert strongroom("status --admin-socket --quiet") == "serving\n"
+
+
+@pytest.mark.usefixtures("cluster_of_0_3_0")
+def test_start_repairs_the_manager_that_the_lab_replaced() -> None:
+    tutorial.follow_section("start-without-the-demo")
+    assert ok(f"docker ps -aq --filter volume={SHARED}_m1-data") == ""
+    assert_start_repairs("repaired")
+
+
+@pytest.mark.usefixtures("cluster_of_0_3_0")
+def test_store_with_the_labs_project_name_outlives_its_clean_up() -> None:
+    # While the agent uses their network, docker-compose 1.29 stops before it deletes volumes.
+    ok("./small-cluster compose stop agent")
+    tutorial.follow_section("clean-up")
+    assert container("m1", SHARED) == ""
+    assert_start_repairs("cleaned")
+    assert f"{SHARED}_lab-" not in ok("docker volume ls -q")
+
+
+@pytest.mark.usefixtures("example")
+def test_cluster_of_the_images_of_0_2_0_is_upgraded_with_its_present_key() -> None:
+    remove_cluster()
+    compose = "docker compose -p strongroom -f strongroom.yml"
+    ok(
+        f"{compose} build --quiet; {compose} up -d; docker wait $({compose} ps -aq bootstrap)",
+        directory=unpack_release("0.2.0") / EXAMPLE,
+    )
+    operator = f"docker exec -i {container('operator', SHARED)} strongroom"
+    assert "0.1.0" in ok(f"{operator} --version")  # as 0.2.0 calls itself
+    ok(f"printf old | {operator} secret create old; {operator} service create old --secret old")
+    ok("docker volume create -d strongroom old")
+    ok(f"docker run -d --name kept -v old:/files --entrypoint sleep {IMAGE} 600")
+    ok(f"{operator} key unlock rotate first --output /tmp/key")
+    ok(f"umask 077; docker exec {container('operator', SHARED)} cat /tmp/key >~/present.key")
+
+    manager, done = container("m1", SHARED), enter(f"{START} ~/first.key")
+    assert "if that key was replaced" in done.stderr
+    assert "is saved" not in done.stdout
+    assert (done.returncode, container("m1", SHARED)) == (1, manager)
+
+    commands = commands_of("upgrade#upgrade-the-small-cluster")
+    ok("\n".join(commands).replace("/mnt/usb/unlock.key", "~/present.key"))
+    assert json.loads(strongroom("status --format json"))["format"] == 5
+    assert ok("docker exec kept cat /files/old") == "old"
+    ok("printf new | strongroom secret rotate old")
+    assert ok("docker exec kept cat /files/old") == "new"
+
+
+@pytest.mark.usefixtures("example")
+def test_cluster_that_compose_alone_founded_gets_its_key_saved_and_an_agent_on_the_host() -> None:
+    """With the commands of release 0.2.0."""
+    remove_cluster()
+    KEY.unlink()
+    compose = "docker compose -p strongroom -f strongroom.yml"
+    ok(f"{compose} up -d; docker wait $({compose} ps -aq bootstrap)")
+    assert f"{START} FILE" in ok(f"{compose} logs bootstrap")
+    assert "only copy of the unlock key" in refused("./small-cluster stop")
+    key = ok(f"{compose} exec -T m1 cat /run/unlock/key")
+    operator = f"{compose} exec -T operator strongroom"
+    ok(f"printf old | {operator} secret create old; {operator} service create old --secret old")
+    *as_reader, join = typed("the-agent-on-the-host")
+    ok("\n".join(as_reader), directory=LAB / SMALL_CLUSTER)
+    assert (KEY.read_text(), owner_and_mode(KEY)) == (key, (READER, 0o600))
+    assert container("agent", SHARED) == ""
+    read = f"docker run --rm -v old:/run/secrets --entrypoint cat {IMAGE} /run/secrets/old"
+    on_the_host = f"""
+        {join} >&2
+        strongroom-agent run --docker-plugin --manager 127.0.0.1:7443 >&2 &
+        trap 'kill $!; wait; rm -rf /var/lib/strongroom-agent' EXIT
+        timeout 60 sh -c 'until [ -S {PLUGIN_SOCKET} ]; do sleep 0.1; done'
+        docker volume create -d strongroom old >&2; {read}; docker volume rm old >&2
+    """
+    assert ok(on_the_host, as_root=True) == "old"

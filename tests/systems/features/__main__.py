@@ -1,0 +1,101 @@
+"""Deletes features in a copy of the checkout, and runs mypy and the main job there.
+
+A case is a feature's name, which deletes it with those that need it; `all`; or `planted`, which
+deletes all and must fail both checks, because the core imports one. Needs root.
+"""
+
+import argparse
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+from typing import Final
+
+from tests.harness.planted import ROOT, plant_tree
+from tests.systems.features.deletion import (
+    delete_features,
+    list_features,
+    load_needs,
+    with_dependents,
+)
+
+CHECKS: Final = {
+    "mypy": "cluster.features.ui",
+    "tests.systems.features.main_job": "ModuleNotFoundError",
+}
+"""Each program, and what it must print in the case `planted`."""
+TIMEOUT_S: Final = 1800
+RECORD_PROCESS: Final = """
+import os
+os.makedirs(f"{place}/processes/{{os.getpid()}}", exist_ok=True)
+"""
+"""By these directories the main job sees that its manager and agent run the copy."""
+
+
+def main() -> int:
+    features, needs = list_features(ROOT), load_needs(ROOT)
+    cases = {"planted": features, "all": features}
+    cases |= {name: with_dependents(name, needs) for name in sorted(features)}
+    parser = argparse.ArgumentParser(prog="python -m tests.systems.features", description=__doc__)
+    parser.add_argument("cases", nargs="*", metavar="CASE", help="default: every case")
+    chosen = parser.parse_args().cases or list(cases)
+    if unknown := set(chosen) - set(cases):
+        parser.error(f"there is no case {min(unknown)}; there are {' '.join(cases)}")
+    failed = [case for case in chosen if not run_case(case, cases[case])]
+    sys.stdout.write(f"{len(chosen)} cases, failed: {' '.join(failed) or 'none'}\n")
+    return 1 if failed else 0
+
+
+def run_case(case: str, deleted: set[str]) -> bool:
+    """Return whether every check had its expected result; print the output of the others."""
+    with tempfile.TemporaryDirectory(prefix="sr-features-") as directory:
+        place = Path(directory)
+        python = copy_checkout(place)
+        delete_features(deleted, place)
+        if case == "planted":
+            with (place / "cluster/manager/process.py").open("a") as module:
+                module.write("import strongroom.cluster.features.ui\n")
+        results = [run_check(python, check, place) for check in CHECKS]
+    if case == "planted":
+        wrong = [
+            done
+            for done in results
+            if not (done.returncode and CHECKS[done.args[-1]] in done.stdout)
+        ]
+    else:
+        wrong = [done for done in results if done.returncode]
+    verdict = "FAILED" if wrong else "ok"
+    sys.stdout.write(f"{case:16}{verdict:8}without {' '.join(sorted(deleted))}\n")
+    for done in wrong:
+        sys.stdout.write(f"--- {done.args[-1]} ended with {done.returncode}\n{done.stdout}\n")
+    sys.stdout.flush()
+    return not wrong
+
+
+def copy_checkout(place: Path) -> Path:
+    """Return the Python of a new copy, which has mypy's plugin and cache too."""
+    python = plant_tree((), place)
+    for name in ("tools", ".mypy_cache"):
+        if (ROOT / name).exists():
+            shutil.copytree(ROOT / name, place / name)
+    for name in ("cluster/cli/main.py", "agent/cli/run.py"):
+        with (place / name).open("a") as module:
+            module.write(RECORD_PROCESS.format(place=place))
+    return python
+
+
+def run_check(python: Path, module: str, place: Path) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        [python, "-m", module],
+        cwd=place,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        timeout=TIMEOUT_S,
+        check=False,
+    )
+
+
+if __name__ == "__main__":
+    sys.exit(main())

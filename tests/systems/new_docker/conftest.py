@@ -1,0 +1,3 @@
+"""Tests that need Docker 26 or later: set ENGINE_SUITE=forky."""
+
+from tests.harness.containers.fixtures import *  # noqa: F403

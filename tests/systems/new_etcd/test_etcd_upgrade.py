@@ -1,0 +1,171 @@
+"""Managers upgrade etcd: one minor version at a time, never back, untested ones by a flag."""
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from strongroom.cluster.engine.etcd_data import load_stored_cluster
+from tests.harness.etcd_versions import (
+    etcd_reporting,
+    hash_files,
+    need_etcd_of,
+    refusal_of,
+    restart_with,
+)
+from tests.harness.running import ManagerProcess, RunningCluster, empty_cluster, wait_until
+
+
+def add_manager(cluster: RunningCluster, program: Path) -> ManagerProcess:
+    """Start an empty manager with a given etcd."""
+    name = f"m{len(cluster.managers) + 1}"
+    manager = ManagerProcess(name, cluster.base / name, cluster.env, program)
+    cluster.managers.append(manager)
+    manager.start()
+    return manager
+
+
+def create_cluster(cluster: RunningCluster, program: Path, managers: int = 1) -> None:
+    """Create a cluster whose managers run a given etcd."""
+    cluster.manager_flags = ("--etcd", str(program))
+    cluster.found(managers)
+    for manager in cluster.managers:
+        del manager.argv[manager.argv.index("--etcd") :]
+        manager.argv += cluster.manager_flags
+
+
+def states_seen_by(manager: ManagerProcess) -> dict[str, str]:
+    """Return what `manager ls` shows on a manager's machine, at once."""
+    listed = manager.admin("GET", "/v1/managers").body["managers"]
+    return {one["name"]: one["state"] for one in listed}
+
+
+def etcd_findings(manager: ManagerProcess) -> str:
+    """Return what `status` says about a manager's etcd."""
+    findings = manager.admin("GET", "/admin/status").body["cluster"]["findings"]
+    return "\n".join(one["why"] for one in findings if "runs etcd" in one["why"])
+
+
+def upgrade(cluster: RunningCluster, manager: ManagerProcess, program: Path, *flags: str) -> None:
+    """Restart and unlock a manager with another etcd."""
+    restart_with(manager, program, *flags)
+    manager.unlock(cluster.unlock_key)
+
+
+def wait_for_data(cluster: RunningCluster, minor: tuple[int, int]) -> None:
+    """Wait until the data of every running manager are of a minor version."""
+    members = [one.base / "data/engine/member" for one in cluster.managers if one.running]
+    wait_until(
+        lambda: {load_stored_cluster(one).version for one in members} == {minor},
+        f"the data are of etcd {minor}",
+    )
+
+
+def join_request(cluster: RunningCluster) -> dict[str, Any]:
+    """Return a request to join, with a new token."""
+    token = cluster.ok("POST", "/v1/tokens", {"role": "manager"})["token"]
+    others = [one.join for one in cluster.managers if one.running]
+    return {"unlock_key": cluster.unlock_key, "token": token, "managers": others}
+
+
+def test_no_minor_version_is_skipped_and_none_is_undone() -> None:
+    """One cluster, in order: a join, an unfinished upgrade, a finished one, a downgrade."""
+    old, new = need_etcd_of("3.4"), need_etcd_of("3.5")
+    with empty_cluster("etcd") as cluster:
+        too_new = etcd_reporting("3.6.14", cluster.base / "etcd-3.6")
+        create_cluster(cluster, old)
+        cluster.create_secret("before", b"x")
+        request = join_request(cluster)
+        first, second = cluster.managers[0], add_manager(cluster, too_new)
+
+        last = second.admin_steps("/admin/join", request)[-1]
+        assert "must not skip version 3.5" in last["error"]["message"]
+        assert hash_files(second.base / "data") == {}
+        restart_with(second, new)
+        assert second.admin_steps("/admin/join", request)[-2:] == [
+            {"step": "waiting until it is listed as ready"},
+            {"done": True},
+        ]
+        for manager in (first, second):
+            assert states_seen_by(manager) == {"m1": "ready", "m2": "ready"}
+
+        wait_for_data(cluster, (3, 4))
+        assert "the data stay at 3.4" in etcd_findings(second)
+        # It has run 3.5, but the other manager has not.
+        assert "first run etcd 3.5 on every" in refusal_of(second, too_new, cluster.unlock_key)
+        upgrade(cluster, second, new)
+        upgrade(cluster, first, new)
+        wait_for_data(cluster, (3, 5))
+        assert "the data stay" not in etcd_findings(second)
+
+        assert "install etcd 3.5 on this manager" in refusal_of(first, old, cluster.unlock_key)
+        untested = etcd_reporting("3.7.1", cluster.base / "etcd-3.7")
+        assert "`--allow-untested-etcd 3.7`" in refusal_of(first, untested, cluster.unlock_key)
+        first.argv += ["--allow-untested-etcd", "3.7"]
+        assert "3.6 must not be skipped" in refusal_of(first, untested, cluster.unlock_key)
+        upgrade(cluster, first, new)
+        cluster.create_secret("after", b"x")
+        assert len(cluster.ok("GET", "/v1/secrets")["secrets"]) == 2
+
+
+@pytest.mark.needs_root
+def test_three_managers_go_from_3_4_to_3_6() -> None:
+    """A node receives a rotation after each restart. One manager is down for a while."""
+    programs = {minor: need_etcd_of(minor) for minor in ("3.4", "3.5", "3.6")}
+    with empty_cluster("etcd") as cluster:
+        create_cluster(cluster, programs["3.4"], managers=3)
+        agent = cluster.add_agent()
+        for number in range(1_100):  # more than etcd's snapshot count
+            cluster.create_secret(f"s{number}", b"x")
+        cluster.create_service("app", 25_101, "s0")
+        first, second, third = cluster.managers
+
+        def upgrade_and_rotate(manager: ManagerProcess, minor: str) -> None:
+            upgrade(cluster, manager, programs[minor])
+            value = f"{manager.name} {minor}".encode()
+            cluster.rotate("s0", value)
+            assert agent.read("app", "s0") == value
+
+        upgrade_and_rotate(first, "3.5")
+        upgrade_and_rotate(second, "3.5")
+        third.kill()
+        assert "must not be skipped" in refusal_of(first, programs["3.6"], cluster.unlock_key)
+        upgrade_and_rotate(first, "3.5")
+        assert "must not be skipped" in refusal_of(third, programs["3.6"], cluster.unlock_key)
+        upgrade_and_rotate(third, "3.5")
+        wait_for_data(cluster, (3, 5))
+
+        upgrade_and_rotate(first, "3.6")
+        upgrade_and_rotate(first, "3.5")  # allowed until all have run 3.6
+        for manager in cluster.managers:
+            upgrade_and_rotate(manager, "3.6")
+        wait_for_data(cluster, (3, 6))
+        assert "install etcd 3.6" in refusal_of(third, programs["3.5"], cluster.unlock_key)
+
+        third.stop()
+        cluster.ok("DELETE", f"/v1/managers/{third.name}")
+        wait_until(lambda: third.name not in states_seen_by(first), "the third is removed")
+        request = join_request(cluster)
+        fourth = add_manager(cluster, programs["3.6"])
+        assert fourth.admin_steps("/admin/join", request)[-1] == {"done": True}
+        for manager in (first, second, fourth):
+            assert states_seen_by(manager)[fourth.name] == "ready"
+            assert manager.admin("GET", "/admin/status").body["cluster"]["secrets"] == 1_100
+        cluster.rotate("s0", b"last")
+        assert agent.read("app", "s0") == b"last"
+
+
+def test_an_untested_version_runs_with_the_flag() -> None:
+    tested, untested = need_etcd_of("3.6"), need_etcd_of("3.7")
+    flags = ("--allow-untested-etcd", "3.7")
+    with empty_cluster("etcd") as cluster:
+        create_cluster(cluster, tested)
+        cluster.create_secret("before", b"x")
+        (first,) = cluster.managers
+        assert "`--allow-untested-etcd 3.7`" in refusal_of(first, untested, cluster.unlock_key)
+        upgrade(cluster, first, untested, *flags)
+        cluster.manager_flags = ("--etcd", str(untested), *flags)
+        cluster.join_manager(cluster.add_manager())
+        cluster.create_secret("after", b"x")
+        assert len(cluster.ok("GET", "/v1/secrets")["secrets"]) == 2
+        assert "is not tested with this release" in etcd_findings(first)

@@ -1,0 +1,50 @@
+"""etcd's data of earlier releases: opened on the version that wrote them, refused untouched by one
+that must not."""
+
+import pytest
+
+from tests.harness.etcd_versions import etcd_reporting, need_etcd_of, refusal_of, restart_with
+from tests.harness.release.comparison import lost
+from tests.harness.release.everything import OF_THE_MOMENT, everything
+from tests.harness.release.releases import NEW, RELEASED, V1, Release, Site, of_release
+from tests.harness.release.story import tell
+from tests.harness.running import empty_cluster
+
+pytestmark = pytest.mark.needs_root
+
+
+@pytest.mark.parametrize("earlier", RELEASED, ids=str)
+def test_a_skipped_version_is_refused_on_data_of_a_release(
+    earlier: Release, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tests.harness.release.releases.need_etcd", lambda: need_etcd_of("3.4"))
+    with empty_cluster("etcd") as cluster:
+        site = Site.found(cluster, earlier, earlier)
+        cluster.create_secret("before", b"x")
+        (manager,) = cluster.managers
+        manager.stop()
+        of_release(manager, NEW)
+        too_new = etcd_reporting("3.6.14", cluster.base / "etcd-3.6")
+        assert "first run etcd 3.5" in refusal_of(manager, too_new, cluster.unlock_key)
+        restart_with(manager, need_etcd_of("3.5"))
+        manager.unlock(cluster.unlock_key)
+        assert "before" in site.admin.ok("secret", "ls")
+
+
+def test_a_cluster_that_0_1_0_created_on_3_6_is_taken_over(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tests.harness.release.releases.need_etcd", lambda: need_etcd_of("3.6"))
+    with empty_cluster("etcd") as cluster:
+        site = Site.found(cluster, V1, V1)
+        agent = site.add_agent(V1)
+        tell(site, V1, only_changes=True)
+        site.join_manager(V1)
+        site.join_manager(V1)
+        before = everything(site, V1)
+        for manager in cluster.managers:
+            site.restart(manager, NEW)
+        assert site.admin.json("status")["engine"]["version"].startswith("3.6.")
+        assert list(lost(before, everything(site, V1), OF_THE_MOMENT)) == []
+        assert site.admin.json("audit", "verify")["whole"]
+        site.admin.ok("secret", "rotate", "db-password", "-", "--timeout", "60s", stdin=b"after")
+        assert agent.read("web", "db-password") == b"after"
+        assert "install etcd 3.6" in refusal_of(manager, need_etcd_of("3.5"), cluster.unlock_key)

@@ -1,0 +1,51 @@
+"""Settings of a directory, which store format 4 added, survive an upgrade and a restore."""
+
+import shlex
+
+from tests.harness.directory import READER_PASSWORD, password_of, running_slapd
+from tests.harness.release.comparison import lost
+from tests.harness.release.releases import NEW, V4, Shell, Site
+from tests.harness.running import empty_cluster
+from tests.processes.e2e.how_to_pages import commands_of
+
+OF_FORMAT_4 = ("--full-schema", "--person-filter", "(!(uid=bob))", "--id-attribute", "uid")
+
+
+def log_in(site, name):
+    """Return the exit code of a login with the release's command."""
+    (place,) = site.admin.json("sign-on", "show")["login"]
+    words = ("operator", "login", "--manager", place, "--user", name)
+    return Shell(site.cluster.base / name, V4).run(*words, stdin=password_of(name).encode()).code
+
+
+def test_a_filter_that_0_4_0_stored_still_decides_who_logs_in(tmp_path):
+    with running_slapd(tmp_path / "slapd") as server, empty_cluster() as cluster:
+        people = server.add_person("dan"), server.add_person("bob")
+        for group in ("strongroom-admins", "engineering"):
+            server.add_group(group, *people)
+        site = Site.found(cluster, V4, V4)
+        admin, (manager,) = site.admin, cluster.managers
+        (admin.home / "reader.password").write_text(READER_PASSWORD)
+        (admin.home / "ca.pem").write_text(server.ca_file.read_text())
+        typed = commands_of("sign-on#openldap")[0].replace("ldaps://ldap.example.org", server.url)
+        admin.ok(*shlex.split(typed)[1:], *OF_FORMAT_4)
+        before = admin.json("sign-on", "show")
+        assert before["directory"]["person_filter"] == "(!(uid=bob))"
+        admin.ok("backup", "create", "format-4.backup")
+
+        manager.stop()
+        site.start(manager, NEW)
+        admin.ok("upgrade", "finish")
+        admin.ok("key", "rotate")  # writes every record again
+        assert list(lost(before, admin.json("sign-on", "show"))) == []
+        assert (log_in(site, "dan"), log_in(site, "bob")) == (0, 3)
+
+        manager.stop()
+        restorer = Shell(cluster.base / "restorer", NEW)
+        restorer.ok(
+            "backup", "restore", str(admin.home / "format-4.backup"), "--engine", "sqlite",
+            "--unlock-key-file", str(site.key_file),
+            "--admin-socket", str(site.add_manager(NEW).admin_socket),
+        )  # fmt: skip
+        restorer.ok("backup", "rights", "admit", "sign-on")
+        assert list(lost(before["directory"], restorer.json("sign-on", "show")["directory"])) == []

@@ -1,0 +1,125 @@
+"""The rights in a store of 0.2.0 wait after a restore or a recovery, whichever release runs."""
+
+import shutil
+
+import pytest
+
+from tests.harness.printed_commands import run_commands
+from tests.harness.release.releases import NEW, V2, V3, V4, V5, Release, Shell, Site, of_release
+from tests.harness.running import RunningCluster, empty_cluster
+
+pytestmark = pytest.mark.threat("T-136")
+
+KINDS = ["team", "team", "recovery-key", "unlock-key"]
+
+
+def create_rights(cluster: RunningCluster) -> Site:
+    """Found a cluster of 0.2.0 with one right of each kind that format 2 cannot suspend."""
+    site = Site.found(cluster, V2, V2)
+    admin = site.admin
+    admin.ok("secret", "create", "red-db", "-", "--label", "team=red", stdin=b"x")
+    enrol_alice(site)
+    admin.ok(
+        "team", "create", "red", "--grant=team=red:use", "--member=alice:view", "--group=dev:use"
+    )
+    admin.ok("key", "unlock", "add", "bob", "--output", "bob.key")
+    admin.ok("backup", "key", "create", "--output", "recovery.key")
+    return site
+
+
+def enrol_alice(site: Site) -> None:
+    token = site.admin.ok("operator", "add", "alice", "--role", "member").encode()
+    join = site.cluster.managers[0].join
+    site.admin.ok("operator", "enrol", "--manager", join, "--context", "alice", stdin=token)
+    site.admin.ok("context", "use", "default")
+
+
+def try_rights(admin: Shell) -> set[bool]:
+    """Return whether each right gives access. Leaves the backup `newest`."""
+    (admin.home / "newest").unlink(missing_ok=True)
+    admin.ok("backup", "create", "newest")
+    return {
+        admin.ok("--context", "alice", "secret", "ls", "-q") == "red-db\n",
+        admin.json("team", "inspect", "red")["groups"] == {"dev": "use"},
+        admin.run("backup", "verify", "newest", "--unlock-key-file=bob.key").code == 0,
+        admin.run("backup", "verify", "newest", "--recovery-key-file=recovery.key").code == 0,
+    }
+
+
+def restore_newest(site: Site, release: Release) -> None:
+    """Lose the manager with its disk, restore it by `release`, and add Alice again."""
+    (manager,) = site.cluster.managers
+    manager.kill()
+    shutil.rmtree(manager.base / "data")
+    shutil.rmtree(site.admin.home / "strongroom")
+    of_release(manager, release)
+    manager.start()
+    Shell(site.admin.home, release).ok(
+        "backup", "restore", "newest", "--engine", "sqlite", "--context", "default",
+        "--unlock-key-file", str(site.key_file), "--admin-socket", str(manager.admin_socket),
+    )  # fmt: skip
+    enrol_alice(site)
+
+
+@pytest.mark.parametrize(
+    "releases",
+    [
+        pytest.param((V2, V3, V5), id="without 0.4.0"),
+        pytest.param((V4,), id="0.4.0"),
+    ],
+)
+def test_rights_of_a_backup_wait_through_all_that_any_release_does(
+    releases: tuple[Release, ...],
+) -> None:
+    with empty_cluster() as cluster:
+        site = create_rights(cluster)
+        admin, (manager,) = site.admin, cluster.managers
+        assert try_rights(admin) == {True}
+        admin.release = NEW
+        restore_newest(site, NEW)
+        waiting = admin.json("backup", "rights", "ls")
+        assert [right["kind"] for right in waiting] == KINDS
+
+        for release in (*releases, NEW):
+            manager.stop()
+            stored = (path for path in (manager.base / "data").rglob("*") if path.is_file())
+            assert not any(b"alice" in path.read_bytes() for path in stored)
+            of_release(manager, release)
+            manager.start()
+            here = ("--admin-socket", str(manager.admin_socket))
+            assert admin.run("unlock", "--key-file", "bob.key", *here).code != 0
+            admin.ok("unlock", "--key-file", str(site.key_file), *here)
+            # This writes every record again, with only the fields that the release knows.
+            admin.ok("key", "rotate", "--root")
+            assert admin.json("audit", "verify")["whole"]
+            assert try_rights(admin) == {False}, release
+            restore_newest(site, release)
+        assert admin.json("backup", "rights", "ls") == waiting
+
+        assert admin.json("upgrade", "finish")["changed"]
+        assert admin.json("backup", "rights", "ls") == waiting
+        assert try_rights(admin) == {False}
+        admin.ok("backup", "rights", "admit", "team", "recovery-key", "unlock-key")
+        assert try_rights(admin) == {True}
+        assert admin.json("backup", "rights", "ls") == []
+
+
+def test_rights_wait_after_a_quorum_recovery_and_0_2_0_honours_their_admission() -> None:
+    with empty_cluster("etcd") as cluster:
+        site = create_rights(cluster)
+        admin, (survivor,) = site.admin, cluster.managers
+        admin.release = NEW
+        site.join_manager(NEW).kill()
+        survivor.kill()
+        of_release(survivor, NEW)
+        survivor.start()
+        here = ("--admin-socket", str(survivor.admin_socket))
+        admin.ok("unlock", "--detach", "--key-file", str(site.key_file), *here)
+        printed = admin.ok("store", "recover-quorum", "--yes", *here)
+        assert [right["kind"] for right in admin.json("backup", "rights", "ls")] == KINDS
+        assert try_rights(admin) == {False}
+
+        run_commands(admin, printed)
+        survivor.stop()
+        site.start(survivor, V2)
+        assert try_rights(admin) == {True}

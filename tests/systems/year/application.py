@@ -1,0 +1,97 @@
+"""The judge of the year: a program under install.md's unit, and what it has logged."""
+
+import re
+import time
+from pathlib import Path
+from typing import NamedTuple
+
+from tests.harness.pages import section
+from tests.harness.running import wait_until
+from tests.processes.e2e.how_to_pages import PAGES
+
+
+class Attempt(NamedTuple):
+    kind: str
+    run: str
+    start_s: float
+    end_s: float
+    has_failed: bool
+    result: str
+    """The role that the password belongs to, or the error."""
+
+    def is_excused_by(self, down_s, up_s):
+        """Return whether it met an outage of its agent or its network. A refusal always counts."""
+        is_cut_off = re.search("timeout expired|Network is unreachable", self.result)
+        return self.end_s > down_s and self.start_s < up_s and (self.kind == "get" or is_cut_off)
+
+
+class Application:
+    """application.sh on one machine; with `restarted`, it has the password in its environment."""
+
+    def __init__(self, machine, *, restarted=False):
+        self.machine, self._restarted = machine, restarted
+        self._kinds = ["login"] if restarted else ["login", "get"]
+        self._since_s = 0.0
+        (unit,) = re.findall(
+            r"```ini\n(.*?)```", section(PAGES, "install#a-services-unit"), re.DOTALL
+        )
+        if restarted:
+            unit = unit.replace("web --", "worker --secrets-as-env --restart-on-change --")
+        machine.ok("sudo tee /etc/systemd/system/web.service", unit.encode())
+        program = Path(__file__).with_suffix(".sh").read_bytes()
+        machine.ok("cat > web && sudo install web /usr/local/bin/", program)
+        machine.ok("sudo install -m 666 /dev/null /var/log/application")
+        machine.ok("sudo systemctl enable --now web")
+
+    def wait_for(self, old_roles=()):
+        """Wait until a new attempt of each kind has succeeded, with none of these roles."""
+        now_s = time.time()
+
+        def has_succeeded():
+            good = (attempt for attempt in self._read(now_s) if not attempt.has_failed)
+            kinds = {attempt.kind for attempt in good if attempt.result not in old_roles}
+            return kinds == set(self._kinds)
+
+        wait_until(
+            has_succeeded, f"the application on {self.machine.name} has a password that works"
+        )
+
+    def judge_from_recovery(self):
+        self.wait_for()
+        self._since_s = time.time()
+
+    def judge(self):
+        """Check the attempts since the last call, and return their number."""
+        attempts = self._read(self._since_s)
+        outages = {"get": self._read_agent_outage(), "login": self.machine.moved_s}
+        failures = [
+            attempt
+            for attempt in attempts
+            if attempt.has_failed and not attempt.is_excused_by(*outages[attempt.kind])
+        ]
+        assert not failures, (self.machine.name, len(failures), failures[:3], outages)
+        assert self._restarted or len({attempt.run for attempt in attempts}) == 1, "it restarted"
+        # The last attempts are judged again, so none that is under way is missed.
+        self._since_s = min({attempt.kind: attempt.start_s for attempt in attempts}.values())
+        return len(attempts)
+
+    def _read(self, since_s):
+        lines = (self.machine.disk / "var/log/application").read_text().split("\n")[:-1]
+        return [
+            Attempt(kind, run, float(start), float(end), status != "0", result)
+            for kind, run, start, end, status, result in (line.split(" ", 5) for line in lines)
+            if float(start) >= since_s
+        ]
+
+    def _read_agent_outage(self):
+        """Return when systemd last began to stop the agent, and when the agent was ready again."""
+        down_us, up_us = (
+            int(
+                self.machine.ok(
+                    f"systemctl show -P Active{edge}TimestampMonotonic strongroom-agent"
+                )
+            )
+            for edge in ("Exit", "Enter")
+        )
+        boot_s = time.time() - time.monotonic()
+        return boot_s + (down_us or up_us) / 1e6, boot_s + up_us / 1e6

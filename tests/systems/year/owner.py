@@ -1,0 +1,182 @@
+"""The owner of one installation: their machines, their database, and what they type."""
+# ruff: noqa: T201  # the story shows its progress
+
+import json
+import re
+import shlex
+import time
+from contextlib import ExitStack, contextmanager
+
+from tests.harness.booted import BootedMachine, bootable_site
+from tests.harness.netns import network_of
+from tests.harness.pages import section
+from tests.harness.postgresql import postgresql
+from tests.harness.running import wait_until
+from tests.processes.e2e.how_to_pages import PAGES, ROOT, commands_of
+from tests.systems.year import packages
+from tests.systems.year.application import Application
+
+INSTALL, SETUP = re.findall(
+    r"```sh\n(.*?)\n```", section(ROOT, "README#a-program-that-asks-the-agent"), re.DOTALL
+)
+DATABASE = "10.0.0.250"
+SECRETS = "--secret db-password --config source=db-url,target=DATABASE_URL"
+HOOK = """
+type = "postgresql"
+address = "{address}"
+ca_file = ""
+user = "strongroom"
+password_file = "db.password"
+account = "web"
+secret = "db-password"
+"""
+
+
+class Owner:
+    def __init__(self, stack, days_ago):
+        self._stack = stack
+        self._site = stack.enter_context(bootable_site())
+        self.days_ago = days_ago
+        """The story ends today, because libfaketime cannot move the clock of etcd."""
+        self.packages = self._site.home / "packages"
+        self.machines, self.applications = {}, []
+        self.typed = []
+        """The commands that the present event has needed."""
+        packages.download_newest(self.packages)
+        with network_of(self._site.add("database", DATABASE).holder.pid):
+            server = postgresql(listen_addresses=DATABASE, log_statement="none")
+            self._database = stack.enter_context(server)
+        self._database.set_hba("host all all 10.0.0.0/24 scram-sha-256")
+        self._database.query(
+            "CREATE ROLE web; CREATE ROLE strongroom LOGIN CREATEROLE PASSWORD 'of the hook'; "
+            "GRANT web TO strongroom WITH ADMIN OPTION"
+        )
+
+    @property
+    def desk(self):
+        """The machine at which they manage the cluster."""
+        return self.machines.get("m1") or self.machines["new"]
+
+    def add_machine(self, name, address, commit=None):
+        machine = self.machines[name] = BootedMachine(self._site.add(name, address))
+        self._stack.callback(machine.power_off)
+        machine.lease(address)
+        if self.days_ago:
+            machine.set_calendar(-self.days_ago)
+        machine.install_etcd()
+        machine.boot()
+        self.install_package(machine, commit)
+        return machine
+
+    def install_package(self, machine, commit=None):
+        packages.offer_packages(machine, self.packages)
+        packages.check_out(machine, commit)
+        machine.ok(f"set -e; cd clone\n{INSTALL}")
+
+    def pass_days(self, days):
+        self.days_ago -= days
+        for machine in self.machines.values():
+            machine.set_calendar(-self.days_ago)
+        # A running manager caches the calendar for a second, and would date a certificate back.
+        time.sleep(2)
+
+    def type(self, machine, command):
+        """Type a command at a terminal, and answer setup's question; return what it printed."""
+        self.typed.append(command)
+        done = machine.run(f"script -qec {shlex.quote(command)} /dev/null", b"systemd\n")
+        output = re.sub(r"\r|\x1b\[J", "", done.stdout.decode()).removeprefix("systemd\n")
+        print(f"{machine.name}$ {command}\n{output}")
+        assert done.returncode == 0, (machine.name, command, output)
+        return output
+
+    def find_advice(self, machine, command, pattern):
+        """Repeat a command that only looks, until it prints the pattern; return the group."""
+
+        def search():
+            return re.search(pattern, machine.run(f"{command} 2>&1").stdout.decode())
+
+        return wait_until(search, f"`{command}` on {machine.name} says {pattern}")[1]
+
+    def copy(self, source, target, *files):
+        for file in files:
+            content = source.run(f"sudo cat {file}").stdout
+            target.ok(f"umask 077; cat > $(basename {file})", content)
+
+    def configure_manager(self, machine, settings):
+        machine.ok("sudo tee -a /etc/strongroom/manager.toml", f"{settings}\n".encode())
+        machine.ok("sudo systemctl daemon-reload && sudo systemctl restart strongroom-manager")
+        self.find_advice(
+            machine, "sudo strongroom status --admin-socket --format json", '("ready": true)'
+        )
+
+    def install_hook(self, machine):
+        description = HOOK.format(address=f"{DATABASE}:{self._database.port}")
+        for name, text in {"db.toml": description, "db.password": "of the hook"}.items():
+            install = (
+                f"sudo install -D -o strongroom -m 600 /dev/stdin /etc/strongroom/hooks/{name}"
+            )
+            machine.ok(install, text.encode())
+        self.configure_manager(machine, 'hook_directory = "/etc/strongroom/hooks"')
+
+    def deploy(self):
+        """Give the first machine its hook, secret and application, as the manual says."""
+        self.install_hook(self.desk)
+        for command in commands_of("rotate#use-a-hook")[:2]:
+            self.desk.ok(command)
+        (url,) = re.findall(r"^postgres://.*@", section(PAGES, "rotate#postgresql"), re.MULTILINE)
+        url += f"{DATABASE}:{self._database.port}/postgres?connect_timeout=20"
+        self.desk.ok("strongroom config create db-url --template -", url.encode())
+        self._wait_for_only_role()
+        self.desk.ok(f"strongroom service create web {SECRETS} --constraint node.name==m1")
+        self.applications.append(Application(self.desk))
+        self.applications[0].wait_for()
+
+    def judge_from_recovery(self, *machines):
+        for application in self.applications:
+            if application.machine in machines:
+                application.judge_from_recovery()
+
+    def live_through(self, event):
+        """Let an event happen; then a rotation must reach the applications, which are judged."""
+        print(f"== {event.__name__}")
+        start_s, self.typed = time.monotonic(), []
+        event(self)
+        wait_until(self._is_settled, "every node is ready")
+        before = self._list_roles()
+        print(self.desk.ok("strongroom secret rotate db-password --generate 2>&1"))
+        assert before - self._list_roles(), "the old password is revoked"
+        for application in self.applications:
+            application.wait_for(old_roles=before)
+        attempts = sum(application.judge() for application in self.applications)
+        seconds = time.monotonic() - start_s
+        print(
+            f"== {event.__name__}: {len(self.typed)} commands, {attempts} attempts, {seconds:.0f} s"
+        )
+
+    def print_logs(self):
+        for machine in self.machines.values():
+            logs = "sudo journalctl -n 50 -u 'strongroom*' -u web; tail -n 5 /var/log/application"
+            print(f"-- {machine.name}\n{machine.run(logs).stdout.decode()}")
+        print(self.desk.run("strongroom status 2>&1").stdout.decode())
+
+    def _is_settled(self):
+        nodes = json.loads(self.desk.run("strongroom node ls --format json").stdout or "[]")
+        return nodes and all(node["state"] == "ready" for node in nodes)
+
+    def _list_roles(self):
+        query = r"SELECT rolname FROM pg_roles WHERE rolname LIKE 'web_%' AND rolcanlogin"
+        return set(self._database.query(query).split())
+
+    def _wait_for_only_role(self):
+        wait_until(lambda: len(self._list_roles()) == 1, "the hook has created a role")
+
+
+@contextmanager
+def new_owner(days_ago=0):
+    with ExitStack() as stack:
+        owner = Owner(stack, days_ago)
+        try:
+            yield owner
+        except Exception:
+            owner.print_logs()
+            raise

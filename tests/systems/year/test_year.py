@@ -1,0 +1,231 @@
+"""One installation, from the README's commands through the events of a year.
+
+After an event, the owner types only what the product printed, or the page that it named. Planned
+work follows the manual. `EVENTS="a_new_address" make part-year` runs some events alone.
+"""
+
+import os
+import re
+import shutil
+import stat
+from pathlib import Path
+
+import pytest
+
+from tests.harness.pages import section
+from tests.processes.e2e.how_to_pages import PAGES, ROOT, commands_of
+from tests.systems.year import packages
+from tests.systems.year.application import Application
+from tests.systems.year.owner import SECRETS, SETUP, new_owner
+
+pytestmark = pytest.mark.needs_root
+
+AGENT_STATUS = "systemctl show -P StatusText strongroom-agent"
+PAGE = r"docs/how-to/(\S+#[\w-]+)"
+
+
+def an_upgrade(owner, release="0.4.0"):
+    owner.install_package(owner.desk)
+    assert release in owner.desk.ok("strongroom --version")
+    for command in (SETUP, *commands_of("upgrade#upgrade-a-cluster")):
+        owner.type(owner.desk, command)
+    assert release not in owner.desk.ok("strongroom --version; strongroom node ls --format json")
+
+
+def a_second_node(owner):
+    n1 = owner.add_machine("n1", "10.0.0.11")
+    create_token, join = commands_of("install#more-nodes")[:2]
+    owner.type(owner.desk, create_token)
+    owner.copy(owner.desk, n1, "nodes.token")
+    owner.type(n1, join)
+    owner.desk.ok(f"strongroom service create worker {SECRETS} --constraint node.name==n1")
+    owner.applications.append(Application(n1, restarted=True))
+    owner.applications[-1].wait_for()
+
+
+def a_restart_of_the_manager(owner):
+    owner.desk.ok("sudo systemctl restart strongroom-manager")
+
+
+def a_restart_of_the_agents(owner):
+    for machine in owner.machines.values():
+        machine.ok("sudo systemctl restart strongroom-agent")
+
+
+def a_rotation_by_hook(owner):
+    """Every event ends with one, so here two follow each other at once."""
+    owner.type(owner.desk, commands_of("rotate#use-a-hook")[2])
+
+
+def idle_days(owner):
+    owner.pass_days(DAYS[idle_days])
+    owner.type(owner.desk, owner.find_advice(owner.desk, "strongroom secret ls", "`(sudo .*?)`"))
+
+
+def a_new_address(owner):
+    owner.desk.lease("10.0.0.5")
+    follow_the_manager(owner)
+
+
+def a_new_host_name(owner):
+    owner.desk.ok("sudo sh -c 'echo attic > /etc/hostname; sed -i s/m1/attic/ /etc/hosts'")
+    owner.desk.reboot()
+    assert owner.desk.ok("uname -n") == "attic\n"
+    owner.judge_from_recovery(owner.desk)
+
+
+def a_late_clock(owner):
+    """Without a battery, the machines boot with the date on which they were switched off."""
+    machines = owner.machines.values()
+    for machine in machines:
+        machine.reboot()
+    owner.judge_from_recovery(*machines)
+    owner.pass_days(DAYS[a_late_clock])
+
+
+def a_missing_backup_disk(owner):
+    m1, page = owner.desk, section(PAGES, "backup#scheduled")
+    plug_in = "sudo mount --mkdir -t tmpfs -o uid=strongroom,mode=700 disk /mnt/backups"
+    m1.ok(plug_in)
+    drop_in = "[Service]\n" + re.search(r"`(ReadWritePaths=.*?)`", page)[1]
+    m1.ok(
+        "sudo tee /etc/systemd/system/strongroom-manager.service.d/override.conf", drop_in.encode()
+    )
+    owner.configure_manager(m1, "\n".join(re.findall(r"^backup_[ed].*", page, re.MULTILINE)))
+    owner.find_advice(m1, "sudo ls /mnt/backups", r"(\.backup)\n")
+    m1.power_off()
+    shutil.rmtree(m1.disk / "mnt/backups")
+    owner.pass_days(DAYS[a_missing_backup_disk])
+    m1.boot()
+    owner.judge_from_recovery(m1)
+    owner.find_advice(m1, "strongroom status", "(/mnt/backups: No such file)")
+
+
+def a_new_python(owner):
+    m1, python = owner.desk, ROOT / ".tools/other-python"
+    if not python.exists():
+        pytest.skip("no second Python; `make part-year` installs one")
+    packages.download_newest(owner.packages, python / "bin/python3")
+    packages.offer_packages(m1, owner.packages)
+    shutil.copytree(python, m1.disk / "local/python", symlinks=True)
+    m1.ok("sudo chmod -R go-w /usr/local/python")
+    old, new = ((prefix / "bin/python3").resolve().name for prefix in (Path("/usr"), python))
+    for name in ("bin/python3", f"lib/{new}"):
+        (m1.usr_changes / name).parent.mkdir(parents=True)
+        (m1.usr_changes / name).symlink_to(f"/usr/local/python/{name}")
+    os.mknod(m1.usr_changes / "bin" / old, stat.S_IFCHR)  # in an overlay, this deletes it
+    m1.reboot()
+    for command in commands_of(owner.find_advice(m1, "strongroom status", PAGE)):
+        owner.type(m1, f"cd clone && {command}")
+    owner.judge_from_recovery(m1)
+
+
+def growth_to_three_managers(owner):
+    m1 = owner.desk
+    m1.ok("strongroom backup create last.backup")
+    *on_m1, join = (
+        command.replace("10.0.0.1", m1.address)
+        for command in commands_of("install#two-more-managers")
+        if "strongroom" in command
+    )
+    for command in on_m1:
+        owner.type(m1, command)
+    for number in (2, 3):
+        machine = owner.add_machine(f"m{number}", f"10.0.0.{number}")
+        owner.copy(m1, machine, f"m{number}.token", "/root/unlock.key")
+        owner.type(machine, join.replace("m2", machine.name))
+        owner.install_hook(machine)
+    assert sorted(m1.ok("strongroom manager ls -q").split()) == ["m1", "m2", "m3"]
+
+
+def three_new_addresses(owner):
+    if "m2" not in owner.machines:
+        owner.live_through(growth_to_three_managers)
+        owner.typed.clear()
+    managers = [owner.machines[f"m{number}"] for number in (1, 2, 3)]
+    for number, machine in enumerate(managers, 1):
+        machine.lease(f"10.0.0.2{number}")
+    page = owner.find_advice(owner.desk, "strongroom status", f"have new addresses.*{PAGE}")
+    for machine, command in zip(managers, commands_of(page), strict=True):
+        owner.type(machine, command)
+    follow_the_manager(owner)
+
+
+def a_restore_onto_a_new_machine(owner):
+    m1, new = owner.desk, owner.add_machine("new", "10.0.0.9")
+    m1.ok("test -e last.backup || strongroom backup create last.backup")
+    owner.copy(m1, new, "last.backup", "/root/unlock.key")
+    for name in owner.machines.keys() & {"m1", "m2", "m3"}:
+        owner.machines.pop(name).power_off()
+    printed = owner.type(new, commands_of("backup#restore")[0].replace("FILE", "last.backup"))
+    owner.install_hook(new)
+    (repoint,) = re.findall("`(sudo .* --manager HOST)`", printed)
+    if "n1" in owner.machines:
+        owner.type(owner.machines["n1"], repoint.replace("HOST", new.address))
+    assert new.run("sudo ls /run/strongroom-agent/secrets/web").returncode, "before a decision"
+    compare, replace, admit = re.findall(r"^  ((?:sudo )?strongroom .*)", printed, re.MULTILINE)
+    lost = owner.type(new, compare)
+    if "n1" in owner.machines:
+        owner.find_advice(new, f"{replace.replace('NAME', 'n1')} --dry-run", "(n1 has called)")
+    owner.type(new, replace.replace("NAME", "m1"))
+    if "n1" in owner.machines:
+        owner.type(new, admit.replace("NAME", "n1"))
+    if "must be rotated" in lost:
+        owner.type(new, commands_of("backup#replace-or-discard-it")[0])
+    owner.applications[0] = Application(new)
+    owner.judge_from_recovery(new)
+    new.reboot()
+    owner.judge_from_recovery(*owner.machines.values())
+
+
+def follow_the_manager(owner):
+    """Tell the second node, which has no DNS to ask, where a manager is now."""
+    if n1 := owner.machines.get("n1"):
+        advice = owner.find_advice(n1, AGENT_STATUS, r"`(sudo .*?)`.*--update-address`\)")
+        owner.type(n1, advice.replace("HOST", owner.desk.address))
+
+
+DAYS = {idle_days: 31, a_late_clock: 14, a_missing_backup_disk: 2}
+YEAR = {
+    # Each event, and the most commands that it may take.
+    an_upgrade: 2,
+    a_second_node: 2,
+    a_restart_of_the_manager: 0,
+    a_restart_of_the_agents: 0,
+    a_rotation_by_hook: 1,
+    idle_days: 1,
+    a_new_address: 1,
+    a_new_host_name: 0,
+    a_late_clock: 0,
+    a_missing_backup_disk: 0,
+    a_new_python: 3,
+    growth_to_three_managers: 6,
+    three_new_addresses: 4,
+    a_restore_onto_a_new_machine: 6,
+}
+
+
+def test_an_installation_survives_its_first_year():
+    names = {event.__name__: event for event in YEAR}
+    chosen = os.environ.get("EVENTS", "").split() or names
+    assert set(chosen) <= set(names), f"the events are: {' '.join(names)}"
+    events = [event for name, event in names.items() if name in chosen]
+    with new_owner(days_ago=sum(DAYS.get(event, 0) for event in events)) as owner:
+        release = packages.RELEASES["0.4.0"] if an_upgrade in events else None
+        owner.type(owner.add_machine("m1", "10.0.0.1", release), SETUP)
+        owner.deploy()
+        for event in events:
+            owner.live_through(event)
+            assert len(owner.typed) <= YEAR[event], owner.typed
+
+
+def test_an_installation_of_0_5_0_is_upgraded():
+    """The year begins with 0.4.0, whose units and store format an upgrade must also replace."""
+
+    def an_upgrade_from_0_5_0(owner):
+        an_upgrade(owner, "0.5.0")
+
+    with new_owner() as owner:
+        owner.type(owner.add_machine("m1", "10.0.0.1", packages.RELEASES["0.5.0"]), SETUP)
+        owner.deploy()
+        owner.live_through(an_upgrade_from_0_5_0)
