@@ -94,7 +94,7 @@ stories-planted: venv tools ## Plant bugs and show that random stories find each
 
 .PHONY: simulate
 simulate: venv ## Play random stories with faults on a cluster in one process, in simulated time (MINUTES=20 SEED=7)
-	@tools/keep_ownership.sh $(PY) -m tests.harness.simulation --minutes $(MINUTES) --seed $(SEED) $(ARGS)
+	@tools/keep_ownership.sh $(PY) -m tests.search.simulation --minutes $(MINUTES) --seed $(SEED) $(ARGS)
 
 .PHONY: simulate-planted
 simulate-planted: venv ## Plant bugs and show that the simulation finds each (ARGS="NAME ...")

@@ -34,7 +34,7 @@ def main(words: list[str]) -> int:
     with tempfile.TemporaryDirectory(prefix="srs-") as directory:
         is_changed = options.plant or options.commit
         python = prepare_product(options, BUGS, Path(directory)) if is_changed else sys.executable
-        argv = [python, "-m", "tests.harness.simulation", *words]
+        argv = [python, "-m", "tests.search.simulation", *words]
         argv += ["--seed", str(options.seed), "--output", options.output.absolute()]
         # Sets of strings get one order, and no default path leads to a manager of this machine.
         variables = {_PREPARED: "1", "PYTHONHASHSEED": "0", dev_paths.VARIABLE: directory}

@@ -80,4 +80,4 @@ BUGS: Final = {
 }
 
 if __name__ == "__main__":
-    sys.exit(Search("tests.harness.simulation", BUGS, ("--stories", "20")).run(sys.argv[1:]))
+    sys.exit(Search("tests.search.simulation", BUGS, ("--stories", "20")).run(sys.argv[1:]))

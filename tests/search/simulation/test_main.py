@@ -18,7 +18,7 @@ def test_a_bug_can_be_planted(name):
 
 def test_a_replay_repeats_every_event_at_the_same_simulated_time(tmp_path):
     steps = "fail_manager how=isolated; rotate_generated overlap=0s; repair_manager; evict; join"
-    command = [sys.executable, "-m", "tests.harness.simulation", "--seed", "1", "--replay", steps]
+    command = [sys.executable, "-m", "tests.search.simulation", "--seed", "1", "--replay", steps]
     runs = []
     for _ in range(2):
         subprocess.run([*command, "--output", tmp_path], cwd=ROOT, check=True)
