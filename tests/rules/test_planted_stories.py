@@ -1,11 +1,11 @@
 """The planted bugs still fit the product, and the processes of a story run them."""
 
 import subprocess
-import sys
 
 import pytest
 
 from tests.harness.planted import ROOT, plant_tree, stale_replacements
+from tests.search.simulation.planted import BUGS as SIMULATED_BUGS
 from tests.search.stories.planted import BUGS
 
 PRINT_SOURCE = (
@@ -14,10 +14,10 @@ PRINT_SOURCE = (
 )
 
 
-@pytest.mark.parametrize("name", BUGS)
+@pytest.mark.parametrize("name", BUGS | SIMULATED_BUGS)
 def test_a_bug_can_be_planted(name):
-    """Whoever changes these lines plants the bug again (`make stories-planted ARGS=NAME`)."""
-    assert stale_replacements(BUGS[name].edits) == []
+    """Whoever changes these lines plants the bug again, and searches for it with ARGS=NAME."""
+    assert stale_replacements((BUGS | SIMULATED_BUGS)[name].edits) == []
 
 
 def test_the_copy_imports_every_planted_module(tmp_path):
@@ -29,23 +29,3 @@ def test_the_copy_imports_every_planted_module(tmp_path):
     for file in files:
         assert (tmp_path / file).read_text() in loaded
         assert (ROOT / file).read_text() not in loaded
-
-
-@pytest.mark.needs_root
-def test_a_story_fails_with_a_planted_bug_and_prints_its_commands(tmp_path):
-    steps = "rotate_generated; rotate_generated"
-    command = [
-        sys.executable,
-        "-m",
-        "tests.search.stories",
-        "--replay",
-        steps,
-        "--output",
-        tmp_path,
-    ]
-    command += ["--plant", "earlier-rotation-reported"]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert done.returncode == 1, done.stderr
-    assert done.stdout.count("strongroom secret rotate db --generate") == 2
-    assert "VIOLATION false-success: exit code 0, but n1/web/db has the old value" in done.stdout
-    assert (tmp_path / "replay/m1.log").exists()

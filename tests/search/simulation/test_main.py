@@ -1,19 +1,11 @@
-"""`make simulate` repeats a story exactly, and its planted bugs still fit the product."""
+"""`make simulate` repeats a story exactly, and saves what it observed."""
 
 import re
 import subprocess
 import sys
 
-import pytest
-
-from tests.harness.planted import ROOT, stale_replacements
-from tests.search.simulation.planted import BUGS
-
-
-@pytest.mark.parametrize("name", BUGS)
-def test_a_bug_can_be_planted(name):
-    """Whoever changes these lines plants the bug again (`make simulate-planted ARGS=NAME`)."""
-    assert stale_replacements(BUGS[name].edits) == []
+from tests.harness.planted import ROOT
+from tests.search.stories import again, promises
 
 
 def test_a_replay_repeats_every_event_at_the_same_simulated_time(tmp_path):
@@ -26,3 +18,14 @@ def test_a_replay_repeats_every_event_at_the_same_simulated_time(tmp_path):
         runs.append(re.findall(r"^ *(\S+) (\S+) .*'event': '(.*)'", log, re.MULTILINE))
     assert len(runs[0]) > 100
     assert runs[0] == runs[1]
+
+
+def test_a_corrected_promise_judges_a_saved_story_again(tmp_path, monkeypatch, capsys):
+    command = [sys.executable, "-m", "tests.search.simulation", "--output", tmp_path]
+    command += ["--plant", "last-member-stays", "--replay", "toggle_member", "--patience", "2"]
+    assert subprocess.run(command, cwd=ROOT, check=False).returncode == 1
+    saved = [str(tmp_path / "replay/observations.pickle")]
+    assert again.main(saved) == 1
+    assert "VIOLATION wrong-access" in capsys.readouterr().out
+    monkeypatch.setattr(promises, "_check_access", lambda _model, _seen: [])
+    assert again.main(saved) == 0

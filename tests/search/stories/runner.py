@@ -1,6 +1,7 @@
 """Plays stories for a time, or a number of them, and reports each kind of failure once."""
 
 import itertools
+import pickle
 import sys
 import time
 import traceback
@@ -161,6 +162,7 @@ class Runner:
             outcome.lasted_s = time.monotonic() - began_s
             if logs and (outcome.violation or options.replay):
                 stage.save_logs(logs)
+                (logs / "observations.pickle").write_bytes(pickle.dumps(story.waits))
         return outcome
 
     def _print_failure(self, seed: int, outcome: Outcome) -> None:

@@ -1,5 +1,6 @@
 """A story in progress: the cluster, its model, and the wait until the two agree."""
 
+import pickle
 import time
 from collections.abc import Collection
 from dataclasses import dataclass, field
@@ -51,6 +52,16 @@ class Backup:
     node_ids: dict[str, str]
 
 
+@dataclass(frozen=True)
+class Wait:
+    """What was compared while the story waited for rest, so that `again.py` can judge it."""
+
+    after: str
+    """The last line of the transcript."""
+    comparisons: list[bytes] = field(default_factory=list)
+    """Each model with its observation. They are pickled at once, because steps change the model."""
+
+
 @dataclass
 class Story:
     stage: Stage
@@ -69,6 +80,7 @@ class Story:
     increment_base: Backup | None = None
     """The last backup, unless a restore or a new root key has ended its chain."""
     has_delayed: bool = False
+    waits: list[Wait] = field(default_factory=list)
     _numbers: int = 0
 
     def next_number(self) -> int:
@@ -105,6 +117,7 @@ class Story:
         """
         began, pauses = time.monotonic(), iter(self.stage.pauses_s)
         timer_steps = iter(_TIMER_STEPS_S if self.stage.may_skip_timers() else ())
+        self.waits.append(Wait(self.stage.transcript[-1] if self.stage.transcript else "set-up"))
         time.sleep(after_s)
         while True:
             pause_s = next(pauses, self.stage.pauses_s[-1])
@@ -138,6 +151,7 @@ class Story:
             seen = stage.observe(self.model)
         except OSError as error:
             return [Violation("no-response", repr(error))]
+        self.waits[-1].comparisons.append(pickle.dumps((self.model, seen)))
         model = self.model.follow(seen)
         violations = [one for one in find_violations(model, seen) if one.kind not in self.ignored]
         if not violations:

@@ -1,0 +1,28 @@
+"""`make stories` finds a planted bug on real processes."""
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.harness.planted import ROOT
+
+
+@pytest.mark.needs_root
+def test_a_story_fails_with_a_planted_bug_and_prints_its_commands(tmp_path):
+    steps = "rotate_generated; rotate_generated"
+    command = [
+        sys.executable,
+        "-m",
+        "tests.search.stories",
+        "--replay",
+        steps,
+        "--output",
+        tmp_path,
+    ]
+    command += ["--plant", "earlier-rotation-reported"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 1, done.stderr
+    assert done.stdout.count("strongroom secret rotate db --generate") == 2
+    assert "VIOLATION false-success: exit code 0, but n1/web/db has the old value" in done.stdout
+    assert (tmp_path / "replay/m1.log").exists()
