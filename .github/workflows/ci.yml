@@ -1,4 +1,4 @@
-# The parts of `make test-all`, one job each. `make lint-workflows` checks this file.
+# The gate, and the README's commands on Ubuntu. `make lint-workflows` checks this file.
 name: CI
 
 on:
@@ -17,89 +17,57 @@ defaults:
   run:
     shell: bash
 
+env:
+  SEED: 1 # a fresh seed could fail a pull request for a fault that it did not bring
+
 jobs:
-  debian:
-    name: ${{ matrix.part }} (Python ${{ matrix.python }})
+  gate:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11"]
-        part:
-          - static
-          - quick
-          - servers
-          - slow
-          - end-to-end
-          - hostile
-          - alone
-          - containers
-          - release
-          - upgrade
-          - stories
-          - simulate
-          - package
-          - newest-python
-          - no-root
-          - installed
-          - year
-          - extended
-          - extended-containers
-          - extended-release
-          - new-docker
-          - rootless
-          - new-etcd
-          - arm64
-          - features
-          - inputs
-          - random
-          - mutants
-          - readme
-          - readme-no-root
-        include:
-          - {python: "3.12", part: quick servers end-to-end hostile}
-          - {python: "3.13", part: quick servers end-to-end hostile}
-          - {python: "3.14", part: quick servers end-to-end hostile}
-          - {python: "3.15", part: quick servers end-to-end hostile}
     container:
-      image: python:${{ matrix.python }}-bookworm
-      # The tests mount, create namespaces and run a container engine.
-      options: --privileged --init
+      image: python:3.11-bookworm
+      # The tests mount, create namespaces and run a container engine. With cgroup v2, that engine cannot create its
+      # cgroups below one that has processes, such as this container's; the host's root cgroup is exempt.
+      options: --privileged --init --cgroupns=host
       # The container's root is an overlay, on which the tests' engine cannot keep its layers.
       volumes: [/var/tmp]
-    env:
-      PYTHON: python3 # the image's, not Debian's
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # earlier releases are unpacked from the history
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v3 # for conda-forge's cosign, actionlint and Python
+      - uses: ./.github/actions/set-up
         with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-          init-shell: none
-      - name: Let git accept the checkout, which belongs to the runner's account
-        run: chown -R 0:0 .
-      - run: tools/install_test_packages.sh
-      - run: make test-tools
-      - name: Download the etcd releases that Debian does not package
-        if: matrix.part == 'new-etcd'
-        run: |
-          for version in 3.6.14 3.7.1; do
-            name=etcd-v$version-linux-amd64
-            curl -fsSL "https://github.com/etcd-io/etcd/releases/download/v$version/$name.tar.gz" | tar -xz -C /opt
-            echo "STRONGROOM_TEST_ETCD_3${version:2:1}=/opt/$name/etcd" >>"$GITHUB_ENV"
-          done
-      - run: make test-all PARTS="${{ matrix.part }}"
+          save-cache: "true"
+      - run: .ci/run
 
-  ubuntu:
-    name: the lab and the chain on Ubuntu
+  without-root:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: sudo CI=true make lab
-      - run: sudo CI=true make test ARGS=tests/main_job/test_chain.py
+      - uses: actions/cache@v4
+        with:
+          path: ~/.cache/pip
+          key: ubuntu-${{ hashFiles('requirements*.lock') }}
+      # Without CI, as on a laptop: what needs root or a user namespace is skipped.
+      - run: env -u CI make lab
+      - run: env -u CI make test
+
+  ubuntu-as-root:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/cache/restore@v4
+        with:
+          path: ~/.cache/pip
+          key: ubuntu-${{ hashFiles('requirements*.lock') }}
+      - name: Give root the cache; pip uses none that belongs to another account
+        run: mkdir -p ~/.cache/pip && sudo cp -r ~/.cache/pip /var/cache/pip
+      - run: sudo CI=true PIP_CACHE_DIR=/var/cache/pip make lab
+      - run: sudo CI=true PIP_CACHE_DIR=/var/cache/pip make test SEED="$SEED" ARGS=tests/main_job

@@ -1,4 +1,4 @@
-"""The hosted CI runs every part of `make test-all`, and may only read the repository."""
+"""The hosted CI runs the gate for a change and every part at night, and may only read."""
 
 import re
 from pathlib import Path
@@ -6,10 +6,14 @@ from pathlib import Path
 import yaml
 
 ROOT = Path(__file__).parents[3]
-WORKFLOW = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())
-STEPS = [step for job in WORKFLOW["jobs"].values() for step in job["steps"]]
+PULL_REQUEST, NIGHTLY, SET_UP = (
+    yaml.safe_load((ROOT / ".github" / name).read_text())
+    for name in ("workflows/ci.yml", "workflows/nightly.yml", "actions/set-up/action.yml")
+)
+JOBS = PULL_REQUEST["jobs"] | NIGHTLY["jobs"]
+STEPS = [step for job in (*JOBS.values(), SET_UP["runs"]) for step in job["steps"]]
 COMMANDS = [step["run"] for step in STEPS if "run" in step]
-MATRIX = WORKFLOW["jobs"]["debian"]["strategy"]["matrix"]
+MATRIX = JOBS["part"]["strategy"]["matrix"]
 
 
 def find_targets(lines):
@@ -31,7 +35,14 @@ def test_every_target_and_script_of_the_workflow_exists():
     assert [script for script in scripts if not (ROOT / script).is_file()] == []
 
 
-def test_workflow_runs_every_part():
+def test_pull_request_runs_the_gate_in_few_jobs_with_a_fixed_seed():
+    assert len(PULL_REQUEST["jobs"]) <= 6
+    assert [name for name, job in PULL_REQUEST["jobs"].items() if "strategy" in job] == []
+    assert {"run": ".ci/run"} in JOBS["gate"]["steps"]
+    assert PULL_REQUEST["env"]["SEED"]
+
+
+def test_night_runs_every_part():
     parts = re.findall(r"^part-([a-z0-9-]+):", (ROOT / "tests/parts.mk").read_text(), re.MULTILINE)
     assert MATRIX["part"] == parts
 
@@ -40,7 +51,8 @@ def test_container_engine_gets_a_file_system_that_is_no_overlay():
     (place,) = re.findall(
         r"work=\S*mktemp -d (/\S+)/", (ROOT / "tools/container_engine.sh").read_text()
     )
-    assert place in WORKFLOW["jobs"]["debian"]["container"]["volumes"]
+    assert place in JOBS["gate"]["container"]["volumes"]
+    assert JOBS["part"]["container"] | {"image": ""} == JOBS["gate"]["container"] | {"image": ""}
 
 
 def test_workflow_tests_every_python_of_the_classifiers():
@@ -49,7 +61,7 @@ def test_workflow_tests_every_python_of_the_classifiers():
 
 
 def test_workflow_can_only_read_and_leaves_no_token_for_the_tests():
-    assert WORKFLOW["permissions"] == {"contents": "read"}
-    assert [name for name, job in WORKFLOW["jobs"].items() if "permissions" in job] == []
+    assert PULL_REQUEST["permissions"] == NIGHTLY["permissions"] == {"contents": "read"}
+    assert [name for name, job in JOBS.items() if "permissions" in job] == []
     checkouts = [step for step in STEPS if step.get("uses", "").startswith("actions/checkout@")]
     assert {step["with"]["persist-credentials"] for step in checkouts} == {False}
