@@ -46,9 +46,7 @@ def imports(stage: Stage) -> Iterator[Row]:
 
 def _before_the_upgrade_is_finished() -> Row:
     if not V2.scripts.exists():
-        return Row.missing(
-            FORMAT_2, "release 0.2.0 is needed; run `tools/setup_release.sh`"
-        )
+        return Row.missing(FORMAT_2, "release 0.2.0 is needed; run `tools/setup_release.sh`")
     with empty_cluster("etcd") as cluster:
         site = Site.found(cluster, V2, NEW)
         cluster.managers[0].stop()
