@@ -12,7 +12,8 @@ ARGS ?=
 # Without bytecode each of the thousands of commands that the tests start compiles its modules anew.
 unexport PYTHONDONTWRITEBYTECODE
 # A file of tests stays on one worker: its tests may share a cluster. The long ones come first.
-PARALLEL ?= -n auto --maxprocesses 8 --dist loadfile --no-loadscope-reorder
+WORKERS ?= auto
+PARALLEL = -n $(WORKERS) --maxprocesses 8 --dist loadfile --no-loadscope-reorder
 
 .PHONY: help
 help: ## List the targets

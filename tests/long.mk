@@ -9,9 +9,18 @@ part-gate: ## All of .ci/run
 
 # Other systems and releases.
 
-part-variants: test-tools ## The gate's tests that are marked long, and the long stories of real processes
+part-variants: test-tools ## The variants in the gate's files that are marked long
 	@$(LONG_TESTS) $(PARALLEL) -m long tests/slow tests/servers tests/processes/e2e tests/processes/attacks
-	@$(LONG_TESTS) $(PARALLEL) tests/systems/variants
+
+part-training: test-tools ## Every exercise, scenario and page of the lab, and the lesson
+	@$(LONG_TESTS) $(PARALLEL) tests/systems/training
+
+part-other-software: test-tools ## `setup` on machines with systemd, and the recipes for nginx, gunicorn, Java and npm
+	@$(LONG_TESTS) $(PARALLEL) tests/systems/other_software
+
+part-applications: test-tools ## WordPress, Gitea, Redmine and Prosody through rotations, a killed manager and a restarted agent
+	@tools/keep_ownership.sh tools/setup_applications.sh
+	@PYTEST_ADDOPTS="--reruns 0 -s" $(LONG_TESTS) tests/systems/applications
 
 part-releases: test-tools ## The programs of the older releases beside today's
 	@tools/keep_ownership.sh tools/setup_release.sh $(PY)

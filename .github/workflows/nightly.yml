@@ -26,6 +26,9 @@ jobs:
         part:
           - gate
           - variants
+          - training
+          - other-software
+          - applications
           - releases
           - containers
           - new-docker

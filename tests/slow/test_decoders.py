@@ -86,6 +86,7 @@ def test_undeclared_error_is_found() -> None:
         Target("planted", _lets_through, (b"",)).check(b"\xff")
 
 
+@pytest.mark.long
 def test_no_input_takes_memory_beyond_its_size() -> None:
     """In a process of its own, whose address space ends soon after what it needs to start."""
     done = subprocess.run(

@@ -8,7 +8,7 @@ import pytest
 
 from strongroom.lab.tasks.registry import TASKS, task_named
 from tests.harness.lab_place import Place, lab_place
-from tests.processes.e2e.task_answers import SOLUTION, SOLVED, WALKS, Walk, take
+from tests.systems.training.task_answers import SOLUTION, SOLVED, WALKS, Walk, take
 
 CHEAP = [one for one in WALKS if not task_named(one.task).managers and not one.name]
 COPIES = [one for one in WALKS if one.task in {"move-it", "too-much"} and not one.name]
@@ -38,7 +38,6 @@ def list_engines(walk: Walk) -> tuple[str, ...]:
     return ("sqlite", "etcd") if managers == 1 else ("etcd",)
 
 
-@pytest.mark.long
 @pytest.mark.needs_root
 def test_every_walk_in_every_variant_after_a_minute() -> None:
     """One test, so that the waits overlap."""

@@ -163,7 +163,6 @@ def test_one_machine_keeps_its_secret_through_reboots_and_removal(machine):
     assert unlock_key.strip() not in machine.ok("sudo journalctl; sudo grep -r . /etc/strongroom")
 
 
-@pytest.mark.long
 def test_a_later_run_upgrades_and_changes_who_unlocks(machine):
     machine.ok("sudo ln -s ~/strongroom-venv/bin/strongroom /usr/local/bin/")
     machine.ok("umask 077; sudo strongroom setup --unlock systemd --unlock-key-file key")
@@ -195,7 +194,6 @@ def test_a_later_run_upgrades_and_changes_who_unlocks(machine):
     assert "newer release" in refusal(machine, SETUP)
 
 
-@pytest.mark.long
 def test_systemd_still_unlocks_after_a_new_key_and_after_a_restore(machine):
     machine.ok(f"{SETUP} --unlock systemd")
     deliver(machine)
@@ -232,7 +230,6 @@ def test_systemd_still_unlocks_after_a_new_key_and_after_a_restore(machine):
     wait_for_file(machine, b"restored")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "flags",
     [
@@ -279,7 +276,6 @@ def test_a_new_machine_gets_the_lost_nodes_secrets_only_after_a_decision(venv, f
         wait_for_file(new)
 
 
-@pytest.mark.long
 def test_the_way_back_from_replacing_the_wrong_node_deletes_its_files(venv):
     with booted_machines(venv, new="10.0.0.9", m1="10.0.0.1", n1="10.0.0.11") as (new, m1, n1):
         m1.ok(f"{SETUP} --unlock person --unlock-key-file unlock.key")
@@ -313,7 +309,6 @@ def test_the_way_back_from_replacing_the_wrong_node_deletes_its_files(venv):
         wait_for_file(new)
 
 
-@pytest.mark.long
 def test_a_library_update_restarts_only_a_manager_that_unlocks_itself(machine):
     shutil.copytree("/etc/needrestart", machine.disk / "etc/needrestart")
     machine.ok("sudo mkdir /usr/local/lib && echo /usr/local/lib | sudo tee /etc/ld.so.conf")
@@ -328,7 +323,6 @@ def test_a_library_update_restarts_only_a_manager_that_unlocks_itself(machine):
         wait_until(lambda: machine.run("strongroom secret ls").returncode == 0, "it is unlocked")
 
 
-@pytest.mark.long
 def test_advice_works_where_sudo_lacks_the_launchers_and_after_a_move(venv):
     with booted_machines(venv, other="10.0.0.2", m1="10.0.0.1") as (_, m1):
         m1.ok("sudo sed -i s,/usr/local/bin:,, /etc/sudoers")
@@ -360,7 +354,6 @@ def test_root_leaves_nothing_in_a_users_installation_without_bytecode(machine):
     assert machine.ok("find ~ ! -user ada") == ""
 
 
-@pytest.mark.long
 def test_a_token_of_the_other_role_gets_advice_that_works(venv):
     with booted_machines(venv, m1="10.0.0.1", n1="10.0.0.11") as (m1, n1):
         m1.install_etcd()
@@ -378,7 +371,6 @@ def test_a_token_of_the_other_role_gets_advice_that_works(venv):
         assert names(m1, "node") == ["m1", "n1"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("cuts_power", [False, True])
 def test_a_kill_at_every_step_loses_nothing(machine, cuts_power):
     setup = f"{SETUP} --unlock systemd --docker"
@@ -397,7 +389,6 @@ def test_a_kill_at_every_step_loses_nothing(machine, cuts_power):
     wait_for_file(machine)
 
 
-@pytest.mark.long
 def test_a_kill_at_every_file_loses_nothing(machine):
     setup = f"sudo ~/strongroom-venv/bin/python -Bc '{KILLS_ITSELF}' COUNT setup --unlock systemd"
     kills = 0
@@ -409,7 +400,6 @@ def test_a_kill_at_every_file_loses_nothing(machine):
     deliver(machine)
 
 
-@pytest.mark.long
 def test_a_join_whose_response_was_lost_and_a_misleading_link_are_recovered_from(machine):
     machine.ok("mkdir .config && ln -s /etc/systemd .config/strongroom")
     machine.ok("sudo mkdir -p -m 700 /var/lib/strongroom-agent")
@@ -423,7 +413,6 @@ def test_a_join_whose_response_was_lost_and_a_misleading_link_are_recovered_from
     deliver(machine)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("engine", ["sqlite", "etcd"])
 def test_three_managers_and_two_nodes_come_up_as_the_page_says(venv, engine):
     addresses = {f"m{n}": f"10.0.0.{n}" for n in (1, 2, 3)} | {"n1": "10.0.0.11", "n2": "10.0.0.12"}

@@ -21,7 +21,7 @@ from strongroom.lab.tasks.registry import TASKS, task_named
 from strongroom.lab.tasks.results import Class
 from strongroom.lab.tasks.task import Task
 from tests.harness.lab_place import PATIENCE_S, REPOSITORY, Place, finished, lab_place
-from tests.processes.e2e import leak_answers
+from tests.systems.training import leak_answers
 
 SOLVED, UNSOLVED, UNUSABLE = 0, 1, 2
 
@@ -101,8 +101,8 @@ def test_solution_solves_what_was_unsolved(place: Place, tasks: list[Task]) -> N
     [
         ("secret", "etcd"),
         ("secret-value", "sqlite"),
-        pytest.param("secret", "sqlite", marks=pytest.mark.long),
-        pytest.param("secret-value", "etcd", marks=pytest.mark.long),
+        ("secret", "sqlite"),
+        ("secret-value", "etcd"),
     ],
 )
 @pytest.mark.usefixtures("signals")

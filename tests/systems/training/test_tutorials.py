@@ -9,17 +9,13 @@ from collections.abc import Iterator
 import pytest
 
 from strongroom.lab.layout import MARKER
-from strongroom.lab.scenarios import HOSTILE_APP, SCENARIOS, TOUR, Scenario
+from strongroom.lab.scenarios import SCENARIOS, TOUR, Scenario
 from tests.harness.lab_place import PATIENCE_S, REPOSITORY, Place, lab_place
 from tests.harness.pages import section
 
 SHOWN_PORT = 17_440
 """The pages show the lab at its default place."""
-OTHERS = [
-    pytest.param(one, id=one.name, marks=() if one is HOSTILE_APP else pytest.mark.long)
-    for one in SCENARIOS
-    if one is not TOUR
-]
+OTHERS = [pytest.param(one, id=one.name) for one in SCENARIOS if one is not TOUR]
 
 
 @pytest.fixture

@@ -184,8 +184,8 @@ def test_student_solves_a_task_on_its_page_and_the_trainer_follows(room: Room, t
     ("name", "down"),
     [
         ("restore", "The picture appears when"),
-        pytest.param("power-loss", "down or locked", marks=pytest.mark.long),
-        pytest.param("locked-quorum", "m3", marks=pytest.mark.long),
+        ("power-loss", "down or locked"),
+        ("locked-quorum", "m3"),
     ],
 )
 def test_page_works_without_managers_and_then_shows_them(room: Room, tab: Tab, name, down) -> None:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from strongroom.lab.tasks.registry import task_named
 from tests.harness.lab_place import Place
-from tests.processes.e2e import leak_answers
+from tests.systems.training import leak_answers
 
 SOLVED = "Solved: "
 SOLUTION = "the task's own solution"
