@@ -45,7 +45,7 @@ def summary(words):
 
 def test_last_line_counts_the_tests_of_all_steps(run):
     recipes = {
-        "test": summary("70 passed, 3 deselected"),
+        "test-release": summary("70 passed, 3 deselected"),
         "e2e": summary("5 passed, 1 xfailed"),
     }
     assert run(".ci/run", recipes)[:2] == (0, "75 passed, 0 failed")

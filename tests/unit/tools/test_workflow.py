@@ -43,7 +43,7 @@ def test_pull_request_runs_the_gate_in_few_jobs_with_a_fixed_seed():
 
 
 def test_night_runs_every_part():
-    parts = re.findall(r"^part-([a-z0-9-]+):", (ROOT / "tests/parts.mk").read_text(), re.MULTILINE)
+    parts = re.findall(r"^part-([a-z0-9-]+):", (ROOT / "tests/long.mk").read_text(), re.MULTILINE)
     assert MATRIX["part"] == parts
 
 
