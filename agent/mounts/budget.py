@@ -18,7 +18,7 @@ _MOST_RESERVED: Final = 512 * _MIB
 _LEAST_SHARE: Final = _MIB
 _UPDATE_MARGIN: Final = 8 * _MIB
 _KERNEL_BYTES_PER_FILE: Final = 2_560
-"""The inodes and directory entries of a file and its symlink."""
+"""The inodes and directory entries of a file and its link."""
 _KERNEL_BYTES_PER_MOUNT: Final = 32_768
 _DESCRIPTORS_PER_SERVICE: Final = 2
 _SPARE_DESCRIPTORS: Final = 64

@@ -72,6 +72,7 @@ ELSEWHERE: Final = {
     ("ui#make-changes-in-the-browser", "strongroom ui"): "tests/processes/e2e/test_ui_edit.py",
     ("ui#in-containers", "docker"): "tests/systems/containers/test_page.py",
     ("upgrade#upgrade-a-cluster", "strongroom upgrade finish"): "tests/processes/release",
+    ("upgrade#go-back", ""): "tests/systems/year/test_going_back.py",
     ("upgrade#upgrade-the-small-cluster", ""): "tests/systems/containers/test_year.py",
     ("upgrade#upgrade-the-lab-in-containers", ""): "tests/systems/containers/test_upgrade.py",
 }

@@ -1,8 +1,13 @@
 """Reads every service's files on every agent, again and again, and remembers each change."""
 
+import ctypes
+import os
+import struct
 import threading
 import time
+import weakref
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, TypeVar
@@ -45,9 +50,9 @@ def read_in_place(place: Path, read: Callable[[], T]) -> T | None:
     return None
 
 
-def _identity(place: Path, *, follow_symlinks: bool = True) -> tuple[int, int] | None:
+def _identity(place: Path) -> tuple[int, int] | None:
     try:
-        found = place.stat(follow_symlinks=follow_symlinks)
+        found = place.stat()
     except (FileNotFoundError, NotADirectoryError):
         return None
     return found.st_dev, found.st_ino
@@ -60,6 +65,45 @@ def look(agent: AgentProcess, service: str, target: str) -> str:
     return "" if content is None else mark_of(content) or BROKEN
 
 
+class Removals:
+    """Tells which names were missing from a directory for a moment, by inotify(7).
+
+    A rename onto a name, as in a rotation, does not remove it.
+    """
+
+    _EVENT: Final = struct.Struct("iIII")
+    _MOVED_FROM_OR_DELETE: Final = 0x40 | 0x200
+
+    def __init__(self) -> None:
+        self._libc = ctypes.CDLL(None, use_errno=True)
+        self._events = self._libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
+        if self._events < 0:
+            raise OSError(ctypes.get_errno(), "inotify_init1")
+        weakref.finalize(self, os.close, self._events)
+        self._watches: dict[Path, int] = {}
+        self._removed: set[tuple[int, str]] = set()
+
+    def take(self, place: Path) -> bool:
+        """Return whether a name, or its whole directory, was removed since the last call for it."""
+        before = self._watches.get(place, -1)
+        watch = self._watches[place] = self._libc.inotify_add_watch(
+            self._events, bytes(place.parent), self._MOVED_FROM_OR_DELETE
+        )
+        with suppress(BlockingIOError):
+            while True:
+                self._record(os.read(self._events, 65_536))
+        was_removed = (watch, place.name) in self._removed
+        self._removed.discard((watch, place.name))
+        return was_removed or before not in {-1, watch}
+
+    def _record(self, events: bytes) -> None:
+        while events:
+            watch, _, _, length = self._EVENT.unpack_from(events)
+            end = self._EVENT.size + length
+            self._removed.add((watch, events[self._EVENT.size : end].rstrip(b"\0").decode()))
+            events = events[end:]
+
+
 @dataclass(slots=True)
 class Observer:
     """A thread that looks."""
@@ -70,7 +114,7 @@ class Observer:
     sights: list[Sight] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
     _marks: dict[Place, str] = field(default_factory=dict)
-    _links: dict[Place, tuple[int, int] | None] = field(default_factory=dict)
+    _removals: Removals = field(default_factory=Removals)
     _stop: threading.Event = field(default_factory=threading.Event)
     _thread: threading.Thread | None = None
 
@@ -90,11 +134,8 @@ class Observer:
         for agent in list(self.agents):
             for service, target in self.files:
                 place = (agent.name, service, target)
-                # A rotation keeps a file's link. Another link shows a gap between two looks.
-                link = _identity(agent.mount(service) / target, follow_symlinks=False)
-                if self._links.get(place) not in {None, link}:
-                    self._note(place, "")
-                self._links[place] = link
+                if self._removals.take(agent.mount(service) / target):
+                    self._note(place, "")  # a gap between two looks
                 self._note(place, look(agent, service, target))
 
     def _note(self, place: Place, mark: str) -> None:

@@ -79,23 +79,21 @@ def test_nothing_is_read_where_nothing_is(published: Set) -> None:
     assert read_in_place(published.place, published.read_while()) is None
 
 
-def test_a_gap_between_two_looks_is_seen_and_a_rotation_is_no_gap(tmp_path):
+@pytest.mark.parametrize("lost", ["key", "."], ids=["file", "directory"])
+def test_a_gap_between_two_looks_is_seen_and_a_rotation_is_no_gap(tmp_path, lost):
     agent = AgentProcess("n1", tmp_path, {})
     mount = agent.mount("web")
-    mount.mkdir(parents=True)
     observer = Observer([agent], [("web", "key")])
 
     def publish(mark):
+        mount.mkdir(parents=True, exist_ok=True)
         (mount / "next").write_text(f"{mark}\nvalue\nend")
-        (mount / "next").rename(mount / "current")
+        (mount / "next").rename(mount / "key")
+        observer.look_at_all()
 
     publish("first")
-    (mount / "key").symlink_to("current")
-    observer.look_at_all()
     publish("second")
-    observer.look_at_all()
-    (mount / "key").rename(mount / "gone")  # not removed: its inode's number could be used again
+    (mount / lost).rename(tmp_path / "gone")
     publish("third")
-    (mount / "key").symlink_to("current")
-    observer.look_at_all()
-    assert [one.mark for one in observer.sights] == ["first", "second", "", "third"]
+    publish("fourth")
+    assert [one.mark for one in observer.sights] == ["first", "second", "", "third", "fourth"]

@@ -2,6 +2,7 @@
 
 import contextlib
 import errno
+import itertools
 import os
 import socket
 import stat
@@ -187,16 +188,20 @@ def test_link_in_a_generation_is_neither_read_shared_nor_erased(
     outside = tmp_path_factory.mktemp("outside") / "file"
     outside.write_bytes(b"value")
     outside.chmod(0o400)
+    changed_ns = outside.stat().st_ctime_ns
     publish(generations, file("db"))
     for name in ("db", "..manifest"):
         (tmp_path / "..1" / name).unlink()
         (tmp_path / "..1" / name).symlink_to(outside)
+    (tmp_path / "db").unlink()
+    (tmp_path / "db").symlink_to("..data/db")
     with pytest.raises(OSError):
         generations.manifest()
     generations.adopt()
     assert mode(outside) == 0o400
     publish(generations, file("db", mode=0o400), link_unchanged=True)
     assert not (tmp_path / "db").samefile(outside)
+    assert (mode(outside), outside.stat().st_ctime_ns) == (0o400, changed_ns)
     generations.clear()
     assert outside.read_bytes() == b"value"
 
@@ -302,7 +307,86 @@ def test_adopting_drops_a_first_set_that_was_never_published(generations, tmp_pa
     assert names(tmp_path) == set()
 
 
+class Killed(BaseException):
+    """Ends a publish at a step, and every later step too."""
+
+
+UPDATES = {
+    "one changes": {"a": b"2", "b": b"1"},
+    "both change": {"a": b"2", "b": b"2"},
+    "one replaces another": {"a": b"2", "c": b"2"},
+}
+
+
+@pytest.mark.parametrize("update", UPDATES)
+def test_agent_that_is_killed_at_any_step_leaves_one_set_and_its_successor_erases_all(
+    generations, directory, tmp_path, monkeypatch, update
+):
+    old, new = {"a": b"1", "b": b"1"}, UPDATES[update]
+
+    def read(place):
+        return {path.name: path.read_bytes() for path in place.glob("[!.]*") if path.exists()}
+
+    def until_killed(call, steps):
+        return lambda *names, **options: call(*names, **options) if next(steps, 0) else kill()
+
+    def kill():
+        raise Killed
+
+    for count in itertools.count():
+        publish(generations, *itertools.starmap(file, old.items()))
+        steps = iter(count * [True])
+        with monkeypatch.context() as patched, contextlib.suppress(Killed):
+            for name in ("mkdir", "link", "symlink", "rename", "unlink"):
+                patched.setattr(os, name, until_killed(getattr(os, name), steps))
+            publish(generations, *itertools.starmap(file, new.items()), link_unchanged=True)
+            break
+        assert read(tmp_path) in (old, new)
+        with (tmp_path / "a").open("rb") as reader:
+            Generations(directory).adopt()
+            assert read(tmp_path) == read(tmp_path / "..data")
+            assert [path.name for path in tmp_path.iterdir() if path.is_symlink()] == ["..data"]
+            generations.clear()
+            assert (reader.read(), names(tmp_path)) == (b"", set())
+    assert read(tmp_path) == new
+
+
+def test_single_change_is_never_a_symlink_and_precedes_that_of_the_set(
+    generations, tmp_path, monkeypatch
+):
+    publish(generations, file("db", b"old"), file("key"))
+    rename, seen = os.rename, []
+
+    def rename_and_look(*paths, **directories):
+        rename(*paths, **directories)
+        seen.append(((tmp_path / "db").resolve(), (tmp_path / "db").read_bytes()))
+
+    monkeypatch.setattr(os, "rename", rename_and_look)
+    publish(generations, file("db", b"new"), file("key"), link_unchanged=True)
+    assert set(seen) == {(tmp_path / "db", b"new")}
+
+
+def test_set_stays_readable_if_no_hard_link_can_be_made(generations, tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "link", refuse(errno.ENOSPC))
+    publish(generations, file("db"))
+    assert (tmp_path / "db").read_bytes() == b"value"
+
+
+def test_failed_rename_leaves_no_link_that_would_keep_a_file_from_being_erased(
+    generations, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(os, "rename", refuse(errno.EBUSY))
+    (tmp_path / "..1").mkdir()
+    (tmp_path / "..1/db").write_bytes(b"value")
+    (tmp_path / "..data").symlink_to("..1")
+    (tmp_path / "db").symlink_to("..data/db")
+    generations.adopt()
+    assert (tmp_path / "db").stat().st_nlink == 1
+
+
 STRANGERS = {
+    "file as target": lambda path: (path / "db").touch(),
+    "directory as next set": lambda path: (path / "..data.new").mkdir(),
     "file as socket": lambda path: (path / SOCKET).touch(),
     "file as generation": lambda path: (path / "..1").touch(),
     "other directory": lambda path: (path / "data").mkdir(),
@@ -314,6 +398,14 @@ STRANGERS = {
 @pytest.mark.parametrize("stranger", STRANGERS)
 def test_adopting_refuses_what_no_agent_creates(generations, tmp_path: Path, stranger: str) -> None:
     STRANGERS[stranger](tmp_path)
+    with pytest.raises(MountRefused):
+        generations.adopt()
+
+
+def test_adopting_refuses_a_file_that_took_the_place_of_a_target(generations, tmp_path) -> None:
+    publish(generations, file("db"))
+    (tmp_path / "db").unlink()
+    (tmp_path / "db").write_bytes(b"value")
     with pytest.raises(MountRefused):
         generations.adopt()
 

@@ -1,0 +1,95 @@
+"""The agent of 0.5.0 made each file a symbolic link. Programs run through an upgrade and back."""
+
+import subprocess
+from contextlib import ExitStack
+
+import pytest
+
+from tests.harness.release.releases import NEW, V5, Site, of_release
+from tests.harness.running import Process, empty_cluster, wait_until
+from tests.processes.e2e.how_to_pages import commands_of
+
+pytestmark = pytest.mark.needs_root
+
+READER = """
+import signal, time
+signal.signal(signal.SIGHUP, lambda *_: print("signalled", flush=True))
+print("started", flush=True)
+last = None
+while True:
+    values = [open(f"/run/secrets/{name}").read() for name in ("db", "key")]
+    if values != last:
+        print(*values, flush=True)
+    last = values
+    time.sleep(0.002)
+"""
+
+
+def start_reader(stack, node, service, *flags):
+    argv = [node.argv[0], "exec", "--run-dir", str(node.run_dir), "--service", service, *flags]
+    reader = Process(
+        service, [*argv, "--", "python3", "-c", READER], node.base / f"{service}.log", node.env
+    )
+    reader.start()
+    stack.callback(reader.kill)
+    wait_until(lambda: "1 same" in reader.text(), "it has read its files")
+    return reader
+
+
+def convert_files(node):
+    """Type the manual's command, where it finds no mounts but this node's."""
+    (command,) = [one for one in commands_of("upgrade#go-back") if "/proc/mounts" in one]
+    others = f'grep ^strongroom: /proc/mounts | cut -d" " -f2 | grep -v ^{node.run_dir}/'
+    script = f"{others} | xargs -r umount -l; {command}"
+    subprocess.run(["unshare", "--mount", "sh", "-c", script], check=True)
+
+
+def test_programs_notice_neither_the_upgrade_of_their_agent_nor_the_way_back():
+    with empty_cluster() as cluster, ExitStack() as stack:
+        site = Site.found(cluster, NEW, NEW)
+        node, admin = site.add_agent(V5), site.admin
+        cluster.create_secret("db", b"1")
+        cluster.create_secret("key", b"same")
+        files = ("--secret", "db", "--secret", "key")
+        admin.ok("service", "create", "signalled", *files, "--on-change-signal", "HUP")
+        admin.ok("service", "create", "restarted", *files)
+        admin.ok("service", "create", "empty")
+        signalled = start_reader(stack, node, "signalled")
+        restarted = start_reader(stack, node, "restarted", "--restart-on-change")
+        file = node.mount("signalled") / "db"
+
+        def start_agent(release):
+            """Return when the agent has acted on an assignment."""
+            of_release(node, release)
+            node.start()
+            wait_until(lambda: site.node("n1")["state"] == "ready", "the agent is back")
+            admin.ok("service", "create", f"after-{release.name[0]}", "--secret", "key")
+
+        def rotate(value, count):
+            """Judge by the numbers of signals and starts: only rotations cause them."""
+            cluster.ok("POST", "/v1/secrets/db/versions", value.encode())
+            for reader in (signalled, restarted):
+                wait_until(lambda reader=reader: f"{value} same" in reader.text(), "it is read")
+            wait_until(
+                lambda: restarted.text().endswith(f"started\n{value} same\n"), "it has restarted"
+            )
+            wait_until(lambda: signalled.text().count("signalled") >= count, "it is signalled")
+            assert signalled.text().count("signalled") == count
+            assert restarted.text().count("started\n") == count + 1
+
+        said = signalled.text(), restarted.text()
+        node.stop()
+        start_agent(NEW)
+        assert (signalled.text(), restarted.text()) == said
+        remembered = file.resolve()
+        rotate("2", 1)
+        assert remembered.read_text() == "2"
+
+        node.stop()
+        convert_files(node)
+        start_agent(V5)
+        rotate("3", 2)
+        assert signalled.running, signalled.text()
+        assert "Traceback" not in restarted.text()
+        admin.ok("service", "update", "empty", "--secret", "key")
+        assert node.read("empty", "key") == b"same"

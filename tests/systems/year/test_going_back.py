@@ -1,0 +1,32 @@
+"""An installation is upgraded and goes back, as the manual says, while its application logs in."""
+
+import pytest
+
+from tests.processes.e2e.how_to_pages import commands_of
+from tests.systems.year import packages
+from tests.systems.year.owner import SETUP, new_owner
+
+pytestmark = pytest.mark.needs_root
+
+EARLIER = "0.5.0"
+
+
+def an_unfinished_upgrade(owner):
+    owner.install_package(owner.desk)
+    owner.type(owner.desk, SETUP)
+    assert EARLIER not in owner.desk.ok("strongroom --version")
+
+
+def the_way_back(owner):
+    owner.install_package(owner.desk, packages.RELEASES[EARLIER])
+    for command in commands_of("upgrade#go-back"):
+        owner.type(owner.desk, command)
+    assert EARLIER in owner.desk.ok("/opt/strongroom/bin/strongroom-agent --version")
+
+
+def test_going_back_costs_no_login_and_keeps_the_rotations_since_the_upgrade():
+    with new_owner() as owner:
+        owner.type(owner.add_machine("m1", "10.0.0.1", packages.RELEASES[EARLIER]), SETUP)
+        owner.deploy()
+        owner.live_through(an_unfinished_upgrade)
+        owner.live_through(the_way_back)
