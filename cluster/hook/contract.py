@@ -105,6 +105,8 @@ class HookResult:
     open_sessions: int | None = None
     """After `retire` and `rollback`: sessions that are still open and may have logged in with the
     revoked credential; None if that is unknown."""
+    warning: str = ""
+    """After `test`: harm that a rotation may do, and that the hook's description allows."""
 
 
 class CredentialRefused(HookFailed):

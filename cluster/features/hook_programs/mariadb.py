@@ -230,7 +230,12 @@ def _find_other_entry(found: _Inspection, call: HookCall) -> str:
 
 async def _revoke(server: Server, call: HookCall, timeout_s: float) -> HookResult:
     password, retained = revoked_password(call), passwords_of(call.retained)
-    found = await _inspect(server, timeout_s, [*retained, password])
+    try:
+        found = await _inspect(server, timeout_s, [*retained, password])
+    except mariadb_client.NotMariaDb as error:
+        if call.action is HookAction.RETIRE:
+            raise
+        return not_checked(error.message)  # `prepare` stopped at this, before its change
     revoked, valid = rule_of(password), [rule_of(one) for one in retained]
     if found.account is None:
         if call.action is HookAction.ROLLBACK and _was_refused_unchanged(found, call):

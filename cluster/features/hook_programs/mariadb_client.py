@@ -5,7 +5,8 @@ import re
 from typing import Final
 
 from strongroom.cluster.features.hook_programs.login import Login, Outcome
-from strongroom.cluster.features.hook_programs.server import Server, first_line
+from strongroom.cluster.features.hook_programs.server import NO_MYSQL, Server, first_line
+from strongroom.cluster.hook.contract import CredentialRefused
 from strongroom.cluster.hook.program import run_client
 from strongroom.cluster.pki.ca_files import mark_trust_anchors
 from strongroom.cluster.protocol.errors import HookFailed
@@ -16,6 +17,7 @@ _REASONS: Final = {
     1227: "user {user} needs the right CREATE USER",
     1290: "the server is read-only; address must name the primary",
 }
+_UNKNOWN_VARIABLE: Final = 1193
 _NO_SELECT: Final = frozenset({1044, 1142, 1143})
 _AFTER_AUTHENTICATION: Final = {
     1203: "the account has too many connections",
@@ -25,6 +27,10 @@ _AFTER_AUTHENTICATION: Final = {
     4151: "the account is locked",
 }
 _DENIED: Final = frozenset({1045, 1130, 1251, 1275, 1524, 1698, 2059, 4150})
+
+
+class NotMariaDb(CredentialRefused):
+    """The server lacks a variable that the hook reads before any change."""
 
 
 async def execute(server: Server, script: str, timeout_s: float) -> list[list[str]] | None:
@@ -38,6 +44,8 @@ async def execute(server: Server, script: str, timeout_s: float) -> list[list[st
         raise HookFailed(f"MariaDB refused the connection: {first_line(output)}")
     if int(found[1]) in _NO_SELECT and script.startswith("SELECT"):
         return None
+    if int(found[1]) == _UNKNOWN_VARIABLE:
+        raise NotMariaDb(f"the server is MySQL, or a MariaDB before 10.4; {NO_MYSQL}")
     reason = _REASONS.get(int(found[1]), f"error {found[1]}")
     reason = reason.format(account=server.account, user=server.user)
     raise HookFailed(f"MariaDB refused the change: {reason}")

@@ -81,13 +81,17 @@ async def test(server: Server, call: HookCall, _timeout_s: float) -> HookResult:
     )
     if call.previous.value is None and has_only_own_password:
         raise HookFailed(explain_own_account(server.account))
-    await check_saving(server, state.info, was_rotated=_was_rotated(call, state))
+    warning = await check_saving(server, state.info, was_rotated=_was_rotated(call, state))
     name, digest = f"strongroom-{call.operation[:12]}", _digest(text_of(call.new))
     await execute(
         server,
         ("ACL", "SETUSER", name, "off", f"#{digest}", f"!{digest}"),
         ("ACL", "DELUSER", name),
     )
+    return replace(await _test_login(server, call, state), warning=warning)
+
+
+async def _test_login(server: Server, call: HookCall, state: _State) -> HookResult:
     if not server.may_send_password:
         return not_checked(CLEARTEXT.reason)
     control = await _log_in_as_control(server, call)

@@ -1,8 +1,8 @@
 """Saves the users of Redis, so that it starts again, and with the same passwords.
 
-With an aclfile that is ACL SAVE. Without one, CONFIG REWRITE copies every user into the main
-configuration file, and Redis refuses to start if an included file or an argument defines one of
-them too. No command shows where a user was defined, so the hook rewrites only with evidence that
+With an aclfile that is ACL SAVE. Without one, CONFIG REWRITE copies every user and module into the
+main configuration file, and Redis refuses to start if an included file or an argument defines one
+of them too. No command shows where they were defined, so the hook rewrites only with evidence that
 this is safe, or with the operator's permission.
 """
 
@@ -13,7 +13,7 @@ import stat
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeAlias
 
 from strongroom.cluster.features.hook_programs.redis_client import (
     Command,
@@ -30,9 +30,18 @@ _ACL_SAVE: Final = ("ACL", "SAVE")
 _REWRITE: Final = ("CONFIG", "REWRITE")
 _CONFIG_BYTES: Final = 4 * 1024 * 1024
 _DIRECTIVE: Final = re.compile(
-    r"""^[ \t]*(user|include)[ \t]+(?:"([^"]*)"|'([^']*)'|(\S+))""", re.IGNORECASE | re.MULTILINE
+    r"""^[ \t]*(user|include|loadmodule)[ \t]+(?:"([^"]*)"|'([^']*)'|(\S+))""",
+    re.IGNORECASE | re.MULTILINE,
 )
 _INCLUDE_DEPTH: Final = 4
+_BUILT_IN_MODULES: Final = frozenset({"vectorset", "lua"})
+"""Redis 8 and Valkey 9 list these, although no directive loads them."""
+_USE_ACLFILE: Final = (
+    "move its users to an aclfile, with every line of `ACL LIST`: Redis then ignores requirepass, "
+    "and without the line of user default it lets everybody in"
+)
+
+_Directives: TypeAlias = list[tuple[str, str]]
 
 
 async def save_users(server: Server, info: Mapping[str, str], *, was_rotated: bool) -> None:
@@ -44,13 +53,22 @@ async def save_users(server: Server, info: Mapping[str, str], *, was_rotated: bo
     await _save(server, command)
 
 
-async def check_saving(server: Server, info: Mapping[str, str], *, was_rotated: bool) -> None:
-    """Raise CredentialRefused if `save_users` would. Saves, unless this machine shows that it
-    would work: Redis has no dry run."""
+async def check_saving(server: Server, info: Mapping[str, str], *, was_rotated: bool) -> str:
+    """Raise CredentialRefused if `save_users` would; return a warning if it may do harm, or "".
+
+    Redis has no dry run. So this saves, unless it warns or this machine shows that it would work.
+    """
     command, file = await _choose_command(server, info, was_rotated=was_rotated)
+    is_allowed = command == _REWRITE and "config_rewrite" in server.allowed
+    if is_allowed and (harm := await _explain_harm(server, info, _read_main_file(server, file))):
+        return (
+            f"{harm}; this test saved nothing, but the hook's description lets every rotation run "
+            f"that command; {_USE_ACLFILE}"
+        )
     is_permitted = await attempt(server, ("ACL", "DRYRUN", server.user, *command)) == ["OK"]
     if not (is_permitted and server.is_local and _can_replace(info.get("process_id", ""), file)):
         await _save(server, command)
+    return ""
 
 
 def _can_replace(process_id: str, file: Path) -> bool:
@@ -95,35 +113,80 @@ async def _choose_command(
         return _ACL_SAVE, Path(str(aclfile))
     if not info.get("config_file"):
         raise CredentialRefused(
-            "a restart of Redis would bring the old password back: start it with an aclfile"
+            f"a restart of Redis would bring the old password back; {_USE_ACLFILE}"
         )
     file = Path(info["config_file"])
     if "config_rewrite" not in server.allowed:
-        await _check_rewrite_is_safe(server, file, was_rotated=was_rotated)
+        await _check_rewrite_is_safe(server, info, was_rotated=was_rotated)
     return _REWRITE, file
 
 
-async def _check_rewrite_is_safe(server: Server, file: Path, *, was_rotated: bool) -> None:
-    directives = _read_directives(file) if server.is_local else None
-    if directives is None:
-        if was_rotated:
-            return
+async def _check_rewrite_is_safe(
+    server: Server, info: Mapping[str, str], *, was_rotated: bool
+) -> None:
+    directives = _read_main_file(server, Path(info["config_file"]))
+    if harm := await _explain_harm(server, info, directives):
+        raise CredentialRefused(f"{harm}; {_USE_ACLFILE}")
+    if directives is None and not was_rotated:
         raise CredentialRefused(
             "Redis has no aclfile, and would not start after CONFIG REWRITE if an included file or "
-            "an argument defines a user; move its users to an aclfile, or, if the main "
-            'configuration file has them all, set config_rewrite = "allow" in the description'
+            "an argument defines a user; if the main configuration file has them all, set "
+            f'config_rewrite = "allow" in the description; otherwise {_USE_ACLFILE}'
         )
-    if _includes_users(directives, _INCLUDE_DEPTH) or await _has_users_from_elsewhere(
-        server, {name for directive, name in directives if directive == "user"}
+
+
+async def _explain_harm(
+    server: Server, info: Mapping[str, str], directives: _Directives | None
+) -> str:
+    """Return the sign that Redis would not start after CONFIG REWRITE, or "" if there is none.
+
+    `directives`: of the main configuration file; None if it cannot be read.
+    """
+    in_file = sum(directive == "loadmodule" for directive, _ in directives or ())
+    has_other_modules = await _count_modules_of_start(server, info) > in_file
+    if directives is None:
+        return has_other_modules * (
+            "Redis has modules, and would not start after CONFIG REWRITE if an included file or an "
+            "argument loads them, as in the official image of Redis 8"
+        )
+    users = {name for directive, name in directives if directive == "user"}
+    if has_other_modules:
+        what = "modules"
+    elif _includes_users(directives, _INCLUDE_DEPTH) or await _has_users_from_elsewhere(
+        server, users
     ):
-        raise CredentialRefused(
-            "Redis has users from an included file or from arguments, and would not start after "
-            "CONFIG REWRITE; move its users to an aclfile"
-        )
+        what = "users"
+    else:
+        return ""
+    return (
+        f"Redis has {what} from an included file or from arguments, and would not start after "
+        "CONFIG REWRITE"
+    )
 
 
-def _read_directives(path: Path) -> list[tuple[str, str]] | None:
-    """Return the `user` and `include` lines of a file with their first word; None if unreadable."""
+async def _count_modules_of_start(server: Server, info: Mapping[str, str]) -> int:
+    """Return how many modules a file or an argument has loaded, of those that a rewrite saves.
+
+    INFO names a module, but not its path, so modules can only be counted.
+    """
+    if info.get("redis_version", "").startswith("6."):
+        return 0  # it saves none
+    modules, statistics = await execute(server, ("INFO", "modules"), ("INFO", "commandstats"))
+    names = set(re.findall(r"^module:name=([^,]*)", str(modules), re.MULTILINE))
+    loads = re.findall(
+        r"cmdstat_module\|load(?:ex)?:calls=(\d+).*failed_calls=(\d+)", str(statistics)
+    )
+    unloads = re.findall(r"cmdstat_module\|unload:calls=(\d+)", str(statistics))
+    loaded_later = sum(int(calls) - int(failed) for calls, failed in loads) - sum(map(int, unloads))
+    return len(names - _BUILT_IN_MODULES) - max(loaded_later, 0)
+
+
+def _read_main_file(server: Server, file: Path) -> _Directives | None:
+    return _read_directives(file) if server.is_local else None
+
+
+def _read_directives(path: Path) -> _Directives | None:
+    """Return a file's lines that `_DIRECTIVE` names, with their first word; None if unreadable."""
     with suppress(OSError, ValueError):
         if path.is_file() and path.stat().st_size <= _CONFIG_BYTES:
             lines = _DIRECTIVE.findall(path.read_text(errors="replace"))
@@ -131,7 +194,7 @@ def _read_directives(path: Path) -> list[tuple[str, str]] | None:
     return None
 
 
-def _includes_users(directives: list[tuple[str, str]], depth: int) -> bool:
+def _includes_users(directives: _Directives, depth: int) -> bool:
     """Return whether an included file is known to define a user."""
     patterns = [word for directive, word in directives if directive == "include" and depth]
     for name in (name for pattern in patterns for name in glob.glob(pattern)):  # noqa: PTH207  # absolute patterns

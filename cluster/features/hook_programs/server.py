@@ -36,6 +36,7 @@ _OPTIONAL_BY_TYPE: Final = {
 _PERMISSIONS: Final = ("cleartext_check", "config_rewrite", "replica")
 """Fields that take "allow" or "refuse"."""
 MANUAL: Final = "docs/how-to/rotate.md#rotate-a-database-password"
+NO_MYSQL: Final = "MySQL has no built-in hook; see docs/how-to/rotate.md#write-a-hook"
 GENERATED: Final = re.compile(r"[\w-]{24,}", re.ASCII)
 """What a value of `--generate password` looks like."""
 _NAME: Final = re.compile(r"[\w.%:/-]{1,63}(@[\w.%:/-]{1,255})?", re.ASCII)
@@ -85,7 +86,8 @@ class Server:
 def read_server(description: Path, fields: dict[str, str]) -> Server:
     """Return the server in a description. Raises HookFailed, naming the field."""
     if fields["type"] not in PORTS:
-        raise HookFailed(f"type of {description.name} takes {', '.join(PORTS)}")
+        hint = f"; {NO_MYSQL}" if fields["type"].lower() == "mysql" else ""
+        raise HookFailed(f"type of {description.name} takes {', '.join(PORTS)}{hint}")
     check_fields(
         description, fields, _NEEDED, _OPTIONAL.union(_OPTIONAL_BY_TYPE.get(fields["type"], ()))
     )

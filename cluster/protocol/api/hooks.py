@@ -34,6 +34,8 @@ class HookTested(HookTarget, LockoutWarnings):
     """Empty if the hook works."""
     not_checked: NotRequired[str]
     """Why no login was tried."""
+    warning: NotRequired[str]
+    """Harm that a rotation may do, and that the hook's description allows. Absent if none."""
 
 
 @operation("GET", "/v1/hooks")

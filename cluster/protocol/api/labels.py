@@ -30,6 +30,8 @@ class ReadOnceWarning(TypedDict):
 
     read_once: NotRequired[str]
     """`password` or `key`."""
+    revokes_old_value: NotRequired[bool]
+    """Present beside `read_once` if the rotation calls a hook, so that it cannot be undone."""
 
 
 class SignedBy(TypedDict):

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from strongroom.cluster.features.hook_programs import mariadb as mariadb_hook
 from strongroom.cluster.features.hook_programs import mariadb_client
 from strongroom.cluster.features.hook_programs.server import read_server
 from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookResult
@@ -259,3 +260,19 @@ async def test_issuing_ca_alone_verifies_the_server(server, port, certificates, 
     tls["ca_file"] = str(Authority("issuing", parent=Authority()).write_der(tmp_path))
     with pytest.raises(HookFailed, match="certificate"):
         await run_hook_test(hook(server, tmp_path, **tls))
+
+
+async def test_server_that_lacks_mariadbs_variables_is_told_that_mysql_has_no_hook(
+    server: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Debian has no MySQL, so MariaDB is asked for a variable that it lacks."""
+    settings = mariadb_hook._SETTINGS.replace("max_password_errors", "no_such_variable")
+    monkeypatch.setattr(mariadb_hook, "_SETTINGS", settings)
+    hooks = hook(server, tmp_path)
+    with pytest.raises(HookFailed, match="MySQL has no built-in hook"):
+        await run_hook_test(hooks)
+    with pytest.raises(CredentialRefused, match="MySQL has no built-in hook"):
+        await tell(hooks, HookAction.PREPARE, NEW, OLD)
+    assert not (await tell(hooks, HookAction.ROLLBACK, NEW, OLD)).checked
+    with pytest.raises(HookFailed):
+        await tell(hooks, HookAction.RETIRE, NEW, OLD)

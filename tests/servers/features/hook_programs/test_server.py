@@ -39,6 +39,7 @@ def test_connection_without_tls_must_be_asked_for(tmp_path: Path, address: str) 
     ("fields", "told"),
     [
         ({"type": "oracle"}, "takes postgresql, postgresql-one-role, mariadb, redis"),
+        ({"type": "mysql"}, "MySQL has no built-in hook"),
         ({"account": "x' OR"}, "account of db.toml takes letters"),
         ({"user": "a b"}, "user of db.toml takes letters"),
         ({"address": "db:port"}, "HOST:PORT"),

@@ -1,0 +1,149 @@
+"""The Redis hook leaves a server with modules able to start, and its advice leaves it closed."""
+
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookResult
+from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.protocol.errors import HookFailed
+from tests.harness.database import (
+    SEEMS_REMOTE,
+    describe,
+    redis,
+    redis_admits,
+    redis_says,
+    restart,
+    run_hook_test,
+    tell,
+)
+from tests.harness.ports import free_ports
+
+OLD, NEW = "o" * 32, "n" * 32
+USERS = (f"user web on >{OLD} ~* +@all", "user strongroom on >hook +acl +config +info")
+MODULE = """
+int RedisModule_OnLoad(void **context, void **words, int count) {
+    int (*find)(const char *, void *) = context[0];
+    int (*is_taken)(const char *);
+    void (*register_as)(void *, const char *, int, int);
+    find("RedisModule_IsModuleNameBusy", &is_taken);
+    find("RedisModule_SetModuleAttribs", &register_as);
+    if (is_taken("empty")) return 1;
+    register_as(context, "empty", 1, 1);
+    return 0;
+}
+"""
+"""Does nothing, and like a real module refuses to be loaded twice."""
+
+
+@pytest.fixture(scope="module")
+def module(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    if shutil.which("cc") is None:
+        pytest.skip("no cc; install Debian's package gcc")
+    path = tmp_path_factory.mktemp("module") / "empty.so"
+    argv = ["cc", "-shared", "-fPIC", "-nostdlib", "-o", str(path), "-x", "c", "-"]
+    subprocess.run(argv, input=MODULE, text=True, check=True)
+    return path
+
+
+@contextmanager
+def server_with(module: Path, source: str, tmp_path: Path) -> Iterator[Path]:
+    """Give a server with all users in its main file, and a module from `source`."""
+    included = tmp_path / "modules.conf"
+    included.write_text(f"loadmodule {module}" if source == "include" else "")
+    settings = [*USERS, f"include {included}", "bind 127.0.0.1", "enable-module-command yes"]
+    settings += [f"loadmodule {module}"] if source == "file" else []
+    arguments = ["--port", str(free_ports(1)[0])]
+    arguments += ["--loadmodule", str(module)] if source == "arguments" else []
+    with redis(*settings, arguments=arguments) as base:
+        if source == "command":
+            assert redis_says(base, "MODULE", "LOAD", str(module)) == "OK"
+        else:
+            assert redis_says(base, "MODULE", "LOAD", "/none").startswith("ERR")
+        yield base
+
+
+def hook(base: Path, tmp_path: Path, *, is_remote: bool = False, **fields: str) -> HookDirectory:
+    place = {"address": f"{base}/socket"}
+    if is_remote:
+        port = redis_says(base, "CONFIG", "GET", "port").split()[1]
+        place = {"address": f"{SEEMS_REMOTE}:{port}", "ca_file": ""}
+    login = {"user": "strongroom", "account": "web"}
+    hooks = describe(tmp_path / "hooks", type="redis", **login, **place, **fields)
+    (tmp_path / "hooks" / "db.password").write_text("hook")
+    return hooks
+
+
+@pytest.mark.parametrize("is_remote", [False, True])
+@pytest.mark.parametrize("source", ["arguments", "include"])
+async def test_module_from_elsewhere_is_refused_and_allow_is_not_advised(
+    module: Path, tmp_path: Path, source: str, is_remote: bool
+) -> None:
+    """Also after an earlier rotation: the server may have been upgraded since."""
+    with server_with(module, source, tmp_path) as base:
+        hooks = hook(base, tmp_path, is_remote=is_remote)
+        with pytest.raises(HookFailed, match="modules") as refusal:
+            await run_hook_test(hooks, OLD)
+        assert "allow" not in refusal.value.message
+        with pytest.raises(CredentialRefused, match="modules"):
+            await tell(hooks, HookAction.PREPARE, NEW, OLD, old_version=2)
+        await tell(hooks, HookAction.ROLLBACK, NEW, OLD, old_version=2)
+        restart(base)
+        assert (redis_admits(base, "web", OLD), redis_admits(base, "web", NEW)) == (True, False)
+
+
+@pytest.mark.parametrize("source", ["file", "command"])
+async def test_module_that_is_loaded_once_is_no_obstacle(
+    module: Path, tmp_path: Path, source: str
+) -> None:
+    with server_with(module, source, tmp_path) as base:
+        hooks = hook(base, tmp_path)
+        assert await run_hook_test(hooks, OLD) == HookResult()
+        await tell(hooks, HookAction.PREPARE, NEW, OLD)
+        restart(base)
+        assert redis_admits(base, "web", NEW)
+
+
+@pytest.mark.parametrize(("source", "is_remote"), [("arguments", False), ("file", True)])
+async def test_with_permission_the_test_warns_and_only_a_rotation_saves(
+    module: Path, tmp_path: Path, source: str, is_remote: bool
+) -> None:
+    with server_with(module, source, tmp_path) as base:
+        hooks = hook(base, tmp_path, is_remote=is_remote, config_rewrite="allow")
+        before = (base / "redis.conf").read_text()
+        assert "modules" in (await run_hook_test(hooks, OLD)).warning
+        assert (base / "redis.conf").read_text() == before
+        await tell(hooks, HookAction.PREPARE, NEW, OLD)
+        assert (base / "redis.conf").read_text() != before
+
+
+async def test_with_permission_the_test_warns_of_users_from_elsewhere(tmp_path: Path) -> None:
+    (tmp_path / "users.conf").write_text("\n".join(USERS))
+    with redis(f"include {tmp_path}/users.conf") as base:
+        result = await run_hook_test(hook(base, tmp_path, config_rewrite="allow"), OLD)
+        assert "users" in result.warning
+
+
+async def test_advised_aclfile_keeps_requirepass_and_lets_the_hook_work(
+    module: Path, tmp_path: Path
+) -> None:
+    users = tmp_path / "users.acl"
+    with server_with(module, "arguments", tmp_path) as base:
+        redis_says(base, "CONFIG", "SET", "requirepass", "shared")
+        with pytest.raises(HookFailed, match="aclfile") as refusal:
+            await run_hook_test(hook(base, tmp_path), OLD)
+        command = refusal.value.message.split("`")[1].split()
+        users.write_text(redis_says(base, *command, login=("-a", "shared")))
+    (tmp_path / "empty.acl").touch()
+    # The server starts open, so that the test sees it start, and then loads the file as at a start.
+    with redis(f"aclfile {tmp_path}/empty.acl", arguments=["--loadmodule", str(module)]) as base:
+        users.replace(tmp_path / "empty.acl")
+        redis_says(base, "ACL", "LOAD")
+        await tell(hook(base, tmp_path), HookAction.PREPARE, NEW, OLD)
+        assert redis_says(base, "PING").startswith("NOAUTH")
+        assert redis_admits(base, "default", "shared")
+        assert redis_admits(base, "web", NEW)
