@@ -66,6 +66,7 @@ from strongroom.cluster.control.rules.rotation import (
     with_new_version,
 )
 from strongroom.cluster.control.rules.rotation_queue import dequeue, end_for_next
+from strongroom.cluster.control.rules.schedules import BY_SCHEDULE, waits_for_node, with_retry
 from strongroom.cluster.control.rules.versions import made_primary
 from strongroom.cluster.hook.contract import CredentialRefused, HookAction
 from strongroom.cluster.hook.directory import HookDirectory
@@ -243,7 +244,13 @@ class RotationMoves:
         now_s = self.holder.clock.now_s()
         if isinstance(outcome, HookFailed):
             is_final = isinstance(outcome, CredentialRefused)
-            return after_failure(rotation, outcome.message, now_s, is_final=is_final), None
+            move = after_failure(rotation, outcome.message, now_s, is_final=is_final)
+            has_given_up = move.record.step is not rotation.step
+            if request.action is HookAction.PREPARE and has_given_up and not is_final:
+                return move, with_retry(
+                    self._secret(rotation).record, rotation, now_s, self.entropy
+                )
+            return move, None
         move = after_success(rotation, now_s)
         if self.holder.store.view.format < FORMAT_3:
             return move, None
@@ -307,7 +314,8 @@ WORKING_S: Final = 60.0
 OVERDUE_S: Final = 60.0
 SPREAD_S: Final = 30.0
 """Rotations overdue by `OVERDUE_S` start at random moments within this time."""
-BY_SCHEDULE: Final = "schedule"
+STALE_READY_S: Final = 25.0
+"""How long after the duty is taken a node without a session may still be recorded as ready."""
 
 _CONCERNS: Final = changes_of(
     Kind.SECRET, Kind.ROTATION, Kind.ROLLOUT, Kind.SERVICE, Kind.NODE_STATUS, Kind.NAME
@@ -342,9 +350,12 @@ class RotationDuty:
         self._broken: set[str] = set()
         """Rotations whose value cannot be decrypted: they stop until an operator has looked."""
         self._next_look_s = 0.0
+        self._taken_at: tuple[float, float] | None = None
+        """When `run` began, by the calendar and by the monotonic clock."""
 
     async def run(self) -> None:
         """Run until cancelled. Raises Conflict if the campaign was lost."""
+        self._taken_at = self._clock.now_s(), self._clock.monotonic_s()
         try:
             await self._loop.run()
         finally:
@@ -501,11 +512,26 @@ class RotationDuty:
                 self._look_by(schedule.next_at)
             elif room > 0 and has_room_to_fail(found.record):
                 with self._store.view.suspensions.skip_if_damaged("rotations"):
-                    if explain_automatic_wait(self._store.view, found.record):
+                    if self._must_wait(found.record, now_s):
                         continue
                     free = await self._free_secret(found.record.id, now_s, is_scheduled=True)
                     if free and free.record.schedule == schedule and free.record.queued is None:
                         room -= await self._start(free, schedule, now_s)
+
+    def _must_wait(self, secret: SecretRecord, now_s: float) -> bool:
+        """Return whether a due schedule waits, after a restore or for a node.
+
+        A store that was stopped or reverted still records its nodes as ready. So until the absent
+        ones have been marked down, only a session that opened after the duty was taken counts.
+        """
+        view, ready_since_s = self._store.view, 0.0
+        if self._taken_at is not None:
+            taken_s, taken_monotonic_s = self._taken_at
+            if (left_s := taken_monotonic_s + STALE_READY_S - self._clock.monotonic_s()) > 0:
+                ready_since_s = taken_s
+                self._look_by(now_s + left_s)
+        waits_for_restore = bool(explain_automatic_wait(view, secret))
+        return waits_for_restore or waits_for_node(view, secret, ready_since_s)
 
     async def _free_secret(
         self, secret_id: str, now_s: float, *, is_scheduled: bool

@@ -131,7 +131,12 @@ def active_versions(view: View, secret: SecretRecord, hook: str, now_s: float) -
 def has_room_to_fail(secret: SecretRecord, *, is_urgent: bool = False) -> bool:
     """Return whether another rotation may start; each can add a revocation to the record."""
     limit = MAX_FAILING_IF_URGENT if is_urgent else MAX_FAILING
-    return sum(bool(owed.error) for owed in secret.revocations) < limit
+    return count_failing(secret) < limit
+
+
+def count_failing(secret: SecretRecord) -> int:
+    """Return how many of the revocations in a secret's record failed at their last attempt."""
+    return sum(bool(owed.error) for owed in secret.revocations)
 
 
 def check_nothing_owed(secret: SecretRecord) -> None:
@@ -260,6 +265,8 @@ def state_steps(
             secret = _with_handed_over(secret, before, owed, move)
             is_value_unused = False
         # Also if it is unchanged: a concurrent change of the primary changes what is owed.
+        steps.append(Replace(found, secret))
+    elif found is not None and secret is not None:
         steps.append(Replace(found, secret))
     return [*steps, *(candidate_removal(view, before) if is_value_unused else ())]
 

@@ -1,0 +1,52 @@
+"""A simulated cluster whose secret `db` has a hook, and the third party behind that hook."""
+
+import asyncio
+import time
+
+import pytest
+
+from strongroom.cluster.hook.directory import HookDirectory
+from tests.harness.command_line import admin_shell
+from tests.harness.hooks import CredentialIssuer
+from tests.harness.simulation.processes import InProcessCommandLine, simulated_cluster
+from tests.harness.simulation.user import User
+
+HOUR_S = 3_600.0
+PERIOD_S = 8 * HOUR_S
+
+
+class HookedSite:
+    """The service `web` on n1 has `db`, which the hook `party` rotates every `PERIOD_S`."""
+
+    def __init__(self, cluster, party):
+        self.cluster, self.party, self.node = cluster, party, cluster.agents[0]
+        self.admin = User(admin_shell(cluster, InProcessCommandLine))
+        party.accepted.add(b"first")
+        schedule = f"--generate password --hook party --rotate-every {PERIOD_S:.0f}s"
+        self.admin.types(f"secret create db - {schedule}", b"first")
+        self.admin.types("service create web --secret db --constraint node.name==n1")
+
+    def wait(self, seconds):
+        self.cluster.members.loop.run_until_complete(asyncio.sleep(seconds))
+
+    def skip(self, seconds):
+        """Move the calendar, and leave time for a rotation that fails in every step."""
+        self.cluster.members.clock.move_calendar(seconds)
+        self.wait(120)
+
+    def logs_in(self):
+        return self.node.read("web", "db") in self.party.accepted
+
+    def findings(self):
+        return {one["code"]: one for one in self.admin.shell.json("status")["findings"]}
+
+
+@pytest.fixture
+def site(monkeypatch):
+    party = CredentialIssuer()
+    # The simulation does not wait for child processes, so the third party is in memory.
+    for method in ("check", "listed", "call", "test"):
+        monkeypatch.setattr(HookDirectory, method, getattr(party, method))
+    # OpenSSL reads the real date, so the calendar can move by up to these hours.
+    with simulated_cluster(agents=1, start_s=time.time() - 20 * HOUR_S) as cluster:
+        yield HookedSite(cluster, party)

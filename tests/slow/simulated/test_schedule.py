@@ -1,0 +1,60 @@
+"""A schedule with a hook waits for a node, and soon repeats a failed `prepare`."""
+
+import pytest
+
+from strongroom.cluster.hook.contract import HookAction, HookResult
+from tests.harness.simulation.hooked import HOUR_S, PERIOD_S, site
+from tests.harness.snapshots import Snapshot
+
+__all__ = ["site"]  # a fixture
+
+
+def test_hook_is_not_called_until_the_only_node_returns(site):
+    site.node.stop()
+    site.wait(30)
+    site.skip(PERIOD_S)
+    assert site.party.told == []
+    assert "waits for a node" in site.findings()["rotation_overdue"]["why"]
+    site.node.start()
+    site.wait(60)
+    assert site.party.accepted == {site.node.read("web", "db")} != {b"first"}
+    assert "rotation_overdue" not in site.findings()
+
+
+@pytest.mark.parametrize("is_node_late", [False, True])
+def test_reverted_manager_changes_nothing_although_its_store_calls_the_node_ready(
+    site, is_node_late
+):
+    snapshot = Snapshot(site.cluster)
+    site.wait(10)
+    site.admin.types("secret rotate db --generate")
+    site.party.told.clear()
+    site.node.stop()
+    # Just due, so that the rotation gets no random delay.
+    secret = site.cluster.members.managers["m1"].serving().store.view.secret_by_name("db").record
+    clock, manager = site.cluster.members.clock, site.cluster.managers[0]
+    manager.stop()
+    clock.move_calendar(secret.schedule.next_at - clock.now_s())
+    manager.start()
+    snapshot.revert()
+    site.wait(60 if is_node_late else 0)
+    site.node.start()
+    site.wait(120)
+    assert site.cluster.node("n1")["waits_for_admission"]
+    assert (site.party.told, site.logs_in()) == ([], True)
+
+
+def test_rotation_follows_within_an_hour_after_the_third_party_was_away(site):
+    site.party.refuses |= {HookAction.PREPARE, HookAction.ROLLBACK}
+    site.skip(PERIOD_S)
+    assert "within an hour" in site.findings()["rotation_failed"]["fixes"][-1]["when"]
+    site.party.refuses.clear()
+    site.skip(HOUR_S)
+    assert site.party.accepted == {site.node.read("web", "db")} != {b"first"}
+    assert not {"rotation_failed", "revocation_owed"} & site.findings().keys()
+
+
+def test_hook_test_passes_the_hooks_warning_on(site):
+    site.party.result = HookResult(warning="Redis would not start")
+    done = site.admin.shell.run("hook", "test", "party")
+    assert (done.code, done.stderr) == (0, "strongroom: Redis would not start\n")
