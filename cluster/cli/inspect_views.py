@@ -11,6 +11,7 @@ from strongroom.cluster.client.rollout_report import (
     describe_exposed_before,
     describe_reach,
     is_rollback,
+    is_way_back_safe,
 )
 from strongroom.cluster.client.terminal import Span, Tone, tone_of, write_line, write_wrapped
 from strongroom.cluster.client.terminal_fields import print_fields
@@ -132,7 +133,7 @@ def show_rollout(rollout: rollouts.RolloutProgress) -> None:
         write_wrapped("Cause:", Span(reason, Tone.WARN))
     if state == "paused" and rollout.get("policy"):
         write_wrapped(f"To continue: `strongroom rollout resume {rollout['id']}`")
-        if rollout.get("can_go_back") and not rollout.get("before_exposed"):
+        if is_way_back_safe(rollout):
             write_wrapped(f"To go back: `strongroom rollout rollback {rollout['id']}`")
     is_over = state in {"finished", "superseded"}
     if not is_over and (exposed := describe_exposed_before(rollout)):
@@ -153,7 +154,7 @@ def show_rollout(rollout: rollouts.RolloutProgress) -> None:
     counts = ("reached", "total", "nodes_reached", "nodes", "nodes_down", "retained", "waiting")
     for_polling = ("step", "done", "elapsed_s")
     fields = {"replaces": before, **rollout, "tasks": tasks}
-    _print_rest(fields, *told, "before_exposed", *counts, *for_polling)
+    _print_rest(fields, *told, "before_exposed", "before_revoked", *counts, *for_polling)
 
 
 def _show_team(team: teams.TeamDetails) -> None:

@@ -43,7 +43,9 @@ from strongroom.cluster.client.rollout_report import (
     describe_left_behind,
     describe_no_tasks,
     describe_reach,
+    describe_revoked,
     is_rollback,
+    is_way_back_safe,
     list_missing,
     list_not_notified,
 )
@@ -116,6 +118,7 @@ def _inspect(args: Namespace) -> None:
         show_rollout(progress)
     else:
         newer = {"nodes_down", "retained", "rollback_version", "taking_up", "waiting"}
+        newer |= {"before_revoked", "repair"}
         print_object(args, progress, name=progress.get("id"), newer=newer)
 
 
@@ -144,6 +147,8 @@ def _roll_back(args: Namespace) -> int:
     progress = connection.send(api.inspect_rollout(args.rollout))
     if exposed := describe_exposed_before(progress):
         warn(exposed)
+    if repair := progress.get("repair"):
+        warn(describe_revoked(progress.get("before"), repair))
     return follow(args, connection, change_of(response), _what(progress), wanted="rolled_back")
 
 
@@ -431,14 +436,13 @@ def _stopped(
     if failure := describe_failed_program(progress):
         return complain(f"{what} is delivered, but failed: {failure}", ExitCode.STOPPED)
     back = f", or roll it back with `strongroom rollout rollback {rollout}`"
-    is_back_safe = progress.get("can_go_back") and not progress.get("before_exposed")
     match progress.get("state"):
         case "paused":
             then = f"{progress['retained']}; then " if progress.get("retained") else ""
             return complain(
                 f"{what} is paused on {describe_reach(progress)}: {reason}; {then}continue it with "
                 f"`strongroom rollout resume {rollout}`"
-                f"{back if is_back_safe else ''}",
+                f"{back if is_way_back_safe(progress) else ''}",
                 ExitCode.STOPPED,
             )
         case "rolled_back":

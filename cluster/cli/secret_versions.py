@@ -378,7 +378,7 @@ def add_version_verbs(verbs: Verbs) -> None:
         help="make an earlier version primary again on every node",
         description="Makes the previous primary version primary again, under its old number, and "
         "waits until the nodes have it. The current version is retired, and its value "
-        "is retained.",
+        "is retained. No hook is called, so logins with a version that a hook has revoked fail.",
     )
     rollback.add_argument("--to", type=positive, metavar="N", help="roll back to this version")
     rollback.set_defaults(run=_roll_back)

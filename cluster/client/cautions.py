@@ -6,6 +6,7 @@ Each function yields nothing if there is nothing to warn of.
 from collections.abc import Iterator
 
 from strongroom.cluster.client.output import cell
+from strongroom.cluster.client.rollout_report import describe_revoked
 from strongroom.cluster.protocol import read_once
 from strongroom.cluster.protocol.api.exposure import EvictionReport, NodeExposure, Receipt
 from strongroom.cluster.protocol.api.lockouts import LockoutWarnings
@@ -59,6 +60,12 @@ def of_read_once(response: SecretRotated | RotationStarted) -> Iterator[str]:
             f"a database or account reads {name} only once, when it is created: unless you set "
             f"the new value there too, logins fail after the next restart; to undo this, {undo}"
         )
+    elif response.get("read_once") == read_once.KEY and response.get("revokes_old_value"):
+        yield (
+            f"stored data may depend on the old value of {name}, which its hook revokes, and be "
+            "unreadable after the next restart: follow the application's own procedure; see "
+            "docs/how-to/adopt.md#change-a-credential"
+        )
     elif response.get("read_once") == read_once.KEY:
         yield (
             f"stored data may depend on the old value of {name}, and be unreadable after the next "
@@ -81,13 +88,11 @@ def of_lockouts(response: LockoutWarnings) -> Iterator[str]:
 
 def of_rollback(response: SecretRolledBack) -> Iterator[str]:
     """Warn if the third party may refuse the earlier version, or a thief may have it."""
-    yield from of_skipped_hook(response)
     if response.get("was_revoked"):
-        yield (
-            f"version {response.get('version')} was revoked, so logins with it fail unless you set "
-            f"it again at the third party; `strongroom secret rotate {response.get('name')} "
-            "--generate` makes a new one"
-        )
+        by_hook = f"strongroom secret rotate {response.get('name')} --generate"
+        yield describe_revoked(response.get("version"), response.get("repair", by_hook))
+    else:
+        yield from of_skipped_hook(response)
     yield from of_exposed_value(response)
 
 

@@ -58,10 +58,26 @@ def describe_failed_program(progress: RolloutProgress) -> str:
     """Return why a rotation without a policy is paused, and the way back; "" for other rollouts."""
     if progress.get("state") != "paused" or progress.get("policy"):
         return ""
+    if repair := progress.get("repair"):
+        return f"{progress['reason']}; {describe_revoked(progress.get('version'), repair)}"
     way_back = "rotate to a value that works"
     if version := progress.get("rollback_version"):
         way_back = f"go back with `strongroom secret rollback {progress['name']} --to {version}`"
     return f"{progress['reason']}; fix the program, or {way_back}"
+
+
+def describe_revoked(version: int | None, repair: str) -> str:
+    """Return what to do after a rollback to a revoked version. `repair`: the command."""
+    return (
+        f"version {version} was revoked, so logins with it fail; to replace it with a value that "
+        f"works, run `{repair}`"
+    )
+
+
+def is_way_back_safe(progress: RolloutProgress) -> bool:
+    """Return whether `rollout rollback` may be advised: it restores nothing exposed or revoked."""
+    is_unfit = progress.get("before_exposed") or progress.get("before_revoked")
+    return bool(progress.get("can_go_back")) and not is_unfit
 
 
 def describe_exposed_before(progress: RolloutProgress) -> str:

@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
 from strongroom.cluster.control.policy import hook_of
+from strongroom.cluster.control.rules.exposed_parts import PART_ADVICE, find_entries
 from strongroom.cluster.control.rules.retention import needed_versions
 from strongroom.cluster.control.rules.revocations import (
     RevocationState,
@@ -16,6 +17,7 @@ from strongroom.cluster.control.rules.revocations import (
 )
 from strongroom.cluster.control.rules.rotation import latest_rotation, open_rotation, pinned_now
 from strongroom.cluster.control.rules.rotation_report import describe_revocation
+from strongroom.cluster.control.rules.schedules import waits_for_node
 from strongroom.cluster.control.rules.versions import in_overlap
 from strongroom.cluster.protocol.api.exposure import SecretOutcome
 from strongroom.cluster.protocol.errors import IntegrityError
@@ -95,10 +97,13 @@ def _row(
 
 def _primary(view: View, secret: SecretRecord, now_s: float) -> tuple[str, str]:
     """Return outcome and detail for a secret whose primary version the node had."""
+    if secret.schedule is None and find_entries(view, secret):
+        return MUST_ROTATE, PART_ADVICE
     if secret.schedule is None:
         return MUST_ROTATE, "run `strongroom secret rotate` with a new value"
     latest = latest_rotation(view, SecretId(secret.id))
     is_due = secret.schedule.next_at is not None and secret.schedule.next_at <= now_s
+    is_due = is_due and not waits_for_node(view, secret)
     if is_due or secret.queued is not None or (latest is not None and latest.finished_at is None):
         return ROTATING, ""
     advice = f"run `strongroom secret rotate {secret.name} --generate`"

@@ -24,10 +24,15 @@ from strongroom.cluster.control.rules.revocations import with_primary_replaced
 from strongroom.cluster.control.rules.rotation import affected_tasks
 from strongroom.cluster.control.rules.service_spec import checked_update
 from strongroom.cluster.control.rules.uptake import find_paused_by_program
-from strongroom.cluster.control.rules.versions import find_version, follows_primary, passed_over
+from strongroom.cluster.control.rules.versions import (
+    find_version,
+    follows_primary,
+    may_have_revoked,
+    passed_over,
+)
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import RolloutId, SecretId, ServiceId, VersionNumber
-from strongroom.cluster.seal.keyring import FORMAT_5
+from strongroom.cluster.seal.keyring import FORMAT_3, FORMAT_5
 from strongroom.cluster.store.indexes import RolloutHolds, is_holding
 from strongroom.cluster.store.records.deliveries import (
     HeldSpec,
@@ -413,9 +418,19 @@ def find_rollback_version(view: View, rollout: RolloutRecord) -> VersionNumber |
     """Return the version before a rotation if programs can safely return to it, else None."""
     secret = view.secrets.get(rollout.secret_id or "")
     before = find_version(secret.record, rollout.before_version or 0) if secret else None
-    if before is None or before.destroyed or before.revoked or before.exposed_at is not None:
+    if secret is None or before is None or before.destroyed or before.exposed_at is not None:
         return None
-    return before.number
+    # Earlier formats record no revocation, and a failed program does not delay one.
+    is_unknown = view.format < FORMAT_3 and may_have_revoked(secret.record)
+    # A revoked primary has one repair, which every message names: `versions.repair_command`.
+    return None if before.revoked or is_unknown or secret.record.primary.revoked else before.number
+
+
+def is_before_revoked(view: View, rollout: RolloutRecord) -> bool:
+    """Return whether the rollback of a rotation would return to a version that was revoked."""
+    secret = view.secrets.get(rollout.secret_id or "")
+    before = find_version(secret.record, rollout.before_version or 0) if secret else None
+    return before is not None and before.revoked is not None
 
 
 def update_rollout(

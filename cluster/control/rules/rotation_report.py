@@ -17,7 +17,8 @@ from strongroom.cluster.control.rules.revocations import (
     revocation_state,
 )
 from strongroom.cluster.control.rules.rotation import facts_for, open_rotation
-from strongroom.cluster.control.rules.versions import find_version
+from strongroom.cluster.control.rules.schedules import waits_for_node
+from strongroom.cluster.control.rules.versions import find_version, repair_command
 from strongroom.cluster.protocol.api import rotations as api
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.errors import IntegrityError
@@ -173,12 +174,12 @@ def _findings_of(view: View, secret: SecretRecord, now_s: float) -> Iterator[Fin
         )
         when = "Remove them from the account. To see them again"
         yield finding | {"fixes": [fix(when, "secret", "rotation", name)]}
-    if secret.primary.revoked is not None:
+    if repair := repair_command(secret):
         yield unhealthy(
             Code.PRIMARY_REVOKED,
             f"version {secret.primary.number} of secret {name} is primary although it was revoked",
             subject,
-            step=f"run `strongroom secret rotate {name} --generate`",
+            step=f"run `{repair}`",
         )
 
 
@@ -217,6 +218,12 @@ def _describe_delay(view: View, secret: SecretRecord) -> str:
         return waits
     if running is None and not has_room_to_fail(secret):
         return "too many of its revocations fail"
+    is_free = running is None or running.record.step is RotationStep.RETIRE
+    if is_free and secret.queued is None and waits_for_node(view, secret):
+        return (
+            "it waits for a node that can receive the new value, because all its tasks are on "
+            "nodes that are down or await admission"
+        )
     if running is None:
         return "no manager has started it yet"
     if running.record.step is RotationStep.RETIRE:

@@ -17,6 +17,7 @@ from typing import Final
 
 import msgspec
 
+from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, VersionNotFound
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
@@ -303,6 +304,20 @@ def rollback_target(secret: SecretRecord, number: int | None = None) -> SecretVe
     return version
 
 
+def repair_command(secret: SecretRecord) -> str:
+    """Return the command that replaces a primary version which was revoked; "" if it was not."""
+    if secret.primary.revoked is None:
+        return ""
+    # Without the hook, the third party would not know a generated value.
+    return f"strongroom secret rotate {secret.name} {'--generate' if hook_of(secret) else 'FILE'}"
+
+
+def may_have_revoked(secret: SecretRecord) -> bool:
+    """Return whether a hook has revoked, or will revoke, versions that a rollback could choose."""
+    kept = (version for version in secret.versions if not version.destroyed)
+    return bool(hook_of(secret)) or any(version.revoked is not None for version in kept)
+
+
 def active_count(secret: SecretRecord) -> int:
     """Return how many versions are active beside the primary."""
     return sum(version.state is VersionState.ACTIVE for version in secret.versions)
@@ -444,11 +459,13 @@ def _last_primary(secret: SecretRecord) -> SecretVersion:
 
 
 def _destroyed(secret: SecretRecord, number: int) -> str:
-    return (
-        f"the value of version {number} of secret {secret.name!r} is destroyed; rotate to a new "
-        f"value, or roll back to a version that `strongroom secret versions {secret.name}` shows "
-        "as kept"
-    )
+    advice = "rotate to a new value"
+    if not may_have_revoked(secret):
+        advice += (
+            f", or roll back to a version that `strongroom secret versions {secret.name}` shows "
+            "as kept"
+        )
+    return f"the value of version {number} of secret {secret.name!r} is destroyed; {advice}"
 
 
 def _beyond(versions: Iterable[SecretVersion], keep: int) -> set[VersionNumber]:

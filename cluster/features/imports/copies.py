@@ -5,7 +5,7 @@ from typing import Final
 
 from strongroom.cluster.features.imports.entries import Entry
 from strongroom.cluster.features.imports.patterns import Needle, find_embedded, looks_secret
-from strongroom.cluster.features.imports.templates import is_part_of
+from strongroom.cluster.protocol.entry_parts import is_part_of
 
 _SEARCHED_BYTES: Final = 2048
 """Of each value. Every pair of entries is compared, and URLs are shorter."""

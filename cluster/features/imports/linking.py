@@ -13,15 +13,11 @@ from strongroom.cluster.features.imports.entries import Entry
 from strongroom.cluster.features.imports.marked_values import MarkedValues
 from strongroom.cluster.features.imports.replacements import Replacements, hook_of
 from strongroom.cluster.features.imports.service_files import ServiceFiles
-from strongroom.cluster.features.imports.templates import (
-    Template,
-    is_part_of,
-    is_template_of,
-    split_entry,
-)
+from strongroom.cluster.features.imports.templates import Template, is_template_of, split_entry
 from strongroom.cluster.protocol.api.configs import inspect_config
 from strongroom.cluster.protocol.api.secrets import Secret, inspect_secret
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
+from strongroom.cluster.protocol.entry_parts import is_part_of
 
 
 @dataclass(slots=True)

@@ -13,6 +13,7 @@ from collections.abc import Container, Mapping
 from typing import Final, NamedTuple
 
 from strongroom.cluster.features.imports.entries import Entry, Expansion
+from strongroom.cluster.protocol.entry_parts import part_target
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 _STEM_LENGTH: Final = 52
@@ -41,7 +42,7 @@ def split_entry(name: str, entry: Entry, secret_keys: Container[str]) -> Templat
 
     def add_part(text: bytes) -> None:
         if text:
-            target = f"{entry.target}.part{len(parts) + 1}"
+            target = part_target(entry.target, len(parts) + 1)
             parts.append(entry._replace(value=SecretBytes(text), field=target, expansions=()))
             placeholders.append(f'{{{{ secret "{target}" }}}}')
 
@@ -61,12 +62,6 @@ def split_entry(name: str, entry: Entry, secret_keys: Container[str]) -> Templat
 def is_template_of(name: str, config: str) -> bool:
     """Return whether a config is named as `split_entry` names the templates of an entry."""
     return bool(re.fullmatch(rf"{re.escape(name[:_STEM_LENGTH])}-[0-9a-f]{{8}}", config))
-
-
-def is_part_of(target: str, file: str) -> bool:
-    """Return whether a service's file is a part of its template `target`."""
-    stem, _, number = file.rpartition(".part")
-    return stem == target and number.isdigit()
 
 
 def _format_of(value: bytes, expansion: Expansion) -> str:

@@ -7,6 +7,7 @@ from strongroom.cluster.client.rollout_report import (
     describe_failed_program,
     describe_no_tasks,
     describe_reach,
+    is_way_back_safe,
     list_not_notified,
 )
 from strongroom.cluster.features.ui import lost_files
@@ -77,7 +78,7 @@ def describe_rollout(rollout: RolloutProgress, reached: str = "arrived on") -> L
     if state == "paused":
         resume = f"continue it with `strongroom rollout resume {rollout['id']}`"
         back = f", or roll it back with `strongroom rollout rollback {rollout['id']}`"
-        back = back if rollout.get("can_go_back") and not rollout.get("before_exposed") else ""
+        back = back if is_way_back_safe(rollout) else ""
         why = describe_failed_program(rollout) or f"{reason}; {resume}{back}"
         return Line("bad", f"the rollout is paused on {nodes}: {why}")
     if state != "finished":

@@ -1,6 +1,6 @@
 """The list of secrets, one secret, and the matrix of secrets and nodes."""
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
@@ -123,6 +123,8 @@ def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) ->
         secret = None  # removed; its receipts are kept for some time
     versions = secret["versions"] if secret is not None else []
     history = client.send_optional(show_timeline(name)) if secret else None
+    backlog = client.send_optional(inspect_rotation(name)) if secret else None
+    revoked = {one["version"] for one in backlog.get("revoked", ())} if backlog else set()
     now = client.now()
     return {
         "name": name,
@@ -131,8 +133,8 @@ def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) ->
         "versions": versions[::-1],
         "history": history,
         "timeline": timeline(history["periods"] if history else [], now),
-        "rollback_to": secret and rollback_target(secret),
-        "backlog": client.send_optional(inspect_rotation(name)) if secret else None,
+        "rollback_to": secret and rollback_target(secret, revoked),
+        "backlog": backlog,
         "access": secret and client.send_optional(list_secret_access(name)),
         "receipts": deliveries.with_states(where["receipts"]),
         "incomplete": where.get("incomplete"),
@@ -146,16 +148,20 @@ def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) ->
     }
 
 
-def rollback_target(secret: Secret) -> int | None:
+def rollback_target(secret: Secret, revoked: Container[int] = ()) -> int | None:
     """Return the version before the primary one, unless going back to it is known to do harm.
 
     It does if that value was stolen, was rolled back from or has an expiry, and if a hook has
-    replaced it at a third party.
+    replaced it at a third party. `revoked`: the versions that a former hook has revoked.
     """
     schedule, versions = secret.get("schedule"), secret["versions"]
     primary = next((one["number"] for one in versions if one["state"] == "primary"), 0)
     earlier = [one for one in versions if one["number"] < primary]
-    if not earlier or (schedule is not None and schedule.get("hook")):
+    if (
+        not earlier
+        or earlier[-1]["number"] in revoked
+        or (schedule is not None and schedule.get("hook"))
+    ):
         return None
     last = earlier[-1]
     is_unfit = last.get("exposed_at") or last.get("taken_back") or last.get("expires_at")

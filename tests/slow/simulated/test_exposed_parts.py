@@ -1,0 +1,76 @@
+"""After an eviction, the advice on the parts of an imported URL is typed as printed."""
+
+import pytest
+
+from tests.harness.command_line import admin_shell
+from tests.harness.running import wait_until
+from tests.harness.simulation.processes import InProcessCommandLine, simulated_cluster
+from tests.harness.simulation.user import User
+
+PARTS = {"URL.part1": "redis://shop:", "URL.part2": "@db:6390"}
+
+
+@pytest.fixture
+def cluster():
+    with simulated_cluster(agents=2) as running:
+        yield running
+
+
+@pytest.fixture
+def admin(cluster):
+    """Has evicted n1, which had the URL, and has replaced the password in it."""
+    admin = User(admin_shell(cluster, InProcessCommandLine))
+    (admin.home / ".env").write_text("PASSWORD=first\nURL=redis://shop:${PASSWORD}@db:6390\n")
+    admin.types("secret import .env --service shop --templates")
+    (config,) = admin.types("config ls -q").split()
+    file = f"source={config},target=URL,mode=0400,on-lease-loss=wipe,lease=10m"
+    admin.types(f"service update shop --replicas 2 --config-rm URL --config-add {file}")
+    admin.types("node evict n1 --rotate")
+    admin.types("secret rotate shop-password -", b"second")
+    wait_until(lambda: "shop-password" not in admin.types("status"), "the old password is retired")
+    return admin
+
+
+def list_fixes(admin):
+    """Return the commands of `status` for the exposed secrets, which are one group."""
+    exposed = admin.shell.json("status").get("exposed")
+    (group,) = exposed["groups"] if exposed else [{"fixes": []}]
+    return [one["command"].removeprefix("strongroom ") for one in group["fixes"]]
+
+
+def describe_url_file(admin):
+    references = admin.inspects("service", "shop")["spec"]["references"]
+    (file,) = (one for one in references if one["target"] == "URL")
+    return {key: file[key] for key in ("mode", "on_lease_loss", "lease_s")}
+
+
+def test_eviction_and_status_warn_against_generating_a_part(admin):
+    rows = admin.shell.json("node", "evict", "n1", "--rotate")["secrets"]
+    details = [row["detail"] for row in rows if row["outcome"] == "must be rotated"]
+    lines = [line for line in admin.types("status").splitlines() if "must be rotated" in line]
+    assert len(details) == len(lines) == len(PARTS)
+    for advice in (*details, *lines):
+        assert "check it for credentials, and never generate it" in advice
+
+
+def test_harmless_parts_move_into_a_template_and_the_warning_ends(cluster, admin):
+    _, show, create, update, remove = list_fixes(admin)
+    before, template = describe_url_file(admin), admin.types(show)
+    for target, text in PARTS.items():
+        template = template.replace(f'{{{{ secret "{target}" }}}}', text)
+    (admin.home / "FILE").write_text(template)
+    admin.types(create)
+    admin.types(f"{update} --detach")
+    wait_until(lambda: cluster.agents[1].read("shop", "URL.part1") is None, "the parts are gone")
+    assert list_fixes(admin)[1:] == [remove]
+    admin.types(remove)
+    assert (list_fixes(admin), describe_url_file(admin)) == ([], before)
+    admin.types("secret rotate shop-password -", b"third")
+    assert cluster.agents[1].read("shop", "URL") == b"redis://shop:third@db:6390"
+
+
+def test_part_with_a_credential_gets_its_new_text(cluster, admin):
+    (admin.home / "FILE").write_text("redis://other:")
+    admin.types(list_fixes(admin)[0])
+    assert cluster.agents[1].read("shop", "URL") == b"redis://other:second@db:6390"
+    assert len(admin.shell.json("status")["exposed"]["groups"][0]["secrets"]) == 1

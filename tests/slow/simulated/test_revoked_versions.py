@@ -1,0 +1,63 @@
+"""No advice leads to a version that a hook has revoked; after a rollback to one, it leads away."""
+
+import re
+import shlex
+
+import pytest
+
+from tests.harness.simulation.hooked import site
+
+__all__ = ["site"]  # a fixture
+
+
+def commands_in(text):
+    return set(re.findall("`strongroom ([^`]*)`", text))
+
+
+@pytest.mark.parametrize("has_hook", [True, False])
+def test_rollback_and_status_name_the_one_command_that_repairs_it(site, has_hook):
+    site.admin.types("secret rotate db --generate")
+    if not has_hook:
+        site.admin.types("secret update db --no-rotate-every --no-hook")
+    site.admin.types("secret rollback db")
+    assert (site.node.read("web", "db"), site.logs_in()) == (b"first", False)
+    (repair,) = commands_in(site.admin.message)
+    assert commands_in(site.findings()["primary_revoked"]["why"]) == {repair}
+
+    (accepted,) = site.party.accepted
+    (site.admin.home / "FILE").write_bytes(accepted)
+    site.admin.types(repair)
+    assert site.logs_in()
+    assert b"first" not in site.party.accepted
+    assert "primary_revoked" not in site.findings()
+
+
+def test_refusal_of_a_destroyed_version_does_not_offer_a_revoked_one(site):
+    for _ in range(2):
+        site.admin.types("secret rotate db --generate")
+    site.admin.fails(1, "secret rollback db --to 1")
+    assert "destroyed" in site.admin.message
+    assert "roll back" not in site.admin.message
+
+
+def test_warning_of_a_key_that_is_read_once_offers_no_rollback(site):
+    site.admin.types("secret label db read-once=key")
+    site.admin.types("secret rotate db --generate")
+    assert "stored data may depend" in site.admin.message
+    assert "rollback" not in site.admin.message
+
+
+def test_paused_rollout_offers_no_way_back_to_a_revoked_version(site):
+    site.admin.types("secret rotate db --generate")
+    site.admin.types("secret rollback db")
+    site.node.stop()
+    site.admin.types("secret rotate db - --canary 1 --detach", b"by hand")
+    (rollout,) = (
+        one["id"] for one in site.admin.shell.json("rollout", "ls") if not one["finished_at"]
+    )
+    site.admin.types(f"rollout pause {rollout}")
+    site.admin.fails(6, f"rollout wait {rollout}")
+    offered = [shlex.split(one["command"])[2] for one in site.findings()["rollout_paused"]["fixes"]]
+    assert (offered, commands_in(site.admin.message)) == (["resume"], {f"rollout resume {rollout}"})
+    site.admin.types(f"rollout rollback {rollout} --detach")
+    assert "secret rotate db --generate" in commands_in(site.admin.message)
