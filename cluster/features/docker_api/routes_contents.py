@@ -131,7 +131,8 @@ async def _replace_labels(
 
 async def _remove_content(context: RequestContext, contents: Secrets | Configs, name: str) -> None:
     try:
-        await contents.remove(context, name)
+        # As in Swarm, where this removal is the last step of changing a secret.
+        await contents.remove(context, name, drop_rollback=True)
     except (SecretInUse, ConfigInUse) as error:
         raise InvalidRequest(error.message) from None  # 400, as from Docker's engine
 

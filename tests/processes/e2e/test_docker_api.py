@@ -106,6 +106,24 @@ def test_a_change_is_audited_as_one_of_v1(cluster, red):
     assert actions == {"service.update", "service.rollback", "service.remove"}
 
 
+@pytest.mark.parametrize(("kind", "uid"), [("Secret", 24_405), ("Config", 24_406)])
+def test_the_old_object_can_be_removed_after_a_swap(cluster, red, kind, uid):
+    name, path = f"swap-{uid}", f"/{kind.lower()}s"
+    cluster.create_service(name, uid, labels=RED)
+    for source in ("old", "new"):
+        cluster.ok("POST", f"/v1{path}?name={source}&label=team=red", source.encode())
+        service = cluster.ok("GET", f"/services/{name}")
+        reference = {f"{kind}Name": source, "File": {"Name": "file"}}
+        service["Spec"]["TaskTemplate"]["ContainerSpec"][f"{kind}s"] = [reference]
+        assert update(cluster, service).status == 200
+    wait_until(lambda: cluster.agents[0].read(name, "file") == b"new", "the node has swapped")
+    assert cluster.call("DELETE", f"{path}/new", credential=red).status == 400
+    assert cluster.call("DELETE", f"{path}/old", credential=red).status == 204
+    assert cluster.call("GET", f"{path}/old").status == 404
+    assert cluster.agents[0].read(name, "file") == b"new"
+    cluster.ok("DELETE", f"/services/{name}")
+
+
 def test_reservations_and_confinements_stay_and_apply(cluster):
     node, confined = cluster.add_agent(), {"add": ["node.name==n1"], "confirmed": True}
     cluster.ok("PATCH", "/v1/nodes/n2/reservation", {"add": ["team=green"], "confirmed": True})
