@@ -387,9 +387,9 @@ def add_version_verbs(verbs: Verbs) -> None:
         "update",
         help="change a secret's schedule, overlap, expiry, retention, confinement and signing "
         "policy",
-        description="Settings that you do not name are unchanged. --overlap sets the default for "
-        "later rotations; 0s means no overlap. --expires applies to the primary "
-        "version.",
+        description="Changes no value; `secret rotate` does. Settings that you do not name are "
+        "unchanged. --overlap sets the default for later rotations; 0s means no overlap. "
+        "--expires applies to the primary version.",
     )
     update.set_defaults(run=_update)
     add_terms(update, keep=True, never=True)
@@ -497,6 +497,8 @@ def _update(args: Namespace) -> int:
         return complain("the overlap must be shorter than --rotate-every", ExitCode.USAGE)
     has_settings = _validate_settings(args)
     if (code := _update_restrictions(args, has_settings=has_settings)) is not None:
+        if code == ExitCode.DONE and not args.dry_run:
+            _warn_of_unchanged_value(args, None)
         return code
     connection = connect(args)
     response: api.SecretUpdated = {"name": args.name}
@@ -522,7 +524,23 @@ def _update(args: Namespace) -> int:
         secret_rotation.warn_of_owed(
             args, scheduled.get("revocations_owed"), scheduled.get("former_hooks")
         )
+    _warn_of_unchanged_value(args, scheduled.get("schedule") if scheduled is not None else None)
     return ExitCode.DONE
+
+
+def _warn_of_unchanged_value(args: Namespace, schedule: rotations.Schedule | None) -> None:
+    """Say what replaces the value: in other tools, `update` stores a new one."""
+    rotate = f"strongroom secret rotate {args.name}"
+    if schedule is None:
+        warn(f"`secret update` changes no value; for a new one, use `{rotate}`")
+        return
+    when = "when a node that had it is evicted"
+    if schedule["next_at"]:
+        when = f"at {schedule['next_at']}, or earlier {when}"
+    warn(
+        f"`secret update` changes no value; a generated one replaces it {when}; to replace it "
+        f"now, run `{rotate} --generate`"
+    )
 
 
 def _abandon_revocation(

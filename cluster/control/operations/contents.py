@@ -255,7 +255,13 @@ def check_name_free(view: View, kind: Kind, name: str) -> None:
         return
     advice = "choose another name"
     if kind is Kind.SECRET and (secret := view.secret_by_name(name)):
-        advice += f", or give it a new value with `strongroom secret rotate {secret.record.name}`"
+        # Each `rotate` adds a version, so a repeated one destroys the value for a rollback.
+        advice += (
+            f", or give it a new value once with `strongroom secret rotate {secret.record.name}`; "
+            f"a script that may run again puts the value in DIR/{secret.record.name} and uses "
+            "`strongroom secret import DIR --rotate --keep-names`, see "
+            "docs/how-to/secrets.md#import-a-file-again"
+        )
     elif kind is Kind.OPERATOR and view.operators.get(name):
         advice += f", or replace their login with `strongroom operator add {name} --again`"
     raise AlreadyExists(

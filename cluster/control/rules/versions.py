@@ -80,7 +80,10 @@ def overlap_of(
 def changed_terms(secret: SecretRecord, terms: VersionTerms, now_s: float) -> SecretRecord:
     """Return `secret` with new terms; the expiry applies to its primary. Raises InvalidRequest."""
     if check_terms(terms) == NO_TERMS:
-        raise InvalidRequest("give at least one change: keep, overlap or expiry")
+        raise InvalidRequest(
+            "give at least one change: keep, overlap or expiry; for a new value, use "
+            f"`strongroom secret rotate {secret.name}`"
+        )
     primary = secret.primary
     asked = expiry_of(terms, now_s)
     expires_at = asked if asked is not None or terms.never_expires else primary.expires_at

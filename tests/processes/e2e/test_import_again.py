@@ -9,7 +9,7 @@ import pytest
 from strongroom.cluster.cli.main import main
 from strongroom.cluster.features.imports import service_files
 from tests.harness.command_line import admin_shell
-from tests.harness.running import running_cluster
+from tests.harness.running import running_cluster, wait_until
 
 pytestmark = pytest.mark.needs_root
 
@@ -185,3 +185,30 @@ def test_advice_leaves_a_rotated_key_and_plain_rotate_says_how_to_undo(app):
 def test_copies_and_ambiguous_values_are_named_but_no_settings(app, content, warning):
     said = app.load(content, "--dry-run")
     assert (warning in said, said.count("strongroom:")) == (True, bool(warning)), said
+
+
+def test_a_script_that_follows_the_error_of_create_keeps_the_last_good_value(app):
+    name = f"{app.name}_Token"  # an import would convert it
+    app.run("secret", "create", name, app.write(name, "good"))
+    app.run("service", "create", app.name, "--secret", name)
+    said = app.run("secret", "create", name, app.write(name, "bad"), code=1)
+    (command,) = re.findall(rf"DIR/{name} and uses `strongroom ([^`]*)`", said)
+    for _ in range(2):
+        app.run(*shlex.split(command.replace("DIR", str(app.directory))))
+    wait_until(lambda: app.read(name) == "bad", "the node has the new value")
+    app.run("secret", "rollback", name)
+    assert app.read(name) == "good"
+
+
+def test_update_says_what_replaces_the_value(app):
+    app.load("KEY=c4n4ry\n")
+    name = f"{app.name}-key"
+    rotate = f"`strongroom secret rotate {name}`"
+    assert rotate in app.run("secret", "update", name, code=1)
+    assert rotate in app.run("secret", "update", name, "--confine", "node.name!=far")
+    assert "is evicted" in app.run("secret", "update", name, "--generate", "password")
+    said = app.run("secret", "update", name, "--rotate-every", "30d")
+    assert app.cluster.ok("GET", f"/v1/secrets/{name}")["schedule"]["next_at"] in said
+    assert app.read("KEY") == "c4n4ry"
+    app.follow(said, "replace it now")
+    assert app.read("KEY") != "c4n4ry"
