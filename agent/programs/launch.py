@@ -1,6 +1,7 @@
 """What `exec` is to run, and how it reports a failure. `agent.programs.sandbox` runs it."""
 
 import os
+import signal
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -9,9 +10,10 @@ from typing import NamedTuple, Protocol
 from strongroom.agent.workload.call import MOUNT_POINTS
 
 SECRETS_DIRECTORY, RUNTIME_DIRECTORY, PRIVATE_DIRECTORY = MOUNT_POINTS
-FAILED_BEFORE_EXEC = 125
+FAILED_BEFORE_EXEC = OUTPUT_LOST = 125
 CANNOT_EXECUTE = 126
 PROGRAM_NOT_FOUND = 127
+BROKEN_PIPE = 128 + signal.SIGPIPE
 
 
 class Watch(Protocol):
@@ -73,6 +75,10 @@ class Launch(NamedTuple):
     """Called in the supervisor when the program tells systemd that it is ready."""
     read_variables: Callable[[Path], Mapping[bytes, bytes]] = lambda _directory: {}
     """Called without privileges, with the directory of the files; returns the secret variables."""
+    is_job: bool = False
+    """Whether the program ends when its output cannot be delivered."""
+    note_loss: Callable[[int], None] = lambda _code: None
+    """Called after a run that lost output, with the exit code that must replace a success."""
 
 
 def complain(message: str) -> None:

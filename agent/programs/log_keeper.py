@@ -3,32 +3,29 @@
     program --pipe--> keeper --> the standard output and error of `exec`
                       keeper --> a ring buffer, readable over a socket that only root can use
 
-It is a separate process, so that the service's pipes survive the agent. It ends when the program
-and all its children have ended, and the lines are lost then. They are never written to a disk.
+It is the copier of `agent.programs.output_copy`: a separate process, so that the service's pipes
+survive the agent. It ends when the program and all its children have ended, and the lines are lost
+then. They are never written to a disk.
 Secret values are redacted when a line arrives, while they are still in the service's files.
 Standard library only. Source: docs/how-to/services.md#logs.
 """
 
 import json
 import os
-import select
-import selectors
-import signal
 import socket
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from itertools import islice
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Final
 
 from strongroom.agent import linux
+from strongroom.agent.programs.launch import Launch, complain
+from strongroom.agent.programs.output_copy import Captured, Copier, capture
 from strongroom.agent.workload.call import MAX_LINE_BYTES, PROTOCOL_VERSION, short_address
-from strongroom.cluster.protocol import job_control, memory
 from strongroom.cluster.protocol.postgresql_login import split_login
-from strongroom.cluster.protocol.system_calls import open_pidfd
-from strongroom.cluster.protocol.tracebacks import report_uncaught
 from strongroom.cluster.system import Clock
 
 RING_BYTES: Final = 524_288
@@ -118,177 +115,41 @@ class Ring:
 ANSWER_BYTES: Final = 1_000_000
 """The size limit of one answer. It is larger than a message to a manager, also with six bytes for
 each character and `LOG_LINES` rows, so it never limits that message."""
-STALLED_S: Final = 10.0
-"""How long a keeper may pass on nothing while output of its ended program remains."""
-FINISH_S: Final = 120.0
-"""How long it may take in all: a process outside the service may write without end."""
-_CHUNK: Final = 65_536
-_PROGRESS: Final = os.O_NONBLOCK | os.O_CLOEXEC
-_STREAMS: Final = ("stdout", "stderr")
+_STREAMS: Final = {1: "stdout", 2: "stderr"}
 _CLIENT_TIMEOUT_S: Final = 1.0
 """The time limit for a client of the socket: the program's output waits meanwhile."""
 
 
-class Captured:
-    """Sends standard streams of this process to a keeper, until `finish`."""
-
-    def __init__(self, keeper: int, progress: int, originals: Mapping[int, int]) -> None:
-        """`progress`: a pipe on which the keeper writes whenever it has passed something on.
-
-        `originals`: copies of the streams as they were, by number.
-        """
-        self._keeper = keeper
-        self._progress = progress
-        self._originals = originals
-
-    def finish(self) -> None:
-        """Restore the streams, and wait until the keeper has passed on everything.
-
-        It is killed if it cannot: its reader has stalled, or a process outside the service still
-        has the program's end of a pipe.
-        """
-        for number, original in self._originals.items():
-            os.dup2(original, number)
-            os.close(original)
-        with suppress(ChildProcessError):
-            # No other process can get the keeper's pid before `waitpid`.
-            if not _finishes(self._keeper, self._progress):
-                os.kill(self._keeper, signal.SIGKILL)
-            os.waitpid(self._keeper, 0)
-        os.close(self._progress)
-
-
-def _finishes(child: int, progress: int) -> bool:
-    """Wait until a child has ended, without reaping it; return False if it stalls or does not."""
-    try:
-        handle = open_pidfd(child)
-    except ProcessLookupError:
-        return True
-    clock = Clock()
-    until_s = clock.monotonic_s() + FINISH_S
-    with linux.closing(handle):
-        while clock.monotonic_s() < until_s:
-            ready = select.select((handle, progress), (), (), STALLED_S)[0]
-            if handle in ready or not ready:
-                return bool(ready)
-            if not os.read(progress, _CHUNK):
-                return bool(select.select((handle,), (), (), STALLED_S)[0])  # it ends
-        return False
-
-
-def capture(socket_path: Path, mount_path: Path) -> Captured:
-    """Start a keeper and send this process's standard output and error to it.
-
-    `mount_path`: the service's files. Call it in a single-threaded process, before its namespaces
-    change.
-    """
+def keep_log(launch: Launch, socket_path: Path) -> Captured:
+    """Start a keeper and send this process's standard output and error to it. See `capture`."""
     # A descriptor, not a path: another service may get the path before the program ends.
-    files = os.open(mount_path, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
-    out_read, out_write = os.pipe()
-    err_read, err_write = os.pipe()
-    progress, moved = os.pipe2(_PROGRESS)
-    keeper = os.fork()
-    if keeper == 0:
-        os.close(out_write)
-        os.close(err_write)
-        links = Path(f"/proc/self/fd/{files}")
-        pipes = (out_read, err_read)
-        _guarded(lambda: Keeper(socket_path, links, pipes, moved, Clock()).run())
-    os.close(moved)
-    os.close(files)
-    os.close(out_read)
-    os.close(err_read)
-    originals = {1: os.dup(1), 2: os.dup(2)}
-    os.dup2(out_write, 1)
-    os.dup2(err_write, 2)
-    os.close(out_write)
-    os.close(err_write)
-    return Captured(keeper, progress, originals)
-
-
-def pass_on(streams: Sequence[int]) -> Captured:
-    """Start a process that copies a pipe to what is behind `streams`, and keeps nothing.
-
-    `streams`: standard output, error, or both if they are the same. See `capture`.
-    """
-    read, write = os.pipe()
-    progress, moved = os.pipe2(_PROGRESS)
-    keeper = os.fork()
-    if keeper == 0:
-        os.close(write)
-        for other in {0, 1, 2} - {streams[0]}:
-            with suppress(OSError):
-                os.close(other)  # the pipe of another stream would stay open
-        _guarded(lambda: _copy(read, streams[0], moved))
-    os.close(read)
-    os.close(moved)
-    originals = {stream: os.dup(stream) for stream in streams}
-    for stream in streams:
-        os.dup2(write, stream)
-    os.close(write)
-    return Captured(keeper, progress, originals)
-
-
-def _copy(pipe: int, target: int, moved: int) -> None:
-    while data := os.read(pipe, _CHUNK):
-        _write(target, data)
-        _tell(moved)
-
-
-def _guarded(run: Callable[[], None]) -> NoReturn:
-    """Run a keeper in a forked child, and exit without the parent's cleanup."""
-    try:
-        for number in job_control.CATCHABLE:
-            # The keeper must outlive the program, to pass on its last output.
-            signal.signal(number, signal.SIG_IGN)
-        linux.prctl(linux.PR_SET_DUMPABLE, 0)
-        with suppress(OSError):
-            memory.lock_memory()
-        run()
-    except Exception as error:  # noqa: BLE001  # the top level of this process
-        report_uncaught(error)
-    finally:
-        os._exit(0)
+    with linux.opened(launch.mount_path, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC) as files:
+        keeper = Keeper(socket_path, Path(f"/proc/self/fd/{files}"), Clock())
+        return capture(launch, [[stream] for stream in _STREAMS], keeper.run)
 
 
 class Keeper:
-    """Copies two pipes to this process's standard output and error, and answers log requests."""
+    """Keeps the lines that a copier passes on, and answers log requests."""
 
-    def __init__(
-        self,
-        socket_path: Path,
-        mount_path: Path,
-        pipes: tuple[int, int],
-        moved: int,
-        clock: Clock,
-    ) -> None:
-        """`moved`: where to tell that output was passed on."""
+    def __init__(self, socket_path: Path, mount_path: Path, clock: Clock) -> None:
         self._path = socket_path
-        self._moved = moved
         self._clock = clock
         self._redactor = Redactor(mount_path)
         self._ring = Ring()
-        self._cutters = {pipe: LineCutter() for pipe in pipes}
-        self._streams = dict(zip(pipes, _STREAMS, strict=True))
-        self._targets = dict(zip(pipes, (1, 2), strict=True))
-        self._selector = selectors.DefaultSelector()
+        self._cutters = {stream: LineCutter() for stream in _STREAMS}
 
-    def run(self) -> None:
+    def run(self, copier: Copier) -> None:
         """Run until both pipes are closed."""
-        listening = self._listen()
+        readers = {}
+        try:
+            listening = self._listen()
+            readers[listening.fileno()] = lambda: self._answer(listening)
+        except OSError as error:
+            complain(f"no log is kept: {error.strerror}")  # the output is still passed on
         # Before the program reads its files, so that the redactor notices if one is removed later.
         self._redactor.patterns()
-        open_pipes = set(self._cutters)
-        for pipe in open_pipes:
-            self._selector.register(pipe, selectors.EVENT_READ)
         try:
-            while open_pipes:
-                for key, _ in self._selector.select():
-                    if key.fd not in self._cutters:
-                        self._answer(listening)
-                    elif not self._pass_on(key.fd):
-                        self._selector.unregister(key.fd)
-                        open_pipes.discard(key.fd)
+            copier.run(self._keep, readers)
         finally:
             with suppress(OSError):
                 self._path.unlink()
@@ -306,29 +167,19 @@ class Keeper:
             early.chmod(0o600)
             listening.listen(4)
             early.rename(self._path)
-            self._selector.register(listening, selectors.EVENT_READ)
-        except OSError as error:
-            # The program runs without a log; its output is still passed on.
-            message = f"strongroom-agent exec: no log is kept: {error.strerror}\n"
-            _write(2, message.encode())
+        finally:
             with suppress(OSError):
                 early.unlink()
         return listening
 
-    def _pass_on(self, pipe: int) -> bool:
-        """Read from a pipe, and keep and pass on the data; return False at its end."""
-        data = os.read(pipe, _CHUNK)
-        cutter = self._cutters[pipe]
-        self._keep(self._streams[pipe], list(cutter.feed(data) if data else cutter.rest()))
-        _write(self._targets[pipe], data)
-        _tell(self._moved)
-        return bool(data)
-
-    def _keep(self, stream: str, lines: list[bytes]) -> None:
+    def _keep(self, stream: int, data: bytes) -> None:
+        """Keep the lines that `data` completes; b"" ends the stream."""
+        cutter = self._cutters[stream]
+        lines = list(cutter.feed(data) if data else cutter.rest())
         patterns = self._redactor.patterns() if lines else []
         for line in lines:
             text = redacted(line.removesuffix(b"\r"), patterns)
-            self._ring.add(stream, text, self._clock.boottime_s(), self._clock.now_s())
+            self._ring.add(_STREAMS[stream], text, self._clock.boottime_s(), self._clock.now_s())
 
     def _answer(self, listening: socket.socket) -> None:
         with suppress(OSError, ValueError):
@@ -364,23 +215,6 @@ def _asked(line: bytes) -> tuple[float, bool]:
         return float(request["after"]), bool(request["last"])
     except (ValueError, LookupError, TypeError, OverflowError, RecursionError):
         raise ValueError("the request for lines cannot be read") from None
-
-
-def _tell(moved: int) -> None:
-    """Note that output was passed on. The pipe may be full: it is read at the end only."""
-    with suppress(OSError):
-        os.write(moved, b".")
-
-
-def _write(target: int, data: bytes) -> None:
-    """Write all data. A closed target is ignored, so that the program continues."""
-    with suppress(OSError):
-        while data:
-            try:
-                data = data[os.write(target, data) :]
-            except BlockingIOError:
-                # Another process that shares the target made it non-blocking.
-                select.select((), (target,), ())
 
 
 # Redaction. This is no complete protection: it finds values exactly as they are in the service's

@@ -44,7 +44,7 @@ from strongroom.agent.programs.mount_namespace import (
 )
 from strongroom.agent.programs.mount_watch import REPLACED, MountWatch
 from strongroom.agent.programs.privileges import drop_rights
-from strongroom.agent.programs.standard_streams import give_pipes, opened_by_name
+from strongroom.agent.programs.standard_streams import capture_output, opened_by_name, share_pipes
 from strongroom.agent.programs.supervision import (
     WAITED,
     exit_code,
@@ -52,12 +52,13 @@ from strongroom.agent.programs.supervision import (
     supervise,
     supervise_as_init,
 )
-from strongroom.cluster.protocol.job_control import StopReports
+from strongroom.cluster.protocol.job_control import INTERRUPTED, StopReports
 from strongroom.cluster.protocol.tracebacks import report_uncaught
 
 if TYPE_CHECKING:
-    from strongroom.agent.programs.log_keeper import Captured
     from strongroom.agent.programs.notify_relay import NotifyRelay
+
+_SIGNALLED = 128
 
 
 def exec_service(launch: Launch) -> int:
@@ -73,21 +74,15 @@ def exec_service(launch: Launch) -> int:
     if launch.uid == 0 or launch.gid == 0:
         raise ValueError("a service never runs as root; give it its own uid and gid")
     cwd = os.getcwd()  # noqa: PTH109  # a string for chdir by path, see run_program
-    captured = _captured(launch)
+    captured = capture_output(launch)
+    code = INTERRUPTED
     try:
-        with opened_by_name(launch.uid, launch.gid):
-            return _run(launch, cwd)
+        with opened_by_name(launch):
+            code = _run(launch, cwd)
     finally:
-        if captured is not None:
-            captured.finish()
-
-
-def _captured(launch: Launch) -> "Captured | None":
-    if launch.log_socket is None:
-        return None
-    from strongroom.agent.programs.log_keeper import capture  # noqa: PLC0415  # on use only: `exec` starts fast
-
-    return capture(launch.log_socket, launch.mount_path)
+        if captured is not None and (loss := captured.finish(was_signalled=code > _SIGNALLED)):
+            launch.note_loss(loss)
+    return code
 
 
 def _run(launch: Launch, cwd: str) -> int:
@@ -174,7 +169,7 @@ def _run_init(
 ) -> int:
     mount_proc()
     launch.restrict()
-    give_pipes(launch.uid)
+    share_pipes(launch)  # again: an `exec` at a pipe's other end may have set the mode at once
     drop_rights(launch.uid, launch.gid, launch.groups)
     if _is_orphan(alive):
         return FAILED_BEFORE_EXEC

@@ -1,21 +1,35 @@
 """Lets a service open its standard streams by name, such as /dev/stdout, as in a container.
 
-The kernel then checks the rights to what is behind the stream, which usually is root's:
+The kernel then checks the rights to what is behind the stream, which is the caller's and stays so:
 
-    pipe        becomes the service's; it ends with its readers and writers
-    terminal    the service's group may write to it while the program runs
-    file        a process of root copies a pipe into it, so that its owner and mode stay
+    pipe        gets the permission for the stream's direction; no path leads to it
+    named FIFO  is lent to the service's group while the program runs, for that direction
+    terminal    is lent in the same way, only for writing
+    file        a process of root copies a pipe into it; an input file stays as it is
     socket      cannot be opened by name, with or without `exec` (systemd's journal)
 
-Standard library only.
+Standard library only. Source: docs/design/exec.md#standard-streams.
 """
 
+import fcntl
 import os
 import stat
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from typing import TYPE_CHECKING, Final
 
-_OUTPUT = (1, 2)
+from strongroom.agent import linux
+from strongroom.agent.programs.launch import Launch
+
+if TYPE_CHECKING:
+    from strongroom.agent.programs.output_copy import Captured
+
+_OUTPUT: Final = (1, 2)
+_STREAMS: Final = (0, *_OUTPUT)
+_PIPEFS_MAGIC: Final = 0x50495045
+_OWNER, _GROUP, _OTHERS = stat.S_IRWXU, stat.S_IRWXG, stat.S_IRWXO
+_LENT: Final = stat.S_ISVTX
+"""Marks a loan for another `exec`. The bit has no meaning of its own for FIFOs and terminals."""
 
 
 def open_closed() -> None:
@@ -28,62 +42,107 @@ def open_closed() -> None:
     os.close(opened)
 
 
-def give_pipes(uid: int) -> None:
-    """Make the pipes among the standard streams the service's."""
-    for stream in (0, *_OUTPUT):
+def capture_output(launch: Launch) -> "Captured | None":
+    """Put a copier before the output streams that need one. See `output_copy.capture`."""
+    if launch.log_socket is not None:
+        from strongroom.agent.programs.log_keeper import keep_log  # noqa: PLC0415  # on use only: `exec` starts fast
+
+        return keep_log(launch, launch.log_socket)
+    copied = [stream for stream in _OUTPUT if _needs_copy(stream, launch)]
+    if not copied:
+        return None
+    from strongroom.agent.programs.output_copy import capture  # noqa: PLC0415  # on use only
+
+    # One pipe for both keeps the order of what is written.
+    is_one = len(copied) > 1 and os.path.sameopenfile(*copied)
+    return capture(launch, [copied] if is_one else [[stream] for stream in copied])
+
+
+def share_pipes(launch: Launch) -> None:
+    """Let the service open the anonymous pipes among the streams.
+
+    This is never undone, because another service may use the same pipe. Only a process that has the
+    pipe, or may trace one that has it, can reach it by name.
+    """
+    for stream in _STREAMS:
         with suppress(OSError):
-            if stat.S_ISFIFO(os.fstat(stream).st_mode):
-                os.fchown(stream, uid, -1)
+            if _is_anonymous_pipe(stream) and (lacking := _find_lacking_bit(stream, launch)):
+                os.fchmod(stream, stat.S_IMODE(os.fstat(stream).st_mode) | lacking)
 
 
 @contextmanager
-def opened_by_name(uid: int, gid: int) -> Iterator[None]:
-    """Let the service write to terminals and files by name while the block lasts.
-
-    Call it in a single-threaded process, before its namespaces change.
-    """
-    with ExitStack() as lent:
-        for stream in _OUTPUT:
-            if os.isatty(stream):
-                lent.enter_context(_lent(stream, gid))
-        closed = [stream for stream in _OUTPUT if _is_closed_file(stream, uid, gid)]
-        if closed:
-            from strongroom.agent.programs.log_keeper import pass_on  # noqa: PLC0415  # on use only
-
-            # One pipe for both keeps the order of what is written.
-            is_one = len(closed) > 1 and os.path.sameopenfile(*closed)
-            for streams in (closed,) if is_one else [[stream] for stream in closed]:
-                lent.callback(pass_on(streams).finish)
+def opened_by_name(launch: Launch) -> Iterator[None]:
+    """Let the service open pipes, named FIFOs and terminals by name while the block lasts."""
+    share_pipes(launch)
+    with ExitStack() as loans:
+        for stream in _STREAMS:
+            if _is_lendable(stream) and _find_lacking_bit(stream, launch):
+                loans.enter_context(_lent(stream, launch.gid))
         yield
 
 
 @contextmanager
-def _lent(terminal: int, gid: int) -> Iterator[None]:
-    """Let a group write to a terminal. Only its owner can read from it or change its mode."""
-    before = os.fstat(terminal)
-    if before.st_gid == gid:
-        yield  # lent already: standard output and error are one terminal
-        return
+def _lent(stream: int, gid: int) -> Iterator[None]:
+    """Give a group the stream's direction. The owner stays, so the service cannot change the mode.
+
+    Loans overlap in `exec … | exec …` on a terminal. The later one takes the stream over, but only
+    the first knows the caller's group and mode. So the first always restores them, and a later one
+    restores nothing once it has lost the stream.
+    """
+    before = os.fstat(stream)
+    mode = stat.S_IMODE(before.st_mode)
+    marked = _LENT | (mode if before.st_gid == gid else mode & ~_GROUP)
     with suppress(OSError):
-        os.fchown(terminal, -1, gid)
-        os.fchmod(terminal, stat.S_IMODE(before.st_mode) | stat.S_IWGRP)
+        os.fchmod(stream, marked)
+        os.fchown(stream, -1, gid)
+        os.fchmod(stream, marked | _direction_bits(stream) & _GROUP)
     try:
         yield
     finally:
         with suppress(OSError):
-            if os.fstat(terminal).st_gid == gid:  # else another `exec` has it now
-                os.fchmod(terminal, stat.S_IMODE(before.st_mode))
-                os.fchown(terminal, -1, before.st_gid)
+            if not mode & _LENT or os.fstat(stream).st_gid == gid:
+                os.fchmod(stream, marked)
+                os.fchown(stream, -1, before.st_gid)
+                os.fchmod(stream, mode)
 
 
-def _is_closed_file(stream: int, uid: int, gid: int) -> bool:
-    """Return whether a stream is a file that the service may not open for writing."""
-    try:
-        found = os.fstat(stream)
-    except OSError:
-        return False
-    if found.st_uid == uid:
-        needed = stat.S_IWUSR
+def _needs_copy(stream: int, launch: Launch) -> bool:
+    """Return whether the service may not open an output stream, and cannot borrow it."""
+    is_file = stat.S_ISREG(os.fstat(stream).st_mode) or _is_named_fifo(stream)
+    return is_file and not _is_lendable(stream) and bool(_find_lacking_bit(stream, launch))
+
+
+def _is_lendable(stream: int) -> bool:
+    """Return whether a stream is a terminal for output, or a FIFO whose group would lose nothing.
+
+    That group may be one of its writers, or another service.
+    """
+    if not _is_named_fifo(stream):
+        return stream in _OUTPUT and os.isatty(stream)
+    mode = os.fstat(stream).st_mode
+    group, others = (mode & _GROUP) >> 3, mode & _OTHERS
+    return not group & ~others
+
+
+def _find_lacking_bit(stream: int, launch: Launch) -> int:
+    """Return the permission bit that the service lacks to open a stream by name, or 0."""
+    found = os.fstat(stream)
+    if found.st_uid == launch.uid:
+        applying = _OWNER
     else:
-        needed = stat.S_IWGRP if found.st_gid == gid else stat.S_IWOTH
-    return stat.S_ISREG(found.st_mode) and not found.st_mode & needed
+        applying = _GROUP if found.st_gid in {launch.gid, *launch.groups} else _OTHERS
+    return _direction_bits(stream) & applying & ~found.st_mode
+
+
+def _direction_bits(stream: int) -> int:
+    """Return a mode's read bits for input and write bits for output; 0 if it is not open for it."""
+    bits, opposite = (0o222, os.O_RDONLY) if stream in _OUTPUT else (0o444, os.O_WRONLY)
+    return 0 if fcntl.fcntl(stream, fcntl.F_GETFL) & os.O_ACCMODE == opposite else bits
+
+
+def _is_anonymous_pipe(stream: int) -> bool:
+    return linux.filesystem_magic(stream) == _PIPEFS_MAGIC
+
+
+def _is_named_fifo(stream: int) -> bool:
+    return stat.S_ISFIFO(os.fstat(stream).st_mode) and not _is_anonymous_pipe(stream)

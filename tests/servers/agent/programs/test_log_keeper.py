@@ -179,64 +179,15 @@ def test_a_socket_has_its_name_only_once_it_answers(
         listen(listening, backlog)
 
     monkeypatch.setattr(socket.socket, "listen", watched)
-    with Keeper(path, tmp_path, (0, 0), 2, Clock())._listen():
+    with Keeper(path, tmp_path, Clock())._listen():
         assert named == [False]
         assert list(path.parent.iterdir()) == [path]
-
-
-async def test_a_target_that_does_not_wait_loses_nothing() -> None:
-    reading, writing = os.pipe()
-    os.set_blocking(writing, False)
-    data = bytes(range(250)) * 1_200
-
-    def write() -> None:
-        log_keeper._write(writing, data)
-        os.close(writing)
-
-    with os.fdopen(reading, "rb") as stream:
-        task = asyncio.create_task(asyncio.to_thread(write))
-        async with asyncio.timeout(PATIENCE_S):
-            assert await asyncio.to_thread(stream.read) == data
-            await task
-
-
-@pytest.mark.parametrize(
-    ("command", "finish_s", "code"),
-    [
-        ("true", PATIENCE_S, 0),
-        ("sleep 600", PATIENCE_S, -signal.SIGKILL),
-        ("yes", 1.0, -signal.SIGKILL),
-        ("sh -c 'for i in 1 2 3 4 5 6; do echo; sleep 0.3; done'", PATIENCE_S, 0),
-    ],
-    ids=["ends", "stalls", "never-ends", "is-slow"],
-)
-def test_a_keeper_that_stalls_or_does_not_end_is_ended(
-    monkeypatch: pytest.MonkeyPatch, command: str, finish_s: float, code: int
-) -> None:
-    statuses: list[int] = []
-    wait = os.waitpid
-    monkeypatch.setattr(log_keeper, "STALLED_S", 1.0)
-    monkeypatch.setattr(log_keeper, "FINISH_S", finish_s)
-
-    def watched(pid: int, options: int) -> tuple[int, int]:
-        found = wait(pid, options)
-        statuses.append(found[1])
-        return found
-
-    monkeypatch.setattr(os, "waitpid", watched)
-    progress, moved = os.pipe()
-    told = [(os.POSIX_SPAWN_DUP2, moved, 1)]
-    child = os.posix_spawnp("sh", ["sh", "-c", f"exec {command}"], os.environ, file_actions=told)
-    os.close(moved)
-    log_keeper.Captured(child, progress, {1: os.dup(1), 2: os.dup(2)}).finish()
-    assert [os.waitstatus_to_exitcode(status) for status in statuses] == [code]
 
 
 @pytest.mark.parametrize("text", ["\x01", "\U0001f512", "x"])
 def test_an_answer_holds_more_than_a_message_to_a_manager(tmp_path: Path, text: str) -> None:
     """Else the cursor would be led past what was left out."""
-    with socket.socket() as unused:
-        made = Keeper(tmp_path / "1.sock", tmp_path, (unused.fileno(), 0), 2, Clock())
+    made = Keeper(tmp_path / "1.sock", tmp_path, Clock())
     size = wire.LOG_BYTES // wire.LOG_LINES
     for _ in range(wire.LOG_LINES - 1):
         made._ring.add("stdout", (text * size).encode(), 1e6, 2e9)
@@ -299,10 +250,11 @@ async def test_a_reader_that_went_away_does_not_end_the_program(node: Node) -> N
     assert process.stdout is not None
     transport = process._transport.get_pipe_transport(1)  # type: ignore[attr-defined]  # asyncio closes a read end in no other way
     transport.close()
+    await asyncio.sleep(0)  # the event loop closes the descriptor
     assert process.stdin is not None
     process.stdin.write(b"\n")
     await texts(node, until="last")
-    assert (await finished(process)).code in {0, 1}
+    assert (await finished(process, b"\n")).code == 125
 
 
 async def test_who_asks_badly_gets_nothing_and_harms_nothing(node: Node) -> None:

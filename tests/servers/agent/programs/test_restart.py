@@ -27,7 +27,7 @@ def publish(mount, value):
         Generations(directory).publish(files, b"", os.getegid(), 0o700, complete=bool(files))
 
 
-def run_with(mount, first_run, *later_codes, record=None):
+def run_with(mount, first_run, *later_codes, record=None, is_job=False):
     """Return the exit code, and the value that each run found. `first_run` gets the watch."""
     found, codes = [], [*later_codes, 0]
 
@@ -37,7 +37,7 @@ def run_with(mount, first_run, *later_codes, record=None):
         return first_run(*launch.watches) if len(found) == 1 else codes.pop(0)
 
     publish(mount, b"one")
-    launch = Launch(mount, mount, 1, 1, ("program",))
+    launch = Launch(mount, mount, 1, 1, ("program",), is_job=is_job)
     return restart.run_restarting(launch, run, record, is_unisolated=True), found
 
 
@@ -59,6 +59,12 @@ def test_program_that_fails_after_its_restart_is_tried_again(tmp_path, monkeypat
     monkeypatch.setattr(restart, "RETRY_S", 0.0)
     result = run_with(tmp_path, lambda _: publish(tmp_path, b"two") or 0, 3)
     assert result == (0, [b"one", b"two", b"two"])
+
+
+def test_job_whose_reader_has_left_is_not_tried_again(tmp_path, monkeypatch):
+    monkeypatch.setattr(restart, "RETRY_S", 0.0)
+    result = run_with(tmp_path, lambda _: publish(tmp_path, b"two") or 0, 141, is_job=True)
+    assert result == (141, [b"one", b"two"])
 
 
 @pytest.mark.parametrize(("changes", "is_stopped_meanwhile"), [(10, False), (40, True)])

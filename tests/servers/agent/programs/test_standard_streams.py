@@ -78,6 +78,32 @@ async def test_a_terminal_is_lent_for_writing_and_taken_back(node: Node) -> None
         os.close(terminal)
 
 
+@pytest.mark.parametrize("ending", [("red", "blue"), ("blue", "red")], ids="-".join)
+async def test_a_terminal_that_two_services_borrow_is_given_back(
+    node: Node, ending: tuple[str, str]
+) -> None:
+    """As in a pipeline of two `exec`, whose standard error is one terminal."""
+    reading, terminal = pty.openpty()
+    try:
+        before = os.fstat(terminal)
+        running = {}
+        for service in ("red", "blue"):
+            running[service] = process = await asyncio.create_subprocess_exec(
+                *node.exec_words(service), *SHELL, "true >/dev/stderr; echo $?; cat",
+                stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, stderr=terminal,
+                cwd="/",
+            )  # fmt: skip
+            assert await process.stdout.readline() == b"0\n"
+        for service in ending:
+            running[service].stdin.close()
+            assert await running[service].wait() == 0
+        found = os.fstat(terminal)
+        assert (found.st_gid, found.st_mode) == (before.st_gid, before.st_mode)
+    finally:
+        os.close(reading)
+        os.close(terminal)
+
+
 @pytest.mark.parametrize("logged", [False, True])
 @pytest.mark.parametrize(
     ("closed", "written"),

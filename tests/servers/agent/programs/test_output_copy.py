@@ -1,0 +1,86 @@
+"""What the supervisor learns of a copier that is slow, stalls or dies."""
+
+import asyncio
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from strongroom.agent.cli import zipapp
+from strongroom.agent.mounts.mounts import File
+from strongroom.agent.programs import output_copy
+from strongroom.agent.programs.output_copy import Captured, write_all
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from tests.harness.node import EXEC_TIMEOUT_S, PYTHON, node_in_thread
+
+PROGRESS, COMPLETE = r"printf '\377'", r"printf '\0'"
+
+
+async def test_a_target_that_does_not_wait_loses_nothing() -> None:
+    reading, writing = os.pipe()
+    os.set_blocking(writing, False)
+    data = bytes(range(250)) * 1_200
+
+    def write() -> None:
+        write_all(writing, data)
+        os.close(writing)
+
+    with os.fdopen(reading, "rb") as stream:
+        task = asyncio.create_task(asyncio.to_thread(write))
+        async with asyncio.timeout(EXEC_TIMEOUT_S):
+            assert await asyncio.to_thread(stream.read) == data
+            await task
+
+
+@pytest.mark.parametrize(
+    ("reports", "limits", "program", "code"),
+    [
+        (COMPLETE, {}, "server", 0),
+        (f"{PROGRESS}; kill -9 $$", {}, "job", 125),
+        ("exec sleep 600", {"STALLED_S": 0.1}, "server", 125),
+        ("exec sleep 600", {"STALLED_S": 0.1}, "signalled job", 125),
+        (f"sleep 0.3; {COMPLETE}", {"STALLED_S": 0.1, "FINISH_S": 0.1}, "job", 0),
+        (f"while {PROGRESS}; do :; done", {"FINISH_S": 0.1}, "server", 125),
+        (f"for i in $(seq 8); do {PROGRESS}; sleep .3; done; {COMPLETE}", {"STALLED_S": 2}, "", 0),
+    ],
+    ids=["ends", "dies", "stalls", "stalls-after-signal", "job-waits", "never-ends", "is-slow"],
+)
+def test_only_a_completed_copy_is_a_success(monkeypatch, reports, limits, program, code) -> None:
+    for name, seconds in limits.items():
+        monkeypatch.setattr(output_copy, name, seconds)
+    reading, writing = os.pipe()
+    actions = [(os.POSIX_SPAWN_DUP2, writing, 1)]
+    copier = os.posix_spawnp("sh", ["sh", "-c", reports], os.environ, file_actions=actions)
+    os.close(writing)
+    captured = Captured(copier, reading, {}, is_job="job" in program)
+    assert captured.finish(was_signalled="signalled" in program) == code
+    assert not Path(f"/proc/{copier}").exists()
+
+
+@pytest.mark.needs_root
+def test_a_restart_does_not_forget_lost_output(tmp_path: Path) -> None:
+    """Only the first run writes. The second ends with 0, which also must not count as a crash."""
+    script = "grep -q new /run/secrets/db || { echo lost; echo ready >&2; exec sleep 600; }"
+    with node_in_thread(tmp_path) as node, Path("/dev/full").open("wb") as full:
+        node.logged.add("red")
+        words = [*node.exec_words("red", "--restart-on-change"), "sh", "-c", script]
+        with subprocess.Popen(words, stdout=full, stderr=subprocess.PIPE, cwd="/") as process:
+            try:
+                assert process.stderr.readline() == b"ready\n"
+                node.mounts["red"].publish([File("db", SecretBytes(b"new"))])
+                assert process.wait(EXEC_TIMEOUT_S) == 125
+            finally:
+                process.kill()
+
+
+@pytest.mark.needs_root
+def test_the_archive_copies_output_and_keeps_a_log(tmp_path: Path) -> None:
+    """`exec` imports both on use, so nothing else shows a module that the archive lacks."""
+    archive, output = tmp_path / "archive", tmp_path / "output"
+    zipapp.build(archive)
+    with node_in_thread(tmp_path) as node, output.open("wb") as file:
+        for node.logged in (set(), {"red"}):
+            words = [PYTHON, "-IS", archive, *node.exec_words("red")[3:], "echo", "copied"]
+            subprocess.run(words, stdout=file, cwd="/", timeout=EXEC_TIMEOUT_S, check=True)
+    assert output.read_text() == "copied\n" * 2
