@@ -2,8 +2,8 @@
 
 The kernel then checks the rights to what is behind the stream, which is the caller's and stays so:
 
-    pipe        gets the permission for the stream's direction; no path leads to it
-    named FIFO  is lent to the service's group while the program runs, for that direction
+    pipe        gets the permission that the stream needs; no path leads to it
+    named FIFO  is lent to the service's group while the program runs
     terminal    is lent in the same way, only for writing
     file        a process of root copies a pipe into it; an input file stays as it is
     socket      cannot be opened by name, with or without `exec` (systemd's journal)
@@ -66,7 +66,7 @@ def share_pipes(launch: Launch) -> None:
     """
     for stream in _STREAMS:
         with suppress(OSError):
-            if _is_anonymous_pipe(stream) and (lacking := _find_lacking_bit(stream, launch)):
+            if _is_anonymous_pipe(stream) and (lacking := _find_lacking_bits(stream, launch)):
                 os.fchmod(stream, stat.S_IMODE(os.fstat(stream).st_mode) | lacking)
 
 
@@ -76,14 +76,14 @@ def opened_by_name(launch: Launch) -> Iterator[None]:
     share_pipes(launch)
     with ExitStack() as loans:
         for stream in _STREAMS:
-            if _is_lendable(stream) and _find_lacking_bit(stream, launch):
+            if _is_lendable(stream) and _find_lacking_bits(stream, launch):
                 loans.enter_context(_lent(stream, launch.gid))
         yield
 
 
 @contextmanager
 def _lent(stream: int, gid: int) -> Iterator[None]:
-    """Give a group the stream's direction. The owner stays, so the service cannot change the mode.
+    """Give a group what the stream needs. The owner stays, so the service cannot change the mode.
 
     Loans overlap in `exec … | exec …` on a terminal. The later one takes the stream over, but only
     the first knows the caller's group and mode. So the first always restores them, and a later one
@@ -95,7 +95,7 @@ def _lent(stream: int, gid: int) -> Iterator[None]:
     with suppress(OSError):
         os.fchmod(stream, marked)
         os.fchown(stream, -1, gid)
-        os.fchmod(stream, marked | _direction_bits(stream) & _GROUP)
+        os.fchmod(stream, marked | _find_needed_bits(stream) & _GROUP)
     try:
         yield
     finally:
@@ -109,7 +109,7 @@ def _lent(stream: int, gid: int) -> Iterator[None]:
 def _needs_copy(stream: int, launch: Launch) -> bool:
     """Return whether the service may not open an output stream, and cannot borrow it."""
     is_file = stat.S_ISREG(os.fstat(stream).st_mode) or _is_named_fifo(stream)
-    return is_file and not _is_lendable(stream) and bool(_find_lacking_bit(stream, launch))
+    return is_file and not _is_lendable(stream) and bool(_find_lacking_bits(stream, launch))
 
 
 def _is_lendable(stream: int) -> bool:
@@ -124,19 +124,25 @@ def _is_lendable(stream: int) -> bool:
     return not group & ~others
 
 
-def _find_lacking_bit(stream: int, launch: Launch) -> int:
-    """Return the permission bit that the service lacks to open a stream by name, or 0."""
+def _find_lacking_bits(stream: int, launch: Launch) -> int:
+    """Return the permission bits that the service lacks to open a stream by name, or 0."""
     found = os.fstat(stream)
     if found.st_uid == launch.uid:
         applying = _OWNER
     else:
         applying = _GROUP if found.st_gid in {launch.gid, *launch.groups} else _OTHERS
-    return _direction_bits(stream) & applying & ~found.st_mode
+    return _find_needed_bits(stream) & applying & ~found.st_mode
 
 
-def _direction_bits(stream: int) -> int:
-    """Return a mode's read bits for input and write bits for output; 0 if it is not open for it."""
+def _find_needed_bits(stream: int) -> int:
+    """Return a mode's read bits for input and write bits for output; 0 if it is not open for it.
+
+    An output pipe needs both, because programs open it as they would a log file: Go's `os.Create`
+    asks for reading and writing.
+    """
     bits, opposite = (0o222, os.O_RDONLY) if stream in _OUTPUT else (0o444, os.O_WRONLY)
+    if stream in _OUTPUT and stat.S_ISFIFO(os.fstat(stream).st_mode):
+        bits = 0o666
     return 0 if fcntl.fcntl(stream, fcntl.F_GETFL) & os.O_ACCMODE == opposite else bits
 
 

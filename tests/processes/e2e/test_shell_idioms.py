@@ -94,7 +94,7 @@ IDIOMS = {
     "the other direction of a pipe": Idiom(
         """: | { $RUN true; stat -L -c %a /dev/stdin /dev/stdout; } | cat""",
         "600 600",
-        {(PLAIN, JOB): "604 602", (LOGS, LOGS_JOB): "604 600"},
+        {(PLAIN, JOB): "604 606", (LOGS, LOGS_JOB): "604 600"},
     ),
     "two services on one pipe": Idiom(
         """{ $RUN sh -c 'touch open/a; ./await b; echo a >/dev/stdout' &
@@ -136,7 +136,7 @@ IDIOMS = {
         {MODES: "abc cb"},
     ),
     "/dev/stdout for reading and writing": Idiom(
-        "$RUN sh -c '(echo a 1<>/dev/stdout) || echo no' | cat", "a", {(PLAIN, JOB): "no"}
+        "$RUN sh -c '(echo a 1<>/dev/stdout) || echo no' | cat", "a"
     ),
     "both streams in order": Idiom(
         """$RUN sh -c 'exec sh -c "echo a >&2; echo b; echo c >&2" 2>&1' >out 2>&1; cat out""",
