@@ -35,7 +35,7 @@ class HookTested(HookTarget, LockoutWarnings):
     not_checked: NotRequired[str]
     """Why no login was tried."""
     warning: NotRequired[str]
-    """Harm that a rotation may do, and that the hook's description allows. Absent if none."""
+    """Harm that a rotation may do, and that the hook's description allows; or empty."""
 
 
 @operation("GET", "/v1/hooks")
