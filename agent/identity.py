@@ -37,6 +37,8 @@ from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.protocol.wire import RevisionPair
 
 _FORMAT = 1
+_HIGHEST_BYTES = 256
+"""The file of the highest revision has a fixed size, within one sector of the disk."""
 _Stored = TypeVar("_Stored")
 
 
@@ -142,7 +144,7 @@ class _StoredRequest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DataDirectory:
-    """The agent's durable state. All files are replaced atomically."""
+    """The agent's durable state. A crash leaves each file with its old or its new content."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -245,8 +247,20 @@ class DataDirectory:
         return None if content is None else _decode(content, RevisionPair, self._highest)
 
     def save_highest(self, revision: RevisionPair) -> None:
-        """Save the highest revision that was ever accepted."""
-        durable.replace(self._highest, msgspec.json.encode(revision))
+        """Save the highest revision that was ever accepted. Raises OSError.
+
+        A full disk has no room for a new file. The old one is then overwritten, which needs no
+        space on most file systems, so that a restarted agent still refuses older revisions.
+        """
+        content = msgspec.json.encode(revision).ljust(_HIGHEST_BYTES)
+        try:
+            durable.replace(self._highest, content)
+        except OSError:
+            with suppress(OSError), self._highest.open("r+b", buffering=0) as file:
+                file.write(content)
+                file.truncate()
+                os.fsync(file.fileno())
+            raise
 
 
 def _decode(content: bytes, kind: type[_Stored], path: Path) -> _Stored:

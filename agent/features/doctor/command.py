@@ -8,7 +8,7 @@ import json
 import os
 import resource
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
@@ -29,6 +29,8 @@ from strongroom.cluster.protocol.service_ids import IdRange
 _OLDEST_KERNEL = (5, 12)
 _NAMED = 3
 _CONTROL_SOCKET = "/run/strongroom-agent/control.sock"
+_DATA_DIRECTORY = "/var/lib/strongroom-agent"
+_MIB = 1024**2
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -60,7 +62,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(arguments: argparse.Namespace) -> int:
     """Print the result of every check; return 1 if one is insecure."""
     checks = [*(check() for check in _CHECKS), _service_ids(arguments.service_ids)]
-    checks += _session_checks()
+    status = _fetch_status()
+    checks += [*_disk_checks(status), *_session_checks(status)]
     for volume in arguments.volume:
         checks += _volume_checks(volume)
     if arguments.format == "json":
@@ -161,13 +164,34 @@ def _service_ids(ids: IdRange) -> Check:
     return check_if("service ids", good=not found, yes=yes, no=no)
 
 
-def _session_checks() -> list[Check]:
-    """Return whether the agent is in session; nothing if none answers in the default directory."""
+def _fetch_status() -> Mapping[str, object]:
+    """Return the agent's status; nothing if none answers in the default directory."""
     try:
-        status = json.loads(call(get_default_path(_CONTROL_SOCKET), "status"))
+        return dict(json.loads(call(get_default_path(_CONTROL_SOCKET), "status")))
     except (OSError, Refused, ValueError):
+        return {}
+
+
+def _disk_checks(status: Mapping[str, object]) -> list[Check]:
+    """Return whether the agent can save its state; nothing if it has no data directory."""
+    if failure := status.get("write_failure"):
+        return [Check("disk space", Strength.WEAK, printable(str(failure)))]
+    directory = str(status.get("data_dir") or get_default_path(_DATA_DIRECTORY))
+    try:
+        disk = os.statvfs(directory)
+    except OSError:
         return []
-    reason = printable(status.get("last_error") or "its log has the reason")
+    free_mib = disk.f_bavail * disk.f_frsize // _MIB
+    yes = f"{free_mib} MiB are free in {directory}"
+    no = f"the disk of {directory} is full; free space on it"
+    return [check_if("disk space", good=free_mib > 0, yes=yes, no=no)]
+
+
+def _session_checks(status: Mapping[str, object]) -> list[Check]:
+    """Return whether the agent is in session; nothing without its status."""
+    if not status:
+        return []
+    reason = printable(str(status.get("last_error") or "its log has the reason"))
     no = f"the agent has no session with a manager; {reason}"
     return [check_if("session", good=status.get("synced") is True, yes="open", no=no)]
 

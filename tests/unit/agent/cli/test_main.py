@@ -234,6 +234,27 @@ async def test_doctor_says_why_the_agent_has_no_session(tmp_path, monkeypatch):
     assert without.code == in_session.code
 
 
+async def test_doctor_names_a_full_disk(tmp_path, monkeypatch):
+    async def find_disk():
+        done = await run("doctor", "--format", "json")
+        (row,) = (row for row in json.loads(done.stdout) if row["name"] == "disk space")
+        return row["strength"], row["detail"]
+
+    monkeypatch.setenv("STRONGROOM_DEV", str(tmp_path))
+    with mounts_taken_away(tmp_path / "var"):
+        data = mount_filesystem(tmp_path / "var/lib/strongroom-agent", "tmpfs", "size=2m")
+        assert await find_disk() == ("secure", f"2 MiB are free in {data}")
+        (data / "filler").write_bytes(bytes(2 << 20))
+        assert await find_disk() == ("weak", f"the disk of {data} is full; free space on it")
+    status = {"synced": True, "write_failure": "the quota is used up"}
+    control = ControlServer(tmp_path / "run/strongroom-agent", lambda _: None, lambda: status)
+    await control.start()
+    try:
+        assert await find_disk() == ("weak", status["write_failure"])
+    finally:
+        await control.close()
+
+
 def test_usage_errors_exit_2(capsys: pytest.CaptureFixture[str]) -> None:
     """As every argparse command."""
     for words in (

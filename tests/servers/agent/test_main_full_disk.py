@@ -1,0 +1,154 @@
+"""The whole agent with its data directory on a full file system."""
+
+import asyncio
+import json
+import shutil
+from contextlib import suppress
+from datetime import timedelta
+
+import pytest
+
+from strongroom.agent.config import AgentConfig
+from strongroom.agent.identity import DataDirectory
+from strongroom.agent.session.pending_writes import RETRY_S
+from strongroom.agent.trust import TrustHandover
+from strongroom.agent.workload.call import call
+from strongroom.cluster.protocol import wire
+from strongroom.cluster.system import Clock
+from tests.harness.clock import ManualClock
+from tests.harness.mounts import mount_filesystem, mounts_taken_away, reachable_directory
+from tests.harness.running_agent import enrol, running, until
+from tests.harness.scripted_peer import service
+from tests.harness.tls_peer import TlsPeer, served
+
+pytestmark = pytest.mark.needs_root
+
+
+@pytest.fixture
+def config():
+    with reachable_directory() as base, mounts_taken_away(base):
+        data_dir = mount_filesystem(base / "data", "tmpfs", "size=64k,mode=700")
+        run_dir = mount_filesystem(base / "run", "tmpfs", "size=64k,mode=711")
+        yield AgentConfig(data_dir=data_dir, run_dir=run_dir)
+
+
+@pytest.fixture
+async def manager(config):
+    async with served(TlsPeer(service("red", ("a", 1), uid=61001))) as peer:
+        peer.lease_s = 86_400.0  # the clock's jumps end no lease
+        enrol(config, peer)
+        yield peer
+
+
+@pytest.fixture
+def clock():
+    return ManualClock(Clock().now())
+
+
+@pytest.fixture
+def data(config):
+    return DataDirectory(config.data_dir)
+
+
+def fill(directory, *, spare_bytes=0):
+    filler = directory / "filler"
+    filler.write_bytes(bytes(shutil.disk_usage(directory).free - spare_bytes))
+    return filler
+
+
+def content(config):
+    with suppress(FileNotFoundError):
+        return (config.mount_root / "red" / "a").read_bytes()
+    return None
+
+
+async def wait_for_status(config, field, text):
+    """Wait until a field of the agent's status has the text; without a text, until it is empty."""
+    async with asyncio.timeout(30):
+        while True:
+            with suppress(OSError):  # it does not listen yet
+                status = await asyncio.to_thread(call, config.run_dir / "control.sock", "status")
+                found = json.loads(status)[field]
+                if text in found and bool(text) == bool(found):
+                    return
+            await asyncio.sleep(0.02)
+
+
+async def free_space(config, filler, clock):
+    filler.unlink()
+    clock.advance(RETRY_S)
+    await wait_for_status(config, "write_failure", "")
+
+
+@pytest.mark.parametrize("directory", ["data_dir", "run_dir"])
+async def test_files_are_delivered_and_withdrawn(config, manager, clock, directory):
+    filler = fill(getattr(config, directory))
+    async with running(config, clock):
+        await until(lambda: content(config) == b"value of a version 1")
+        await manager.push(service("red", ("a", 2), uid=61001))
+        await until(lambda: content(config) == b"value of a version 2")
+        await manager.push()
+        await until(lambda: content(config) is None)
+        await wait_for_status(config, "write_failure", f"{filler.parent} is full")
+        await free_space(config, filler, clock)
+    assert DataDirectory(config.data_dir).load_highest() == manager.acks[-1].revision
+    assert (config.run_dir / "lease.json").exists()
+
+
+async def test_next_process_still_knows_the_highest_revision(config, manager, data):
+    async with running(config):
+        await until(lambda: len(manager.acks) == 1)
+        fill(config.data_dir)
+        await manager.push(service("red", ("a", 2), uid=61001))
+        await until(lambda: len(manager.acks) == 2)
+    assert data.load_highest() == manager.acks[1].revision != manager.acks[0].revision
+
+
+async def test_new_addresses_are_saved_once_there_is_space(config, manager, clock, data):
+    async with running(config, clock):
+        await until(lambda: bool(manager.acks))
+        filler = fill(config.data_dir)
+        await manager.tell(wire.Managers(("127.0.0.2:7443",), ("127.0.0.2:7444",)))
+        await wait_for_status(config, "write_failure", "is full")
+        await free_space(config, filler, clock)
+    assert data.fetch_identity().managers == ("127.0.0.2:7443",)
+
+
+@pytest.mark.parametrize(("spare_bytes", "issued"), [(0, 0), (4096, 1)], ids=["key", "certificate"])
+async def test_renewal_waits_for_space(config, manager, clock, data, spare_bytes, issued):
+    old = data.fetch_identity().chain
+    async with running(config, clock):
+        await until(lambda: bool(manager.acks))
+        filler = fill(config.data_dir, spare_bytes=spare_bytes)
+        clock.advance(timedelta(minutes=55))
+        await wait_for_status(config, "write_failure", "is full")
+        await manager.push(service("red", ("a", 2), uid=61001))
+        await until(lambda: content(config) == b"value of a version 2")
+        assert (manager.renewals, data.fetch_identity().chain) == (issued, old)
+        await free_space(config, filler, clock)
+        await until(lambda: data.fetch_identity().chain != old)
+    assert manager.renewals == 1
+
+
+async def test_expired_node_names_the_disk_and_returns_with_space(config, manager):
+    manager.issues_at = ManualClock(Clock().now() - timedelta(hours=2))
+    enrol(config, manager)
+    manager.issues_at = Clock()
+    filler = fill(config.data_dir)
+    async with running(config):
+        await wait_for_status(config, "last_error", f"{config.data_dir} is full")
+        filler.unlink()
+        await until(lambda: content(config) is not None)
+
+
+async def test_trusted_identity_is_installed_once_there_is_space(config, manager, clock, data):
+    trusted, handover = manager.identity(), DataDirectory(config.data_dir / "trust")
+    handover.prepare()
+    handover.save_highest(wire.RevisionPair(0, "", 0))
+    handover.save_identity(trusted)
+    filler = fill(config.data_dir)
+    async with running(config, clock):
+        await until(lambda: content(config) is not None)
+        assert TrustHandover(data).is_pending
+        await free_space(config, filler, clock)
+    assert data.fetch_identity().chain == trusted.chain
