@@ -7,6 +7,7 @@ from operator import itemgetter
 from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, set_api_handler
+from strongroom.cluster.cli.restore_report import advise_on_old_passwords
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import (
     Columns,
@@ -36,6 +37,7 @@ DESCRIPTION: Final = (
 )
 _MUST_ROTATE: Final = "must be rotated"
 """The outcome of a secret of which the store has only older versions."""
+_ROTATING: Final = "rotating"
 _HEADINGS: Final = ("SECRET", "VERSIONS", "NODES", "SERVICES", "OUTCOME", "NEXT")
 _NAMES: Final[Columns[api.LostSecret]] = (("SECRET", lambda row: row.get("secret")),)
 _CREDENTIALS: Final[Columns[api.LostCredential]] = (
@@ -152,11 +154,14 @@ def _list(args: Namespace, connection: Connection) -> None:
     _explain_new(found)
     if incomplete := found.get("incomplete"):
         warn(f"these nodes may retain more, which is listed after you decide: {cell(incomplete)}")
-    if found.get("paused"):
+    # The pause does not hold up the rotations that this command has started.
+    has_started = args.rotate and any(row["outcome"] == _ROTATING for row in found["lost"])
+    if found.get("paused") and not has_started:
         warn(
             "schedules and hooks are paused until the nodes of the backup are admitted or removed; "
             "if none of them returns and this is not a drill, pass --resume"
         )
+    advise_on_old_passwords(found.get("old_passwords", []), getattr(args, "context", None))
 
 
 def _list_new(args: Namespace, connection: Connection) -> None:

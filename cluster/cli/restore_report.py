@@ -6,6 +6,7 @@ Each line that begins with `strongroom` works as it is printed, in the order of 
 import shlex
 import sys
 from argparse import Namespace
+from collections.abc import Sequence
 
 from strongroom.cluster.cli.printed_commands import PrintedCommands, choose_free_name
 from strongroom.cluster.client.context_files import ContextFiles, read_settings
@@ -74,6 +75,18 @@ def print_recovery_report(review: api.Review, admin_socket: str) -> None:
     if unlock_keys:
         rotate = commands.format(["key", "rotate", "--root"])
         warn(f"the lost managers' disks have the root key; run `{rotate}`")
+
+
+def advise_on_old_passwords(names: Sequence[str], context: str | None = None) -> None:
+    """Print on standard error how secrets with a hook get a password that works."""
+    if names:
+        warn(
+            "if a hook changed a password after the backup, logins with the restored one fail. "
+            "Once the hooks are installed and each node is admitted, replaced or removed, run:"
+        )
+    for name in names:
+        words = ("secret", "rotate", cell(name), "--generate")
+        sys.stderr.write(f"  {PrintedCommands(context).format(words)}\n")
 
 
 def _select_context(context: str) -> PrintedCommands:

@@ -39,6 +39,7 @@ class Code(StrEnum):
     LOST_VERSION_HELD = auto()
     LOST_VERSION_DROPPED = auto()
     LOST_VERSION_UNREVOKED = auto()
+    PASSWORD_MAY_BE_REVOKED = auto()
     ROTATIONS_PAUSED = auto()
     RIGHTS_AWAIT_ADMISSION = auto()
     # Nodes.

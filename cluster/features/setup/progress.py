@@ -22,6 +22,7 @@ def set_up(args: Namespace) -> None:
     plan.finish(record)
     for line in report.describe_result(choices):
         say(machine.with_full_paths(line))
+    report.advise_on_passwords(choices)
 
 
 def remove(*, dry_run: bool) -> None:

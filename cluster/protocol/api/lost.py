@@ -46,7 +46,8 @@ class LostList(TypedDict):
     """The lost versions, the nodes that have not reported or reported more than is listed, whether
     the store was ever restored, recovered or migrated, and whether rotations are paused. `waiting`
     has the nodes that wait for admission, `ahead` those of them that claim that the store went back
-    in time, and `new` what they would newly get."""
+    in time, and `new` what they would newly get. `old_passwords` has the other secrets whose hook
+    may have replaced their value after the backup."""
 
     lost: list[LostSecret]
     not_reported: list[str]
@@ -56,6 +57,7 @@ class LostList(TypedDict):
     waiting: list[str]
     ahead: list[str]
     new: list[NewDelivery]
+    old_passwords: list[str]
 
 
 class Discard(Body):

@@ -21,6 +21,7 @@ from tests.systems.year.owner import SECRETS, SETUP, new_owner
 pytestmark = pytest.mark.needs_root
 
 AGENT_STATUS = "systemctl show -P StatusText strongroom-agent"
+COMMAND = r"(?m)^  ((?:sudo )?strongroom .*)"
 PAGE = r"docs/how-to/(\S+#[\w-]+)"
 
 
@@ -163,15 +164,18 @@ def a_restore_onto_a_new_machine(owner):
     if "n1" in owner.machines:
         owner.type(owner.machines["n1"], repoint.replace("HOST", new.address))
     assert new.run("sudo ls /run/strongroom-agent/secrets/web").returncode, "before a decision"
-    compare, replace, admit = re.findall(r"^  ((?:sudo )?strongroom .*)", printed, re.MULTILINE)
+    compare, replace, admit, rotate = re.findall(COMMAND, printed)
+    assert [rotate] == commands_of("backup#rotate-passwords")
     lost = owner.type(new, compare)
     if "n1" in owner.machines:
         owner.find_advice(new, f"{replace.replace('NAME', 'n1')} --dry-run", "(n1 has called)")
-    owner.type(new, replace.replace("NAME", "m1"))
+    last_steps = re.findall(COMMAND, owner.type(new, replace.replace("NAME", "m1")))
     if "n1" in owner.machines:
         owner.type(new, admit.replace("NAME", "n1"))
     if "must be rotated" in lost:
         owner.type(new, commands_of("backup#replace-or-discard-it")[0])
+    if rotate in last_steps:
+        owner.type(new, rotate)
     owner.applications[0] = Application(new)
     owner.judge_from_recovery(new)
     new.reboot()
@@ -229,3 +233,17 @@ def test_an_installation_of_0_5_0_is_upgraded():
         owner.type(owner.add_machine("m1", "10.0.0.1", packages.RELEASES["0.5.0"]), SETUP)
         owner.deploy()
         owner.live_through(an_upgrade_from_0_5_0)
+
+
+def test_a_restore_that_no_node_survived_ends_with_a_password_that_works():
+    """In the year, the second node reports the rotations that came after the backup."""
+
+    def a_backup(owner):
+        owner.desk.ok("strongroom backup create last.backup")
+
+    with new_owner() as owner:
+        owner.type(owner.add_machine("m1", "10.0.0.1"), SETUP)
+        owner.deploy()
+        owner.live_through(a_backup)  # its rotation revokes the backup's password
+        owner.live_through(a_restore_onto_a_new_machine)
+        assert len(owner.typed) <= YEAR[a_restore_onto_a_new_machine], owner.typed

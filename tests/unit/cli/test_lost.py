@@ -3,7 +3,7 @@
 import json
 
 from strongroom.cluster.client.context_files import Context
-from strongroom.cluster.control.rules.eviction_report import MUST_ROTATE
+from strongroom.cluster.control.rules.eviction_report import MUST_ROTATE, ROTATING
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run
 
@@ -53,3 +53,19 @@ def test_older_manager_is_not_taken_to_deliver_nothing_new(run, manager, context
     done = run("backup", "lost", "--new")
     assert (done.code, done.out) == (1, "")
     assert "upgrade it" in done.err
+
+
+def test_rotations_of_old_passwords_are_on_standard_error(run, manager, context):
+    manager.on("GET /v1/lost-versions", (200, {"lost": [], "old_passwords": ["db"]}))
+    done = run("backup", "lost", "--format", "json")
+    assert json.loads(done.out) == []
+    assert done.err.endswith("\n  strongroom secret rotate db --generate\n")
+
+
+def test_rotation_that_has_started_is_not_called_paused(run, manager, context):
+    row = {"secret": "db", "versions": [2], "nodes": ["n1"], "outcome": ROTATING, "detail": ""}
+    manager.on("POST /v1/lost-versions/rotate", (200, {"lost": [row], "paused": True}))
+    assert "paused" not in run("backup", "lost", "--rotate").err
+    waiting = {"lost": [{**row, "outcome": MUST_ROTATE}], "paused": True}
+    manager.on("POST /v1/lost-versions/rotate", (200, waiting))
+    assert "paused" in run("backup", "lost", "--rotate").err
