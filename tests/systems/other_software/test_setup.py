@@ -309,6 +309,57 @@ def test_the_way_back_from_replacing_the_wrong_node_deletes_its_files(venv):
         wait_for_file(new)
 
 
+def test_the_advice_after_a_reinstallation_brings_the_node_back(venv):
+    machines = booted_machines(venv, m1="10.0.0.1", n1="10.0.0.11", again="10.0.0.12")
+    with machines as (m1, n1, again):
+        join_n1 = f"{SETUP} --name n1 --manager 10.0.0.1 --token-file token"
+
+        def create_cluster(value):
+            m1.ok(f"{SETUP} --unlock person")
+            m1.ok("strongroom secret create db-password", value)
+            pinned = "--constraint node.name==n1 --detach"
+            m1.ok(f"strongroom service create web --secret db-password {pinned}")
+
+        def copy_token(machine, command, file="token"):
+            machine.ok(f"umask 077; cat > {file}", m1.ok(command).encode())
+
+        create_cluster(VALUE)
+        copy_token(n1, "strongroom token create --role worker")
+        n1.ok(join_n1)
+        m1.ok("strongroom node update n1 --label-add rack=7")
+        n1.power_off()
+
+        # A new machine under the old name, by the page that the refusal names.
+        copy_token(again, "strongroom token create --role worker")
+        refused = refusal(again, join_n1)
+        copy_token(again, "strongroom node trust n1", "n1.token")
+        for command in commands_of(re.search(r"how-to/(\S+#[\w-]+)", refused)[1]):
+            again.ok(command)
+        wait_for_file(again)
+        assert "rack=7" in m1.ok("strongroom node ls")
+
+        # The same, by the refusal's own command.
+        again.ok(f"{SETUP} --remove && sudo rm -r /var/lib/strongroom-agent")
+        again.reboot()
+        m1.ok(re.search("`(strongroom .*?)`", refusal(again, join_n1))[1])
+        again.ok(join_n1)
+        wait_for_file(again)
+
+        # A new cluster on the manager's machine, while the node keeps running.
+        m1.ok(f"{SETUP} --remove")
+        m1.ok("sudo sh -c 'rm -r /var/lib/strongroom* /etc/strongroom /root/unlock.key'")
+        m1.ok("rm -r ~/.config/strongroom")
+        create_cluster(b"of the new cluster")
+        copy_token(again, "strongroom token create --role worker")
+        page = re.search(r"how-to/(\S+#[\w-]+)", refusal(again, join_n1))[1]
+        wait_until(lambda: page in again.run("sudo strongroom-agent doctor").stdout.decode(), page)
+        create_token, *on_node = (one.replace("n3", "n1") for one in commands_of(page))
+        copy_token(again, f"{create_token} >&2 && cat n1.token", "n1.token")
+        for command in on_node:
+            again.ok(f"sudo {command}")
+        wait_for_file(again, b"of the new cluster")
+
+
 def test_a_library_update_restarts_only_a_manager_that_unlocks_itself(machine):
     shutil.copytree("/etc/needrestart", machine.disk / "etc/needrestart")
     machine.ok("sudo mkdir /usr/local/lib && echo /usr/local/lib | sudo tee /etc/ld.so.conf")
