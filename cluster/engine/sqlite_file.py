@@ -80,6 +80,8 @@ def unreadable(error: sqlite3.Error) -> ClusterError:
     """Return the error to raise for a store that cannot be opened or read."""
     if is_busy(error):
         return Unavailable(BUSY)
+    if error.sqlite_errorcode == sqlite3.SQLITE_IOERR_SHMSIZE:  # no room for the log's index
+        return StorageFull("this manager's disk is full; free space on it, and try again")
     return IntegrityError(
         f"the store cannot be read ({error.sqlite_errorname}); see docs/how-to/audit.md#integrity"
     )

@@ -56,7 +56,7 @@ from strongroom.cluster.engine.interface import (
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.manager.root_key import RootKeyDuty, RootKeyShares
 from strongroom.cluster.manager.slow_writes import SLOW_WRITE_S, SlowWrites
-from strongroom.cluster.protocol.disk_space import MIB, free_bytes
+from strongroom.cluster.manager.space_estimates import is_nearly_full
 from strongroom.cluster.protocol.errors import ClusterError, StorageFull
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
 from strongroom.cluster.store.audit_trim import AuditTrim
@@ -75,14 +75,13 @@ IDLE_WRITE_S: Final = 120.0
 """Between two test writes of an idle manager."""
 TESTS_PER_FILLER: Final = 2.4
 """A compare of the longest key takes a little more of etcd's log than so many test writes."""
-ROOM_BYTES: Final = 64 * MIB
-"""With less free disk space, every test writes. etcd extends its log by this much at a time."""
 SLOW_TEST_S: Final = 15.0
 """The time limit of a test while there is a leader."""
 GIVE_UP_S: Final = 8.0
 """More than one test without a leader and the pause before it can take."""
 NO_QUORUM: Final = "the record cannot be written: no quorum"
 FULL: Final = "the record cannot be written: the engine is full"
+DISK_FULL: Final = "the record cannot be written: this manager's disk is full; free space in {}"
 BEHIND: Final = "the record cannot be written: this manager does not see what it wrote"
 ALARM: Final = "the record cannot be written: the engine raised an alarm"
 FAULTY: Final = "the record cannot be written: the engine refuses"
@@ -137,7 +136,11 @@ class Writability:
     async def look(self) -> None:
         """Test once, and log a changed result."""
         began_s = self.clock.monotonic_s()
-        before, self.reason = self.reason, await self._try()
+        reason = await self._try()
+        # etcd ends on a full disk, which looks like a lost quorum.
+        if reason not in {"", ALARM} and await asyncio.to_thread(is_nearly_full, self.directory):
+            reason = DISK_FULL.format(self.directory)
+        before, self.reason = self.reason, reason
         if not self.reason:
             self._last_success_s = self.clock.monotonic_s()
         if self.reason or self.clock.monotonic_s() - began_s >= SLOW_WRITE_S:
@@ -223,7 +226,7 @@ class Writability:
 
 def _has_room(directory: Path) -> bool:
     # After an error, a file system may have become read-only.
-    return os.access(directory, os.W_OK) and free_bytes(directory) >= ROOM_BYTES
+    return os.access(directory, os.W_OK) and not is_nearly_full(directory)
 
 
 def _is_full(alarms: tuple[str, ...]) -> bool:

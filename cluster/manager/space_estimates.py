@@ -1,4 +1,4 @@
-"""How much disk space a new engine takes while a store is copied into it.
+"""How much disk space an engine needs: to go on writing, and while a store is copied into it.
 
 A restore and a migration refuse to begin with less: an engine that finds its disk full stops, and
 so may everything else on that disk. The figures are for the worst mix of large values, small
@@ -11,6 +11,9 @@ from typing import Final, NamedTuple
 from strongroom.cluster.engine.interface import Engine, list_entries
 from strongroom.cluster.protocol.disk_space import MIB, describe_shortage, free_bytes
 from strongroom.cluster.protocol.errors import Conflict
+
+ROOM_BYTES: Final = 64 * MIB
+"""With less free disk space, any write may fail: etcd extends its log by this much at a time."""
 
 
 class _Need(NamedTuple):
@@ -25,6 +28,14 @@ _NEEDS: Final = {
     # The records are in the database and in the log, whose files of 64 MB are allocated ahead.
     "etcd": _Need(3.0, 160 * MIB),
 }
+
+
+def is_nearly_full(directory: Path) -> bool:
+    """Return whether a running engine may lack space in a directory. Blocking."""
+    try:
+        return free_bytes(directory) < ROOM_BYTES
+    except OSError:
+        return False
 
 
 def estimate_engine_bytes(engine: str, content_bytes: int) -> int:

@@ -107,7 +107,7 @@ def follow(cluster: RunningCluster, manager: ManagerProcess, told: Told, data: P
 
     filler = fill(data)
     wait_until(lambda: told.reason() is not None, "it is not ready with a full disk")
-    assert str(told.reason()).startswith(NO_RECORD)
+    assert str(told.reason()).startswith(f"{NO_RECORD}: this manager's disk is full")
     assert told.get("/healthz")[0] == 200
     assert cluster.call("POST", "/v1/secrets?name=more", b"more").status == 503
     assert "credential" in str(cluster.call("GET", "/v1/secrets").body)

@@ -294,6 +294,21 @@ async def test_a_full_disk_refuses_writes_and_keeps_what_was_acknowledged(
 
 
 @pytest.mark.needs_root
+async def test_a_store_that_a_full_disk_keeps_closed_is_not_called_damaged(tmp_path, clock):
+    with small_disk(tmp_path / "disk") as disk:
+        async with opened(disk / "store.db", clock):
+            pass
+        with contextlib.suppress(OSError):
+            (disk / "other").write_bytes(bytes(3_000_000))
+        with pytest.raises(StorageFull):
+            async with opened(disk / "store.db", clock):
+                pass
+        (disk / "other").unlink()
+        async with opened(disk / "store.db", clock) as engine:
+            assert await engine.holders() == {}
+
+
+@pytest.mark.needs_root
 async def test_a_duty_that_was_resigned_on_a_full_disk_is_taken_again(
     tmp_path: Path, clock: ManualClock
 ) -> None:

@@ -13,7 +13,7 @@ from strongroom.cluster.control.operations.upgrade import ALIVE_PREFIX
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.dispatcher.presence import mark_down
 from strongroom.cluster.engine.interface import Engine, EngineStatus, OutcomeUnknown, Put
-from strongroom.cluster.manager import duties
+from strongroom.cluster.manager import duties, space_estimates
 from strongroom.cluster.manager.duties import ORPHAN_AFTER_S, Duties, Writability
 from strongroom.cluster.protocol.errors import Conflict, NoQuorum, StorageFull
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
@@ -249,7 +249,7 @@ async def test_every_test_writes_while_the_disk_has_little_room(
     looking: Writability, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await looking.look()
-    monkeypatch.setattr(duties, "ROOM_BYTES", 1 << 60)
+    monkeypatch.setattr(space_estimates, "ROOM_BYTES", 1 << 60)
     assert await look_writes(looking)
     assert await look_writes(looking)
 
@@ -307,6 +307,13 @@ async def test_store_that_reads_but_does_not_write_is_reported(
     engine.outcome, engine.alarms = None, ()
     await looking.look()
     assert looking.reason == ""
+
+
+async def test_full_disk_is_not_reported_as_a_lost_quorum(engine, looking, monkeypatch):
+    monkeypatch.setattr(space_estimates, "ROOM_BYTES", 1 << 60)
+    engine.outcome = OutcomeUnknown("etcd has ended")
+    await looking.look()
+    assert looking.reason == duties.DISK_FULL.format(looking.directory)
 
 
 async def test_duties_are_given_up_only_after_a_while(

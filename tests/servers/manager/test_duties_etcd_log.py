@@ -1,6 +1,6 @@
 """The test writes of an idle manager turn etcd's log over as fast as those of a busy one."""
 
-from strongroom.cluster.manager import duties
+from strongroom.cluster.manager import duties, space_estimates
 from strongroom.cluster.protocol.ids import ManagerId
 from tests.harness.etcd_cluster import etcd_cluster
 from tests.harness.stores import initialised
@@ -33,7 +33,7 @@ async def test_rare_write_is_as_large_as_those_that_it_replaces(tmp_path, seed, 
         try:
             await tester.look()
             idle_bytes, idle_writes = await run_period()
-            monkeypatch.setattr(duties, "ROOM_BYTES", 1 << 60)  # every test writes
+            monkeypatch.setattr(space_estimates, "ROOM_BYTES", 1 << 60)  # every test writes
             busy_bytes, busy_writes = await run_period()
         finally:
             await lab.close()
