@@ -39,7 +39,7 @@ WITHOUT: Final = {
     "cluster/control/rules/went_back.py::get_revert": STORE,
     "agent/cli/exec.py::_asked": FRAMED,
     "agent/cli/ls.py::run": FRAMED,
-    "agent/features/doctor/command.py::_session_checks": FRAMED,
+    "agent/features/doctor/command.py::_fetch_status": FRAMED,
     "agent/features/spiffe/command.py::_describe": FRAMED,
     "agent/identity.py::AgentIdentity.validity": "the own leaf, which `own-leaf` took",
     "agent/joining.py::_with_renewed_authorities": "bundles that `TrustBundle.verify` took",
