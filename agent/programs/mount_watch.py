@@ -30,6 +30,8 @@ class MountWatch:
         self._name = path.name
         # Paths below this descriptor lead through the namespace in which it was opened.
         self._parent = os.open(path.parent, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+        # A unit's own namespace would lose its mounts when this process, its only one, leaves it.
+        self._namespace = os.open("/proc/self/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)
         self._known = {path.stat().st_dev, os.fstat(self._parent).st_dev}
         self._looks = 0
         """How often `look` was called since it sent SIGTERM, which is the first time."""
@@ -55,8 +57,9 @@ class MountWatch:
         """Do nothing: no signal changes the mount."""
 
     def close(self) -> None:
-        """Close the descriptor."""
+        """Close the descriptors."""
         os.close(self._parent)
+        os.close(self._namespace)
 
     def _is_replaced(self) -> bool:
         """Return whether another filesystem is mounted there. None is mounted on a drained node."""

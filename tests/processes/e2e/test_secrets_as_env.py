@@ -40,6 +40,20 @@ import A=second b=new
     assert words_of(tmp_path, rights, script) == ["first", home, "/", "second", "new", "75"]
 
 
+@pytest.mark.needs_root
+def test_exec_that_has_a_mount_namespace_to_itself_ends_a_program_only_for_a_new_mount(tmp_path):
+    """As in a unit with `PrivateTmp=` or `ProtectSystem=`."""
+    script = """
+mount --make-rshared /
+in_unit() { unshare --mount --propagation slave strongroom-agent exec --service shop "$@"; }
+import A=first
+in_unit --secrets-as-env -- sh -c 'sleep 1; echo $A' || echo $?
+{ in_unit -- sh -c 'echo started; sleep 60' || echo $?; } |
+    { head -n 1; for n in 0 1; do strongroom service update shop --replicas $n >&2; done; cat; }
+"""
+    assert words_of(tmp_path, ("unshare", "--mount"), script) == ["first", "started", "75"]
+
+
 @pytest.mark.long
 def test_import_waits_for_rollouts_in_steps(tmp_path):
     script = """
