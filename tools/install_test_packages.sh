@@ -27,6 +27,7 @@ command -v sudo >/dev/null || missing+=(sudo)
 /usr/bin/python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv)
 [[ -d /usr/lib/postgresql ]] || missing+=(postgresql)
 command -v gunicorn >/dev/null || missing+=(gunicorn)
+php -r 'exit((int) !class_exists("mysqli"));' 2>/dev/null || missing+=(php-cli php-mysql)
 [[ -x /usr/sbin/nginx ]] || { missing+=(nginx); services+=(nginx); }
 [[ -x /usr/sbin/sshd ]] || { missing+=(openssh-server); services+=(ssh); }
 # Its dependency on a web server is met by nginx.

@@ -1,0 +1,158 @@
+"""Real applications through three rotations, a killed manager and a restarted agent.
+
+No request fails, except while an application that the manual says to restart is not listening.
+"""
+
+import subprocess
+import sys
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from itertools import groupby
+from pathlib import Path
+
+import pytest
+
+from tests.harness.logins import Trial, first_value, login_trial
+from tests.harness.running import wait_until
+from tests.harness.visitors import NOT_LISTENING, OK, Visitor
+from tests.systems.applications.applications import APPLICATIONS, GITEA, PACKAGES, unpack_packages
+
+pytestmark = pytest.mark.needs_root
+
+PAUSE_S = 0.5
+PATIENCE_S = 600
+
+
+class Story(Trial):
+    """The trial of logins, with applications as its programs and their requests as its judges."""
+
+    def set_up(self, root):
+        self.agent = self.cluster.add_agent()
+        self.applications = []
+        for uid, (kind, account) in enumerate(
+            zip(APPLICATIONS, self.accounts, strict=True), 23_501
+        ):
+            application = kind(account, uid, root, self.agent, self.shell)
+            self.applications.append(application)
+            name = application.name
+            self.sql(f"CREATE DATABASE {name}; GRANT ALL ON {name}.* TO {account.name}@localhost")
+            self.shell.ok(
+                "secret", "create", account.name, "-", stdin=first_value(account.name).encode()
+            )
+            self.shell.ok(
+                "secret", "update", account.name, "--generate=password", "--hook", account.name
+            )
+            application.create_service()
+            self.files[account] = self.agent.mount(name) / "DB_PASSWORD"
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(self._start, self.applications))
+        self.visitors = {
+            one: self.stack.enter_context(Visitor(one.request, PAUSE_S))
+            for one in self.applications
+        }
+        self.judged = dict.fromkeys(self.applications, 0)
+
+    def _start(self, application):
+        # A later mount might not reach the application's namespace.
+        wait_until(self.files[application.account].exists, "its files have arrived")
+        application.prepare()
+        application.start()
+        self.stack.callback(self._stop, application.program)
+        wait_until(application.is_listening, f"{application.name} listens", PATIENCE_S)
+        application.install()
+        assert application.request() == OK
+
+    def _stop(self, program):
+        program.kill()
+        if sys.exception():
+            sys.stderr.write(f"--- {program.name}\n{program.text()[-4000:]}\n")
+
+    def sql(self, statements):
+        client = ["mariadb", "--no-defaults", "-h127.0.0.1", f"-P{self.accounts[0].port}", "-uroot"]
+        subprocess.run([*client, "-e", statements], check=True)
+
+    def rotate_all(self, *, kill_manager=False):
+        before = self._read_passwords()
+        with ThreadPoolExecutor() as pool:
+            commands = pool.map(self._rotate, self.accounts)
+            if kill_manager:
+                self._kill_manager_at_delivery(before)
+            list(commands)
+        self._await_revocations(before)
+        self.judge("rotation", restarts=True)
+        self.end_sessions()
+        self.judge("new sessions")
+
+    def _rotate(self, account):
+        command = self.shell.start("secret", "rotate", account.name, "--generate")
+        self.stack.callback(command.kill)
+        assert command.wait(PATIENCE_S) == 0, command.text()
+
+    def restart_agent(self):
+        self.agent.kill()
+        self.judge("without an agent")
+        self.agent.start()
+        self.cluster.create_secret("later", b"shows that the agent is back")
+        self.cluster.create_service("later", 23_500, "later")
+        self.judge("a new agent")
+
+    def end_sessions(self):
+        """Make each application log in again: an open session would hide an outdated password."""
+        for application, visitor in self.visitors.items():
+            with visitor.between_requests:
+                self.sql(f"KILL USER {application.account.name}")
+
+    def judge(self, step, *, restarts=False):
+        """Wait for further requests, and judge all since the step before."""
+        for application, results in self.take_results().items():
+            runs = [result for result, _ in groupby(results)]
+            failed = len(results) - results.count(OK)
+            sys.stdout.write(f"{step}: {application.name}: {failed} of {len(results)} failed\n")
+            allowed = [[OK]]
+            if restarts and application.restart_flags:
+                allowed += [[OK, NOT_LISTENING, OK], [NOT_LISTENING, OK]]
+            assert runs in allowed, (step, application.name)
+
+    def take_results(self):
+        enough = {one: len(visitor.results) + 5 for one, visitor in self.visitors.items()}
+        wait_until(
+            lambda: all(len(self.visitors[one].results) >= enough[one] for one in enough),
+            "each application has had five more requests",
+            PATIENCE_S,
+        )
+        taken = {one: self.visitors[one].results[start:] for one, start in self.judged.items()}
+        for one, results in taken.items():
+            self.judged[one] += len(results)
+        return taken
+
+
+@contextmanager
+def new_story():
+    if not (PACKAGES.exists() and GITEA.exists()):
+        pytest.skip("the applications are missing; run tools/setup_applications.sh")
+    names = [kind.__name__.lower() for kind in APPLICATIONS]
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as root:
+        unpack_packages(root)
+        with login_trial(names, ["mariadb"]) as trial:
+            story = Story(trial.cluster, trial.accounts, trial.stack)
+            story.set_up(Path(root))
+            yield story
+
+
+def test_no_request_fails_and_each_old_password_is_refused():
+    with new_story() as story:
+        story.judge("start")
+        first_set = (story.agent.mount("wordpress") / "..data").resolve()
+        story.rotate_all()
+        story.rotate_all(kill_manager=True)
+        story.restart_agent()
+        story.rotate_all()
+        wait_until(lambda: not first_set.exists(), "the first files are erased", PATIENCE_S)
+        story.judge("erased files")
+
+        # The control: no request succeeds without a login at the database.
+        for account in story.accounts:
+            story.sql(f"ALTER USER {account.name}@localhost ACCOUNT LOCK")
+        story.end_sessions()
+        assert OK not in [results[-1] for results in story.take_results().values()]
