@@ -23,7 +23,7 @@ from typing import Final, NoReturn
 import hypothesis
 import pytest
 
-OPTIONS: Final = ("-x", "-q", "--assert=plain", "-p", "no:cacheprovider", "-m", "not slow")
+OPTIONS: Final = ("-x", "-q", "--assert=plain", "-p", "no:cacheprovider", "-m", "not long")
 COLLECT_ONLY: Final = "--collect-only"
 """Among a job's files: run no test, and import for later jobs what these files need."""
 LARGEST_BYTES: Final = {resource.RLIMIT_DATA: 2 * 2**30, resource.RLIMIT_FSIZE: 2**28}

@@ -382,6 +382,16 @@ def test_failed_rename_leaves_no_link_that_would_keep_a_file_from_being_erased(
     (tmp_path / "db").symlink_to("..data/db")
     generations.adopt()
     assert (tmp_path / "db").stat().st_nlink == 1
+    with pytest.raises(OSError):
+        publish(generations, file("db", b"new"))
+    assert names(tmp_path) == {"db", "..data", "..1"}
+
+
+def test_file_for_everybody_is_a_hard_link_where_everybody_may_enter_its_set(generations, tmp_path):
+    """As in the volumes of the Docker plugin."""
+    tmp_path.chmod(0o755)
+    generations.publish([file("db", mode=0o444)], b"", GID, 0o755)
+    assert not (tmp_path / "db").is_symlink()
 
 
 STRANGERS = {
@@ -389,6 +399,7 @@ STRANGERS = {
     "directory as next set": lambda path: (path / "..data.new").mkdir(),
     "file as socket": lambda path: (path / SOCKET).touch(),
     "file as generation": lambda path: (path / "..1").touch(),
+    "pipe as generation": lambda path: os.mkfifo(path / "..1"),
     "other directory": lambda path: (path / "data").mkdir(),
     "current set elsewhere": lambda path: (path / "..data").symlink_to("elsewhere"),
     "target elsewhere": lambda path: (path / "db").symlink_to("..data/other"),
