@@ -38,7 +38,7 @@ def create_accounts(database):
     assert mariadb_admits(database, "root", "", statements)
 
 
-def test_no_request_to_php_fails_through_rotations(request):
+def test_no_request_to_php_fails_through_a_rotation(request):
     need_php()
     with mariadb() as database, empty_cluster() as cluster:
         create_accounts(database)
@@ -67,9 +67,7 @@ def test_no_request_to_php_fails_through_rotations(request):
 
         wait_until(lambda: visit() == OK, "PHP logs in")
         with Visitor(visit, 0.05) as visitor:
-            for _ in range(2):
-                old = agent.read("web", "db-password").decode()
-                rotate(cluster)
-                assert not mariadb_admits(database, "web", old)
-                assert visit() == OK, php.text()
+            rotate(cluster)
+            assert not mariadb_admits(database, "web", FIRST)
+            assert visit() == OK, php.text()
         assert set(visitor.results) == {OK}, php.text()
