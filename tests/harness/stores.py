@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator
+from concurrent.futures import Executor, Future
 from pathlib import Path
 
 from strongroom.cluster.engine.interface import (
@@ -105,6 +106,23 @@ async def initialised(engine: Engine, seed: int, store_format: int = NEWEST_FORM
     await bootstrap_store(
         engine, keyring, keyring.wrap(root_key, entropy), [cluster_record()], entropy
     )
+    return lab
+
+
+class _Inline(Executor):
+    def submit(self, work, /, *arguments):
+        done = Future()
+        try:
+            done.set_result(work(*arguments))
+        except Exception as error:  # noqa: BLE001  # raised where the result is awaited
+            done.set_exception(error)
+        return done
+
+
+def skip_threads_and_disk(lab: StoreLab) -> StoreLab:
+    """For tests above the store, which would spend half of their time on threads and fsync."""
+    lab.engine._write_thread = lab.engine._read_thread = _Inline()
+    lab.engine._file._writer.execute("PRAGMA synchronous = OFF")
     return lab
 
 

@@ -5,14 +5,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.stores import StoreLab, sqlite_lab
+from tests.harness.stores import StoreLab, skip_threads_and_disk, sqlite_lab
 from tests.unit.api.lab import ApiLab
 
 
 @pytest.fixture
 async def stores(tmp_path: Path, seed: int) -> AsyncIterator[StoreLab]:
     async with sqlite_lab(tmp_path, seed) as lab:
-        yield lab
+        yield skip_threads_and_disk(lab)
 
 
 @pytest.fixture

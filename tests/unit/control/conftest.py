@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.stores import StoreLab, sqlite_lab
+from tests.harness.stores import StoreLab, skip_threads_and_disk, sqlite_lab
 from tests.unit.control.lab import ControlLab
 from tests.unit.control.rollout_lab import Fleet
 from tests.unit.control.rotation_lab import RotationLab
@@ -14,7 +14,7 @@ from tests.unit.control.rotation_lab import RotationLab
 @pytest.fixture
 async def stores(tmp_path: Path, seed: int) -> AsyncIterator[StoreLab]:
     async with sqlite_lab(tmp_path, seed) as lab:
-        yield lab
+        yield skip_threads_and_disk(lab)
 
 
 @pytest.fixture

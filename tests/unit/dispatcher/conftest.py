@@ -8,7 +8,7 @@ import pytest
 
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.seal.keyring import NEWEST_FORMAT
-from tests.harness.stores import StoreLab, sqlite_lab
+from tests.harness.stores import StoreLab, skip_threads_and_disk, sqlite_lab
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 
 
@@ -17,7 +17,7 @@ async def stores(
     tmp_path: Path, seed: int, request: pytest.FixtureRequest
 ) -> AsyncIterator[StoreLab]:
     async with sqlite_lab(tmp_path, seed, getattr(request, "param", NEWEST_FORMAT)) as lab:
-        yield lab
+        yield skip_threads_and_disk(lab)
 
 
 @pytest.fixture

@@ -1,0 +1,5 @@
+"""The store over SQLite, as in the unit tests."""
+
+from tests.unit.store.conftest import lab, store
+
+__all__ = ["lab", "store"]
