@@ -84,8 +84,8 @@ async def test_a_narrow_screen_breaks_no_command(ailing: Founded, look) -> None:
 
 async def test_commands_name_the_context_that_was_given(ailing: Founded, look) -> None:
     shown = look(await read(ailing), "--context", "lab")
-    plain = set(re.findall(r"strongroom (?!--context lab )([\w-]+)", shown))
-    assert plain == {"setup", "unlock"}
+    plain = set(re.findall(r"strongroom (?!--context lab )([\w-]+(?: --admin-socket)?)", shown))
+    assert plain == {"setup", "unlock", "status --admin-socket"}
 
 
 async def test_secrets_that_are_not_named_are_counted(

@@ -6,6 +6,7 @@ import subprocess
 
 import pytest
 
+from strongroom.agent.mounts.generations import Generations
 from strongroom.agent.mounts.mounts import File, ServiceMount
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.mounts import (
@@ -15,7 +16,7 @@ from tests.harness.mounts import (
     reachable_directory,
 )
 
-pytestmark = pytest.mark.needs_root
+pytestmark = [pytest.mark.needs_root, pytest.mark.threat("T-204")]
 
 SERVICE, STRANGER, GUEST = 61_001, 61_002, 61_003
 MODES = {"public": 0o444, "shared": 0o440, "writable": 0o442}
@@ -83,6 +84,17 @@ def test_volume_that_others_may_enter_gives_them_no_file_at_any_moment(path, ope
     assert opened == set()
     assert opened_by(SERVICE, path) == set(MODES)
     assert hard_links(path) == {"shared"}
+
+
+@pytest.mark.control("T-204", without="agent/mounts/generations.py::Generations")
+def test_hard_link_is_no_way_past_the_mode_of_a_generation(path, monkeypatch):
+    mount = given(path)
+    OPENINGS["mode"](path)
+    mount.publish(files())
+    assert opened_by(STRANGER, path) == set()
+    monkeypatch.setattr(Generations, "_guarded", lambda _self, _generation: set())
+    mount.publish(files(b"2"))
+    assert opened_by(STRANGER, path) == {"public", "writable"}
 
 
 @pytest.mark.parametrize("opening", [*OPENINGS, "group"])
