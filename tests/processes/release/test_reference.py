@@ -10,7 +10,7 @@ from typing import Final
 import pytest
 
 from tests.harness.release.offered import OFFERED, Offered
-from tests.harness.release.releases import NEW, RELEASED, V1
+from tests.harness.release.releases import NEW, RELEASED, V1, V5, up_to
 
 _ROWS: Final = {
     # page of docs/reference: its rows, with a group for what a row belongs to, if it says so
@@ -43,10 +43,11 @@ def test_what_0_1_0_did_not_ask_for_may_be_left_out(page: str) -> None:
 def offered(request: pytest.FixtureRequest) -> dict[str, dict[Offered, bool]]:
     """What `offered.py` of a release finds in its code, with whether it has to be given."""
     release = request.param
+    module = "tests.release" if release in up_to(V5) else "tests.harness.release"
     program = (
         # It imports pytest, which only today's environment has; the release's packages come first.
         f"import sys; sys.path.append({str(Path(pytest.__file__).parents[1])!r}); "
-        "import json, strongroom; from tests.harness.release.offered import OFFERED; "
+        f"import json, strongroom; from {module}.offered import OFFERED; "
         "print(json.dumps([strongroom.__file__, {k: list(f()) for k, f in OFFERED.items()}]))"
     )
     done = subprocess.run(

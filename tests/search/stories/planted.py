@@ -162,5 +162,6 @@ class Search:
 
 
 if __name__ == "__main__":
-    limits = ("--minutes", "15", "--patience", "15")
+    # A schedule may wait for 25 s after another manager has taken the duty.
+    limits = ("--minutes", "15", "--patience", "35")
     sys.exit(Search("tests.search.stories", BUGS, limits).run(sys.argv[1:]))
