@@ -60,11 +60,12 @@ def test_failed_unit_test_is_reported_before_any_slow_part_begins(run):
 
 def test_first_failure_interrupts_the_other_lanes(run, tmp_path):
     endless = "trap 'touch $@.cleaned; exit' INT; touch $@.runs; while :; do sleep 0.1; done"
-    failing = "until test -e e2e.runs -a -e test-containers.runs; do sleep 0.1; done; false"
-    recipes = {"e2e": endless, "test-containers": endless, "test-release": failing}
+    failing = "until test -e e2e.runs -a -e test.runs; do sleep 0.1; done; false"
+    lane = f'test -z "$(ARGS)" || {{ {endless}; }}'
+    recipes = {"e2e": endless, "test": lane, "test-release": failing}
     code, last, begun = run(".ci/run", recipes)
     assert (code, last) == (2, "0 passed, 1 failed")
-    assert {path.stem for path in tmp_path.glob("*.cleaned")} == {"e2e", "test-containers"}
+    assert {path.stem for path in tmp_path.glob("*.cleaned")} == {"e2e", "test"}
     assert "test-package" not in begun
 
 
