@@ -162,6 +162,6 @@ class Search:
 
 
 if __name__ == "__main__":
-    # A schedule may wait for 25 s after another manager has taken the duty.
-    limits = ("--minutes", "15", "--patience", "35")
+    # Another manager takes the duty within 10 s, and a schedule may then wait for 25 s.
+    limits = ("--minutes", "15", "--patience", "45")
     sys.exit(Search("tests.search.stories", BUGS, limits).run(sys.argv[1:]))

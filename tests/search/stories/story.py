@@ -2,7 +2,7 @@
 
 import pickle
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -15,6 +15,9 @@ _NEAR_S: Final = 10 * MINUTE
 """A deadline that is so near is passed at once, so that it does not fall into the next step."""
 _TIMER_STEPS_S: Final = (31, 31, 62, 124, 601)
 """Moves of the calendar past the spread of overdue rotations and the pauses between attempts."""
+_LATE_STEP_EVERY_S: Final = 5
+"""After those moves the first one is repeated at this interval. A schedule may wait for 25 s of
+real time after a manager has taken its duty, and the spread begins only then."""
 _TAKEOVER_S: Final = 10
 """Until another manager has the placement duty, which then gives absent nodes a whole minute."""
 USAGE, DENIED, STILL_WAITING = 2, 3, 4
@@ -40,6 +43,16 @@ def expect(condition: object, kind: str, detail: str) -> None:
     """End the story with a violation unless `condition` is true."""
     if not condition:
         raise ViolationError(Violation(kind, detail))
+
+
+def _draw_timer_steps() -> Iterator[int]:
+    """Yield by how many seconds to move the calendar now; 0 if it stays."""
+    yield from _TIMER_STEPS_S
+    while True:
+        due_at = time.monotonic() + _LATE_STEP_EVERY_S
+        while time.monotonic() < due_at:
+            yield 0
+        yield _TIMER_STEPS_S[0]
 
 
 @dataclass(frozen=True)
@@ -116,7 +129,7 @@ class Story:
         `after_s`: the first part of the patience passes without an observation.
         """
         began, pauses = time.monotonic(), iter(self.stage.pauses_s)
-        timer_steps = iter(_TIMER_STEPS_S if self.stage.may_skip_timers() else ())
+        timer_steps = _draw_timer_steps() if self.stage.may_skip_timers() else iter(())
         self.waits.append(Wait(self.stage.transcript[-1] if self.stage.transcript else "set-up"))
         time.sleep(after_s)
         while True:
