@@ -126,3 +126,35 @@ async def test_closed_streams_end_no_program(
 async def test_exit_code_tells_of_a_missing_program_without_standard_error(node: Node) -> None:
     nowhere = asyncio.subprocess.DEVNULL
     assert await run(node, "/no/such", nowhere, nowhere, closed="2>&-", shell=()) == 127
+
+
+WITH_ALL_BITS = """
+import sys
+from strongroom.agent.cli.main import main
+from strongroom.agent.programs import standard_streams
+standard_streams._find_needed_bits = lambda stream: 0o666
+sys.exit(main())
+"""
+
+
+async def read_after_service(words: list[str]) -> bytes:
+    """Return what the caller reads from its input pipe after a service tried to write into it."""
+    reading, writing = os.pipe()
+    with os.fdopen(reading, "rb") as pipe:
+        os.write(writing, b"own\n")
+        os.close(writing)
+        process = await asyncio.create_subprocess_exec(
+            *words, *SHELL, "echo forged >/dev/stdin; exit 7", stdin=pipe, cwd="/"
+        )
+        assert await process.wait() == 7
+        return pipe.read()
+
+
+@pytest.mark.threat("T-205")
+@pytest.mark.control("T-205", without="agent/programs/standard_streams.py::_find_needed_bits")
+async def test_service_cannot_write_into_its_callers_input(node: Node) -> None:
+    """In `cat script | sudo sh`, that pipe holds root's next commands."""
+    words = node.exec_words("red")
+    assert await read_after_service(words) == b"own\n"
+    unguarded = [sys.executable, "-c", WITH_ALL_BITS, *words[words.index("exec") :]]
+    assert await read_after_service(unguarded) == b"own\nforged\n"
