@@ -20,6 +20,9 @@ class Bug:
     kind: str
     """Of the violation that shows it, or "any"."""
     edits: tuple[Replacement, ...]
+    first: int = 0
+    """The story at which the search begins, for a bug that only rare steps show. Otherwise the
+    machine's speed would decide whether the search gets that far."""
 
 
 BUGS: Final = {
@@ -66,6 +69,7 @@ BUGS: Final = {
     "overlaps-stop-schedules": Bug(
         "rotation-not-started",
         (("cluster/control/duties/rotations.py", "_is_working(one.record, now_s) for", "1 for"),),
+        first=6,
     ),
     # A revocation does not tell which other passwords the account accepts.
     "other-passwords-ignored": Bug(
@@ -88,6 +92,7 @@ BUGS: Final = {
                 "original = None",
             ),
         ),
+        first=20,
     ),
     # An admitted node gets the backup's values in place of its newer ones.
     "admission-overwrites": Bug(
@@ -142,9 +147,10 @@ class Search:
 
     def _search(self, name: str) -> tuple[bool, str]:
         """Return whether the bug counts as found, and how or why not."""
-        wanted = self.bugs[name].kind
+        wanted, first = self.bugs[name].kind, str(self.bugs[name].first)
         with tempfile.TemporaryDirectory(prefix="srs-") as directory:
-            self._play(*self.limits, "--plant", name, "--until", wanted, "--output", directory)
+            aim = ("--plant", name, "--first", first, "--until", wanted)
+            self._play(*self.limits, *aim, "--output", directory)
             failures = {
                 path.parent.name: path.read_text().splitlines()
                 for path in Path(directory).glob("*/steps.txt")
