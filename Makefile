@@ -14,6 +14,8 @@ unexport PYTHONDONTWRITEBYTECODE
 # A file of tests stays on one worker: its tests may share a cluster. The long ones come first.
 WORKERS ?= auto
 PARALLEL = -n $(WORKERS) --maxprocesses 8 --dist loadfile --no-loadscope-reorder
+# The tests to run unless ARGS names a path. With ARGS=-x alone, pytest would run those of every tier.
+by_default = -o testpaths="$(1)"
 
 .PHONY: help
 help: ## List the targets
@@ -46,7 +48,7 @@ QUICK := tests/main_job tests/rules tests/property tests/simulated tests/unit te
 
 .PHONY: test
 test: venv tools ## Run the quick tests, or with ARGS="PATH ..." any others; some need `make test-tools`
-	@$(PYTEST) -m "not long" $(or $(ARGS),$(PARALLEL) $(QUICK))
+	@$(PYTEST) -m "not long" $(call by_default,$(QUICK)) $(or $(ARGS),$(PARALLEL))
 
 .PHONY: test-all
 test-all: ## Run the gate and the long parts below (PARTS="year releases" for some; needs root)
@@ -56,12 +58,12 @@ include $(dir $(lastword $(MAKEFILE_LIST)))tests/long.mk
 
 .PHONY: e2e
 e2e: test-tools ## Run the end-to-end tests: real managers, agents and counterparts
-	@$(PYTEST) -m "not long" $(PARALLEL) tests/processes/e2e $(ARGS)
+	@$(PYTEST) -m "not long" $(PARALLEL) $(call by_default,tests/processes/e2e) $(ARGS)
 
 .PHONY: test-release
 test-release: test-tools ## Run the newest release beside this checkout: its commands, agents and data keep working
 	@tools/keep_ownership.sh tools/setup_release.sh $(PY) --newest
-	@$(PYTEST) -m "not long" $(or $(ARGS),tests/processes/release)
+	@$(PYTEST) -m "not long" $(call by_default,tests/processes/release) $(ARGS)
 
 .PHONY: test-features
 test-features: venv ## Delete each feature in a copy; run mypy and the main job there (ARGS="all NAME ..."; needs root)
@@ -72,7 +74,7 @@ EXAMPLES ?= 200
 
 .PHONY: property
 property: venv ## Run the property tests with more random inputs than `make test` (EXAMPLES=1000)
-	@EXAMPLES=$(EXAMPLES) $(PYTEST) $(if $(ARGS),,$(PARALLEL)) tests/property $(ARGS)
+	@EXAMPLES=$(EXAMPLES) $(PYTEST) $(call by_default,tests/property) $(or $(ARGS),$(PARALLEL))
 
 MINUTES ?= 3
 SEED ?= 0
@@ -133,7 +135,7 @@ test-client: venv tools ## Generate a client from the OpenAPI file, and use it a
 
 .PHONY: coverage
 coverage: venv tools ## Run the quick tests and show which branches they miss
-	@tools/keep_ownership.sh $(PY) -m coverage run -m pytest -m "not long" $(or $(ARGS),$(QUICK))
+	@tools/keep_ownership.sh $(PY) -m coverage run -m pytest -m "not long" $(call by_default,$(QUICK)) $(ARGS)
 	@$(PY) -m coverage report
 
 .PHONY: test-wheel
@@ -176,7 +178,8 @@ test-without-root: ## In a minimal root, as an ordinary user: the lab and some q
 .PHONY: test-containers
 test-containers: venv tools ## Run the demo and the small cluster, or ARGS="PATH ...", in an engine of its own (needs root)
 	@tools/keep_ownership.sh tools/unpack_tools.sh --other-etcd --registry --compose
-	@tools/keep_ownership.sh tools/container_engine.sh $(PY) -m pytest $(or $(ARGS),tests/processes/containers)
+	@tools/keep_ownership.sh tools/container_engine.sh $(PY) -m pytest \
+		$(call by_default,tests/processes/containers) $(ARGS)
 
 .PHONY: bench
 bench: venv tools ## Measure; prints a table, writes build/bench/latest.json (ARGS="--full")
