@@ -14,7 +14,7 @@ describe_subject() { # what is tested: the commit, the changes to it, and the se
     git rev-parse HEAD || echo "no commit: $RANDOM $$"
     git diff HEAD --binary || true
     git ls-files -z --others --exclude-standard | xargs -0 -r sha256sum || true
-    printf '%s\n' "${ARGS:-}" "${EVENTS:-}" "${PYTHON:-}" "$narrowing"
+    printf '%s\n' "${ARGS:-}" "${EVENTS:-}" "${MINUTES:-}" "${EXAMPLES:-}" "${PYTHON:-}" "$narrowing"
 }
 find_records() { echo "build/test-all/$(describe_subject 2>/dev/null | sha256sum | cut -c1-16)"; }
 
@@ -34,5 +34,6 @@ for part in ${*:-$known}; do
     if ((failed == failed_before)) && [[ $record == "$(find_records)/$part" ]]; then
         mkdir -p "${record%/*}"
         echo "$((SECONDS - began)) $((passed - passed_before))" >"$record"
+        [[ -z ${SUDO_UID:-} ]] || tools/keep_ownership.sh true
     fi
 done
