@@ -56,4 +56,9 @@ done
 "$work/venv/bin/strongroom" lab --list >/dev/null
 "$work/venv/bin/python" -m strongroom --version
 "$work/venv/bin/python" -c 'import agent' 2>/dev/null && { echo "the other packages are not there" >&2; exit 1; }
+# Some tests read files of the checkout, or start the system's Python here. What they import is still the wheel's.
+ln -s "$own_packages/strongroom" .
+for name in .gitattributes .github Makefile README.md agent cluster docker-compose.yml docs lab packaging tools; do
+    ln -s "$checkout/$name" .
+done
 "$work/venv/bin/python" -m pytest "${@:-tests/unit}" -m "not long"
