@@ -50,6 +50,18 @@ def test_every_folder_of_tests_is_run_by_a_tier(root: Path) -> None:
     } == set()
 
 
+def test_long_variants_lie_where_a_part_runs_them(root: Path) -> None:
+    """`make test` leaves them out, so in any other folder they would never run."""
+    commands = re.findall(r"-m long (.*)", (root / "tests/long.mk").read_text())
+    folders = [root / name for name in " ".join(commands).split()]
+    assert [
+        path.relative_to(root).as_posix()
+        for path in (root / "tests").rglob("test_*.py")
+        if re.search(r"mark\.long\b", path.read_text())
+        and not any(path.is_relative_to(folder) for folder in folders)
+    ] == [], "move the test to a folder that tests/long.mk runs with `-m long`"
+
+
 def test_nothing_imports_from_a_test_file(root: Path) -> None:
     """Otherwise a test file cannot move to another folder, or go, without breaking others."""
     statement = re.compile(r"^ *(?:from|import) tests[\w.]*(?:\.| import )test_\w+", re.MULTILINE)
