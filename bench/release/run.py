@@ -1,4 +1,4 @@
-"""Measures this checkout beside the last release, each with its own programs.
+"""Measures this checkout beside release 0.4.0, each with its own programs.
 
     python -m bench.release.run [--full] [--publish] [NAME ...]
 

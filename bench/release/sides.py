@@ -1,4 +1,4 @@
-"""The two sides of a comparison: this checkout and the last release, in that order."""
+"""The two sides of a comparison: this checkout and release 0.4.0, in that order."""
 
 import contextlib
 import statistics
