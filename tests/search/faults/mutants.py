@@ -106,12 +106,15 @@ MUTANTS: Final = (
     ),
     Mutant(
         "skip-compare",
-        "a write does not compare what it was decided from: lost updates",
+        "a write does not compare the secret that it was decided from: lost updates",
         (
             (
                 "cluster/store/batch.py",
                 "        self.compares.append(Unchanged(key, stored.mod_revision))\n",
-                "",
+                (  # with every kind of record, the cluster is damaged before a run begins
+                    "        if stored.record.kind is not Kind.SECRET:\n"
+                    "            self.compares.append(Unchanged(key, stored.mod_revision))\n"
+                ),
             ),
         ),
         "kill-leader,pause-manager",

@@ -78,6 +78,8 @@ def draw_steps(
     names = [name for name in names if name not in without]
     weights = [table[name] * (4 if name in theme else 1) for name in names]
     preferred = draws.choice(("db", "db", "db", "cache", "cache", "api-key", "cookie"))
+    # The draws alone lead to that in one of a hundred stories, and real processes play only dozens.
+    stores_stolen_value = table is ON_PROCESSES and seed % 3 == 0 and "rotate_by_hand" in names
     if "toggle_lease" in names:
         yield from parse_steps("toggle_lease secret=api-key")  # so that most faults meet a lease
     while True:
@@ -86,6 +88,8 @@ def draw_steps(
         if "secret" in arguments and draws.random() < 0.7:
             arguments["secret"] = preferred
         yield Step(name, tuple(arguments.items()))
+        if name == "evict" and stores_stolen_value:
+            yield from parse_steps("rotate_by_hand secret=api-key value=current")
 
 
 def shrink(
