@@ -61,7 +61,7 @@ def need_etcd() -> Path:
 def binary_params() -> list[object]:
     """Return one pytest parameter for each etcd version at hand, or one that skips.
 
-    The first runs with every `make test`, the others with the slow tests.
+    The first runs in the gate, the others in the part `variants`.
     """
     found = etcd_binaries()
     if not found:

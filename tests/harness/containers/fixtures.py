@@ -22,6 +22,14 @@ ENGINE_ROOT = os.environ.get("STRONGROOM_ENGINE_ROOT", "")
 collect_ignore_glob = [] if ENGINE_ROOT else ["test_*.py"]
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Keep a test away from this machine's own Docker: pytest collects a file that is named."""
+    if not ENGINE_ROOT:
+        path = item.path.relative_to(REPOSITORY)
+        pytest.exit(f"this test needs its own engine; run `sudo make test-containers ARGS={path}`")
+
+
 @pytest.fixture(scope="session")
 def images() -> None:
     """Build the images of the lab's services."""

@@ -1,4 +1,4 @@
-"""CI's short run of faults on three managers; `make faults` has every fault and a restore."""
+"""A short run of faults on three managers; `make faults` has every fault and a restore."""
 
 import json
 import subprocess

@@ -93,10 +93,12 @@ def test_second_run_repeats_only_what_has_not_passed(run, tmp_path):
     assert run("tools/test_all.sh", {})[2] == ["part-quick"]
 
 
-@pytest.mark.parametrize("change", ["edit", "new file", "commit", "narrowed", "edit meanwhile"])
+@pytest.mark.parametrize(
+    "change", ["edit", "new file", "commit", "EVENTS=one", "MINUTES=1", "edit meanwhile"]
+)
 def test_part_that_passed_on_something_else_runs_again(run, tmp_path, change):
     commit(tmp_path)
-    narrowing = "env EVENTS=one " if change == "narrowed" else ""
+    narrowing = f"env {change} " if "=" in change else ""
     recipes = {"part-static": "touch new"} if change == "edit meanwhile" else {}
     run(f"{narrowing}tools/test_all.sh static", recipes)
     (tmp_path / "new").unlink(missing_ok=True)
