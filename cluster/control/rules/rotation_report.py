@@ -3,6 +3,7 @@
 No text names a service: it may be another team's.
 """
 
+import math
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final, assert_never
@@ -79,8 +80,25 @@ def backlog_response(view: View, secret: SecretRecord, now_s: float) -> api.Rota
             }
             for number, one in revoked[-REVOKED_SHOWN:]
         ],
-        "other_passwords": list(secret.other_passwords),
+        "other_passwords": _list_other_passwords(secret),
     }
+
+
+def _list_other_passwords(secret: SecretRecord) -> list[str]:
+    """Return what the last revocation found, with a warning if the account has changed since.
+
+    A hook names an unknown password by its place in the account's list, because even a part of its
+    hash would help to guess it. A later version can move a password that is in use to that place.
+    """
+    newest = max(secret.versions, key=lambda one: one.number)
+    checked_at = max((one.revoked.at for one in secret.versions if one.revoked), default=math.inf)
+    if newest.created_at <= checked_at:
+        return list(secret.other_passwords)
+    return [
+        f"(found before version {newest.number} was added, so remove nothing by its number until "
+        f"the next revocation has checked again) {other}"
+        for other in secret.other_passwords
+    ]
 
 
 def describe_revocation(secret: SecretRecord, owed: OwedRevocation, state: RevocationState) -> str:
@@ -168,7 +186,7 @@ def _findings_of(view: View, secret: SecretRecord, now_s: float) -> Iterator[Fin
         finding = unhealthy(
             Code.OTHER_PASSWORDS_ACCEPTED,
             f"the account of secret {name} accepts other passwords, as of its last revocation: "
-            f"{'; '.join(secret.other_passwords)}",
+            f"{'; '.join(_list_other_passwords(secret))}",
             subject,
             step="the next rotation checks again",
         )

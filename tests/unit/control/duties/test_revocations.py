@@ -268,3 +268,18 @@ async def test_other_passwords_are_reported_until_a_revocation_finds_none(
     rotating.party.result = HookResult()
     await rotate(rotating)
     assert_settled(rotating)
+
+
+async def test_other_password_is_not_removed_by_a_number_that_a_rotation_has_outdated(
+    rotating: RotationLab,
+) -> None:
+    """Once it is removed, and a version added, number 1 of 2 is the version in its overlap."""
+    rotating.party.result = HookResult(other_passwords=("number 1 of 2",))
+    await rotate(rotating)
+    assert rotating.shown()["other_passwords"] == ["number 1 of 2"]
+    rotating.control.clock.advance(HOUR_S)
+    await rotating.control.write(msgspec.structs.replace(rotating.secret, overlap_s=HOUR_S))
+    await rotate(rotating)
+    (shown,) = rotating.shown()["other_passwords"]
+    assert "before version 3 was added, so remove nothing by its number" in shown
+    assert shown in rotating.findings()[0]
