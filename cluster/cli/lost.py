@@ -158,8 +158,9 @@ def _list(args: Namespace, connection: Connection) -> None:
     has_started = args.rotate and any(row["outcome"] == _ROTATING for row in found["lost"])
     if found.get("paused") and not has_started:
         warn(
-            "schedules and hooks are paused until the nodes of the backup are admitted or removed; "
-            "if none of them returns and this is not a drill, pass --resume"
+            "schedules and hooks are paused until a node of the backup is admitted, and the others "
+            "are admitted or removed; if none of them returns and this is not a drill, pass "
+            "--resume"
         )
     advise_on_old_passwords(found.get("old_passwords", []), getattr(args, "context", None))
 

@@ -82,7 +82,8 @@ def advise_on_old_passwords(names: Sequence[str], context: str | None = None) ->
     if names:
         warn(
             "if a hook changed a password after the backup, logins with the restored one fail. "
-            "Once the hooks are installed and each node is admitted, replaced or removed, run:"
+            "Install the hooks, and admit, replace or remove each node. If you remove all, end the "
+            "pause with `strongroom backup lost --resume`. Then run:"
         )
     for name in names:
         words = ("secret", "rotate", cell(name), "--generate")

@@ -532,7 +532,10 @@ def _warn_of_unchanged_value(args: Namespace, schedule: rotations.Schedule | Non
     """Say what replaces the value: in other tools, `update` stores a new one."""
     rotate = f"strongroom secret rotate {args.name}"
     if schedule is None:
-        warn(f"`secret update` changes no value; for a new one, use `{rotate}`")
+        warn(
+            f"`secret update` changes no value; for a new one, use `{rotate}`, with --generate if "
+            "the secret has a hook"
+        )
         return
     when = "when a node that had it is evicted"
     if schedule["next_at"]:

@@ -352,8 +352,8 @@ class StorageFull(Unavailable):
 
     code = "storage_full"
     default_message = (
-        "the storage engine is full; run `strongroom store recover-space` on each manager, or free "
-        "space on a full disk"
+        "the storage engine is full; if a manager's disk is full, free space there, and otherwise "
+        "run `strongroom store recover-space` on each manager"
     )
 
 

@@ -257,9 +257,10 @@ def check_name_free(view: View, kind: Kind, name: str) -> None:
     if kind is Kind.SECRET and (secret := view.secret_by_name(name)):
         # Each `rotate` adds a version, so a repeated one destroys the value for a rollback.
         advice += (
-            f", or give it a new value once with `strongroom secret rotate {secret.record.name}`; "
-            f"a script that may run again puts the value in DIR/{secret.record.name} and uses "
-            "`strongroom secret import DIR --rotate --keep-names`, see "
+            f", or give it a new value once with `strongroom secret rotate {secret.record.name}` "
+            "(with --generate if it has a hook); without a hook, a script that may run again puts "
+            f"the value in DIR/{secret.record.name} and always uses `strongroom secret import DIR "
+            "--rotate --keep-names`, which skips a value that it has imported before; see "
             "docs/how-to/secrets.md#import-a-file-again"
         )
     elif kind is Kind.OPERATOR and view.operators.get(name):

@@ -76,7 +76,7 @@ def test_update_sends_what_was_asked_for(
     manager.on("PATCH /v1/secrets/db", (200, {"name": "db"}))
     done = run("secret", "update", "db", *words)
     assert (done.code, done.out) == (0, "secret db updated\n")
-    assert done.err.endswith("changes no value; for a new one, use `strongroom secret rotate db`\n")
+    assert "changes no value; for a new one, use `strongroom secret rotate db`" in done.err
     assert manager.only().json == sent
 
 
