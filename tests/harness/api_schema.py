@@ -20,6 +20,7 @@ _TYPES = {
     "null": (type(None),), "array": (list,), "object": (dict,),
 }  # fmt: skip
 _DOCKER_VERSION = re.compile(r"^/v1\.\d+(?=/)")
+_WITH_RELEASES = ("tests/processes/release/", "tests/systems/releases/", "tests/systems/new_etcd/")
 _LONGEST = 1_000_000
 """Bytes of the longest response that is validated; tests of limits get longer ones."""
 
@@ -67,7 +68,7 @@ def validate_in_tests(method: str, target: str, status: int, content: bytes) -> 
     So do the tests of earlier releases, whose managers lack newer fields.
     """
     test = os.environ.get("PYTEST_CURRENT_TEST", "")
-    if test and not test.startswith("tests/harness/release/"):
+    if test and not test.startswith(_WITH_RELEASES):
         validate_response(method, target, status, content)
 
 
