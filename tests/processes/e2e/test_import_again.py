@@ -192,7 +192,7 @@ def test_a_script_that_follows_the_error_of_create_keeps_the_last_good_value(app
     app.run("secret", "create", name, app.write(name, "good"))
     app.run("service", "create", app.name, "--secret", name)
     said = app.run("secret", "create", name, app.write(name, "bad"), code=1)
-    (command,) = re.findall(rf"DIR/{name} and uses `strongroom ([^`]*)`", said)
+    (command,) = re.findall(rf"DIR/{name} [^`]*`strongroom ([^`]*)`", said)
     for _ in range(2):
         app.run(*shlex.split(command.replace("DIR", str(app.directory))))
     wait_until(lambda: app.read(name) == "bad", "the node has the new value")
