@@ -7,7 +7,7 @@ import shlex
 import time
 from typing import Final
 
-from tests.search.stories.model import MEMBERS, PREVIOUS, Model, Node
+from tests.search.stories.model import MEMBERS, PLACED, PREVIOUS, Model, Node
 from tests.search.stories.recovery import HeldFile, Keys, Place, Recovery
 from tests.search.stories.story import DENIED, Backup, Story, expect, require
 
@@ -185,6 +185,9 @@ def _evict_again(story: Story, node: str) -> None:
     story.stage.note(f"{node} joins again with an empty data directory")
     story.stage.join(node)
     story.model.nodes[node] = Node()
+    # No observation lies between the two, from which the model would learn that the task may move.
+    placed = story.model.services[PLACED]
+    placed.nodes = tuple(name for name in placed.nodes if name != node)
 
 
 def admit(story: Story, node: str) -> None:
