@@ -7,6 +7,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from strongroom.cluster.protocol.errors import ClusterError
@@ -114,13 +115,28 @@ def evict_agent(nemesis: "Nemesis") -> Iterator[str]:
     _repeat(nemesis, lambda: agent.join(token, [manager.join for manager in cluster.managers]))
     cluster.evicted.append(agent)
     agent.start()
+    own = _repeat(nemesis, lambda: _create_own_service(nemesis, name))
+    files = ((EVERYWHERE, BOTH), (own, own))
     deadline = time.monotonic() + FILES_S
-    while agent.read(EVERYWHERE, BOTH) is None and time.monotonic() < deadline:
+    while any(agent.read(*file) is None for file in files) and time.monotonic() < deadline:
         nemesis.rest(0.2)
     struck = nemesis.managers(1)[0]
     threading.Timer(nemesis.random.uniform(0.0, 0.5), _kill, [struck]).start()
     cluster.ok("POST", f"/v1/nodes/{name}/evict", {"rotate": True})
     yield f"{name}, {struck.name} killed"
+
+
+def _create_own_service(nemesis: "Nemesis", node: str) -> str:
+    """Give a node a secret that nobody rotates; return its name, which is also its service's.
+
+    Marks are judged at the end of a run, when the versions of all other secrets are long retired.
+    """
+    name = f"only-{node}"
+    draft = {"name": name, "constraints": [f"node.name=={node}"], "references": [{"source": name}]}
+    for path, body in ((f"/v1/secrets?name={name}", name.encode()), ("/v1/services", draft)):
+        status = nemesis.cluster.call("POST", path, body).status
+        assert status in {HTTPStatus.CREATED, HTTPStatus.CONFLICT}, f"{path}: {status}"
+    return name
 
 
 def _create_token(nemesis: "Nemesis", role: str) -> str:

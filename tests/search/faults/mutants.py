@@ -28,7 +28,7 @@ from tests.search.faults.mutant_runs import (
     record,
 )
 
-SEEDS: Final = (1, 2)
+SEEDS: Final = (1, 2, 3)
 """A planted bug that no seed finds counts as missed."""
 
 

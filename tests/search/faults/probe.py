@@ -2,7 +2,8 @@
 
 A process of its own: `python -m tests.search.faults.probe DATA_DIR OUTPUT SEED ADDRESS ...`. It
 connects to a manager drawn at random, takes what it is given, acks it as mounted, and leaves after
-a few seconds for another one. A line of the output is one message, without any value.
+a few seconds for another one. It stays longer at a manager that has lost the majority, because only
+such a manager can send an old state. A line of the output is one message, without any value.
 """
 
 import asyncio
@@ -25,7 +26,8 @@ from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.pki.trust_bundle import TrustBundle
 from strongroom.cluster.protocol import wire
 
-STAY_S: Final = (0.5, 6.0)
+STAY_S: Final = (0.5, 10.0)
+STAY_WITHOUT_MAJORITY_S: Final = 10.0
 ASK_S: Final = (0.2, 1.2)
 OPEN_S: Final = 5.0
 
@@ -71,14 +73,14 @@ class Probe:
             held = self._holds()
             hello = wire.Hello(
                 (wire.FORMAT,), "probe", "probe", "kernel", "", held, highest, self._keys,
-                renews_early=True,
+                renews_early=True, capabilities=(wire.MAJORITY,),
             )  # fmt: skip
             await link.send(wire.encode(hello))
             self._settled.clear()
             asking = asyncio.create_task(self._ask_again(link))
             try:
-                async with asyncio.timeout(self._random.uniform(*STAY_S)):
-                    await self._listen(link)
+                async with asyncio.timeout(self._random.uniform(*STAY_S)) as stay:
+                    await self._listen(link, stay)
             except TimeoutError:
                 return
             finally:
@@ -98,7 +100,7 @@ class Probe:
                 self._write("resync")
                 await link.send(wire.encode(wire.Resync(self._holds())))
 
-    async def _listen(self, link: ClientConnection) -> None:
+    async def _listen(self, link: ClientConnection, stay: asyncio.Timeout) -> None:
         services: dict[str, wire.ServiceAssignment] = {}
         async for frame in link:
             assert isinstance(frame, bytes)
@@ -119,6 +121,8 @@ class Probe:
                         services.pop(gone, None)
                     self._manifest("delta", delta.revision, delta.base, services)
                     await self._ack(link, delta.revision, delta.changed, delta.removed)
+                case wire.MajorityState(is_lost=True):
+                    stay.reschedule(asyncio.get_running_loop().time() + STAY_WITHOUT_MAJORITY_S)
                 case wire.RenewEarly() as renewal:
                     await self._request_certificates(link, renewal)
                 case wire.Certificate() as certificate:
