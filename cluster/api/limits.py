@@ -25,6 +25,9 @@ from strongroom.cluster.system import Clock
 CALLERS_REMEMBERED: Final = 10_000
 """Bounds the table of buckets: during a flood of addresses the oldest are dropped."""
 CLOSE: Final = (b"connection", b"close")
+VALUE_BYTES: Final = 512_000
+"""More than a secret's largest value: the use case then refuses it with an error that names the
+limit."""
 LENGTH_DIGITS: Final = 18
 """A longer Content-Length counts as too large."""
 
@@ -106,8 +109,14 @@ class Limits:
             why = await self._pass_on(key, preferred, scope, receive, send)
             if why is not None:
                 self._note(scope, why, named=why is not Refused.CONCURRENCY or self._has_some(key))
-                error = PayloadTooLarge() if why is Refused.BODY else TooManyRequests()
+                error = self._too_large(scope) if why is Refused.BODY else TooManyRequests()
                 await _refusal(error)(scope, receive, send)
+
+    def _too_large(self, scope: Scope) -> ClusterError:
+        limit = self.body_bytes(scope["path"])
+        if limit >= VALUE_BYTES:
+            return PayloadTooLarge()  # which names the limit of a value
+        return PayloadTooLarge(f"the request is too large; it may have at most {limit:,} bytes")
 
     async def _pass_on(
         self, key: str, preferred: bool, scope: Scope, receive: Receive, send: Send

@@ -6,7 +6,7 @@ from typing import Final
 import uvicorn
 from starlette.types import ASGIApp
 
-from strongroom.cluster.api.limits import Limits, Rate, RateLimiter
+from strongroom.cluster.api.limits import VALUE_BYTES, Limits, Rate, RateLimiter
 from strongroom.cluster.api.listener import Listener
 from strongroom.cluster.api.peer import ConnectionRegistry, connection_places, peer_protocols
 from strongroom.cluster.api.refused import LimitedLog, Refused
@@ -22,9 +22,6 @@ from strongroom.cluster.store.records.members import NodeRecord, OperatorRecord
 from strongroom.cluster.store.view import ViewChange
 from strongroom.cluster.system import Clock, Entropy
 
-VALUE_BYTES: Final = 512_000
-"""More than a secret's largest value: the use case then refuses it with an error that names the
-limit."""
 JSON_BYTES: Final = 256 * 1024
 JOIN_BYTES: Final = 16 * 1024
 LOGIN_BYTES: Final = 256 * 1024

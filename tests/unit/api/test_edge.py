@@ -152,6 +152,7 @@ async def test_declared_body_is_refused_in_the_same_words(lab: ApiLab) -> None:
         "payload_too_large",
         False,
     )
+    assert f"at most {BODY_LIMIT:,} bytes" in answer.body["message"]
     assert answer.headers["cache-control"] == "no-store"
     assert answer.headers["connection"] == "close"
 
