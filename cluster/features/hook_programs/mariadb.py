@@ -286,7 +286,7 @@ def _name_other_rules(
         f"account {account} also accepts "
         + ("an empty password" if rule == NO_PASSWORD else "a password of no active version")
         + f", rule {number} of {len(rules)} in `SHOW CREATE USER {account}`; "
-        f"`ALTER USER {account} IDENTIFIED VIA ...` with the other rules removes it"
+        "to remove it, run that output without this rule, and with ALTER in place of CREATE"
         for number, rule in enumerate(rules, start=1)
         if rule not in valid and rule.plugin not in _COMPATIBLE - {NATIVE}
     )

@@ -1,5 +1,7 @@
 """The hook for MariaDB against a real server that logs every statement."""
 
+import re
+import subprocess
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -75,6 +77,11 @@ def server(running: Path) -> Path:
 
 def run_as_root(server: Path, *statements: str) -> None:
     assert mariadb_admits(server, "root", "", ";".join(statements))
+
+
+def query_as_root(server: Path, statement: str) -> str:
+    client = ["mariadb", "--no-defaults", "-NBr", f"--socket={server}/socket", "-uroot"]
+    return subprocess.check_output([*client, "-e", statement], text=True)
 
 
 @contextmanager
@@ -158,6 +165,11 @@ async def test_existing_password_is_retained_and_named(server: Path, tmp_path: P
     assert (result.checked, result.open_sessions) == (True, 0)
     logins = [mariadb_admits(server, "web", one) for one in ("first", GENERATED, NEW)]
     assert logins == [True, False, True]
+
+    assert "without this rule, and with ALTER in place of CREATE" in other
+    shown = query_as_root(server, other.split("`")[1])
+    run_as_root(server, re.sub(r"VIA .*? OR ", "VIA ", shown).replace("CREATE", "ALTER"))
+    assert [mariadb_admits(server, "web", one) for one in ("first", NEW)] == [False, True]
 
 
 async def test_late_retire_leaves_active_versions_and_the_socket_rule(
