@@ -11,6 +11,7 @@ import os
 import sys
 import tempfile
 import tomllib
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
@@ -20,6 +21,9 @@ from strongroom.cluster.hook.description import read_fields
 from strongroom.cluster.protocol.errors import ClusterError, HookFailed
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.system import Entropy
+
+Fields = Mapping[str, str]
+"""Of a description."""
 
 POSTGRESQL: Final = "postgresql-client"
 CLIENTS: Final = {"postgresql": POSTGRESQL, ONE_ROLE: POSTGRESQL, "mariadb": "mariadb-client"}
@@ -46,7 +50,7 @@ def read_hook(description: Path) -> tuple[Server, dict[str, bytes], str]:
     The manager's own rules are applied to a private copy. Raises ClusterError and OSError.
     """
     if description.suffix != ".toml":
-        raise HookFailed("name a description, such as db.toml")
+        raise HookFailed("name a description, such as shop.toml")
     check_name(description.stem)
     files, generated = {description.name: description.read_bytes()}, ""
     with tempfile.TemporaryDirectory() as directory:
@@ -81,9 +85,14 @@ def _check_file_name(field: str, name: str) -> None:
 def install(description: Path, directory: Path) -> str:
     """Copy the hook's files, and return the SQL for its role. Raises ClusterError and OSError."""
     server, files, generated = read_hook(description)
-    if generated and (directory / generated).exists():
+    installed = {
+        path.name: tomllib.loads(path.read_text("utf-8-sig")) for path in directory.glob("*.toml")
+    }
+    fields = tomllib.loads(files[description.name].decode("utf-8-sig"))
+    is_there = bool(generated) and (directory / generated).exists()
+    if is_there and _is_password_for_same_server(generated, fields, installed):
         files[generated] = (directory / generated).read_bytes()
-    _refuse_replacing_others(directory, server.secret, files)
+    _refuse_replacing_others(directory, server.secret, files, installed)
     owner = directory.stat()
     for name, content in reversed(files.items()):  # the description last
         partial = directory / ".partial"
@@ -101,18 +110,35 @@ def install(description: Path, directory: Path) -> str:
     )
 
 
-def _refuse_replacing_others(directory: Path, secret: str, files: dict[str, bytes]) -> None:
-    """All projects share the directory, and `db.toml` is a common name."""
-    for other in directory.glob("*.toml"):
-        fields = tomllib.loads(other.read_text("utf-8-sig"))
-        if fields["secret"] == secret:
-            continue
-        used = {other.name, *(name for field, name in fields.items() if field.endswith("_file"))}
-        for name in sorted(used & files.keys()):
-            if (directory / name).read_bytes() != files[name]:
-                raise HookFailed(
-                    f"the hook of secret {fields['secret']} has another {name}; rename yours"
-                )
+def _list_files(fields: Fields) -> set[str]:
+    return {name for field, name in fields.items() if field.endswith("_file")}
+
+
+def _is_password_for_same_server(
+    name: str, fields: Fields, installed: Mapping[str, Fields]
+) -> bool:
+    """Return whether hooks use this file, and all of them as their password at this server.
+
+    All projects share the directory, and `db.password` is a common name. So the name alone does not
+    show that the password in it was generated for this database.
+    """
+    users = [other for other in installed.values() if name in _list_files(other)]
+    keys = ("address", "password_file")
+    return bool(users) and all(other.get(key) == fields[key] for other in users for key in keys)
+
+
+def _refuse_replacing_others(
+    directory: Path, secret: str, files: Mapping[str, bytes], installed: Mapping[str, Fields]
+) -> None:
+    for description, fields in installed.items():
+        used = {description, *_list_files(fields)} & files.keys()
+        taken = sorted(name for name in used if (directory / name).read_bytes() != files[name])
+        if taken and fields["secret"] != secret:
+            raise HookFailed(
+                f"the hook of secret {fields['secret']} has another {' and '.join(taken)}; name "
+                "your description and the files in it after your project. If your hook was "
+                "installed before, see docs/how-to/upgrade.md#separate-two-hooks"
+            )
 
 
 def main(verb: str, description: str, directory: str = "") -> None:

@@ -62,6 +62,38 @@ def test_own_password_file_is_copied_and_no_role_is_changed(install, hooks):
     assert read_files(hooks)["db.password"] == "mine"
 
 
+BLOG = {"address": "blog-db-1", "secret": "blog-password"}
+
+
+@pytest.mark.parametrize("first", [{}, {"type": "mariadb"}])
+def test_second_project_does_not_get_the_first_ones_password(install, hooks, first):
+    if first:
+        (hooks.parent / "db.password").write_text("of-the-shop")
+    install(**first)
+    (hooks.parent / "db.password").unlink(missing_ok=True)
+    files = read_files(hooks)
+    with pytest.raises(SystemExit, match=r"has another db\.password"):
+        install("blog", **BLOG)
+    assert read_files(hooks) == files
+    install("blog", **BLOG, password_file="blog.password")
+    assert read_files(hooks)["blog.password"] != files["db.password"]
+
+
+def test_file_that_no_hook_uses_any_longer_is_not_inherited(install, hooks):
+    install()
+    left = read_files(hooks)["db.password"]
+    install(password_file="shop.password")
+    install("blog", **BLOG)
+    assert read_files(hooks)["db.password"] != left
+
+
+def test_second_account_of_a_server_shares_the_hooks_role(install, hooks):
+    install()
+    password = read_files(hooks)["db.password"]
+    install("reports", account="reports", secret="reports-password")
+    assert read_files(hooks)["db.password"] == password
+
+
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [
