@@ -11,7 +11,7 @@ from typing import Final
 from strongroom.cluster.client.context_files import Context, ContextFiles
 from strongroom.cluster.protocol.fallback_addresses import has_local_manager
 
-_WRAPPED_CONTEXT: Final = "STRONGROOM_WRAPPED_CONTEXT"
+WRAPPED_CONTEXT: Final = "STRONGROOM_WRAPPED_CONTEXT"
 """Set by the small cluster's wrapper, which opens the admin socket for this context's user."""
 
 
@@ -23,7 +23,7 @@ def describe_expiry(context: Context, files: ContextFiles) -> str:
         return f"the sign-on of operator {context.operator} has ended; run `{login}`"
     expired = f"the certificate of operator {context.operator} has expired"
     renew = f"operator renew {context.operator} --context {context.name}"
-    if os.environ.get(_WRAPPED_CONTEXT) == context.name:
+    if os.environ.get(WRAPPED_CONTEXT) == context.name:
         return f"{expired}; run `strongroom {renew}`"
     if context.role != "admin" or not has_local_manager():
         return f"{expired}; {advise_new_token(context)}"

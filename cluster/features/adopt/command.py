@@ -1,6 +1,5 @@
 """The three steps of `strongroom compose adopt`: the plan, `--apply` and `--remove-originals`."""
 
-import shlex
 import sys
 from argparse import Namespace
 from collections.abc import Iterator, Sequence
@@ -20,6 +19,7 @@ from strongroom.cluster.features.adopt.harmless import list_doubtful_copies
 from strongroom.cluster.features.adopt.hook_network import patch_networks, with_hook_network
 from strongroom.cluster.features.adopt.merging import (
     find_merges,
+    list_split_passwords,
     merge_secrets,
     require_same_values,
 )
@@ -29,6 +29,13 @@ from strongroom.cluster.features.adopt.moves import (
     Adoption,
     Corrections,
     Move,
+)
+from strongroom.cluster.features.adopt.next_steps import (
+    NextSteps,
+    add_removal,
+    explain_override,
+    list_steps_after_plan,
+    list_steps_to_start,
 )
 from strongroom.cluster.features.adopt.originals import (
     Original,
@@ -61,6 +68,7 @@ from strongroom.cluster.features.adopt.report import (
     list_change_steps,
     list_equal_secrets,
     list_exec_notes,
+    list_guessed_words,
     list_leaks,
     list_notes,
     list_rows,
@@ -168,8 +176,9 @@ class _Run:
         """Check and print the plan."""
         additions = self._note_additions(self._check_plan())
         if self._plan.new or self._has_updates or additions:
-            return self._report("planned", [], ["run this command again with --apply"])
-        return self._report("unchanged", [], self._later_steps())
+            later = list_steps_after_plan(self._args)
+            return self._report("planned", [], [*self._list_splits(), *later.sentences], later)
+        return self._report_unchanged()
 
     def apply(self) -> int:
         """Create the objects; write the override once the node has the files; repair."""
@@ -178,7 +187,7 @@ class _Run:
         additions = self._note_additions(objects)
         has_work = self._plan.new or self._has_updates or additions
         if not has_work or objects is None or self._connection is None:
-            return self._report("unchanged", [], self._later_steps())
+            return self._report_unchanged()
         for name, spec_number in objects.create().items():
             node, timeout_s = self._before.node, self._args.timeout
             with redirect_stdout(sys.stderr):
@@ -197,12 +206,14 @@ class _Run:
                 changed += [f"{self._project.display_path(path)} edited" for path in edited]
             except InvalidRequest as error:
                 repair.obstacles.append(error.message)
-        steps = self._steps_after_repair() if repair.findings else self._later_steps()
+        later = NextSteps() if repair.obstacles else self._later_steps()
+        steps = self._steps_after_repair(later) if repair.findings else [*later.sentences]
         steps += [
             f"the project no longer uses {name}; run `strongroom secret rm {name} --drop-rollback`"
             for name in self._plan.merges
         ]
-        code = self._report("applied" if changed or additions else "unchanged", changed, steps)
+        result = "applied" if changed or additions else "unchanged"
+        code = self._report(result, changed, steps, later)
         return complain(repair.obstacles[0]) if repair.obstacles else code
 
     def remove_originals(self) -> int:
@@ -219,7 +230,7 @@ class _Run:
         if not self._project.reads_override:
             raise InvalidRequest(
                 "compose would start the services without the override, and then without their "
-                f"passwords; {self._how_to_use_override()}"
+                f"passwords; {explain_override(self._project)}"
             )
         proven = self._prove(self._connection)
         removal = plan_removal(self._project, self._resolved, proven)
@@ -307,14 +318,14 @@ class _Run:
                 f"mount of {GUARD_VOLUME} there"
             )
 
-    def _steps_after_repair(self) -> list[str]:
+    def _steps_after_repair(self, later: NextSteps) -> list[str]:
         steps = [self._script_step()] if self._repair.unguarded else []
         if self._repair.obstacles:
             return [
                 *steps,
                 "correct what the notes name, and run this command again before a start",
             ]
-        return [*steps, *self._later_steps(), *self._change_steps()]
+        return [*steps, *later.sentences, *self._change_steps()]
 
     def _script_step(self) -> str:
         return (
@@ -426,12 +437,12 @@ class _Run:
         key = opening_key(self._args) if self._args.backup else None
         if key is None:
             raise InvalidRequest(
-                "the cluster will have the only copy, so a backup is verified first: run "
-                "`strongroom backup create`, and add --backup FILE --unlock-key-file FILE"
+                "the cluster will have the only copy, so a backup is verified first: add --backup "
+                "with a directory for a new one, and --unlock-key-file FILE"
             )
         moves, secrets = self._before.moves, fetch_own_secrets(connection, self._before)
         names = sorted({name for move in moves for name in move.secret_files().values()})
-        values = evidence.read_backup([*map(Path, self._args.backup)], key, names, secrets)
+        values = evidence.read_backup(evidence.find_backup(self._args), key, names, secrets)
         containers = list_containers(self._name)
         if containers is None:
             raise InvalidRequest("the containers cannot be checked; make `docker ps` work first")
@@ -463,44 +474,12 @@ class _Run:
             "uses them; try it, and add --application-works"
         )
 
-    def _how_to_use_override(self) -> str:
-        project = self._project
-        if project.has_file_flags:
-            return f"add `-f {project.display_path(project.override)}` as the last file, here too"
-        files = ":".join(map(project.display_path, (*project.files, project.override)))
-        return f"put the line COMPOSE_FILE={files} into .env"
-
-    def _later_steps(self) -> list[str]:
-        start = [
-            *([] if self._project.reads_override else [self._how_to_use_override()]),
-            f"run `{self._up}`, and try the application",
-        ]
-        if services := " ".join(dict.fromkeys(self._renewal.rewritten)):
-            # Compose sees no change, so `up` does not recreate them.
-            start.insert(-1, f"run `{self._project.command_line()} restart {services}`")
+    def _later_steps(self) -> NextSteps:
+        steps = list_steps_to_start(self._project, self._renewal.rewritten)
         if not any(plan_removal(self._project, self._resolved, self._plan.adoption.moves)):
-            return start if self._plan.new or self._has_updates else []
-        context = f" --context {self._args.context}" if self._args.context else ""
-        return [
-            *start,
-            f"run `strongroom backup create BACKUP{context}`",
-            (
-                f"if the application works, run `{self._own_command()}{context} --remove-originals "
-                "--backup BACKUP --unlock-key-file KEY_FILE --application-works`"
-            ),
-        ]
-
-    def _own_command(self) -> str:
-        """Return this command with only the flags that select the project."""
-        args, files = self._args, list(self._args.file)
-        if files and not self._project.reads_override:
-            files.append(str(self._project.override))
-        words = ["strongroom", "compose", "adopt"]
-        words += [args.directory] if args.directory != "." else []
-        words += ["-p", args.project_name] if args.project_name else []
-        words += [word for file in files for word in ("-f", file)]
-        words += [word for file in args.env_file for word in ("--env-file", file)]
-        return shlex.join(words)
+            return steps if self._plan.new or self._has_updates else NextSteps()
+        add_removal(steps, self._args, self._project)
+        return steps
 
     def _list_lasting_notes(self, on_disk: Sequence[Place]) -> Iterator[str]:
         """Yield the notes that every run repeats."""
@@ -524,7 +503,26 @@ class _Run:
                     "directory; if no program reads the values there, remove them by hand"
                 )
 
-    def _report(self, result: str, changed: Sequence[str], steps: Sequence[str]) -> int:
+    def _list_splits(self) -> list[str]:
+        """Return where one value is several secrets, with the flags that merge them."""
+        adoption = self._plan.adoption
+        originals = [original for found in self._originals.values() for original in found]
+        return [
+            *list_equal_secrets(adoption.moves, originals),
+            *list_split_passwords(self._resolved, self._updated),
+        ]
+
+    def _report_unchanged(self) -> int:
+        later = self._later_steps()
+        return self._report("unchanged", [], later.sentences, later)
+
+    def _report(
+        self,
+        result: str,
+        changed: Sequence[str],
+        steps: Sequence[str],
+        later: NextSteps | None = None,
+    ) -> int:
         plan, resolved = self._plan, self._resolved
         moves = plan.adoption.moves
         values = {service: list(found) for service, found in self._originals.items()}
@@ -536,7 +534,8 @@ class _Run:
         on_disk = find_places(self._project, resolved, values)
         notes = list(list_notes(resolved, moves, originals)) if plan.new else []
         notes += list_exec_notes(moves, self._project.command_line()) if plan.new else ()
-        notes += list_equal_secrets(moves, originals)
+        notes += list_guessed_words(resolved, plan.new)
+        notes += self._list_splits()
         notes += list_chance_sharing(resolved, self._before.moves, originals)
         notes += [*self._repair.findings, *self._repair.obstacles, *self._notes, *plan.warnings()]
         report = Report(
@@ -554,7 +553,7 @@ class _Run:
             rotations=self._list_rotations(),
             scripts=find_readers(self._project, resolved, moves),
         )
-        print_report(self._args, report)
+        print_report(self._args, report, later)
         if self._args.quiet:
             self.warn_of_findings()
         return ExitCode.DONE

@@ -27,6 +27,7 @@ from strongroom.cluster.features.adopt.project import (
 from strongroom.cluster.features.imports.patterns import (
     Embedded,
     Needle,
+    Needles,
     find_embedded,
     is_credential_name,
     is_credential_value,
@@ -126,8 +127,9 @@ def resolve_project(project: Project) -> Resolved:
     defaults = {pair for _, text in walk_texts(written) for pair in _DEFAULT.findall(text)}
     counts = Counter(default for _, default in defaults)
     shared = frozenset(default for default, count in counts.items() if count > 1)
+    all_names = "\n".join(dict.fromkeys(names))
     return Resolved(
-        configuration, written, inputs, refilled, "\n".join(names), find_guarded(whole), shared
+        configuration, written, inputs, refilled, all_names, find_guarded(whole), shared
     )
 
 
@@ -216,7 +218,7 @@ def selects(selectors: Sequence[str], service: str, *names: str) -> bool:
 def find_credentials(resolved: Resolved, corrections: Corrections) -> dict[str, Findings]:
     """Return the credentials of each service; `naming` gives them their secrets."""
     services = services_of(resolved.configuration)
-    first = [_Search(resolved, corrections, name, {}).run() for name in services]
+    first = [_Search(resolved, corrections, name, {}, Needles(())).run() for name in services]
     # The second pass also finds where the values of the first are repeated.
     known = defaultdict(list)
     for found in first:
@@ -226,7 +228,8 @@ def find_credentials(resolved: Resolved, corrections: Corrections) -> dict[str, 
     for name, value in resolved.inputs.items():
         if is_credential_name(name) and is_credential_value(value):
             known[value].append(name)
-    return {name: _Search(resolved, corrections, name, known).run() for name in services}
+    needles = Needles(map(resolved.needle, known))
+    return {name: _Search(resolved, corrections, name, known, needles).run() for name in services}
 
 
 def read_compose_secret(resolved: Resolved, key: str) -> str:
@@ -250,7 +253,10 @@ def read_compose_secret(resolved: Resolved, key: str) -> str:
 
 
 class _Search:
-    """Searches one service. `known`: the stems of each value whose repetitions count."""
+    """Searches one service.
+
+    `known`: the stems of each value whose repetitions count. `needles`: the same values.
+    """
 
     def __init__(
         self,
@@ -258,9 +264,10 @@ class _Search:
         corrections: Corrections,
         name: str,
         known: Mapping[str, Sequence[str]],
+        needles: Needles,
     ) -> None:
         self._resolved, self._corrections, self._name = resolved, corrections, name
-        self._known = known
+        self._known, self._needles = known, needles
         self._service = mapping(resolved.configuration, "services", name)
         self._written = mapping(resolved.written, "services", name)
         self._found = Findings()
@@ -323,13 +330,13 @@ class _Search:
             is_repetition = key == "healthcheck" and value in self._known
             stem = self._known[value][-1] if is_repetition else stem
             yield start, end, Credential(self._name, key, stem, value, url, is_repetition)
-        for value in self._known:
-            yield from self._find_repetitions(key, text, before, value)
+        for needle in self._needles.select(text):
+            yield from self._find_repetitions(key, text, before, needle)
 
     def _find_repetitions(
-        self, key: str, text: str, before: str, value: str
+        self, key: str, text: str, before: str, needle: Needle
     ) -> Iterator[tuple[int, int, Credential]]:
-        needle, stems = self._resolved.needle(value), self._known[value]
+        value, stems = needle.value, self._known[needle.value]
         found = Credential(self._name, key, stems[-1], value, is_repetition=True)
         if not needle.is_word and needle.is_in(text) and self._resolved.is_stand_in(value):
             # An equal placeholder shows no connection; a shared variable does.

@@ -7,15 +7,15 @@ place. Nothing is deleted, so comments, anchors and layout cannot be affected.
 import json
 import re
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Final
 
 import yaml
 
-from strongroom.cluster.features.adopt.moves import WORD_FIELDS, Move
+from strongroom.cluster.features.adopt.moves import WORD_FIELDS, Move, has_secret
 from strongroom.cluster.features.adopt.yaml_text import Edit, apply_edits, refusing_bad_yaml
 from strongroom.cluster.features.imports.dotenv import read_assignments
-from strongroom.cluster.features.imports.patterns import PLACEHOLDER, Needle, is_credential_name
+from strongroom.cluster.features.imports.patterns import PLACEHOLDER, Needles, is_credential_name
 
 Keys = tuple[str, ...]
 
@@ -39,7 +39,12 @@ def is_moved(moves: Mapping[str, Move], keys: Keys) -> bool:
             return False
 
 
-def edit_compose_file(text: str, moves: Mapping[str, Move], needles: Sequence[Needle]) -> str:
+def _has_original(moves: Mapping[str, Move], keys: Keys) -> bool:
+    """Return False for a command that was copied without a secret: its words are only names."""
+    return keys[2] not in WORD_FIELDS or has_secret(moves[keys[1]].words(keys[2]))
+
+
+def edit_compose_file(text: str, moves: Mapping[str, Move], needles: Needles) -> str:
     """Return the file without the values that only moved services use. Raises InvalidRequest."""
     body = text.removeprefix(_BOM)
     uses: dict[yaml.ScalarNode, list[tuple[Keys, str]]] = defaultdict(list)
@@ -64,7 +69,9 @@ def edit_compose_file(text: str, moves: Mapping[str, Move], needles: Sequence[Ne
             for heir, base in extending
             if keys[:2] == ("services", base)
         ]
-        if all(is_moved(moves, keys) for keys in (*(keys for keys, _ in places), *inherited)):
+        users = [*(keys for keys, _ in places), *inherited]
+        is_replaced = all(is_moved(moves, keys) for keys in users)
+        if is_replaced and any(_has_original(moves, keys) for keys in users):
             edits += _edit_scalar(body, node, *places[0], needles)
     return text[: len(text) - len(body)] + apply_edits(body, edits)
 
@@ -87,7 +94,7 @@ def _walk_scalars(
 
 
 def _edit_scalar(
-    text: str, node: yaml.ScalarNode, keys: Keys, before: str, needles: Sequence[Needle]
+    text: str, node: yaml.ScalarNode, keys: Keys, before: str, needles: Needles
 ) -> list[Edit]:
     start, end = node.start_mark.index, node.end_mark.index
     source = text[start:end]
@@ -98,7 +105,8 @@ def _edit_scalar(
         end = start + len(source.rstrip())
     if keys[2] == "environment":
         name = "" if before == keys[3] else f"{keys[3]}="
-        if any(one.value == node.value.removeprefix(name).replace("$$", "$") for one in needles):
+        value = node.value.removeprefix(name).replace("$$", "$")
+        if any(needle.value == value for needle in needles.select(value)):
             quote = node.style if node.style in {"'", '"'} else "" if name else '"'
             return [(start, end, f"{quote}{name}{quote}")]
     if edits := _find_edits(source, before, needles):
@@ -114,7 +122,7 @@ def _edit_scalar(
 
 def edit_variables_file(
     text: str,
-    needles: Sequence[Needle],
+    needles: Needles,
     is_editable: Callable[[str], bool],
     sources: Collection[str],
     required: Collection[str],
@@ -130,7 +138,7 @@ def edit_variables_file(
         if not is_editable(one.name):
             continue
         value = one.value if one.is_literal else one.value.replace("$$", "$")
-        equal = [needle for needle in needles if needle.value == value]
+        equal = [needle for needle in needles.select(value) if needle.value == value]
         is_credential = one.name in sources or is_credential_name(one.name)
         if equal and (is_credential or not equal[0].is_word):
             edits.append((one.start, one.end, PLACEHOLDER if one.name in required else '""'))
@@ -140,5 +148,6 @@ def edit_variables_file(
     return text[: len(text) - len(body)] + apply_edits(body, edits)
 
 
-def _find_edits(text: str, before: str, needles: Sequence[Needle]) -> list[Edit]:
-    return [(*span, PLACEHOLDER) for needle in needles for span in needle.find(text, before)]
+def _find_edits(text: str, before: str, needles: Needles) -> list[Edit]:
+    spans = (span for needle in needles.select(text) for span in needle.find(text, before))
+    return [(*span, PLACEHOLDER) for span in spans]

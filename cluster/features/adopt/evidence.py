@@ -1,10 +1,13 @@
 """Shows that the originals are no longer needed: by the bytes in a backup and in the containers."""
 
+from argparse import Namespace
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from strongroom.cluster.backup.keys import OpeningKey
 from strongroom.cluster.backup.secret_values import read_verified_values
+from strongroom.cluster.cli.backup_create import create_backup
+from strongroom.cluster.client.output import warn
 from strongroom.cluster.features.adopt.engine import (
     compose_label,
     container_name,
@@ -17,6 +20,17 @@ from strongroom.cluster.features.adopt.override import overridden_environment, o
 from strongroom.cluster.features.adopt.project import Tree, mapping, sequence
 from strongroom.cluster.protocol.api.secrets import Secret
 from strongroom.cluster.protocol.errors import InvalidRequest
+
+
+def find_backup(args: Namespace) -> list[Path]:
+    """Return the files of `--backup`; for a directory, create a new backup in it."""
+    paths = [*map(Path, args.backup)]
+    if len(paths) > 1 or not paths[0].is_dir():
+        return paths
+    flags = vars(args) | {"file": str(paths[0]), "since": None, "admin_socket": None}
+    name = create_backup(Namespace(**flags)).name
+    warn(f"created the backup {name}; copy it to another disk")
+    return [Path(name)]
 
 
 def read_backup(

@@ -119,9 +119,9 @@ def _add_corrections(verb: Parser) -> None:
 def _add_evidence(verb: Parser) -> None:
     verb.add_repeatable(
         "--backup",
-        metavar="FILE",
-        help="for --remove-originals: a backup that contains these secrets; repeat the flag for "
-        "its increments",
+        metavar="PATH",
+        help="for --remove-originals: a directory, in which a new backup is created; or a backup "
+        "that contains these secrets, with the flag repeated for its increments",
     )
     keys = verb.add_mutually_exclusive_group()
     for flag, key in (("--unlock-key-file", "an unlock"), ("--recovery-key-file", "a recovery")):

@@ -27,6 +27,8 @@ Aligned = list[list[Lexeme]]
 
 _LONGEST: Final = 128 * 1024
 """Linux starts no program with a longer variable, and the comparison takes much memory."""
+_CONTEXT: Final = 200
+"""How many equal words and signs around the edits are compared with them."""
 _NEXT_WORD: Final = "\0"
 _VALUE: Final = "\1"
 _LEXEME: Final = re.compile(rf"{PLACEHOLDER}|(?:(?!{PLACEHOLDER})\w)+|\n[ \t]*|.", re.DOTALL)
@@ -91,13 +93,14 @@ def _align(
     lexemes: list[Lexeme] = []
     matched: list[tuple[Lexeme, Lexeme]] = []
     gone, added = set(), set()
-    matcher = SequenceMatcher(None, old_keys, new_keys, autojunk=False)
-    for tag, start, end, new_start, new_end in matcher.get_opcodes():
+    for tag, start, end, new_start, new_end in _compare(old_keys, new_keys):
         before, after = old[start:end], new[new_start:new_end]
         if tag == "equal":
             lexemes += before
             matched += zip(before, after, strict=True)
-        elif (merged := _merge(before, after)) is not None:
+        elif (
+            merged := _merge(before, after, begins_word=lexemes[-1:] == [_NEXT_WORD])
+        ) is not None:
             lexemes += merged
             gone.update(old_keys[start:end])
             added.update(new_keys[new_start:new_end])
@@ -114,6 +117,26 @@ def _align(
     return lexemes
 
 
+def _compare(old: Sequence[str], new: Sequence[str]) -> Iterator[tuple[str, int, int, int, int]]:
+    """Yield the opcodes of `SequenceMatcher`, which alone takes quadratic time for a long text."""
+    start = max(0, _count_equal(old, new) - _CONTEXT)
+    rest = max(0, _count_equal(old[start:][::-1], new[start:][::-1]) - _CONTEXT)
+    end, new_end = len(old) - rest, len(new) - rest
+    yield "equal", 0, start, 0, start
+    # With edits that are far apart, frequent signs such as spaces begin no match.
+    is_long = end - start > 4 * _CONTEXT
+    matcher = SequenceMatcher(None, old[start:end], new[start:new_end], autojunk=is_long)
+    for tag, first, last, new_first, new_last in matcher.get_opcodes():
+        yield tag, start + first, start + last, start + new_first, start + new_last
+    yield "equal", end, len(old), new_end, len(new)
+
+
+def _count_equal(old: Sequence[str], new: Sequence[str]) -> int:
+    """Return the length of the common beginning."""
+    pairs = enumerate(zip(old, new, strict=False))
+    return next((at for at, (left, right) in pairs if left != right), min(len(old), len(new)))
+
+
 def _is_plain_in_copy(resolved: Resolved, move: Move, lexeme: Lexeme) -> bool:
     return (
         isinstance(lexeme, Credential)
@@ -122,7 +145,7 @@ def _is_plain_in_copy(resolved: Resolved, move: Move, lexeme: Lexeme) -> bool:
     )
 
 
-def _merge(before: list[Lexeme], after: list[Lexeme]) -> list[Lexeme] | None:
+def _merge(before: list[Lexeme], after: list[Lexeme], *, begins_word: bool) -> list[Lexeme] | None:
     """Return what stands in the place of a changed part; None if that is in doubt."""
     old, new = ("".join(map(_key_of, lexemes)) for lexemes in (before, after))
     if PLACEHOLDER in after:
@@ -132,6 +155,8 @@ def _merge(before: list[Lexeme], after: list[Lexeme]) -> list[Lexeme] | None:
         return None if not new and _SETTING.fullmatch(old) else after
     if _EMPTIED.fullmatch(old) and (not new or (old == _VALUE and re.match(r"[\s;&\0]", new))):
         return [*before, *after]
+    if old == _VALUE and begins_word and new.startswith("--"):
+        return [*before, _NEXT_WORD, *after]  # an option was added where the value's word is gone
     return None
 
 

@@ -8,6 +8,7 @@ secret's option. A shell's variable counts like a moved value: it has no text th
 
 import re
 from collections.abc import Iterator, Sequence
+from functools import lru_cache
 from typing import Final
 
 from msgspec.structs import replace
@@ -136,9 +137,14 @@ def find_doubts(resolved: Resolved, move: Move, key: str) -> dict[str, int]:
     )
     if is_command:
         outline = _SHELL_VARIABLE.sub(lambda found: _mask_variable(found, inserted), outline)
-    judge = _Judge(outline, {*resolved.names.splitlines()}, inserted, is_command=is_command)
+    judge = _Judge(outline, _split_names(resolved.names), inserted, is_command=is_command)
     separator = "\0" if is_command else "\n"
     return {found[0]: outline.count(separator, 0, found.start()) + 1 for found in judge.run()}
+
+
+@lru_cache(maxsize=1)  # every text of a project is judged with the same names
+def _split_names(names: str) -> frozenset[str]:
+    return frozenset(names.splitlines())
 
 
 def _mask_variable(found: re.Match[str], inserted: str) -> str:
@@ -154,7 +160,9 @@ def _mask_variable(found: re.Match[str], inserted: str) -> str:
 class _Judge:
     """Judges one outline. `names`: those of the project. `inserted`: text from `.env`."""
 
-    def __init__(self, outline: str, names: set[str], inserted: str, *, is_command: bool) -> None:
+    def __init__(
+        self, outline: str, names: frozenset[str], inserted: str, *, is_command: bool
+    ) -> None:
         self._outline, self._names, self._is_command = outline, names, is_command
         self._inserted = {found[0] for found in _LEXEME.finditer(inserted)}
 

@@ -2,14 +2,21 @@
 
 Passwords can be equal by accident. A client's password is a server's only if the client also names
 that server as its host, and no other user than the server does.
+
+A database that shares an `env_file` with its client also receives the client's variables. It then
+has the password under several names, such as POSTGRES_PASSWORD and DATABASE_URL, and `_Evidence`
+decides which of them is its own.
 """
 
 import re
-from collections.abc import Sequence
-from typing import Final
+from collections import defaultdict
+from collections.abc import Iterable
+from typing import Final, NamedTuple
 from urllib.parse import unquote
 
 from strongroom.cluster.features.adopt.credentials import Credential
+from strongroom.cluster.features.adopt.images import find_convention, repository_of
+from strongroom.cluster.features.adopt.moves import WORD_FIELDS
 from strongroom.cluster.features.adopt.project import (
     Tree,
     environment_of,
@@ -28,22 +35,69 @@ _HOST_OPTION: Final = re.compile(r"(?i)\b(?:host|server|data source)=([\w.-]+)")
 _USER_OPTION: Final = re.compile(r"(?i)\b(?:user|username|user id|uid)=([\w.-]+)")
 
 
-def find_server_credentials(
-    configuration: Tree, client: Credential, credentials: Sequence[Credential]
-) -> list[Credential]:
-    """Return the credentials of other services that the client logs in with."""
-    services = mapping(configuration, "services")
-    hosts, users = _find_login(mapping(services, client.service), client)
-    found = []
-    for server in credentials:
-        if server.value != client.value or server.service == client.service:
-            continue
-        service = mapping(services, server.service)
-        accounts = _find_accounts(service, server.key)
-        is_other_user = users and accounts and users.isdisjoint(accounts)
-        if hosts & _host_names(server.service, service) and not is_other_user:
-            found.append(server)
-    return found
+class _Evidence(NamedTuple):
+    """What speaks for a server's credential being the one that a client logs in with."""
+
+    has_same_user: bool
+    is_read_by_image: bool
+    is_no_login: bool
+    """Whether it does not itself name the server as its host."""
+
+
+class Servers:
+    """The credentials of all services, by the host names under which a client can reach them."""
+
+    def __init__(self, configuration: Tree, credentials: Iterable[Credential]) -> None:
+        self._services = mapping(configuration, "services")
+        self._hosts = {
+            name: _host_names(name, mapping(service)) for name, service in self._services.items()
+        }
+        self._credentials = defaultdict(list)
+        for credential in credentials:
+            for host in self._hosts[credential.service]:
+                self._credentials[host, credential.value].append(credential)
+
+    def find_account(self, client: Credential, *, at_itself: bool = False) -> list[Credential]:
+        """Return the credentials of another service that fit the client's login best.
+
+        `at_itself`: look in the client's own service instead, and ignore what fits only by its
+        value. That is for values which are no longer known.
+        """
+        hosts, users = _find_login(mapping(self._services, client.service), client)
+        fitting = defaultdict(list)
+        for host in sorted(hosts):
+            for server in self._credentials.get((host, client.value), ()):
+                is_wanted = (server.service == client.service) == at_itself
+                if is_wanted and (evidence := self._judge(server, users)) is not None:
+                    fitting[evidence].append(server)
+        best = max(fitting, default=None)
+        if best is None or (at_itself and not (best.has_same_user or best.is_read_by_image)):
+            return []
+        found = fitting[best]
+        accounts = {(server.service, *sorted(self._find_login(server)[1])) for server in found}
+        if not best.is_no_login and len(accounts) == 1:
+            # Logins of one account are one credential. All clients choose the same one of them.
+            return [min(found, key=lambda server: (not _PASSWORD.search(server.key), server.key))]
+        return found
+
+    def _judge(self, server: Credential, users: set[str]) -> _Evidence | None:
+        """Return None if the credential is another user's."""
+        service = mapping(self._services, server.service)
+        hosts, login_users = self._find_login(server)
+        is_login = bool(hosts & self._hosts[server.service])
+        accounts = login_users if is_login else _find_accounts(service, server.key)
+        if users and accounts and users.isdisjoint(accounts):
+            return None
+        image = str(service.get("image"))
+        is_read = (
+            server.key in WORD_FIELDS
+            or server.key.lower().partition("_")[0] in re.split(r"\W", repository_of(image))
+            or find_convention(image, server.key) is not None
+        )
+        return _Evidence(bool(users & accounts), is_read, not is_login)
+
+    def _find_login(self, credential: Credential) -> tuple[set[str], set[str]]:
+        return _find_login(mapping(self._services, credential.service), credential)
 
 
 def _find_login(service: Tree, credential: Credential) -> tuple[set[str], set[str]]:

@@ -10,13 +10,17 @@ from msgspec.structs import replace
 
 from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.features.adopt.compose import is_complete
+from strongroom.cluster.features.adopt.credentials import Credential, Resolved
 from strongroom.cluster.features.adopt.engine import list_containers, read_container_file
 from strongroom.cluster.features.adopt.evidence import containers_of
-from strongroom.cluster.features.adopt.moves import WORD_FIELDS, Adoption, Insert, Move, Text
+from strongroom.cluster.features.adopt.logins import Servers
+from strongroom.cluster.features.adopt.moves import WORD_FIELDS, Adoption, Insert, Move, Text, fill
 from strongroom.cluster.features.adopt.naming import find_selector
 from strongroom.cluster.features.adopt.originals import Original
+from strongroom.cluster.features.adopt.project import environment_of, mapping
 from strongroom.cluster.features.adopt.storing import fetch_own_secrets
 from strongroom.cluster.features.imports.marked_values import MarkedValues
+from strongroom.cluster.features.imports.patterns import PLACEHOLDER
 from strongroom.cluster.protocol.api import services
 from strongroom.cluster.protocol.api.secrets import Secret
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -48,6 +52,34 @@ def find_merges(
     if chained := sorted(merges.keys() & merges.values()):
         raise InvalidRequest(f"{chained[0]} would itself be merged; name the secret that remains")
     return merges, notes
+
+
+def list_split_passwords(resolved: Resolved, adoption: Adoption) -> Iterator[str]:
+    """Yield the flag that repairs each password which an earlier run made into two secrets.
+
+    Up to release 0.5.0, that happened to a database that also receives its client's variable. The
+    values may be gone from the project, so the recorded texts are compared with a placeholder.
+    """
+    for move in adoption.moves:
+        service = mapping(resolved.configuration, "services", move.service)
+        values = dict.fromkeys(move.secret_files().values(), PLACEHOLDER.encode())
+        texts = {variable.name: fill(variable.text, values).decode() for variable in move.variables}
+        filled = {**service, "environment": environment_of(service) | texts}
+        credentials = [
+            Credential(move.service, key, key, PLACEHOLDER, secret=secrets[0])
+            for key, secrets in move.secrets_by_key().items()
+            if len(secrets) == 1
+        ]
+        servers = Servers({"services": {move.service: filled}}, credentials)
+        for client in credentials:
+            secrets = {server.secret for server in servers.find_account(client, at_itself=True)}
+            is_chosen = find_selector(adoption.corrections.names, move.service, client.key, "")
+            if len(secrets) == 1 and (own := secrets.pop()) != client.secret and not is_chosen:
+                yield (
+                    f"{client.key} logs in at {move.service} with {client.secret}, so a rotation "
+                    f"of {own} locks it out; merge them with --apply --secret-name "
+                    f"{move.service}.{client.key}={own}"
+                )
 
 
 def merge_secrets(adoption: Adoption, merges: Mapping[str, str]) -> Adoption:

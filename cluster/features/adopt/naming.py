@@ -6,18 +6,20 @@ Equal values are one secret if their variables have the same name, or one logs i
 
 import hashlib
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from itertools import count
 from typing import Final
 
 from strongroom.cluster.features.adopt.credentials import Credential
-from strongroom.cluster.features.adopt.logins import find_server_credentials
+from strongroom.cluster.features.adopt.logins import Servers
 from strongroom.cluster.features.adopt.moves import Adoption
 from strongroom.cluster.features.adopt.project import Tree
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 _NAME_LIMIT: Final = 63
+_Moved = Mapping[str, Mapping[str, Sequence[str]]]
+"""The secrets of earlier runs, by service and key."""
 
 
 def object_name(*parts: str) -> str:
@@ -38,10 +40,15 @@ def name_secrets(configuration: Tree, credentials: Sequence[Credential], before:
     """Set the secret of each credential. Raises InvalidRequest if two values would share one."""
     chosen = before.corrections.names
     values: dict[str, str] = {}
+    moved = {move.service: move.secrets_by_key() for move in before.moves}
+    stems = Counter(stem for stem, _ in {*map(_identity, credentials)})
+    prefix = before.corrections.prefix or before.project
     groups = _group(configuration, credentials)
-    for group in sorted(groups, key=lambda group: not _recorded_names(group, before)):
+    for group in sorted(groups, key=lambda group: not _recorded_names(group, moved)):
         first = group[0]
-        name = _choose_name(group, credentials, before, values)
+        # The service is part of the name where one variable has several values.
+        base = (prefix, first.service if stems[object_name(first.stem)] > 1 else "", first.stem)
+        name = _choose_name(group, base, moved, values)
         first_name = chosen.get(find_selector(chosen, first.service, first.key, first.stem), name)
         for credential in group:
             selector = find_selector(chosen, credential.service, credential.key, credential.stem)
@@ -60,28 +67,31 @@ def _identity(credential: Credential) -> tuple[str, str]:
 def _group(configuration: Tree, credentials: Sequence[Credential]) -> list[list[Credential]]:
     """Return the occurrences of each secret, beginning with the one that it is named after."""
     sources = [credential for credential in credentials if not credential.is_repetition]
+    in_service = {(source.service, source.value): source for source in reversed(sources)}
+    anywhere = {source.value: source for source in reversed(sources)}
     groups = defaultdict(list)
     for credential in sorted(credentials, key=lambda credential: credential.is_repetition):
         source = credential
         if credential.is_repetition:
-            equal = [other for other in sources if other.value == credential.value]
-            equal.sort(key=lambda other: other.service != credential.service)
-            source = equal[0] if equal else credential
+            source = anywhere.get(credential.value, credential)
+            source = in_service.get((credential.service, credential.value), source)
         groups[_identity(source)].append(credential)
+    servers = Servers(configuration, sources)
+    group_of = {identity: identity for identity in groups}
     for identity in list(groups):
-        servers = [
-            server
+        owners = {
+            group_of[_identity(server)]
             for client in groups[identity]
-            for server in find_server_credentials(configuration, client, sources)
-        ]
-        owners = [key for key, group in groups.items() if any(map(group.count, servers))]
-        if len(owners) == 1 and owners != [identity]:
-            groups[owners[0]] += groups.pop(identity)
+            for server in servers.find_account(client)
+        }
+        if len(owners) == 1 and (owner := owners.pop()) != identity:
+            members = groups.pop(identity)
+            groups[owner] += members
+            group_of |= {_identity(member): owner for member in members if not member.is_repetition}
     return list(groups.values())
 
 
-def _recorded_names(group: Sequence[Credential], before: Adoption) -> list[str]:
-    moved = {move.service: move.secrets_by_key() for move in before.moves}
+def _recorded_names(group: Sequence[Credential], moved: _Moved) -> list[str]:
     found = (
         moved.get(one.service, {}).get(one.key, ()) if one.recorded is None else (one.recorded,)
         for one in group
@@ -91,23 +101,17 @@ def _recorded_names(group: Sequence[Credential], before: Adoption) -> list[str]:
 
 
 def _choose_name(
-    group: Sequence[Credential],
-    credentials: Sequence[Credential],
-    before: Adoption,
-    values: Mapping[str, str],
+    group: Sequence[Credential], base: Sequence[str], moved: _Moved, values: Mapping[str, str]
 ) -> str:
-    """Name a secret after its variable; add the service where one name has several values."""
-    stem, value = _identity(group[0])
-    for name in _recorded_names(group, before):
+    """Return the name of an earlier run, or else the first free one that begins with `base`."""
+    first = group[0]
+    value = first.value
+    for name in _recorded_names(group, moved):
         if values.get(name.lower(), value) == value:
             return name
-    is_unique = all(other.value == value for other in credentials if _identity(other)[0] == stem)
-    prefix = before.corrections.prefix or before.project
-    parts = (prefix, "" if is_unique else group[0].service, group[0].stem)
-    names = (object_name(*parts, str(number) if number > 1 else "") for number in count(1))
+    names = (object_name(*base, str(number) if number > 1 else "") for number in count(1))
     # The original of a secret in the same text may be gone, so that `values` lacks its name.
-    moves = [move for move in before.moves if move.service == group[0].service]
-    taken = moves[0].secrets_by_key().get(group[0].key, ()) if group[0].recorded == "" else ()
+    taken = moved[first.service].get(first.key, ()) if first.recorded == "" else ()
     return next(name for name in names if values.get(name, value) == value and name not in taken)
 
 

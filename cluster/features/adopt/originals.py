@@ -33,6 +33,7 @@ def find_removed(resolved: Resolved, move: Move, present: Findings) -> list[str]
     service = mapping(resolved.configuration, "services", move.service)
     environment = environment_of(service)
     keys = [one.key for one in present.credentials() if PLACEHOLDER not in one.value]
+    known = {credential.value for credential in present.credentials()}
     texts = [(one.name, one.text, environment.get(one.name) or "") for one in move.variables]
     for key in WORD_FIELDS:
         copy = tuple(part for word in move.words(key) for part in word)
@@ -41,9 +42,10 @@ def find_removed(resolved: Resolved, move: Move, present: Findings) -> list[str]
     for key, text, now in texts:
         secrets = [insert.secret for insert in inserts_of(text)]
         values = extract(text, now) or {}
-        # Earlier releases moved placeholders that no longer count as credentials.
+        # Earlier releases moved placeholders, and names after `-A`, which no longer count.
         found = keys.count(key) + sum(
-            resolved.is_stand_in(values.get(secret, "")) for secret in secrets
+            resolved.is_stand_in(value) or (key not in keys and value in known)
+            for value in (values.get(secret, "") for secret in secrets)
         )
         if found < len(secrets) or {"", PLACEHOLDER}.intersection(values.values()):
             removed.update(secrets)

@@ -32,6 +32,7 @@ from strongroom.cluster.features.adopt.project import (
     without_guards,
 )
 from strongroom.cluster.features.imports.dotenv import read_assignments
+from strongroom.cluster.features.imports.patterns import Needles
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 
@@ -52,7 +53,7 @@ def plan_removal(project: Project, resolved: Resolved, moved: Sequence[Move]) ->
     """
     moves = {move.service: move for move in moved}
     values = {one.value for move in moved for one in find_originals(resolved, move)}
-    needles = [resolved.needle(value) for value in sorted(values)]
+    needles = Needles(map(resolved.needle, sorted(values)))
     variables = {path: _read_text(path) for path in variable_files(project, resolved)}
     users = _Users(project, resolved, moves, variables)
     sources = {name for move in moved for one in move.variables for name in (one.source,) if name}

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from strongroom.cluster.client.output import Columns, print_json, print_rows, say
+from strongroom.cluster.client.output import Columns, is_for_people, print_json, print_rows, say
 from strongroom.cluster.features.adopt.credentials import Credential, Resolved
 from strongroom.cluster.features.adopt.moves import (
     WORD_FIELDS,
@@ -15,6 +15,7 @@ from strongroom.cluster.features.adopt.moves import (
     secrets_of,
 )
 from strongroom.cluster.features.adopt.naming import object_name
+from strongroom.cluster.features.adopt.next_steps import NextSteps, print_commands
 from strongroom.cluster.features.adopt.originals import Original
 from strongroom.cluster.features.adopt.places import Place
 from strongroom.cluster.features.adopt.planning import Left
@@ -105,6 +106,29 @@ def list_notes(
             yield f"{secret} contains the value of {names}, and does not follow its rotation"
 
 
+def list_guessed_words(resolved: Resolved, new: Sequence[Credential]) -> Iterator[str]:
+    """Yield the words of commands that may be a name, although they stand where passwords do."""
+
+    def names_in(credential: Credential) -> list[str]:
+        return resolved.inserted_names(credential.service, credential.key)
+
+    guessed = (
+        credential
+        for credential in new
+        if credential.is_repetition and credential.key in WORD_FIELDS
+        if resolved.needle(credential.value).is_word
+        if credential.value not in map(resolved.inputs.get, names_in(credential))
+    )
+    for service, key, secret in dict.fromkeys(
+        (one.service, one.key, one.secret) for one in guessed
+    ):
+        yield (
+            f"{service} ({key}): a word after an option such as -p or -a is taken for the value of "
+            f"{secret}, and follows its rotation; if it is a name, add "
+            f"--exclude {service}.{key} --harmless {service}.{key}"
+        )
+
+
 def list_leaks(before: Sequence[Move], leaked: Sequence[Credential], file: str) -> Iterator[str]:
     """Yield a note for each value that an earlier run copied into `file`, and this one moves."""
     moves = {move.service: move for move in before}
@@ -189,8 +213,11 @@ def _group_by_value(originals: Sequence[Original]) -> dict[str, set[str]]:
     return secrets
 
 
-def print_report(args: Namespace, report: Report) -> None:
-    """Print the report; `-q` prints the names of the secrets."""
+def print_report(args: Namespace, report: Report, following: NextSteps | None = None) -> None:
+    """Print the report; `-q` prints the names of the secrets.
+
+    `following`: those of its next steps that are also known as complete commands.
+    """
     if args.quiet:
         for name in sorted({name for row in report.moved for name in row.secrets}):
             say(name)
@@ -204,7 +231,13 @@ def print_report(args: Namespace, report: Report) -> None:
         }
         print_json(report._asdict() | objects)
     else:
+        following = following or NextSteps()
+        if is_for_people(args):  # who read each thing once
+            steps = [step for step in report.next_steps if step not in following.sentences]
+            notes = [note for note in report.notes if note not in steps]
+            report = report._replace(notes=notes, next_steps=steps)
         _print_text(args, report)
+        print_commands(args, following)
 
 
 def _print_text(args: Namespace, report: Report) -> None:

@@ -1,7 +1,8 @@
 """Recognises credentials by their names, and finds values in other text. Pure."""
 
 import re
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 from urllib.parse import quote
@@ -25,8 +26,8 @@ _KEY_VALUE: Final = re.compile(
     r"""(?<![\w.-])([\w.-]++)(?:=|(?<=requirepass)\s+)(?:"([^"]+)"|'([^']+)'|([^\s;&"']+))"""
 )
 _BEFORE_VALUE: Final = re.compile(
-    r"""(?:(?:pass|pw|secret|token|key|auth)\w{0,20}["']?(?:\s*[:=,]\s*|\s+)|(?:^|[\s"'])-[pa]["',\s]*
-        |://[^\s:/@]*:|:-)["']?\Z""",
+    r"""(?:(?:pass|pw|secret|token|key|auth)\w{0,20}["']?(?:\s*[:=,]\s*|\s+)|(?:^|[\s"'])-(?-i:[apP])
+        ["',\s]*|://[^\s:/@]*:|:-)["']?\Z""",
     re.IGNORECASE | re.VERBOSE,
 )
 _SUSPECT_NAME: Final = re.compile(
@@ -43,6 +44,8 @@ _RANDOM_CHANGES: Final = 3
 """Names such as `utf8mb4` are shorter, or change between digits and letters less often."""
 _CONTEXT: Final = 80
 """Characters before a value that can say what it is."""
+_START: Final = 16
+"""The first characters of a value, by which `Needles` looks it up."""
 
 
 class Embedded(NamedTuple):
@@ -109,9 +112,10 @@ class Needle:
 
     def find(self, text: str, before: str = "") -> Iterator[tuple[int, int]]:
         """Yield where the value is in `text`. `before`: the preceding word or key."""
-        if not self.value:
+        spellings = [spelling for spelling in self.spellings() if spelling in text]
+        if not spellings:
             return
-        for found in re.finditer("|".join(map(re.escape, self.spellings())), text):
+        for found in re.finditer("|".join(map(re.escape, spellings)), text):
             start, end = found.span()
             preceding = f"{before} {text[max(0, start - _CONTEXT) : start]}"
             continues = re.match(r"[\w-]", text[end : end + 1])
@@ -121,3 +125,22 @@ class Needle:
     def is_in(self, text: str, before: str = "") -> bool:
         """Return whether `find` finds the value."""
         return next(self.find(text, before), None) is not None
+
+
+class Needles:
+    """Many values to search for, in a time that depends on the text and not on their number."""
+
+    def __init__(self, needles: Iterable[Needle]) -> None:
+        self._needles = list(needles)
+        self._by_start: dict[str, list[int]] = defaultdict(list)
+        for number, needle in enumerate(self._needles):
+            for spelling in needle.spellings():
+                self._by_start[spelling[:_START]].append(number)
+        self._sizes = {len(start) for start in self._by_start}
+
+    def select(self, text: str) -> list[Needle]:
+        """Return, in their order, those that may be in `text`; `Needle.find` decides."""
+        parts = (text[at : at + size] for size in self._sizes for at in range(len(text) - size + 1))
+        starts = self._by_start.keys() & parts
+        numbers = {number for start in starts for number in self._by_start[start]}
+        return [self._needles[number] for number in sorted(numbers)]

@@ -2,6 +2,8 @@
 
 import json
 import os
+import re
+import shlex
 import subprocess
 from pathlib import Path
 
@@ -12,7 +14,7 @@ from strongroom.cluster.features.adopt import command, project, storing
 from strongroom.cluster.features.adopt.engine import Image
 from tests.harness.command_line import admin_shell
 from tests.harness.config_readers import path_with_compose
-from tests.harness.running import running_cluster
+from tests.harness.running import SCRIPTS, running_cluster
 
 PASSWORD = "c4n4ry/of:db"
 COMPOSE = """\
@@ -348,3 +350,31 @@ def test_wrappers_get_a_new_volume_that_restarts_them(run, tmp_path, monkeypatch
         add_wrapper("job")
         apply()
         assert find_restarting() == {"web-strongroom-restart", "job-strongroom-restart"}
+
+
+def test_printed_commands_are_complete(admin, agent, tmp_path, run):
+    """The project has an override of its own, and is not the working directory."""
+    wiki = write_project(tmp_path / "my files/wiki", "c4n4ry/url")
+    (wiki / "compose.override.yaml").write_text("services: {db: {hostname: mine}}\n")
+
+    def enter(line):
+        path = f"{SCRIPTS}:{os.environ['PATH']}"
+        done = subprocess.run(
+            ["/bin/sh", "-c", line],
+            env=os.environ | {"PATH": path},
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        assert done.returncode == 0, done.stderr
+        return done.stdout, re.findall(r"(?m)^  (.*)$", done.stderr)
+
+    plan, (apply,) = enter(f"strongroom compose adopt '{wiki}' --prefix 'the wiki' -l a=b")
+    assert "the-wiki-db-password have the same value" in plan.splitlines()[-2]
+    _, (list_files, up, remove) = enter(apply)
+    assert agent.read("the-wiki-db", "the-wiki-db-password") == b"c4n4ry/url"
+    assert "the-wiki-db" in run("service", "ls", "-q", "--filter", "label=a=b")[1]
+    enter(list_files)
+    assert "driver: strongroom" in enter(f"cd '{wiki}'; docker-compose config")[0]
+    assert "driver: strongroom" in enter(up.replace("up -d", "config"))[0]
+    assert shlex.split(remove)[3:5] == [str(wiki), "--remove-originals"]

@@ -14,13 +14,13 @@ from strongroom.cluster.features.adopt.project import (
     referenced_names,
     walk_texts,
 )
-from strongroom.cluster.features.imports.patterns import Needle, find_embedded
+from strongroom.cluster.features.imports.patterns import Needle, Needles, find_embedded
 from tests.search.fuzz.target import CANARY, Target
 
 _MOVE: Final = Move(
     "db", "shop-db", "/run/secrets", variables=(Variable("KEY", (Insert("key"),)),), command=()
 )
-_NEEDLES: Final = (Needle(CANARY.decode(), is_word=False), Needle("db", is_word=True))
+_NEEDLES: Final = Needles([Needle(CANARY.decode(), is_word=False), Needle("db", is_word=True)])
 
 
 def _text(data: bytes) -> str:

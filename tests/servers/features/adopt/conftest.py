@@ -1,5 +1,8 @@
 """The command is tested against a manager with canned responses."""
 
+import pytest
+
+from tests.harness.config_readers import path_with_compose
 from tests.unit.cli.conftest import (
     admin,
     authority,
@@ -12,3 +15,8 @@ from tests.unit.cli.conftest import (
 )
 
 __all__ = ["admin", "authority", "context", "files", "home", "manager", "run", "second_manager"]
+
+
+@pytest.fixture
+def with_compose(tmp_path_factory, monkeypatch):
+    monkeypatch.setenv("PATH", path_with_compose(tmp_path_factory.mktemp("bin")))

@@ -2,9 +2,7 @@
 
 import json
 import re
-import shlex
 import subprocess
-from pathlib import Path
 
 import pytest
 
@@ -15,83 +13,22 @@ from strongroom.cluster.features.adopt.guard import GUARD_VOLUME
 from strongroom.cluster.features.adopt.moves import Adoption, Corrections
 from strongroom.cluster.features.adopt.override import parse_override, render_override
 from strongroom.cluster.features.adopt.places import find_places
-from strongroom.cluster.features.adopt.planning import check_result, make_plan
+from strongroom.cluster.features.adopt.planning import make_plan
 from strongroom.cluster.features.adopt.project import (
     environment_of,
-    find_project,
     services_of,
     words_of,
 )
 from strongroom.cluster.features.adopt.readers import find_readers
-from strongroom.cluster.features.adopt.renewal import plan_renewal
-from strongroom.cluster.features.adopt.repair import plan_repair
 from strongroom.cluster.features.adopt.report import list_notes
 from strongroom.cluster.features.adopt.rotation import list_rotations
 from strongroom.cluster.features.adopt.suspects import find_suspects
 from strongroom.cluster.protocol.errors import InvalidRequest
-from tests.harness.config_readers import path_with_compose
+from tests.servers.features.adopt.adopted import IMAGES, Adopted, renew
 
-IMAGES = {
-    "app": Image(("printf", "%s|"), ("from the image",), (), has_shell=True),
-    "bare": Image(("/app",), (), (), has_shell=False),
-}
+pytestmark = pytest.mark.usefixtures("with_compose")
+
 HARD = 'it\'s $HOME; `x` "y"'
-
-
-@pytest.fixture(autouse=True)
-def _compose(tmp_path_factory, monkeypatch):
-    monkeypatch.setenv("PATH", path_with_compose(tmp_path_factory.mktemp("bin")))
-
-
-class Adopted:
-    """A project with its plan; nothing is stored."""
-
-    def __init__(self, directory: Path, files, **corrections):
-        self.directory = directory / "shop"
-        self.directory.mkdir()
-        for name, text in files.items():
-            (self.directory / name).write_bytes(text.encode())
-        self.project = find_project(self.directory, [], [], "")
-        self.resolved = resolve_project(self.project)
-        adoption = Adoption("shop", "n1", "owner", Corrections(**corrections))
-        self.plan = make_plan(self.resolved, adoption, IMAGES.get)
-        self.override = render_override(self.plan.adoption)
-        result = self.project.resolve(self.override)
-        check_result(self.resolved, self.plan, result)
-        self.services = services_of(result)
-        self.values = {one.secret: one.value for one in self.plan.new}
-        self.left = {(one.service, *one.names): one.reason for one in self.plan.left}
-
-    def remove_originals(self):
-        """Return the files afterwards, without the `volumes:` that were added for guards."""
-        changes = removal.plan_removal(self.project, self.resolved, self.plan.adoption.moves)
-        removal.carry_out(self.project, changes, [self.override], self.plan.adoption.moves)
-        added = rf'volumes: \["{GUARD_VOLUME}:[a-z/]+"\],?\s+'
-        return {name: re.sub(added, "", text) for name, text in self.files().items()}
-
-    def without_override(self, *words):
-        command = ["docker-compose", "-f", "compose.yaml", "config", *words]
-        return subprocess.run(
-            command, cwd=self.directory, capture_output=True, text=True, check=False
-        )
-
-    def plan_repair(self, override, inspect=IMAGES.get):
-        resolved = resolve_project(self.project)
-        return plan_repair(self.project, resolved, parse_override(override), override, inspect)
-
-    def files(self):
-        return {path.name: path.read_bytes().decode() for path in self.directory.iterdir()}
-
-    def run(self, service, *words):
-        """Run the words with the service's shell file, which is written here as a node would."""
-        (move,) = (one for one in self.plan.adoption.moves if one.service == service)
-        lines = [
-            f"strongroom_{number}={shlex.quote(self.values[one.secret])}\n"
-            for number, one in enumerate(move.inserts(), 1)
-        ]
-        (self.directory.parent / "strongroom.sh").write_text("".join(lines))
-        argv = [word.replace(move.directory, str(self.directory.parent)) for word in words]
-        return subprocess.run(argv, capture_output=True, text=True, check=True).stdout
 
 
 WRAPPED = """\
@@ -508,11 +445,6 @@ def test_one_credential_is_one_secret_and_the_plan_says_how_to_rotate_it(tmp_pat
     (shop.directory / "compose.yaml").write_text(LOGINS + "  a: {image: app, env_file: app.env}")
     later = make_plan(resolve_project(shop.project), shop.plan.adoption, IMAGES.get)
     assert {one.secret for one in later.new} == {"shop-web-api-token", "shop-cache-requirepass"}
-
-
-def renew(shop, override, image):
-    adoption = parse_override(override)
-    return plan_renewal(shop.project, shop.resolved, adoption, override, lambda _: image)
 
 
 @pytest.mark.parametrize(

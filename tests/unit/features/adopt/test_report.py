@@ -2,6 +2,7 @@
 
 from argparse import Namespace
 
+from strongroom.cluster.features.adopt.next_steps import NextSteps
 from strongroom.cluster.features.adopt.report import Report, Row, print_report
 from tests.harness.screen import on_screen
 
@@ -22,3 +23,16 @@ def test_pipe_gets_one_line_for_a_row(capsys):
     print_report(ARGS, REPORT)
     row = f"web      DATABASE_URL  {','.join(SECRETS)}  {ROW.detail}"
     assert capsys.readouterr().out.splitlines()[3:] == [row]
+
+
+def test_commands_replace_their_sentences_on_a_terminal_and_leave_a_pipe_as_it_was(capsys):
+    following = NextSteps()
+    following.add("run it again", "Store them", "strongroom compose adopt --apply")
+    report = REPORT._replace(next_steps=following.sentences)
+    with on_screen(80) as screen:
+        print_report(ARGS, report, following)
+    assert screen.lines()[-2:] == ["Store them:", "  strongroom compose adopt --apply"]
+    assert "run it again" not in screen.getvalue()
+    print_report(ARGS, report, following)
+    out, err = capsys.readouterr()
+    assert (out.splitlines()[-1], err.splitlines()[-1]) == ("  run it again", screen.lines()[-1])

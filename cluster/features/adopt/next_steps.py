@@ -1,0 +1,135 @@
+"""What the user types after a run: as complete commands, and as the sentences that scripts read."""
+
+import os
+import shlex
+import sys
+from argparse import Namespace
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from strongroom.cluster.client.expiry import WRAPPED_CONTEXT
+from strongroom.cluster.client.output import is_for_people
+from strongroom.cluster.features.adopt.project import Project
+from strongroom.cluster.protocol.printable import printable
+
+_WRAPPED_KEY_FILE: Final = "STRONGROOM_WRAPPED_KEY_FILE"
+"""Set by the small cluster's wrapper: the file that was given to `small-cluster start --key`."""
+
+
+@dataclass(slots=True)
+class NextSteps:
+    """The same steps in two forms."""
+
+    sentences: list[str] = field(default_factory=list)
+    """For `next_steps` in JSON and in a pipe; they stay as released."""
+    commands: list[tuple[str, str]] = field(default_factory=list)
+    """Each with the line that says what it is for."""
+
+    def add(self, sentence: str, purpose: str, command: str) -> None:
+        """Add a step."""
+        self.sentences.append(sentence)
+        self.commands.append((purpose, command))
+
+
+def list_steps_after_plan(args: Namespace) -> NextSteps:
+    """Return the same command with --apply."""
+    flags: list[tuple[str, Sequence[str]]] = [
+        ("--node", [args.node] if args.node else []),
+        ("--prefix", [args.prefix] if args.prefix else []),
+        ("--include", args.include),
+        ("--exclude", args.exclude),
+        ("--harmless", args.harmless),
+        ("--hook-network", args.hook_network),
+        ("--secret-name", ["=".join(pair) for pair in args.secret_name]),
+        ("--label", ["=".join(pair) for pair in args.label]),
+    ]
+    words = _own_words(args, args.file)
+    words += [word for flag, values in flags for value in values for word in (flag, value)]
+    words += ["--restart-on-change"] if args.restart_on_change else []
+    steps = NextSteps()
+    purpose = "Store the passwords and write the override file; your own files stay as they are"
+    steps.add("run this command again with --apply", purpose, shlex.join([*words, "--apply"]))
+    return steps
+
+
+def list_steps_to_start(project: Project, rewritten: Sequence[str]) -> NextSteps:
+    """Return what gives the containers the override. `rewritten`: services to restart."""
+    steps, compose = NextSteps(), project.command_line()
+    if not project.reads_override and project.has_file_flags:
+        steps.sentences.append(explain_override(project))  # the commands below have that flag
+    elif not project.reads_override:
+        env_file = shlex.quote(project.display_path((*project.env_files, Path(".env"))[0]))
+        command = f"printf '\\n%s\\n' {shlex.quote(_list_files(project))} >> {env_file}"
+        purpose = "Let compose read the override file"
+        steps.add(explain_override(project), purpose, _in_directory(project, command))
+    if services := " ".join(dict.fromkeys(rewritten)):
+        # Compose sees no change, so `up` does not recreate them.
+        restart = f"{compose} restart {services}"
+        purpose = "Restart the containers whose wrapper has changed"
+        steps.add(f"run `{restart}`", purpose, _in_directory(project, restart))
+    steps.add(
+        f"run `{compose} up -d`, and try the application",
+        "Recreate the containers, and try the application",
+        _in_directory(project, f"{compose} up -d"),
+    )
+    return steps
+
+
+def add_removal(steps: NextSteps, args: Namespace, project: Project) -> None:
+    """Add the backup and the removal of the originals."""
+    files = list(args.file)
+    if files and not project.reads_override:
+        files.append(str(project.override))
+    remove = f"{shlex.join(_own_words(args, files))} --remove-originals"
+    context = f" --context {args.context}" if args.context else ""
+    key_file = _find_key_file(args)
+    steps.sentences.append(f"run `strongroom backup create BACKUP{context}`")
+    steps.add(
+        f"if the application works, run `{remove} --backup BACKUP --unlock-key-file KEY_FILE "
+        "--application-works`",
+        "If it works, save a backup in your home, and remove the passwords from your files"
+        + ("" if key_file else "; this asks for the unlock key"),
+        f"{remove} --backup ~ --unlock-key-file {shlex.quote(key_file or '-')} --application-works",
+    )
+
+
+def explain_override(project: Project) -> str:
+    """Return how compose comes to read an override that it does not find by itself."""
+    if project.has_file_flags:
+        return f"add `-f {project.display_path(project.override)}` as the last file, here too"
+    return f"put the line {_list_files(project)} into .env"
+
+
+def print_commands(args: Namespace, steps: NextSteps) -> None:
+    """Print the commands, each on a line of its own; for a pipe, on standard error."""
+    stream = sys.stdout if is_for_people(args) else sys.stderr
+    for purpose, command in steps.commands:
+        stream.write(f"\n{purpose}:\n  {printable(command)}\n")
+
+
+def _own_words(args: Namespace, files: Sequence[str]) -> list[str]:
+    """Return this command with only the flags that select the project and the cluster."""
+    words = ["strongroom", "compose", "adopt"]
+    words += [args.directory] if args.directory != "." else []
+    words += ["-p", args.project_name] if args.project_name else []
+    words += [word for file in files for word in ("-f", file)]
+    words += [word for file in args.env_file for word in ("--env-file", file)]
+    return words + (["--context", args.context] if args.context else [])
+
+
+def _list_files(project: Project) -> str:
+    return f"COMPOSE_FILE={':'.join(map(project.display_path, (*project.files, project.override)))}"
+
+
+def _in_directory(project: Project, command: str) -> str:
+    if project.directory == Path.cwd():
+        return command
+    return f"(cd {shlex.quote(str(project.directory))} && {command})"
+
+
+def _find_key_file(args: Namespace) -> str:
+    context = args.context or os.environ.get("STRONGROOM_CONTEXT")
+    file = os.environ.get(_WRAPPED_KEY_FILE, "")
+    return file if context == os.environ.get(WRAPPED_CONTEXT) and os.path.isfile(file) else ""  # noqa: PTH113  # never raises
