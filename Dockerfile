@@ -1,7 +1,7 @@
 # The images of Strongroom, as docker-compose.yml uses them. Each target is built by name:
 #
 #   manager   strongroom, etcd              agent   strongroom-agent, no code of the managers
-#   app       the lab's applications        bootstrap   what founds the lab's cluster, on manager
+#   app       the lab's applications        bootstrap   what founds and unlocks a cluster, on manager
 #   demo      bootstrap, and what gives the lab's services their secrets
 #   lab       the whole package and etcd: `strongroom lab` and `strongroom dev` in one container
 #   lesson    lab, for a user who is not root: what a trainer hands out

@@ -75,7 +75,7 @@ install_own() {
     launcher /out/manager/bin/strongroom strongroom.cluster.cli.main
     launcher /out/agent/bin/strongroom-agent strongroom.agent.cli.main
     install -m 0755 lab/compose/join_and_run.sh /out/agent/bin/join-and-run
-    install -D -m 0644 -t /out/bootstrap lab/compose/bootstrap.py
+    install -D -m 0644 -t /out/bootstrap lab/compose/bootstrap.py lab/compose/unlocker.py
     install -D -m 0644 -t /out/demo/opt/strongroom/lib/strongroom/lab/compose lab/compose/bootstrap.py lab/compose/demo.py
     install -D -m 0644 -t /out/demo/app lab/apps/third_party_api.py
 

@@ -137,6 +137,11 @@ def typed(section: str) -> list[str]:
     return [re.sub(r"backups/FILE\b", "backups/*", command) for command in commands]
 
 
+def first_start() -> list[str]:
+    """Return the commands that start a cluster from the root of a checkout."""
+    return typed("move-a-projects-passwords")[:2]
+
+
 def follow(section: str, directory: Path = LAB / SMALL_CLUSTER) -> str:
     """Type a section; return what it prints."""
     return ok("\n".join(typed(section)), directory=directory)
@@ -172,7 +177,7 @@ def begin() -> None:
     base = os.environ["DATABASE_IMAGE"]
     context = "../../../tests/harness/containers/database"
     ok(f"docker build -q --build-arg DATABASE_IMAGE={base} -t {IMAGE} {context}\n")
-    ok("\n".join(["cd ../../..", *typed("start-a-small-cluster")]))
+    ok("\n".join(["cd ../../..", *first_start()]))
     follow("example-nextcloud", LAB / EXAMPLE)
 
 
@@ -180,6 +185,7 @@ def remove_cluster() -> None:
     """Leave a machine without containers and volumes, whose engine has forgotten the plugin."""
     ok("rm -rf ~/.config")
     Machine().remove()
+    (LAB / EXAMPLE / "strongroom.unlock").unlink(missing_ok=True)
 
 
 def end() -> None:

@@ -153,6 +153,10 @@ class Machine:
             self.ok("rm /run/docker-stopped")
             wait_until(lambda: self.run("docker info").returncode == 0, "the engine", TIMEOUT_S)
 
+    def restart_docker(self) -> None:
+        with self.docker_stopped():
+            pass
+
     def _manager(self) -> str:
         program = "strongroom manager run --name m1 --advertise 127.0.0.1"
         return f"setsid -f {_daemon('manager', program)}"

@@ -5,7 +5,8 @@ Its owner is the reader of `example`.
 
 import os
 import shlex
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
@@ -114,6 +115,16 @@ class Shop:
         except AssertionError as error:
             error.add_note(f"{_read_logins()[-4:]}\n{enter('docker ps -a').stdout}")
             raise
+
+    def time_return(self, event: Callable[[], object]) -> float:
+        """Return the seconds from the start of an event until a new client has logged in."""
+        earlier, begun = {login.run for login in _read_logins()}, time.monotonic()
+        event()
+        wait_until(
+            lambda: {login.run for login in _read_logins() if login.status == "0"} - earlier,
+            "the shop comes back by itself",
+        )
+        return time.monotonic() - begun
 
     @contextmanager
     def undisturbed(self) -> Iterator[None]:

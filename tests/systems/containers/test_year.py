@@ -6,7 +6,9 @@ and run in their order. `-k` chooses some; the upgrade and the hook always come 
 
 import json
 import re
+import sys
 from collections.abc import Iterator
+from functools import partial
 
 import pytest
 
@@ -24,6 +26,7 @@ from tests.harness.containers.example import (
     container,
     end,
     enter,
+    first_start,
     owner_and_mode,
     prepare,
     typed,
@@ -46,6 +49,16 @@ case $* in *strongroom.yml*)
 {CLIENT.format(name="docker-compose")}esac
 {COMPOSE_2}"""
 
+# As the manual of the releases has them.
+RELEASED_REMOVAL = """\
+strongroom backup create ../shop.backup
+strongroom compose adopt --remove-originals --backup ../shop.backup \\
+    --unlock-key-file /mnt/usb/unlock.key --application-works"""
+OUTAGES = {"power cut": Machine.power_cut, "restart of Docker": Machine.restart_docker}
+LATER_THAN_PLAIN_S = 15
+PLAIN_S: dict[str, float] = {}
+"""How long each outage lasted for the shop before there was a cluster."""
+
 
 @pytest.fixture(scope="module")
 def adopted(request: pytest.FixtureRequest) -> Iterator[Shop]:
@@ -55,13 +68,14 @@ def adopted(request: pytest.FixtureRequest) -> Iterator[Shop]:
     (HERE / "bin/docker-compose").write_text(TWO_COMPOSES)
     try:
         shop = Shop(unpack_release(release))
-        shop.type("docker compose up -d")
-        shop.type(*typed("start-a-small-cluster"), directory=shop.checkout)
+        shop.time_return(lambda: shop.type("docker compose up -d"))
+        for name, outage in OUTAGES.items() if release == NEWEST else ():
+            PLAIN_S[name] = shop.time_return(partial(outage, Machine()))
+        shop.type(*first_start(), directory=shop.checkout)
         assert release in shop.type("strongroom --version")
-        removal = "\n".join(commands_of("adopt#remove-the-originals"))
         shop.type(*commands_of("adopt#plan-and-apply")[1:])
         shop.wait_for_logins()
-        shop.type(removal.replace("../unlock.key", "/mnt/usb/unlock.key"))
+        shop.type(RELEASED_REMOVAL)
         yield shop
     finally:
         end()
@@ -88,7 +102,7 @@ def upgraded(adopted: Shop) -> Shop:
 def hooked(upgraded: Shop) -> Shop:
     """One description and three commands replace the first password."""
     (description,) = re.findall(r"(?s)```toml\n(.*?)```", section(PAGES, "compose#hooks"))
-    upgraded.write("db.toml", description)
+    upgraded.write("shop.toml", description)
     assert len(typed("hooks")) <= 3
     assert "a login with it succeeded" in upgraded.type(*typed("hooks"))
     upgraded.wait_for_logins()
@@ -103,9 +117,16 @@ def shop(hooked: Shop) -> Iterator[Shop]:
     hooked.wait_for_logins()
 
 
-def assert_refused_by_database(shop: Shop, password: str) -> None:
+@pytest.fixture(scope="module")
+def unattended(hooked: Shop) -> None:
+    """From now on, the manager unlocks itself."""
+    with hooked.undisturbed():
+        hooked.maintain(*typed("unlock-without-a-person"))
+
+
+def assert_refused_by_database(shop: Shop, password: str, user: str = "shop") -> None:
     shop.write("old", password)
-    log_in = f"docker exec -i {WEB} sh -c 'PGPASSWORD=$(cat) psql -wl -h db -U shop' <~/shop/old"
+    log_in = f"docker exec -i {WEB} sh -c 'PGPASSWORD=$(cat) psql -wl -h db -U {user}' <~/shop/old"
     assert "password authentication failed" in shop.refused(log_in)
 
 
@@ -143,6 +164,18 @@ def test_second_rotation_follows_at_once(shop: Shop) -> None:
     rotate_by_hook(shop)
 
 
+def test_hooks_user_is_replaced_as_after_a_shared_password(shop: Shop) -> None:
+    place = "upgrade#separate-two-hooks"
+    assert 'password_file = "shop.password"' in shop.maintain(*commands_of(place))
+    old = shop.type(f"docker exec {container('m1', CLUSTER)} cat /hooks/shop.password")
+    shop.type('sed -i \'s/"strongroom"/"second"/; s/shop.password/second.password/\' shop.toml')
+    assert "a login with it succeeded" in shop.type(typed("hooks")[-1])
+    shop.type(*re.findall(r"`(docker exec .*?)`", section(PAGES, place)))
+    assert_refused_by_database(shop, old, "strongroom")
+    shop.wait_for_logins()
+    rotate_by_hook(shop)
+
+
 def test_restart_of_docker_with_ten_volumes(shop: Shop) -> None:
     """The engine must wait for the plugin neither when it stops nor when it starts."""
     others = [f"other-{number}" for number in range(8)]
@@ -156,7 +189,7 @@ def test_restart_of_docker_with_ten_volumes(shop: Shop) -> None:
     with machine.docker_stopped():
         assert machine.run(f"test -e {PLUGIN_SOCKET}").returncode == 1
     assert re.findall(r".*retrying in.*", ENGINE_LOG.read_text()[logged:]) == []
-    shop.maintain(*typed("after-a-restart"))
+    shop.maintain(typed("after-a-restart")[0])
     shop.wait_for_logins()
     wait_until(
         lambda: set(others) <= set(shop.type("docker ps --format '{{.Names}}'").split()),
@@ -175,10 +208,20 @@ def test_reboot(shop: Shop) -> None:
     error = f"docker inspect --format '{{{{.State.Error}}}}' {DB}"
     wait_until(lambda: "`strongroom unlock`" in enter(error).stdout, "the engine has the reason")
     assert container("db", "shop") == ""
-    shop.maintain(*typed("after-a-restart"))
+    shop.maintain(typed("after-a-restart")[0])
     assert "unlocks by itself" not in enter("strongroom status").stdout != ""
     shop.wait_for_logins()
     assert shop.read(PASSWORD) == old
+
+
+@pytest.mark.usefixtures("unattended")
+@pytest.mark.parametrize("outage", OUTAGES)
+def test_shop_comes_back_without_a_command(shop: Shop, outage: str) -> None:
+    took_s = shop.time_return(partial(OUTAGES[outage], Machine()))
+    sys.stdout.write(f"{outage}: {took_s:.1f} s; plain compose {PLAIN_S[outage]:.1f} s\n")
+    assert took_s <= PLAIN_S[outage] + LATER_THAN_PLAIN_S
+    wait_until(lambda: "ready" in enter("strongroom node ls").stdout, "the manager serves")
+    rotate_by_hook(shop)
 
 
 def test_edit_of_a_setting_inside_the_moved_url(shop: Shop) -> None:
@@ -206,6 +249,7 @@ def test_restore_in_place_of_a_backup_older_than_the_password(shop: Shop) -> Non
     shop.maintain(discard, "strongroom status")
 
 
+@pytest.mark.usefixtures("unattended")
 def test_recovery_key_restores_a_lost_store_and_the_node_keeps_newer_files(shop: Shop) -> None:
     back_up(shop)
     shop.type(f"printf newer | strongroom secret rotate {TOKEN}")
@@ -214,15 +258,17 @@ def test_recovery_key_restores_a_lost_store_and_the_node_keeps_newer_files(shop:
         printed = shop.maintain(typed("restore")[1])
         assert "strongroom node admit node1" in printed
         assert owner_and_mode(KEY.with_name("new.key")) == (READER, 0o600)
-        KEY.with_name("new.key").replace(KEY)
         assert shop.read(TOKEN) == "newer"
         wait_until(lambda: enter("strongroom node admit node1").returncode == 0, "the node calls")
         assert shop.read(TOKEN) == "newer"
     shop.type(f"strongroom backup lost --discard {TOKEN}")
     read = f"docker exec {WEB} cat /run/secrets/{TOKEN}"
     wait_until(lambda: enter(read).stdout == "upgraded", "the node has the backup's value")
+    shop.time_return(Machine().power_cut)  # only the new key unlocks it
+    shop.type("cp /mnt/usb/new.key /mnt/usb/unlock.key")
 
 
+@pytest.mark.usefixtures("unattended")
 def test_restore_without_the_agents_data_names_the_containers(shop: Shop) -> None:
     back_up(shop)
     shop.maintain("./small-cluster compose down --volumes")
@@ -236,3 +282,4 @@ def test_restore_without_the_agents_data_names_the_containers(shop: Shop) -> Non
     (resume,) = re.findall(r"(?m)^  (strongroom backup lost --resume)$", printed)
     shop.type(resume, typed("hooks")[-1])
     rotate_by_hook(shop)
+    shop.time_return(Machine().power_cut)

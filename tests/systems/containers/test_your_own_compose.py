@@ -166,7 +166,7 @@ def test_stopped_cluster_delays_nobody_after_the_restart_that_it_advises() -> No
         done = enter(f"strongroom {command}")
         assert (done.returncode, done.stdout) == (5, "")
         assert "small-cluster start --key FILE" in done.stderr.splitlines()[-1]
-    follow("after-a-restart")
+    ok(typed("after-a-restart")[0], directory=LAB / SMALL_CLUSTER)
     wait_until(connected, "the application has started by itself, and logs in")
 
 

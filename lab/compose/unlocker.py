@@ -1,0 +1,116 @@
+"""Unlocks the small cluster's manager after each of its starts, with the key in the user's file.
+
+    unlocker.py UID:GID FILE
+
+The manager runs hooks and has a network, so it must not see the directory of that file. This
+program runs in a container of its own instead (packaging/small-cluster/unlock.yml), and sends the
+key over the admin socket, as `strongroom unlock` does. It writes the key nowhere.
+
+The file may appear late, on a USB stick or a network share. Until then the manager stays locked,
+and a person can unlock it.
+"""
+
+import os
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from strongroom.cluster.client import admin_socket
+from strongroom.cluster.client.credentials import credential_text
+from strongroom.cluster.protocol.api import admin as api
+from strongroom.cluster.protocol.errors import ClusterError, Unavailable
+from strongroom.cluster.protocol.memory import lock_memory
+from strongroom.cluster.protocol.written_files import read_credential_file
+
+MANAGER_ID: Final = 64010
+"""The manager's uid and gid."""
+SOCKET: Final = Path("/run/strongroom/admin.sock")
+MARKER: Final = Path("/run/unlock/key")
+"""The manager's own key file. While it exists, even empty, `status` shows the method `file`."""
+PERIOD_S: Final = 0.25
+RETRY_S: Final = 10.0
+"""After the manager has refused the key."""
+FAILURE: Final = "cannot use the key file"
+"""`small-cluster start` looks for these words in the log."""
+
+
+def give_up_root(uid: int, gid: int) -> None:
+    """Keep only two accounts: the manager's, and as the real one that of the key's owner."""
+    os.setgroups([])
+    os.setresgid(gid, MANAGER_ID, MANAGER_ID)
+    os.setresuid(uid, MANAGER_ID, MANAGER_ID)
+
+
+@contextmanager
+def as_owner() -> Iterator[None]:
+    """Act as the key's owner: the file has mode 0600, and a network share may refuse root."""
+    uid, gid = os.geteuid(), os.getegid()
+    os.setegid(os.getgid())
+    os.seteuid(os.getuid())
+    try:
+        yield
+    finally:
+        os.seteuid(uid)
+        os.setegid(gid)
+
+
+def unlock(socket: Path, key_file: Path) -> bool:
+    """Unlock the manager; return False if it was not locked. Raises ClusterError and OSError."""
+    with as_owner():
+        key_file.stat()  # first: while it is missing, requests would only fill the manager's log
+    if admin_socket.send(str(socket), api.read_local_status())["state"] != "locked":
+        return False
+    with as_owner():
+        key = read_credential_file(str(key_file), "unlock key")
+    body = api.UnlockRequest(unlock_key=credential_text(key, "unlock key"))
+    key.wipe()
+    for _step in admin_socket.steps(str(socket), api.unlock_manager(body=body)):
+        pass
+    return True
+
+
+def watch(socket: Path, key_file: Path) -> Iterator[tuple[str, float]]:
+    """Look at the manager once for each item; yield the result, and when to look again."""
+    # A manager never locks again, and each of its starts creates a new socket.
+    settled, result = None, ""
+    while True:
+        pause_s = PERIOD_S
+        try:
+            if (start := _identify(socket)) not in {None, settled}:
+                result = "unlocked the manager" if unlock(socket, key_file) else "nothing to unlock"
+                settled = start
+        except Unavailable:
+            result = "waiting for the manager"
+        except OSError as error:
+            result = f"{FAILURE}: {error.strerror}"
+        except ClusterError as error:
+            result, pause_s = f"{FAILURE}: {error.message.partition(';')[0]}", RETRY_S
+        yield result, pause_s
+
+
+def _identify(socket: Path) -> tuple[int, int] | None:
+    with suppress(FileNotFoundError):
+        found = socket.stat()
+        return found.st_ino, found.st_ctime_ns
+    return None
+
+
+def main(owner: str, key_file: str) -> None:
+    """Run until the container is stopped."""
+    give_up_root(*map(int, owner.split(":")))
+    with suppress(OSError):  # STRONGROOM_MEMLOCK may forbid it, as for the manager
+        lock_memory()
+    MARKER.touch(0o600)
+    last = ""
+    for result, pause_s in watch(SOCKET, Path(key_file)):
+        if result != last:
+            sys.stdout.write(f"unlocker: {result}\n")
+        last = result
+        time.sleep(pause_s)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,223 @@
+"""From a clone to a project without passwords by the printed commands, and then without a person.
+
+The clone, the project and the key's USB stick have spaces in their paths. The tests share one
+cluster, and run in their order.
+"""
+
+import json
+import os
+import re
+import shlex
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.harness.containers.example import (
+    CLUSTER,
+    COMPOSE_2,
+    EXAMPLE,
+    HERE,
+    HOME,
+    READER,
+    ROOT,
+    SMALL_CLUSTER,
+    container,
+    end,
+    enter,
+    ok,
+    owner_and_mode,
+    prepare,
+    typed,
+    wait_until,
+)
+from tests.harness.containers.machine import Machine
+
+pytestmark = pytest.mark.usefixtures("images", "without_lab")
+
+CLONE, PROJECT = HERE / "my clone", HERE / "my shop"
+MOUNT_POINT = f"{HOME}/media/Ada's stick"
+KEY = shlex.quote(f"{MOUNT_POINT}/keys/unlock.key")
+START = f"./small-cluster start --key {KEY}"
+PASSWORD = "q7Vd81LmZx04Rt"
+ENV = f"""\
+POSTGRES_USER=shop
+POSTGRES_PASSWORD={PASSWORD}
+DATABASE_URL=postgres://shop:{PASSWORD}@db/shop
+"""
+COMPOSE = """\
+services:
+  db: {image: "postgres:path", env_file: .env, restart: always, stop_signal: SIGINT}
+  web: {image: DATABASE_IMAGE, env_file: .env, restart: always, command: sleep infinity, init: true}
+"""
+LOG_IN = """docker exec myshop-web-1 sh /run/secrets/with-secrets \
+    sh -c 'psql "$DATABASE_URL" -wAtc "SELECT 42"'"""
+FIND_NEIGHBOUR = "find / ( -path /proc -o -path /sys ) -prune -o -name neighbour -print"
+
+
+class Stick:
+    """As on a desktop, its mount point exists only while it is plugged in."""
+
+    def __init__(self) -> None:
+        self.content = Path(os.environ["STRONGROOM_MEMORY"]) / "stick"
+        self.key = self.content / "keys/unlock.key"
+        self.key.parent.mkdir(parents=True)
+        self.key.with_name("neighbour").touch()
+        os.chown(self.key.parent, READER, READER)
+
+    def plug_in(self) -> None:
+        point = shlex.quote(MOUNT_POINT)
+        self._in_both_roots(f"mkdir -p {point}", f"mount --bind {self.content} {point}")
+
+    def pull_out(self) -> None:
+        self._in_both_roots(f"umount {shlex.quote(MOUNT_POINT)}")
+        (ROOT / MOUNT_POINT.lstrip("/")).rmdir()
+
+    def _in_both_roots(self, *commands: str) -> None:
+        """The engine and the reader each have a root directory of their own."""
+        for command in commands:
+            ok(f"{command}; nsenter --target 1 --mount --root {command}", as_root=True)
+
+
+@pytest.fixture(scope="module")
+def stick() -> Iterator[Stick]:
+    prepare()
+    # adopt needs compose 2. The cluster keeps the engine's own, whose builds find the lab's layers.
+    own = (HERE / "bin/docker-compose").read_text()
+    both = f"#!/bin/sh\ncase $* in *strongroom.yml*)\n{own}esac\n{COMPOSE_2}"
+    (HERE / "bin/docker-compose").write_text(both)
+    base = os.environ["DATABASE_IMAGE"]
+    context = "../../../tests/harness/containers/database"
+    ok(f"docker build -q --build-arg DATABASE_IMAGE={base} -t postgres:path {context}")
+    ok("cp -r ../../.. ~/'my clone'; mkdir ~/'my shop' ~/media")
+    ok(f"printf %s {shlex.quote(ENV)} >.env", directory=PROJECT)
+    compose = shlex.quote(COMPOSE.replace("DATABASE_IMAGE", base))
+    ok(f"printf %s {compose} >compose.yaml; docker compose up -d", directory=PROJECT)
+    plugged = Stick()
+    plugged.plug_in()
+    yield plugged
+    plugged.pull_out()
+    end()
+
+
+def maintain(script: str) -> str:
+    return ok(f"exec 2>&1; {script}", directory=CLONE / SMALL_CLUSTER)
+
+
+def read_state() -> str:
+    ask = f"docker exec {container('m1', CLUSTER)} strongroom status --admin-socket --quiet"
+    return enter(ask).stdout.strip()
+
+
+def read_method() -> str:
+    printed = enter("strongroom status --format json", directory=CLONE / SMALL_CLUSTER).stdout
+    return json.loads(printed)["managers"][0]["unlocking"]["by"]
+
+
+def wait_for_login() -> None:
+    wait_until(lambda: enter(LOG_IN).stdout == "42\n", "the client logs in")
+
+
+def assert_stays_locked() -> None:
+    wait_until(lambda: read_state() == "locked", "the manager is back")
+    assert (container("web", "myshop"), read_state()) == ("", "locked")
+
+
+def test_printed_commands_lead_to_a_project_without_passwords(stick: Stick) -> None:
+    def type_in(line: str, directory: Path) -> list[str]:
+        done = enter("\n".join([*exports, line]), directory=directory)
+        assert done.returncode == 0, f"{line}\n{done.stdout}{done.stderr}"
+        assert PASSWORD not in done.stdout + done.stderr
+        entered.append(line)
+        return re.findall(r"(?m)^  ((?:export|strongroom|docker)\b.*)$", done.stderr)
+
+    exports, entered = [], []
+    start, _export, _cd, *in_manual = typed("move-a-projects-passwords")
+    export, *waiting = type_in(start.replace("/mnt/usb/unlock.key", KEY), CLONE)
+    exports.append(export)
+    while waiting:
+        waiting += type_in(waiting.pop(0), PROJECT)
+
+    expected = [line.replace("/mnt/usb/unlock.key", KEY) for line in in_manual]
+    assert [line.replace("docker-compose", "docker compose") for line in entered[1:]] == expected
+    assert PASSWORD not in "".join(path.read_text() for path in PROJECT.iterdir())
+    assert len([*HERE.glob("strongroom-*.backup")]) == 1
+    wait_for_login()
+    assert maintain("strongroom secret ls -q") == "myshop-postgres-password\n"
+    assert read_method() == "operator"
+
+
+def test_file_that_its_owner_cannot_reach_is_not_chosen(stick: Stick) -> None:
+    """The reader is in no group, so root stands for a user who may read another's key."""
+    ok(
+        f"install -d -m 0700 /srv/closed; install -o {READER} -m 0600 {KEY} /srv/closed/k",
+        as_root=True,
+    )
+    start = "./small-cluster start --key /srv/closed/k --unlock file"
+    done = enter(start, as_root=True, directory=CLONE / SMALL_CLUSTER)
+    ok("rm -r /srv/closed", as_root=True)
+    assert (done.returncode, "Permission denied" in done.stderr) == (1, True), done.stderr
+    assert (read_state(), container("unlocker", CLUSTER)) == ("serving", "")
+    assert read_method() == "operator"
+
+
+@pytest.mark.threat("T-206")
+@pytest.mark.control("T-206", without="packaging/small-cluster/unlock.yml")
+def test_key_stays_on_the_stick_and_the_manager_sees_nothing_of_it(stick: Stick) -> None:
+    maintain(f"{START} --unlock file; {START}")
+    assert read_method() == "file"
+    assert owner_and_mode(stick.key) == (READER, 0o600)
+    places = [HERE, *(ROOT / "var/lib/docker" / name for name in ("containers", "volumes"))]
+    search = ["grep", "-rlF", "-D", "skip", "-f", stick.key, stick.content, *places]
+    found = subprocess.run(search, capture_output=True, text=True, check=False).stdout
+    assert found == f"{stick.key}\n"
+    manager, find = container("m1", CLUSTER), shlex.join(FIND_NEIGHBOUR.split())
+    assert ok(f"docker exec {manager} cat /run/unlock/key") == ""
+    assert enter(f"docker exec {manager} {find}").stdout == ""
+    # A manager that reads the file itself would need its directory.
+    mounted = f"--volume {shlex.quote(MOUNT_POINT)}:/stick --volumes-from {manager}"
+    assert "neighbour" in enter(f"docker run --rm {mounted} strongroom-manager {find}").stdout
+
+
+def test_late_stick_unlocks_the_manager_and_so_can_a_person(stick: Stick) -> None:
+    stick.pull_out()
+    Machine().power_cut()
+    assert_stays_locked()
+    assert list((HERE / "media").iterdir()) == []
+    stick.plug_in()
+    wait_for_login()
+
+    stick.pull_out()
+    Machine().power_cut()
+    assert_stays_locked()
+    unlock = f"docker exec -i {container('m1', CLUSTER)} strongroom unlock <{stick.key}"
+    ok(unlock, as_root=True)
+    wait_for_login()
+    assert read_method() == "file"
+    stick.plug_in()
+
+
+def test_choice_outlives_a_stop_and_a_new_clone(stick: Stick) -> None:
+    (CLONE / EXAMPLE / "strongroom.unlock").unlink()
+    maintain(f"./small-cluster stop; {START}")
+    Machine().power_cut()
+    wait_for_login()
+
+
+def test_replaced_key_is_reported_until_its_file_is_chosen(stick: Stick) -> None:
+    maintain(f"strongroom key unlock rotate first --output {KEY}.new; mv {KEY}.new {KEY}")
+    status = "strongroom status --format json || true"
+    assert "unlock_key_invalid" in maintain(status)
+    maintain(f"{START} --unlock file")
+    assert "unlock_key_invalid" not in maintain(status)
+
+
+def test_choice_is_taken_back(stick: Stick) -> None:
+    maintain(f"{START} --unlock person; {START}")
+    assert read_method() == "operator"
+    Machine().power_cut()
+    assert_stays_locked()
+    assert container("unlocker", CLUSTER) == ""
+    maintain(START)
+    wait_for_login()
