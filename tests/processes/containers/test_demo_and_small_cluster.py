@@ -13,11 +13,13 @@ from tests.harness.containers.example import (
     container,
     containers_of,
     end,
+    follow,
     inside,
     ok,
     strongroom,
     wait_until,
 )  # fmt: skip
+from tests.harness.containers.machine import Machine
 
 
 @pytest.fixture(scope="module")
@@ -50,3 +52,11 @@ def test_application_reads_its_password_and_a_rotation_reaches_it() -> None:
     mounts = inside("db", "cat /proc/self/mountinfo").splitlines()
     (mount,) = [one for one in mounts if " /run/secrets " in one]
     assert "ro,nosuid,nodev,noexec" in mount
+
+
+@pytest.mark.usefixtures("example")
+def test_application_comes_back_after_a_power_cut_without_a_command() -> None:
+    wait_until(connected, "the database is initialised")
+    follow("unlock-without-a-person")
+    Machine().power_cut()
+    wait_until(lambda: container("web") and connected(), "the web service logs in again")
