@@ -285,3 +285,26 @@ def test_databases_with_usual_healthchecks_are_moved_as_0_4_0_moved_them(shop, e
     assert list_moved(applied) == ["cache", "db", "pg", "web"]
     assert [note for note in applied["notes"] if "--harmless" in note] == []
     assert "of-" not in shop.ok("docker-compose", "config")
+
+
+SHARED_FILE = """\
+services:
+  db: {image: postgres, env_file: .env}
+  web: {image: app, env_file: .env, entrypoint: [printenv, DATABASE_URL]}
+"""
+
+
+def test_password_that_0_5_0_split_stays_split_until_the_named_merge(shop):
+    (shop.directory / "compose.yaml").write_text(SHARED_FILE)
+    url = "postgres://postgres:{}@db/shop\n"
+    env = f"POSTGRES_PASSWORD=first-one\nDATABASE_URL={url.format('first-one')}"
+    (shop.directory / ".env").write_text(env)
+    shop.adopt(V5, "--apply")
+    before, again = shop.files(), shop.adopt(NEW, "--apply")
+    assert (again["result"], shop.files()) == ("unchanged", before)
+
+    (note,) = (note for note in again["notes"] if "locks it out" in note)
+    shop.adopt(NEW, *note.partition("merge them with ")[2].split())
+    rotate = f"printf second-one | {NEW.program('strongroom')} secret rotate shop-postgres-password"
+    shop.ok("/bin/sh", "-c", rotate)
+    assert shop.start("web") == url.format("second-one")
