@@ -30,6 +30,8 @@ MANAGER_ID: Final = 64010
 SOCKET: Final = Path("/run/strongroom/admin.sock")
 MARKER: Final = Path("/run/unlock/key")
 """The manager's own key file. While it exists, even empty, `status` shows the method `file`."""
+HOST: Final = "/host"
+"""The machine's paths are mounted below it."""
 PERIOD_S: Final = 0.25
 RETRY_S: Final = 10.0
 """After the manager has refused the key."""
@@ -76,6 +78,7 @@ def watch(socket: Path, key_file: Path) -> Iterator[tuple[str, float]]:
     """Look at the manager once for each item; yield the result, and when to look again."""
     # A manager never locks again, and each of its starts creates a new socket.
     settled, result = None, ""
+    name = str(key_file).removeprefix(HOST)
     while True:
         pause_s = PERIOD_S
         try:
@@ -85,9 +88,9 @@ def watch(socket: Path, key_file: Path) -> Iterator[tuple[str, float]]:
         except Unavailable:
             result = "waiting for the manager"
         except OSError as error:
-            result = f"{FAILURE}: {error.strerror}"
+            result = f"{FAILURE} {name}: {error.strerror}"
         except ClusterError as error:
-            result, pause_s = f"{FAILURE}: {error.message.partition(';')[0]}", RETRY_S
+            result, pause_s = f"{FAILURE} {name}: {error.message.partition(';')[0]}", RETRY_S
         yield result, pause_s
 
 

@@ -1,6 +1,6 @@
 """Installs a database hook's files, for `small-cluster hook`. Runs as root in the manager's image.
 
-    check DESCRIPTION               prints the secret, the host and the client's package
+    check DESCRIPTION DIRECTORY     prints the secret, the host and the client's package
     install DESCRIPTION DIRECTORY   prints the SQL that creates the hook's role, if it needs one
 
 A PostgreSQL hook whose `password_file` does not exist gets a generated password. That stays in
@@ -82,8 +82,8 @@ def _check_file_name(field: str, name: str) -> None:
         raise HookFailed(f"{field} takes the name of a file beside the description") from None
 
 
-def install(description: Path, directory: Path) -> str:
-    """Copy the hook's files, and return the SQL for its role. Raises ClusterError and OSError."""
+def plan_files(description: Path, directory: Path) -> tuple[Server, dict[str, bytes], str]:
+    """Return what `read_hook` does, fitted to the hooks that are installed in `directory`."""
     server, files, generated = read_hook(description)
     installed = {
         path.name: tomllib.loads(path.read_text("utf-8-sig")) for path in directory.glob("*.toml")
@@ -93,6 +93,12 @@ def install(description: Path, directory: Path) -> str:
     if is_there and _is_password_for_same_server(generated, fields, installed):
         files[generated] = (directory / generated).read_bytes()
     _refuse_replacing_others(directory, server.secret, files, installed)
+    return server, files, generated
+
+
+def install(description: Path, directory: Path) -> str:
+    """Copy the hook's files, and return the SQL for its role. Raises ClusterError and OSError."""
+    server, files, generated = plan_files(description, directory)
     owner = directory.stat()
     for name, content in reversed(files.items()):  # the description last
         partial = directory / ".partial"
@@ -141,14 +147,14 @@ def _refuse_replacing_others(
             )
 
 
-def main(verb: str, description: str, directory: str = "") -> None:
+def main(verb: str, description: str, directory: str) -> None:
     """Run one of the two verbs."""
     os.umask(0o077)
     try:
         if verb == "install":
             sys.stdout.write(install(Path(description), Path(directory)))
         else:
-            server, _, _ = read_hook(Path(description))
+            server, _, _ = plan_files(Path(description), Path(directory))
             sys.stdout.write(f"{server.secret} {server.host} {CLIENTS.get(server.type, '')}\n")
     except ClusterError as error:
         sys.exit(f"small-cluster: error: {error.message}")

@@ -34,7 +34,7 @@ from tests.harness.containers.example import (
 )
 from tests.harness.containers.machine import PLUGIN_SOCKET, Machine
 from tests.harness.containers.releases import NEWEST, unpack_release
-from tests.harness.containers.shop import DB, FIRST_PASSWORD, WEB, Shop
+from tests.harness.containers.shop import DB, DIRECTORY, FIRST_PASSWORD, WEB, Shop
 from tests.harness.pages import section
 from tests.processes.e2e.how_to_pages import PAGES, commands_of
 
@@ -174,6 +174,12 @@ def test_hooks_user_is_replaced_as_after_a_shared_password(shop: Shop) -> None:
     assert_refused_by_database(shop, old, "strongroom")
     shop.wait_for_logins()
     rotate_by_hook(shop)
+
+
+def test_other_hook_with_the_same_password_file_is_refused_at_once(shop: Shop) -> None:
+    shop.type("sed 's/shop-db-1/blog-db-1/; s/shop-postgres/blog-postgres/' shop.toml >blog.toml")
+    refusal = shop.refused(typed("hooks")[-1].replace("shop.toml", "blog.toml"), DIRECTORY)
+    assert re.fullmatch(r".*has another \w+\.password.*\n", refusal)
 
 
 def test_restart_of_docker_with_ten_volumes(shop: Shop) -> None:
