@@ -49,7 +49,7 @@ def list_steps_after_plan(args: Namespace) -> NextSteps:
     words += [word for flag, values in flags for value in values for word in (flag, value)]
     words += ["--restart-on-change"] if args.restart_on_change else []
     steps = NextSteps()
-    purpose = "Store the passwords and write the override file; your own files stay as they are"
+    purpose = "To store the passwords and write the override file, run"
     steps.add("run this command again with --apply", purpose, shlex.join([*words, "--apply"]))
     return steps
 
