@@ -198,8 +198,15 @@ def test_late_stick_unlocks_the_manager_and_so_can_a_person(stick: Stick) -> Non
     stick.plug_in()
 
 
-def test_choice_outlives_a_stop_and_a_new_clone(stick: Stick) -> None:
+def test_choice_outlives_an_upgrade_from_a_new_clone_and_a_stop(stick: Stick) -> None:
+    def read_images() -> set[str]:
+        containers = " ".join(container(service, CLUSTER) for service in ("m1", "unlocker"))
+        return set(ok(f"docker inspect --format '{{{{.Image}}}}' {containers}").split())
+
+    before = read_images()
     (CLONE / EXAMPLE / "strongroom.unlock").unlink()
+    maintain(f"echo '# newer' >>../../cluster/durable.py; {START}")
+    assert len(read_images() - before) == 2
     maintain(f"./small-cluster stop; {START}")
     Machine().power_cut()
     wait_for_login()
