@@ -32,8 +32,8 @@ from strongroom.cluster.control.callers import LOCAL_ROOT, principal_of
 from strongroom.cluster.control.fair_slots import FairSlots
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.requests import RequestContext, Result
-from strongroom.cluster.control.rules.authorities import must_renew
-from strongroom.cluster.control.rules.went_back import is_revert_reported
+from strongroom.cluster.control.rules.identity.authorities import must_renew
+from strongroom.cluster.control.rules.recovery.nodes_ahead import is_revert_reported
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, NoQuorum
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.ids import Revision, is_id

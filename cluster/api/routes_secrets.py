@@ -15,7 +15,7 @@ from strongroom.cluster.control.operations.secrets import Secrets, SecretVersion
 from strongroom.cluster.control.pages import Paging
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.requests import RequestContext, Result
-from strongroom.cluster.control.rules.rollouts import PolicyChange
+from strongroom.cluster.control.rules.rollouts.rollouts import PolicyChange
 from strongroom.cluster.protocol.api import configs as configs_api
 from strongroom.cluster.protocol.api import hooks, rotations
 from strongroom.cluster.protocol.api import secrets as api

@@ -8,14 +8,14 @@ may give it once it is ready. In doubt a file is listed.
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
-from strongroom.cluster.control.rules.constraints import parse_constraint, unfit
-from strongroom.cluster.control.rules.delivery import (
+from strongroom.cluster.control.rules.delivery.delivery import (
     Path,
     explain_unplaceable,
     find_refusals,
     needs_of,
 )
-from strongroom.cluster.control.rules.placement import short_of_tasks
+from strongroom.cluster.control.rules.placement.placement import short_of_tasks
+from strongroom.cluster.control.rules.services.constraints import parse_constraint, unfit
 from strongroom.cluster.dispatcher.assignments import assignments_of, files_of
 from strongroom.cluster.dispatcher.lost_files import LostFiles
 from strongroom.cluster.protocol.api.lost import NewDelivery

@@ -33,9 +33,9 @@ from strongroom.cluster.control.requests import (
     Result,
 )
 from strongroom.cluster.control.rules.formats import require_format
-from strongroom.cluster.control.rules.parked_rights import collect_recovery_keys
-from strongroom.cluster.control.rules.root_key import expose_root_key
-from strongroom.cluster.control.rules.waiting_rights import remove_recovery_key
+from strongroom.cluster.control.rules.identity.root_key import expose_root_key
+from strongroom.cluster.control.rules.rights.waiting_rights import remove_recovery_key
+from strongroom.cluster.control.rules.rights.waiting_rights_format2 import collect_recovery_keys
 from strongroom.cluster.protocol.api import recovery_keys as api
 from strongroom.cluster.protocol.api.backup_files import BackupsDue, StoredBackup
 from strongroom.cluster.protocol.errors import (

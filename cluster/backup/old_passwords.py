@@ -9,8 +9,12 @@ from typing import Final
 
 from strongroom.cluster.control.policy import Principal, hook_of, in_reach
 from strongroom.cluster.control.rules.findings import about, fix, unhealthy, weak
-from strongroom.cluster.control.rules.restored import is_inherited, is_new_version, may_be_drill
-from strongroom.cluster.control.rules.trust_tokens import trusted_node_id
+from strongroom.cluster.control.rules.identity.trust_tokens import trusted_node_id
+from strongroom.cluster.control.rules.recovery.restored import (
+    is_inherited,
+    is_new_version,
+    may_be_drill,
+)
 from strongroom.cluster.dispatcher.lost_reports import LostReports
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.finding_codes import Code

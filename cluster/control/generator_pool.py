@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 from weakref import WeakValueDictionary
 
-from strongroom.cluster.control.rules.generators import Recipe
+from strongroom.cluster.control.rules.secrets.generators import Recipe
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.system import Entropy
 

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from strongroom.cluster.control.callers import serial_text
-from strongroom.cluster.control.rules.authorities import (
+from strongroom.cluster.control.rules.identity.authorities import (
     CONTROL,
     WORKLOAD,
     authorities_of,

@@ -30,9 +30,9 @@ from strongroom.cluster.control.policy import (
     authorize,
     refusal,
 )
-from strongroom.cluster.control.rules.attachments import describe_attachments
-from strongroom.cluster.control.rules.right_changes import describe_changes
-from strongroom.cluster.control.rules.writes import check_write
+from strongroom.cluster.control.rules.rights.right_changes import describe_changes
+from strongroom.cluster.control.rules.rights.write_checks import check_write
+from strongroom.cluster.control.rules.services.attachments import describe_attachments
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     Conflict,

@@ -10,8 +10,8 @@ import structlog
 from msgspec.structs import replace
 
 from strongroom.cluster.control.policy import Action
-from strongroom.cluster.control.rules.lost_writes import MARGIN_S, Loss, last_seen_s
-from strongroom.cluster.control.rules.went_back import (
+from strongroom.cluster.control.rules.exposure.lost_writes import MARGIN_S, Loss, last_seen_s
+from strongroom.cluster.control.rules.recovery.nodes_ahead import (
     Ahead,
     write_claim,
 )

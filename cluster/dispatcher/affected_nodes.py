@@ -9,7 +9,7 @@ groups, and the end of an overlap, change none of them on most nodes.
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-from strongroom.cluster.control.rules.restored import DISCARDED
+from strongroom.cluster.control.rules.recovery.restored import DISCARDED
 from strongroom.cluster.dispatcher.assignments import files_of
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId, VersionNumber
 from strongroom.cluster.store.indexes import RolloutHolds, nodes_moved

@@ -1,7 +1,7 @@
 """Computes which files a node must hold, and the difference to what it was sent. Pure.
 
 A secret version reaches a node only through a running task of a service that refers to it, and only
-if no rule of `control.rules.delivery` refuses that.
+if no rule of `control.rules.delivery.delivery` refuses that.
 
 This module also decides which health check the node gets, and which results count: those for the
 spec and versions in the task's status. An agent reports a change of mounted versions first (Ack),
@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from strongroom.cluster.control.rules.delivery import Path, find_refusals, running_tasks
+from strongroom.cluster.control.rules.delivery.delivery import Path, find_refusals, running_tasks
 from strongroom.cluster.protocol.ids import NodeId, VersionNumber
 from strongroom.cluster.protocol.wire import (
     FileSpec,

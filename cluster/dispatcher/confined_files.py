@@ -7,7 +7,7 @@ longer have one of them, the service is left out of one manifest, so that the ag
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from strongroom.cluster.control.rules.restrictions import holds_forbidden_secret
+from strongroom.cluster.control.rules.delivery.restrictions import holds_forbidden_secret
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.protocol.wire import ServiceAssignment
 from strongroom.cluster.store.records.services import task_id

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from strongroom.cluster.control.rules.delivery import (
+from strongroom.cluster.control.rules.delivery.delivery import (
     ONLY_VOLUMES,
     AgentFacts,
     Path,

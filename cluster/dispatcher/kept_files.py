@@ -1,4 +1,4 @@
-"""A session's part in settling claims (`control.rules.claims`), as returned node or as replacement.
+"""Decides which node keeps a task that moved while its first node was down.
 
 A kept service is sent as a placeholder. That names no file, so it causes neither a receipt nor a
 value, whatever the node reports. Source: docs/design/internals.md#a-node-returns.
@@ -12,7 +12,13 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.control.policy import Action
-from strongroom.cluster.control.rules.claims import (
+from strongroom.cluster.control.rules.delivery.delivery import (
+    AgentFacts,
+    Path,
+    find_refusals,
+    needs_of,
+)
+from strongroom.cluster.control.rules.placement.returned_nodes import (
     Claim,
     claims_of_node,
     decide_at_replacement,
@@ -20,7 +26,6 @@ from strongroom.cluster.control.rules.claims import (
     is_permitted,
     reported_claims,
 )
-from strongroom.cluster.control.rules.delivery import AgentFacts, Path, find_refusals, needs_of
 from strongroom.cluster.dispatcher.link import Link
 from strongroom.cluster.dispatcher.manifests import placeholder
 from strongroom.cluster.dispatcher.receipts import CHANGES_PER_WRITE

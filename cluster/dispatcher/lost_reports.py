@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from strongroom.cluster.control.policy import Action
-from strongroom.cluster.control.rules.restored import (
+from strongroom.cluster.control.rules.recovery.restored import (
     PAUSE_ID,
     is_awaited,
     is_copy,

@@ -7,7 +7,7 @@ docs/design/internals.md#delivery-rules.
 
 from dataclasses import dataclass, field
 
-from strongroom.cluster.control.rules.delivery import AgentFacts, Path, find_refusals
+from strongroom.cluster.control.rules.delivery.delivery import AgentFacts, Path, find_refusals
 from strongroom.cluster.dispatcher.assignments import Assigned, Assignments, assignments_of
 from strongroom.cluster.dispatcher.capacity import Capacity
 from strongroom.cluster.dispatcher.confined_files import ConfinedFiles

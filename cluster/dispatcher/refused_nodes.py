@@ -8,8 +8,12 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from strongroom.cluster.control.rules.admission import NodeCertificate, trust_advice
-from strongroom.cluster.control.rules.went_back import UNKNOWN_NODE, explain_claim, get_open_claim
+from strongroom.cluster.control.rules.recovery.admission import NodeCertificate, trust_advice
+from strongroom.cluster.control.rules.recovery.nodes_ahead import (
+    UNKNOWN_NODE,
+    explain_claim,
+    get_open_claim,
+)
 from strongroom.cluster.dispatcher.link import Link
 from strongroom.cluster.dispatcher.sessions import SessionParts
 from strongroom.cluster.protocol import wire

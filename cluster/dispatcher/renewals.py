@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, Final
 
-from strongroom.cluster.control.rules.delivery import AgentFacts
+from strongroom.cluster.control.rules.delivery.delivery import AgentFacts
 from strongroom.cluster.dispatcher.link import Link
 from strongroom.cluster.pki.csr import OldLeaf
 from strongroom.cluster.protocol import wire

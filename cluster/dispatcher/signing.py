@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from strongroom.cluster.control.rules.delivery import AgentFacts
+from strongroom.cluster.control.rules.delivery.delivery import AgentFacts
 from strongroom.cluster.dispatcher.assignments import Assignments
 from strongroom.cluster.dispatcher.manifests import placeholder
 from strongroom.cluster.protocol.errors import IntegrityError

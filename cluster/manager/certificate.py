@@ -26,7 +26,7 @@ from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.operations.authority_renewal import renew_authorities
 from strongroom.cluster.control.operations.managers import ManagerAddresses, Managers
 from strongroom.cluster.control.policy import Principal
-from strongroom.cluster.control.rules.authorities import CONTROL, step_mark
+from strongroom.cluster.control.rules.identity.authorities import CONTROL, step_mark
 from strongroom.cluster.engine.interface import EngineMembership
 from strongroom.cluster.manager.unlocking import KeySource, SealFile, key_source
 from strongroom.cluster.pki.audit_statement import AuditStatement, sign

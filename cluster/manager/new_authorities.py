@@ -34,7 +34,11 @@ from strongroom.cluster.backup.reading import OpenBackup, Verification
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.operations.exposed_values import exposed_value_record
 from strongroom.cluster.control.operations.keys import FIRST, unlock_key_entry
-from strongroom.cluster.control.rules.parked_rights import PARKED_KEYS_ID, ParkedKeys, decode_parked
+from strongroom.cluster.control.rules.rights.waiting_rights_format2 import (
+    PARKED_KEYS_ID,
+    ParkedKeys,
+    decode_parked,
+)
 from strongroom.cluster.manager.new_cluster import new_authority_records
 from strongroom.cluster.protocol.errors import IntegrityError, InvalidRequest
 from strongroom.cluster.protocol.ids import FORMER_MANAGER, ManagerId, SecretId

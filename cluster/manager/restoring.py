@@ -12,8 +12,8 @@ The store begins a new incarnation, by the code of migrations and recoveries. It
 the backup: certificates may be newer than it, and members may have been evicted since. Managers,
 operators and join tokens are removed. Nodes lose their serials, so their agents are refused but not
 told to wipe, and keep their files until an operator admits them (`control.operations.enrolment`).
-Other rights are suspended (`control.rules.waiting_rights`). The root key is new, because a key that
-opens the backup may have been removed since.
+Other rights are suspended (`control.rules.rights.waiting_rights`). The root key is new, because a
+key that opens the backup may have been removed since.
 """
 
 import asyncio
@@ -34,7 +34,10 @@ from strongroom.cluster.control.operations.keys import (
     unlock_key_entry,
 )
 from strongroom.cluster.control.policy import Action, Resource, authorize
-from strongroom.cluster.control.rules.waiting_rights import choose_unlock_key_name, suspend_members
+from strongroom.cluster.control.rules.rights.waiting_rights import (
+    choose_unlock_key_name,
+    suspend_members,
+)
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.manager.engine_start import (
     EngineKind,

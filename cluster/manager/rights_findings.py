@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from strongroom.cluster.control.operations.keys import list_self_unlocking
 from strongroom.cluster.control.policy import Principal, Role, sees_all
 from strongroom.cluster.control.rules.findings import about, unhealthy, weak
-from strongroom.cluster.control.rules.leftovers import get_operator_name, list_leftovers
-from strongroom.cluster.control.rules.waiting_rights import list_waiting_rights
+from strongroom.cluster.control.rules.rights.leftovers import get_operator_name, list_leftovers
+from strongroom.cluster.control.rules.rights.waiting_rights import list_waiting_rights
 from strongroom.cluster.dispatcher.lost_reports import LostReports
 from strongroom.cluster.manager.object_findings import MAX_NAMED
 from strongroom.cluster.protocol.api.rights import Leftover

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 
 from strongroom.cluster.control.policy import Principal, Role, sees_all
 from strongroom.cluster.control.rules.findings import about, weak
-from strongroom.cluster.control.rules.signatures import (
+from strongroom.cluster.control.rules.signing.signatures import (
     sees_policy,
     subject_labels,
     teams_left,

@@ -1,14 +1,17 @@
 """Suspends the rights in a copy of the store that does not serve yet: a restore's or a recovery's.
 
 Nobody else reads or writes the copy, and after a crash it is deleted, so the steps need not share a
-transaction. `control.rules.waiting_rights` decides them.
+transaction. `control.rules.rights.waiting_rights` decides them.
 """
 
 from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
-from strongroom.cluster.control.rules.waiting_rights import list_waiting_rights, suspend_rights
+from strongroom.cluster.control.rules.rights.waiting_rights import (
+    list_waiting_rights,
+    suspend_rights,
+)
 from strongroom.cluster.protocol.api.rights import Right
 from strongroom.cluster.store.records.cluster import UnlockKeyEntry
 from strongroom.cluster.store.sealed_store import SealedStore

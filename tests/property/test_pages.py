@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from strongroom.cluster.control.pages import MAX_LIMIT, WHOLE, Page, Paging, page_of
 from strongroom.cluster.control.policy import Principal, Role, in_reach, scopes_of
-from strongroom.cluster.control.rules.versions import first_version
+from strongroom.cluster.control.rules.secrets.versions import first_version
 from strongroom.cluster.protocol.labels import carries
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import Level

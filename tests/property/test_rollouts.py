@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from hypothesis import given
 from hypothesis import strategies as st
 
-from strongroom.cluster.control.rules.rollout_steps import begin_rollback, step
-from strongroom.cluster.control.rules.rollouts import Facts
+from strongroom.cluster.control.rules.rollouts.progress import begin_rollback, step
+from strongroom.cluster.control.rules.rollouts.rollouts import Facts
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId, TaskId, VersionNumber
 from strongroom.cluster.store.indexes import RolloutHolds
 from strongroom.cluster.store.records.deliveries import (

@@ -8,8 +8,8 @@ import msgspec
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
-from strongroom.cluster.control.rules.constraints import best_first, worst_first
-from strongroom.cluster.control.rules.placement import Changes, place
+from strongroom.cluster.control.rules.placement.placement import Changes, place
+from strongroom.cluster.control.rules.services.constraints import best_first, worst_first
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.store.records.members import NodeRecord, NodeState
 from strongroom.cluster.store.records.services import (

@@ -7,7 +7,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from strongroom.cluster.control.rules.versions import (
+from strongroom.cluster.control.rules.secrets.versions import (
     DESTROYED_KEPT,
     first_version,
     made_primary,

@@ -39,7 +39,7 @@ ALLOWED = {
     "cluster/control/operations/enrolment.py: key == digest": "a public key's",
     "cluster/control/operations/enrolment.py: key != digest": "the same",
     "cluster/control/operations/node_trust.py: request.digest in node.public_keys": "the same",
-    "cluster/control/rules/admission.py: serial in own_serials": (
+    "cluster/control/rules/recovery/admission.py: serial in own_serials": (
         "of certificates that TLS has verified or this manager has issued"
     ),
     "cluster/control/operations/operators.py: serial == in_use": "the same",
@@ -49,10 +49,10 @@ ALLOWED = {
     "cluster/control/operations/enrolment.py: (old.serial, old.key_digest) not in set(known)": (
         "a certificate's serial and public key, which its key has signed for"
     ),
-    "cluster/control/rules/authorities.py: status.record.serial in node.serials[:1]": (
+    "cluster/control/rules/identity/authorities.py: status.record.serial in node.serials[:1]": (
         "which certificate a node uses; no right follows from it"
     ),
-    "cluster/control/rules/lost_writes.py: presented.serial in node.serials": (
+    "cluster/control/rules/exposure/lost_writes.py: presented.serial in node.serials": (
         "of a certificate whose key the caller has shown; no right follows from it"
     ),
     "cluster/features/audit_reports/operations.py: digest != head.digest": "of signed links",

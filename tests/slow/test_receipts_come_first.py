@@ -14,8 +14,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from strongroom.cluster.control.rules.receipts import held_versions, is_live
-from strongroom.cluster.control.rules.versions import find_version
+from strongroom.cluster.control.rules.delivery.receipts import held_versions, is_live
+from strongroom.cluster.control.rules.secrets.versions import find_version
 from strongroom.cluster.protocol.api.exposure import Eviction
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import ClusterError

@@ -16,7 +16,7 @@ from strongroom.cluster.control.duties.reconcile_loop import (
     changes_of,
 )
 from strongroom.cluster.control.policy import Action, Resource
-from strongroom.cluster.control.rules.authorities import (
+from strongroom.cluster.control.rules.identity.authorities import (
     CONTROL,
     WORKLOAD,
     find_rotation,

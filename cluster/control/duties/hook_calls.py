@@ -7,7 +7,7 @@ from typing import Final
 import structlog
 
 from strongroom.cluster.control.duties.reconcile_loop import DutyHolder
-from strongroom.cluster.control.rules.revocations import active_versions
+from strongroom.cluster.control.rules.rotations.revocations import active_versions
 from strongroom.cluster.hook.contract import OWN_HOOKS, Credential, HookAction, HookCall
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.errors import HookFailed, IntegrityError, VersionNotFound

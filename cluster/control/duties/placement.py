@@ -28,14 +28,14 @@ from strongroom.cluster.control.duties.sweep import (
 )
 from strongroom.cluster.control.policy import Action, Resource
 from strongroom.cluster.control.requests import REQUEST_TTL
-from strongroom.cluster.control.rules.admission import with_current_outage
-from strongroom.cluster.control.rules.damage import (
+from strongroom.cluster.control.rules.placement.damage import (
     check_sessions_possible,
 )
-from strongroom.cluster.control.rules.placement import Changes
-from strongroom.cluster.control.rules.restored import is_awaited
-from strongroom.cluster.control.rules.rollouts import LiveRecords
-from strongroom.cluster.control.rules.task_history import Ending, history_steps
+from strongroom.cluster.control.rules.placement.placement import Changes
+from strongroom.cluster.control.rules.placement.task_history import Ending, history_steps
+from strongroom.cluster.control.rules.recovery.admission import with_current_outage
+from strongroom.cluster.control.rules.recovery.restored import is_awaited
+from strongroom.cluster.control.rules.rollouts.rollouts import LiveRecords
 from strongroom.cluster.protocol.errors import AlreadyExists, StaleVersion, Unavailable
 from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord
 from strongroom.cluster.store.records.kinds import Kind  # noqa: TC001  # loaded in any case

@@ -22,16 +22,19 @@ import structlog
 
 from strongroom.cluster.control.duties.node_states import NodeStates
 from strongroom.cluster.control.duties.unhealthy_tasks import UnhealthyTasks
-from strongroom.cluster.control.rules.constraints import NodePool, parse_constraint, unfit
-from strongroom.cluster.control.rules.damage import without_services
-from strongroom.cluster.control.rules.delivery import (
+from strongroom.cluster.control.rules.delivery.delivery import (
     Path,
     find_node_refusal,
     is_service_frozen,
     needs_of,
 )
-from strongroom.cluster.control.rules.placement import Changes, Part, Plan
-from strongroom.cluster.control.rules.task_history import nodes_to_avoid, nodes_with_claims
+from strongroom.cluster.control.rules.placement.damage import without_services
+from strongroom.cluster.control.rules.placement.placement import Changes, Part, Plan
+from strongroom.cluster.control.rules.placement.task_history import (
+    nodes_to_avoid,
+    nodes_with_claims,
+)
+from strongroom.cluster.control.rules.services.constraints import NodePool, parse_constraint, unfit
 from strongroom.cluster.protocol.ids import ManagerId, NodeId, ServiceId
 from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.records.members import NodeRecord, NodeState

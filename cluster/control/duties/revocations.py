@@ -13,8 +13,8 @@ import msgspec
 from strongroom.cluster.control.duties.hook_calls import CallOutcome, CallRequest, HookCaller
 from strongroom.cluster.control.duties.reconcile_loop import DutyHolder
 from strongroom.cluster.control.policy import Action, Resource
-from strongroom.cluster.control.rules.revocations import with_revocation, with_revoked
-from strongroom.cluster.control.rules.rotation import back_off_s
+from strongroom.cluster.control.rules.rotations.revocations import with_revocation, with_revoked
+from strongroom.cluster.control.rules.rotations.rotation import back_off_s
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.protocol.errors import HookFailed, IntegrityError
 from strongroom.cluster.protocol.ids import VersionNumber

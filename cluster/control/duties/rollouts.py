@@ -2,7 +2,7 @@
 
 Part of the placement duty. Level-triggered: each round decides from the records and the clock. Each
 step is one transaction, so the next holder of the duty never finds half a step. A step of a
-large rollout judges a window of its targets (`rollout_window`) and writes those that changed
+large rollout judges a window of its targets (`rollouts.windows`) and writes those that changed
 (`rollout_journal`).
 """
 
@@ -15,11 +15,11 @@ import structlog
 
 from strongroom.cluster.control.duties.reconcile_loop import RecordClocks
 from strongroom.cluster.control.policy import Action
-from strongroom.cluster.control.rules.attachments import describe_attachments
-from strongroom.cluster.control.rules.damage import check_sessions_possible
-from strongroom.cluster.control.rules.rollout_steps import due_s, newest_s, rollback_steps, step
-from strongroom.cluster.control.rules.rollout_window import Changed, RolloutWindow
-from strongroom.cluster.control.rules.rollouts import Facts, facts_of
+from strongroom.cluster.control.rules.placement.damage import check_sessions_possible
+from strongroom.cluster.control.rules.rollouts.progress import due_s, newest_s, rollback_steps, step
+from strongroom.cluster.control.rules.rollouts.rollouts import Facts, facts_of
+from strongroom.cluster.control.rules.rollouts.windows import Changed, RolloutWindow
+from strongroom.cluster.control.rules.services.attachments import describe_attachments
 from strongroom.cluster.protocol.errors import Conflict, InvalidReference, StaleVersion
 from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutState

@@ -27,14 +27,15 @@ from strongroom.cluster.control.duties.reconcile_loop import (
 from strongroom.cluster.control.duties.revocations import Revoker
 from strongroom.cluster.control.generator_pool import GeneratorPool
 from strongroom.cluster.control.policy import Action, Resource
-from strongroom.cluster.control.rules.generators import recipe
-from strongroom.cluster.control.rules.restored import (
+from strongroom.cluster.control.rules.recovery.restored import (
     explain_automatic_wait,
     is_inherited,
     may_revoke,
 )
-from strongroom.cluster.control.rules.retention import retire_if_crowded, value_removals
-from strongroom.cluster.control.rules.revocations import (
+from strongroom.cluster.control.rules.rollouts.rollouts import AT_ONCE, PolicyChange, new_primary
+from strongroom.cluster.control.rules.rotations.queueing import dequeue, end_for_next
+from strongroom.cluster.control.rules.rotations.retention import retire_if_crowded, value_removals
+from strongroom.cluster.control.rules.rotations.revocations import (
     RevocationState,
     has_room_to_fail,
     owed_revocations,
@@ -43,8 +44,7 @@ from strongroom.cluster.control.rules.revocations import (
     with_revoked,
     with_successor_confirmed,
 )
-from strongroom.cluster.control.rules.rollouts import AT_ONCE, PolicyChange, new_primary
-from strongroom.cluster.control.rules.rotation import (
+from strongroom.cluster.control.rules.rotations.rotation import (
     LONGEST_BACK_OFF_S,
     Call,
     Generate,
@@ -65,9 +65,13 @@ from strongroom.cluster.control.rules.rotation import (
     with_attempt,
     with_new_version,
 )
-from strongroom.cluster.control.rules.rotation_queue import dequeue, end_for_next
-from strongroom.cluster.control.rules.schedules import BY_SCHEDULE, waits_for_node, with_retry
-from strongroom.cluster.control.rules.versions import made_primary
+from strongroom.cluster.control.rules.rotations.schedules import (
+    BY_SCHEDULE,
+    waits_for_node,
+    with_retry,
+)
+from strongroom.cluster.control.rules.secrets.generators import recipe
+from strongroom.cluster.control.rules.secrets.versions import made_primary
 from strongroom.cluster.hook.contract import CredentialRefused, HookAction
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.errors import (

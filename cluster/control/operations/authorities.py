@@ -18,7 +18,8 @@ from strongroom.cluster.control.requests import (
     Requests,
     Result,
 )
-from strongroom.cluster.control.rules.authorities import (
+from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.identity.authorities import (
     CONTROL,
     STEPS,
     WORKLOAD,
@@ -30,7 +31,6 @@ from strongroom.cluster.control.rules.authorities import (
     step_ends_at_s,
     tasks_to_renew,
 )
-from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.pki.ca import Authority, new_intermediate, trust_anchor
 from strongroom.cluster.protocol.api import authorities as api
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest

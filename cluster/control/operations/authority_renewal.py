@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from strongroom.cluster.control.callers import serial_text
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
-from strongroom.cluster.control.rules.authorities import CONTROL, WORKLOAD, authorities_of
+from strongroom.cluster.control.rules.identity.authorities import CONTROL, WORKLOAD, authorities_of
 from strongroom.cluster.pki.ca import (
     Authority,
     is_due_for_renewal,

@@ -19,8 +19,8 @@ from strongroom.cluster.control.operations.contents import (
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Decision, RequestContext, Result
 from strongroom.cluster.control.rules.formats import require_format
-from strongroom.cluster.control.rules.holders import referring_services
-from strongroom.cluster.control.rules.versions import first_version
+from strongroom.cluster.control.rules.secrets.references import referring_services
+from strongroom.cluster.control.rules.secrets.versions import first_version
 from strongroom.cluster.protocol.api import configs as api
 from strongroom.cluster.protocol.api.service_specs import MAX_REFERENCES
 from strongroom.cluster.protocol.errors import (

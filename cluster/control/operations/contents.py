@@ -18,7 +18,8 @@ from strongroom.cluster.control.requests import (
     Requests,
     Result,
 )
-from strongroom.cluster.control.rules.holders import (
+from strongroom.cluster.control.rules.rotations.retention import value_removals
+from strongroom.cluster.control.rules.secrets.references import (
     advise_release,
     check_label_change,
     drop_rollbacks,
@@ -27,7 +28,6 @@ from strongroom.cluster.control.rules.holders import (
     removal_obstacle,
     rollback_only_services,
 )
-from strongroom.cluster.control.rules.retention import value_removals
 from strongroom.cluster.protocol.api.labels import LabelChange, LabelsChanged
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,

@@ -21,8 +21,8 @@ from typing import Final, TypeAlias
 import msgspec
 
 from strongroom.cluster.control.policy import Principal, Role, hook_of, in_reach
-from strongroom.cluster.control.rules.receipts import is_live, must_rotate
-from strongroom.cluster.control.rules.versions import find_version
+from strongroom.cluster.control.rules.delivery.receipts import is_live, must_rotate
+from strongroom.cluster.control.rules.secrets.versions import find_version
 from strongroom.cluster.protocol.api.secrets import ExposureWarning
 from strongroom.cluster.protocol.errors import IntegrityError, VersionNotFound
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber

@@ -14,18 +14,12 @@ from strongroom.cluster.control.operations.nodes import scheduled_primary
 from strongroom.cluster.control.operations.secrets import SECRETS
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Requests
-from strongroom.cluster.control.rules.eviction_damage import (
-    intact_held_versions,
-    with_damaged_secrets,
+from strongroom.cluster.control.rules.delivery.receipt_limits import (
+    fitting_rows,
+    json_size,
+    needed_of_node,
 )
-from strongroom.cluster.control.rules.eviction_report import eviction_outcomes
-from strongroom.cluster.control.rules.lost_exposure import (
-    ListReported,
-    absent_outcomes,
-    unstored_receipts,
-)
-from strongroom.cluster.control.rules.receipt_limits import fitting_rows, json_size, needed_of_node
-from strongroom.cluster.control.rules.receipts import (
+from strongroom.cluster.control.rules.delivery.receipts import (
     EVICTED,
     REMOVED,
     find_node,
@@ -39,7 +33,17 @@ from strongroom.cluster.control.rules.receipts import (
     receipts_response,
     version_state,
 )
-from strongroom.cluster.control.rules.restored import may_lack_receipts
+from strongroom.cluster.control.rules.exposure.eviction_damage import (
+    intact_held_versions,
+    with_damaged_secrets,
+)
+from strongroom.cluster.control.rules.exposure.eviction_report import eviction_outcomes
+from strongroom.cluster.control.rules.exposure.lost_exposure import (
+    ListReported,
+    absent_outcomes,
+    unstored_receipts,
+)
+from strongroom.cluster.control.rules.recovery.restored import may_lack_receipts
 from strongroom.cluster.protocol.api import exposure as api
 from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
 from strongroom.cluster.store.records.deliveries import ReceiptRecord

@@ -16,7 +16,8 @@ from strongroom.cluster.control.operations.signing_keys import keys_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.formats import require_format
-from strongroom.cluster.control.rules.signatures import (
+from strongroom.cluster.control.rules.signing.impact import preview_withdrawal
+from strongroom.cluster.control.rules.signing.signatures import (
     derive_id,
     operator_name,
     own_teams,
@@ -24,7 +25,6 @@ from strongroom.cluster.control.rules.signatures import (
     signature_response,
     visible_teams,
 )
-from strongroom.cluster.control.rules.signing_impact import preview_withdrawal
 from strongroom.cluster.pki.image_signatures import (
     MAX_DIGESTS,
     VerifiedSignature,

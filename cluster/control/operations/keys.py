@@ -27,11 +27,11 @@ from strongroom.cluster.control.requests import (
     Result,
 )
 from strongroom.cluster.control.rules.formats import require_format
-from strongroom.cluster.control.rules.parked_rights import (
+from strongroom.cluster.control.rules.identity.root_key import repeats_last_rotation
+from strongroom.cluster.control.rules.rights.waiting_rights_format2 import (
     drop_parked_unlock_keys,
     without_superseded,
 )
-from strongroom.cluster.control.rules.root_key import repeats_last_rotation
 from strongroom.cluster.protocol.api import keys as api
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,

@@ -1,4 +1,4 @@
-"""Lists and accepts what removed operators made; `control.rules.leftovers` finds it."""
+"""Lists and accepts what removed operators made; `control.rules.rights.leftovers` finds it."""
 
 from typing import Final
 
@@ -7,7 +7,7 @@ import msgspec
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.formats import require_format
-from strongroom.cluster.control.rules.leftovers import (
+from strongroom.cluster.control.rules.rights.leftovers import (
     find_leftovers,
     get_departure,
     get_operator_name,

@@ -42,8 +42,8 @@ from strongroom.cluster.control.requests import (
     Requests,
     Result,
 )
-from strongroom.cluster.control.rules.leftovers import choose_creator
-from strongroom.cluster.control.rules.root_key import expose_root_key
+from strongroom.cluster.control.rules.identity.root_key import expose_root_key
+from strongroom.cluster.control.rules.rights.leftovers import choose_creator
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.api import managers as api
 from strongroom.cluster.protocol.api.enrolment import ManagerEnrolment

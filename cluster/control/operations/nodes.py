@@ -32,27 +32,27 @@ from strongroom.cluster.control.requests import (
     Requests,
     Result,
 )
-from strongroom.cluster.control.rules.eviction_damage import (
+from strongroom.cluster.control.rules.delivery.receipts import find_node, node_state
+from strongroom.cluster.control.rules.exposure.eviction_damage import (
     damaged_kinds,
     intact_held_versions,
     with_damaged_secrets,
 )
-from strongroom.cluster.control.rules.eviction_report import (
+from strongroom.cluster.control.rules.exposure.eviction_report import (
     MUST_ROTATE,
     NOTHING,
     ROTATING,
     eviction_outcomes,
 )
-from strongroom.cluster.control.rules.lost_exposure import (
+from strongroom.cluster.control.rules.exposure.lost_exposure import (
     ListReported,
     absent_outcomes,
     unstored_receipts,
 )
-from strongroom.cluster.control.rules.receipts import find_node, node_state
-from strongroom.cluster.control.rules.restored import may_lack_receipts
-from strongroom.cluster.control.rules.task_history import Ending, history_steps
-from strongroom.cluster.control.rules.versions import find_version, with_overlaps_ended
-from strongroom.cluster.control.rules.went_back import drop_claim
+from strongroom.cluster.control.rules.placement.task_history import Ending, history_steps
+from strongroom.cluster.control.rules.recovery.nodes_ahead import drop_claim
+from strongroom.cluster.control.rules.recovery.restored import may_lack_receipts
+from strongroom.cluster.control.rules.secrets.versions import find_version, with_overlaps_ended
 from strongroom.cluster.protocol.api import nodes as api
 from strongroom.cluster.protocol.api.exposure import Eviction, EvictionReport, SecretOutcome
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError, NodeNotFound

@@ -15,9 +15,9 @@ from strongroom.cluster.control.operations.secrets import SECRETS, Secrets, with
 from strongroom.cluster.control.operations.services import Services
 from strongroom.cluster.control.policy import Action
 from strongroom.cluster.control.requests import R, RequestContext, Requests
-from strongroom.cluster.control.rules.claims import kept_tasks
-from strongroom.cluster.control.rules.constraints import parse_constraint, unfit
-from strongroom.cluster.control.rules.delivery import explain_unplaceable, needs_of
+from strongroom.cluster.control.rules.delivery.delivery import explain_unplaceable, needs_of
+from strongroom.cluster.control.rules.placement.returned_nodes import kept_tasks
+from strongroom.cluster.control.rules.services.constraints import parse_constraint, unfit
 from strongroom.cluster.protocol.api import previews as api
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.api.secrets import VersionTerms

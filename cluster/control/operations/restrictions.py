@@ -12,11 +12,14 @@ from strongroom.cluster.control.operations.nodes import get_node
 from strongroom.cluster.control.operations.secrets import SECRETS
 from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
-from strongroom.cluster.control.rules.claims import kept_tasks
-from strongroom.cluster.control.rules.delivery import Needs, explain_unplaceable
+from strongroom.cluster.control.rules.delivery.delivery import Needs, explain_unplaceable
+from strongroom.cluster.control.rules.delivery.restrictions import (
+    check_confinement,
+    check_reservation,
+)
 from strongroom.cluster.control.rules.formats import require_format
-from strongroom.cluster.control.rules.reserved_labels import tagged_services
-from strongroom.cluster.control.rules.restrictions import check_confinement, check_reservation
+from strongroom.cluster.control.rules.placement.returned_nodes import kept_tasks
+from strongroom.cluster.control.rules.rights.reserved_labels import tagged_services
 from strongroom.cluster.protocol.api import restrictions as api
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId

@@ -25,14 +25,11 @@ from strongroom.cluster.control.requests import (
     Result,
 )
 from strongroom.cluster.control.rules.formats import require_format, require_service_format
-from strongroom.cluster.control.rules.held_containers import (
-    describe_missing_service,
-    held_containers_response,
-)
-from strongroom.cluster.control.rules.placement import shortage_reason
-from strongroom.cluster.control.rules.reserved_labels import check_given_labels
+from strongroom.cluster.control.rules.placement.placement import shortage_reason
+from strongroom.cluster.control.rules.placement.task_history import ended_tasks_response
 from strongroom.cluster.control.rules.responses import service_response, tasks_response
-from strongroom.cluster.control.rules.rollouts import (
+from strongroom.cluster.control.rules.rights.reserved_labels import check_given_labels
+from strongroom.cluster.control.rules.rollouts.rollouts import (
     AT_ONCE,
     UNCHANGED,
     PolicyChange,
@@ -40,7 +37,12 @@ from strongroom.cluster.control.rules.rollouts import (
     took_back_previous,
     update_rollout,
 )
-from strongroom.cluster.control.rules.service_ids import (
+from strongroom.cluster.control.rules.services.held_containers import (
+    describe_missing_service,
+    held_containers_response,
+)
+from strongroom.cluster.control.rules.services.specs import check_usable, spec_of
+from strongroom.cluster.control.rules.services.user_ids import (
     action_for,
     check_unclaimed,
     first_ids,
@@ -48,9 +50,7 @@ from strongroom.cluster.control.rules.service_ids import (
     range_of,
     restored_spec,
 )
-from strongroom.cluster.control.rules.service_spec import check_usable, spec_of
-from strongroom.cluster.control.rules.signatures import signed_by_field
-from strongroom.cluster.control.rules.task_history import ended_tasks_response
+from strongroom.cluster.control.rules.signing.signatures import signed_by_field
 from strongroom.cluster.protocol.api import services as api
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
 from strongroom.cluster.protocol.errors import (

@@ -12,7 +12,7 @@ import msgspec
 from strongroom.cluster.control.policy import Action, Principal, Resource, sees_all
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.formats import require_format
-from strongroom.cluster.control.rules.signatures import derive_id, operator_name
+from strongroom.cluster.control.rules.signing.signatures import derive_id, operator_name
 from strongroom.cluster.pki.signing_keys import parse_signing_key
 from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, NotFound

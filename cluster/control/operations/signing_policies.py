@@ -9,8 +9,8 @@ from typing import Final
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.formats import require_format
-from strongroom.cluster.control.rules.signatures import sees_policy, subject_labels
-from strongroom.cluster.control.rules.signing_impact import preview_policy
+from strongroom.cluster.control.rules.signing.impact import preview_policy
+from strongroom.cluster.control.rules.signing.signatures import sees_policy, subject_labels
 from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.errors import InvalidRequest, NotFound
 from strongroom.cluster.protocol.ids import check_name, check_service_name

@@ -18,10 +18,13 @@ from strongroom.cluster.control.callers import MOST_TEAMS, TEAM_ROLES, teams_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, sees_all
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.formats import require_format
-from strongroom.cluster.control.rules.holders import check_team_change
-from strongroom.cluster.control.rules.parked_rights import drop_parked_memberships, park_memberships
-from strongroom.cluster.control.rules.remaining_reach import find_remaining_reach
-from strongroom.cluster.control.rules.writes import sees_project
+from strongroom.cluster.control.rules.rights.remaining_reach import find_remaining_reach
+from strongroom.cluster.control.rules.rights.waiting_rights_format2 import (
+    drop_parked_memberships,
+    park_memberships,
+)
+from strongroom.cluster.control.rules.rights.write_checks import sees_project
+from strongroom.cluster.control.rules.secrets.references import check_team_change
 from strongroom.cluster.protocol.api import projects as project_api
 from strongroom.cluster.protocol.api import teams as api
 from strongroom.cluster.protocol.api.declaration import UNSET

@@ -1,4 +1,4 @@
-"""Admits or discards the rights that `control.rules.waiting_rights` has suspended."""
+"""Admits or discards the rights that `control.rules.rights.waiting_rights` has suspended."""
 
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
@@ -14,20 +14,20 @@ from strongroom.cluster.control.operations.signing_keys import check_room_for_si
 from strongroom.cluster.control.operations.teams import TeamChange, changed_team
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
-from strongroom.cluster.control.rules.leftovers import get_operator_name
-from strongroom.cluster.control.rules.parked_rights import (
+from strongroom.cluster.control.rules.rights.leftovers import get_operator_name
+from strongroom.cluster.control.rules.rights.waiting_rights import (
+    is_waiting,
+    list_waiting_rights,
+    remove_recovery_key,
+    write_recovery_key,
+)
+from strongroom.cluster.control.rules.rights.waiting_rights_format2 import (
     collect_recovery_keys,
     drop_parked_memberships,
     drop_parked_recovery_key,
     drop_parked_unlock_keys,
     list_waiting_unlock_keys,
     with_parked_memberships,
-)
-from strongroom.cluster.control.rules.waiting_rights import (
-    is_waiting,
-    list_waiting_rights,
-    remove_recovery_key,
-    write_recovery_key,
 )
 from strongroom.cluster.protocol.api import rights as api
 from strongroom.cluster.protocol.errors import Conflict, NotFound

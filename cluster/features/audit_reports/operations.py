@@ -23,8 +23,8 @@ from strongroom.cluster.control.fair_slots import FairSlots
 from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
 from strongroom.cluster.control.requests import Requests
-from strongroom.cluster.control.rules.attachments import described_resources
-from strongroom.cluster.control.rules.value_marks import compared_names
+from strongroom.cluster.control.rules.secrets.value_marks import compared_names
+from strongroom.cluster.control.rules.services.attachments import described_resources
 from strongroom.cluster.features.audit_reports.deliveries import Delivery, DeliveryNames
 from strongroom.cluster.features.audit_reports.former_authorities import (
     find_forged_export,

@@ -16,13 +16,13 @@ import msgspec
 from strongroom.cluster.backup.lost import LostVersions
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize, hook_of
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests
-from strongroom.cluster.control.rules.restored import (
+from strongroom.cluster.control.rules.recovery.restored import (
     has_awaited_nodes,
     is_copy,
     is_new_version,
     may_be_drill,
 )
-from strongroom.cluster.control.rules.rotation import open_rotation
+from strongroom.cluster.control.rules.rotations.rotation import open_rotation
 from strongroom.cluster.dispatcher.lost_reports import LostReports
 from strongroom.cluster.hook.database import RoleServer, describe_stray_role
 from strongroom.cluster.hook.directory import HookDirectory

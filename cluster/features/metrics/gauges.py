@@ -15,7 +15,7 @@ from typing import Final
 from strongroom.cluster.control.issuing import authority_ends
 from strongroom.cluster.control.operations.upgrade import live_managers
 from strongroom.cluster.control.requests import Refusals
-from strongroom.cluster.control.rules.receipts import must_rotate
+from strongroom.cluster.control.rules.delivery.receipts import must_rotate
 from strongroom.cluster.control.rules.responses import failing_rotations, not_notified
 from strongroom.cluster.dispatcher.presence import Presence
 from strongroom.cluster.engine.interface import Engine

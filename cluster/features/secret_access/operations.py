@@ -15,8 +15,8 @@ from strongroom.cluster.control.callers import TEAM_ROLES, granted, operator_rig
 from strongroom.cluster.control.operations.secrets import SECRETS
 from strongroom.cluster.control.policy import Action, Principal, Role
 from strongroom.cluster.control.requests import Requests
-from strongroom.cluster.control.rules.holders import holding_services, services_in_reach
-from strongroom.cluster.control.rules.parked_rights import with_parked_memberships
+from strongroom.cluster.control.rules.rights.waiting_rights_format2 import with_parked_memberships
+from strongroom.cluster.control.rules.secrets.references import holding_services, services_in_reach
 from strongroom.cluster.protocol.api.access import Access, HoldingService, SecretAccess
 from strongroom.cluster.protocol.ids import SecretId, ServiceId
 from strongroom.cluster.store.indexes import label_of

@@ -17,7 +17,7 @@ from strongroom.cluster.control.operations.contents import check_name_free
 from strongroom.cluster.control.operations.enrolment import REPLY_KEPT, same_join
 from strongroom.cluster.control.policy import Action, Resource
 from strongroom.cluster.control.requests import Decision, Requests
-from strongroom.cluster.control.rules.leftovers import choose_creator
+from strongroom.cluster.control.rules.rights.leftovers import choose_creator
 from strongroom.cluster.features.sign_on.identity import SignedOn, choose_name, find_operator
 from strongroom.cluster.protocol.api import sign_on as api
 from strongroom.cluster.protocol.errors import Conflict, NotFound, PermissionDenied

@@ -23,7 +23,7 @@ from strongroom.cluster.control.requests import (
     Result,
 )
 from strongroom.cluster.control.rules.formats import require_format
-from strongroom.cluster.control.rules.leftovers import choose_creator, retain_departure
+from strongroom.cluster.control.rules.rights.leftovers import choose_creator, retain_departure
 from strongroom.cluster.features.sign_on.admission import Admission, get_sign_on
 from strongroom.cluster.features.sign_on.authorities import check_authorities, without_private_keys
 from strongroom.cluster.features.sign_on.changes import hand_over, list_demotions, list_warnings

@@ -215,7 +215,8 @@ class DepartureRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     kind = Kind.DEPARTURE
     removed_at: float
     accepted: tuple[str, ...]
-    """Ids of what an admin has decided to retain, as `control.rules.leftovers` forms them."""
+    """Ids of what an admin has decided to retain, as `control.rules.rights.leftovers` forms
+    them."""
     name_reused_at: float | None = None
     """When the next operator of this name was added. Set once their own record, which says so too,
     is replaced after a restore. Format 5."""
@@ -269,7 +270,8 @@ class NameRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     kind = Kind.NAME
     owner: str
     """Id of the object with this name, or the last one that had it. Names of the kind `cluster`
-    have other content here, which may include keys (`control.rules.parked_rights`)."""
+    have other content here, which may include keys
+    (`control.rules.rights.waiting_rights_format2`)."""
     taken_by: str = ""
     """The operator whose limit a service's name counts towards; empty for names from older
     releases."""

@@ -182,7 +182,7 @@ class SecretRecord(VersionedRecord, frozen=True, kw_only=True, omit_defaults=Tru
     confined_to: tuple[str, ...] = ()
     """Constraints that a node must satisfy to get any version. Format 3."""
     owner_decides: bool = False
-    """Whether foreign services only follow its rotations; see `control.rules.ownership`."""
+    """Whether foreign services only follow its rotations; see `control.rules.secrets.ownership`."""
 
 
 class ConfigRecord(VersionedRecord, frozen=True, kw_only=True, omit_defaults=True):

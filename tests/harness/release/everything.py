@@ -3,7 +3,7 @@
 import json
 from typing import Any, Final
 
-from strongroom.cluster.control.rules.rollouts import KEPT_ROLLOUTS
+from strongroom.cluster.control.rules.rollouts.rollouts import KEPT_ROLLOUTS
 from tests.harness.release.releases import V1, V2, V3, V4, V5, Release, Site
 from tests.harness.running import wait_until
 

@@ -285,7 +285,7 @@ MUTANTS: Final = (
         "a rollout that goes back leaves the failed version primary",
         (
             (
-                "cluster/control/rules/rollout_steps.py",
+                "cluster/control/rules/rollouts/progress.py",
                 "return [Replace(stored, after), *_version_back(view, rollout, now_s, request_id)]",
                 "return [Replace(stored, after)]",
             ),
@@ -297,7 +297,7 @@ MUTANTS: Final = (
         "a rollout does not ask the service's check",
         (
             (
-                "cluster/control/rules/rollout_steps.py",
+                "cluster/control/rules/rollouts/progress.py",
                 "in_place and _health(task, status, facts) is False:",
                 "in_place and False:",
             ),

@@ -25,7 +25,7 @@ from strongroom.agent.session.lease import LeaseFile
 from strongroom.cluster.api.bodies import decode_body, validated_type
 from strongroom.cluster.api.openapi import declared_operations
 from strongroom.cluster.client.terminal_table import describe
-from strongroom.cluster.control.rules import versions
+from strongroom.cluster.control.rules.secrets import versions
 from strongroom.cluster.engine.etcd_peer import parse_view
 from strongroom.cluster.features.audit_reports import routes as routes_audit
 from strongroom.cluster.manager import migration

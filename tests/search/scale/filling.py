@@ -17,7 +17,7 @@ from typing import Final
 
 from bench.requests import engine_socket
 from strongroom.cluster.control.operations.contents import value_record
-from strongroom.cluster.control.rules.versions import first_version
+from strongroom.cluster.control.rules.secrets.versions import first_version
 from strongroom.cluster.engine.etcd import EtcdEngine
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.engine.sqlite import SqliteEngine

@@ -5,7 +5,7 @@ from typing import Final
 
 from tests.search.stories.planted import Bug, Search
 
-_RESTRICTIONS: Final = "cluster/control/rules/restrictions.py"
+_RESTRICTIONS: Final = "cluster/control/rules/delivery/restrictions.py"
 _PRESENCE: Final = "cluster/dispatcher/presence.py"
 
 
@@ -21,7 +21,7 @@ BUGS: Final = {
         "dict.fromkeys(one.secret_id for one in spec.references if not one.version))",
     ),
     "reservation-needs-a-confined-secret": _bug(
-        "cluster/control/rules/delivery.py",
+        "cluster/control/rules/delivery/delivery.py",
         "if needs.labels is None or restrictions",
         "if not needs.confined or needs.labels is None or restrictions",
     ),
@@ -41,7 +41,7 @@ BUGS: Final = {
         "login-failed",
         (
             (
-                "cluster/control/rules/uptake.py",
+                "cluster/control/rules/secrets/version_uptake.py",
                 "return Uptake.RESTARTING",
                 "return Uptake.COMPLETE",
             ),

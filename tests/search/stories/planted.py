@@ -59,7 +59,7 @@ BUGS: Final = {
         "revocation-not-reported",
         (
             (
-                "cluster/control/rules/revocations.py",
+                "cluster/control/rules/rotations/revocations.py",
                 "secret = _with_handed_over(secret, before, owed, move)",
                 "secret = without_revocation(secret, owed.version)",
             ),
@@ -76,7 +76,7 @@ BUGS: Final = {
         "other-password-not-reported",
         (
             (
-                "cluster/control/rules/revocations.py",
+                "cluster/control/rules/rotations/revocations.py",
                 "other_passwords=tuple(other_passwords)",
                 "other_passwords=()",
             ),
@@ -121,7 +121,7 @@ BUGS: Final = {
         "foreign-files-changed",
         (
             (
-                "cluster/control/rules/reserved_labels.py",
+                "cluster/control/rules/rights/reserved_labels.py",
                 "if foreign and (reserved := foreign & _reserved_labels(view, now_s)):",
                 "if reserved := set():",
             ),

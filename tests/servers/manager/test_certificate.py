@@ -12,7 +12,7 @@ from cryptography import x509
 from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
-from strongroom.cluster.control.rules.authorities import CONTROL, find_rotation, next_steps
+from strongroom.cluster.control.rules.identity.authorities import CONTROL, find_rotation, next_steps
 from strongroom.cluster.dispatcher.presence import managers_of
 from strongroom.cluster.pki.tls import LiveContext, key_id_of
 from strongroom.cluster.protocol.errors import Unavailable

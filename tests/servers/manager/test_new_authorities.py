@@ -20,8 +20,8 @@ from strongroom.cluster.config import Config
 from strongroom.cluster.control.operations.exposed_values import exposed_value_record
 from strongroom.cluster.control.policy import Role
 from strongroom.cluster.control.requests import RequestContext
-from strongroom.cluster.control.rules.receipts import must_rotate
-from strongroom.cluster.control.rules.rotation import with_new_version
+from strongroom.cluster.control.rules.delivery.receipts import must_rotate
+from strongroom.cluster.control.rules.rotations.rotation import with_new_version
 from strongroom.cluster.engine.interface import REQUEST_ID_SIZE, Delete
 from strongroom.cluster.features.audit_reports import former_authorities
 from strongroom.cluster.features.audit_reports.operations import (

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.config import Config
-from strongroom.cluster.control.rules.waiting_rights import list_waiting_rights
+from strongroom.cluster.control.rules.rights.waiting_rights import list_waiting_rights
 from strongroom.cluster.manager.engine_start import (
     SQLITE_FILE,
     StartedEngine,

@@ -14,7 +14,7 @@ import pytest
 from strongroom.cluster.config import Config
 from strongroom.cluster.control.callers import principal_of
 from strongroom.cluster.control.policy import Role
-from strongroom.cluster.control.rules.restored import after_lost
+from strongroom.cluster.control.rules.recovery.restored import after_lost
 from strongroom.cluster.manager import received_backup, restoring
 from strongroom.cluster.manager.lifecycle import Lifecycle, State
 from strongroom.cluster.protocol.api.admin import Restored, Step, UnlockRequest

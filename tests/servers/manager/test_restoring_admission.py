@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from strongroom.cluster.control.callers import principal_of
 from strongroom.cluster.control.operations.enrolment import RECONNECT_S, Enrolment
 from strongroom.cluster.control.policy import Role
-from strongroom.cluster.control.rules.admission import NodeCertificate
+from strongroom.cluster.control.rules.recovery.admission import NodeCertificate
 from strongroom.cluster.pki.csr import OldLeaf, make_csr, new_key, sign_return_request
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.api.enrolment import ReturnRequest

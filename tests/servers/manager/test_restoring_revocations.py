@@ -11,7 +11,7 @@ from strongroom.cluster.control.duties.reconcile_loop import DutyHolder
 from strongroom.cluster.control.duties.rotations import RotationDuty
 from strongroom.cluster.control.operations.scheduled import Scheduled
 from strongroom.cluster.control.policy import Role
-from strongroom.cluster.control.rules.restored import PAUSE_ID, may_be_drill
+from strongroom.cluster.control.rules.recovery.restored import PAUSE_ID, may_be_drill
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.api.rotations import ScheduleDraft

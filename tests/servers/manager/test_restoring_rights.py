@@ -10,7 +10,7 @@ from strongroom.cluster.backup.reading import OpenBackup
 from strongroom.cluster.control.operations.keys import UnlockKeys
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
-from strongroom.cluster.control.rules.parked_rights import PARKED_KEYS_ID
+from strongroom.cluster.control.rules.rights.waiting_rights_format2 import PARKED_KEYS_ID
 from strongroom.cluster.manager import suspending
 from strongroom.cluster.protocol.api.admin import RestoreRequest, UnlockRequest
 from strongroom.cluster.protocol.errors import InvalidRequest, OpenFailed, PermissionDenied
@@ -52,7 +52,9 @@ def test_every_kind_of_record_was_considered():
 
 
 @pytest.mark.threat("T-136")
-@pytest.mark.control("T-136", without="cluster/control/rules/waiting_rights.py::suspend_rights")
+@pytest.mark.control(
+    "T-136", without="cluster/control/rules/rights/waiting_rights.py::suspend_rights"
+)
 async def test_recovery_key_of_a_backup_opens_no_new_one(config, tmp_path, monkeypatch):
     key = RecoveryKey.parse(SecretBytes(KNOWN["recovery_key"].encode()))
     async with lifecycle(config) as life:

@@ -15,7 +15,7 @@ from websockets.exceptions import ConnectionClosed
 
 from strongroom.agent.identity import DataDirectory
 from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
-from strongroom.cluster.control.rules import delivery
+from strongroom.cluster.control.rules.delivery import delivery
 from strongroom.cluster.engine.interface import Entry, Put
 from strongroom.cluster.manager.duties import DUTY
 from strongroom.cluster.pki.csr import make_csr, new_key

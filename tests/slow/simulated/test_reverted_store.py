@@ -10,7 +10,7 @@ import pytest
 from strongroom.agent.identity import DataDirectory
 from strongroom.agent.joining import renew_expired
 from strongroom.agent.trust import TrustHandover
-from strongroom.cluster.control.rules import restored
+from strongroom.cluster.control.rules.recovery import restored
 from strongroom.cluster.dispatcher import sessions
 from strongroom.cluster.dispatcher.assignments import assignments_of
 from strongroom.cluster.dispatcher.receipts import Receipts
@@ -351,7 +351,9 @@ def test_liar_gets_nothing_changes_nothing_and_delays_nobody(two_nodes):
     assert not [one for one in names if "ahead" in one]
 
 
-@pytest.mark.control("T-26", without="cluster/control/rules/went_back.py::get_open_claim")
+@pytest.mark.control(
+    "T-26", without="cluster/control/rules/recovery/nodes_ahead.py::get_open_claim"
+)
 def test_liar_that_counts_as_awaited_holds_back_the_others(monkeypatch):
     def others_go_on():
         with new_site(agents=2) as site:

@@ -3,7 +3,7 @@
 import json
 
 from strongroom.cluster.client.context_files import Context
-from strongroom.cluster.control.rules.eviction_report import MUST_ROTATE, ROTATING
+from strongroom.cluster.control.rules.exposure.eviction_report import MUST_ROTATE, ROTATING
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run
 

@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 
 from strongroom.cluster.control.operations.rollouts import RolloutActions, RolloutStatus
-from strongroom.cluster.control.rules.rollouts import PolicyChange
+from strongroom.cluster.control.rules.rollouts.rollouts import PolicyChange
 from strongroom.cluster.protocol.api.service_specs import ServiceDraft, UpdateDraft
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes

@@ -6,7 +6,7 @@ from typing import Any
 from strongroom.cluster.control.duties.rotations import RotationDuty
 from strongroom.cluster.control.operations.scheduled import Scheduled
 from strongroom.cluster.control.policy import Principal
-from strongroom.cluster.control.rules import rotation_report
+from strongroom.cluster.control.rules.rotations import reports
 from strongroom.cluster.protocol.api.rotations import RotationDraft, ScheduleDraft
 from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
 from strongroom.cluster.store.records.secrets import RotationRecord, SecretRecord, VersionState
@@ -58,7 +58,7 @@ class RotationLab:
 
     def findings(self, principal: Principal = ADMIN) -> list[str]:
         """Return what `status` says of rotations and revocations."""
-        found = rotation_report.findings(self.control.view, principal, self.control.clock.now_s())
+        found = reports.findings(self.control.view, principal, self.control.clock.now_s())
         return [str(one["why"]) for one in found]
 
     async def apply(self) -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from strongroom.cluster.control.rules.rollouts import AT_ONCE, PolicyChange
+from strongroom.cluster.control.rules.rollouts.rollouts import AT_ONCE, PolicyChange
 from strongroom.cluster.dispatcher import affected_nodes as module
 from strongroom.cluster.dispatcher.affected_nodes import affected_nodes
 from strongroom.cluster.dispatcher.assignments import assignments_of

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from strongroom.cluster.control.rules.versions import (
+from strongroom.cluster.control.rules.secrets.versions import (
     first_version,
     made_primary,
     retire_due,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from strongroom.cluster.control.rules import restrictions
+from strongroom.cluster.control.rules.delivery import restrictions
 from strongroom.cluster.dispatcher.confined_files import ConfinedFiles
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol import wire
@@ -35,14 +35,14 @@ async def assert_withheld(lab, restrict):
     return node_id
 
 
-@pytest.mark.control("T-140", without="cluster/control/rules/restrictions.py::accepts")
+@pytest.mark.control("T-140", without="cluster/control/rules/delivery/restrictions.py::accepts")
 async def test_reserved_node_gets_nothing_of_a_stale_task(lab, monkeypatch):
     node_id = await assert_withheld(lab, lambda: reserve(lab, "n1", "team=blue"))
     monkeypatch.setattr(restrictions, "accepts", lambda *_: True)
     assert await issue(lab, node_id, "red", "db") == (1, b"hunter2")
 
 
-@pytest.mark.control("T-142", without="cluster/control/rules/restrictions.py::may_hold")
+@pytest.mark.control("T-142", without="cluster/control/rules/delivery/restrictions.py::may_hold")
 async def test_confined_secret_does_not_reach_a_stale_task(lab, monkeypatch):
     node_id = await assert_withheld(lab, lambda: confine(lab, "db", PROD))
     monkeypatch.setattr(restrictions, "may_hold", lambda *_: True)

@@ -3,7 +3,10 @@
 import msgspec
 import pytest
 
-from strongroom.cluster.control.rules.held_containers import held_findings, manual_start_findings
+from strongroom.cluster.control.rules.services.held_containers import (
+    held_findings,
+    manual_start_findings,
+)
 from strongroom.cluster.protocol.errors import ClusterError, ServiceNotFound
 from strongroom.cluster.protocol.wire import ENGINE_REPORTS, EngineReport, HeldContainer, Welcome
 from strongroom.cluster.seal.keyring import FORMAT_2

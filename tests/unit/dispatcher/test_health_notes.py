@@ -5,7 +5,7 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
-from strongroom.cluster.control.rules.receipts import receipts_response
+from strongroom.cluster.control.rules.delivery.receipts import receipts_response
 from strongroom.cluster.control.rules.responses import not_notified, tasks_response
 from strongroom.cluster.dispatcher.assignments import assignments_of
 from strongroom.cluster.features.events.operations import EventFilter, Events

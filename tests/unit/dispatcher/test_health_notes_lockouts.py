@@ -2,7 +2,7 @@
 
 import pytest
 
-from strongroom.cluster.control.rules.lockouts import announce_lockouts
+from strongroom.cluster.control.rules.rotations.lockouts import announce_lockouts
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import OnChangeResult, VolumeReport, VolumeUse

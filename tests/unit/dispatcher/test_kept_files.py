@@ -5,9 +5,12 @@ from contextlib import asynccontextmanager
 import msgspec
 import pytest
 
-from strongroom.cluster.control.rules import claims, placement
-from strongroom.cluster.control.rules.held_containers import held_findings, without_files_findings
-from strongroom.cluster.control.rules.task_history import KEPT_TASKS
+from strongroom.cluster.control.rules.placement import placement, returned_nodes
+from strongroom.cluster.control.rules.placement.task_history import KEPT_TASKS
+from strongroom.cluster.control.rules.services.held_containers import (
+    held_findings,
+    without_files_findings,
+)
 from strongroom.cluster.dispatcher import kept_files
 from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
@@ -70,10 +73,12 @@ async def test_node_without_an_open_claim_gets_nothing(lab):
 
 
 @pytest.mark.threat("T-186")
-@pytest.mark.control("T-186", without="cluster/control/rules/claims.py::is_permitted")
+@pytest.mark.control(
+    "T-186", without="cluster/control/rules/placement/returned_nodes.py::is_permitted"
+)
 @pytest.mark.parametrize("checks", [True, False])
 async def test_drained_node_cannot_claim_its_task_back(lab, monkeypatch, checks):
-    for module in () if checks else (claims, kept_files):
+    for module in () if checks else (returned_nodes, kept_files):
         monkeypatch.setattr(module, "is_permitted", lambda *_: True)
     home, other = await move(lab)
     await lab.nodes.update(lab.context(), "home0", NodeChange(availability="drain"))
@@ -92,14 +97,14 @@ async def test_claim_from_before_a_restore_neither_gives_nor_takes(lab):
     for use in (Use.IDLE, Use.RUNNING):
         async with reporting(lab, home, Use.RUNNING), reporting(lab, other, use):
             assert placed(lab) == {other}
-            assert claims.reported_claims(lab.view)
+            assert returned_nodes.reported_claims(lab.view)
 
 
 async def test_each_of_many_nodes_has_its_own_replacement(lab):
     count = KEPT_TASKS + 1
     nodes = await move(lab, count)
-    found = [claims.claims_of_node(lab.view, home)[0] for home in nodes[:count]]
-    tasks = [task for claim in found for task in claims.find_replacements(lab.view, claim)]
+    found = [returned_nodes.claims_of_node(lab.view, home)[0] for home in nodes[:count]]
+    tasks = [task for claim in found for task in returned_nodes.find_replacements(lab.view, claim)]
     assert sorted(task.node_id for task in tasks) == sorted(nodes[count:])
 
 
@@ -114,8 +119,8 @@ async def test_older_agent_keeps_all_files_or_none(lab):
     async with lab.talk(home, lab.key_of("db")) as talk:
         (kept,) = (await talk.link.next(wire.Snapshot)).services
         assert (kept.spec_number, kept.files) == (wire.KEPT, ())
-        assert "home0 keeps" in next(claims.findings(lab.view, ADMIN))["why"]
-        assert "web" not in next(claims.findings(lab.view, DEPLOYER))["why"]
+        assert "home0 keeps" in next(returned_nodes.findings(lab.view, ADMIN))["why"]
+        assert "web" not in next(returned_nodes.findings(lab.view, DEPLOYER))["why"]
         await lab.services.update(lab.context(), "web", drafted("web"))
         assert (await talk.link.next(wire.Delta)).removed == (kept.service_id,)
 

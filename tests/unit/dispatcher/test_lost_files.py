@@ -5,8 +5,8 @@ import pytest
 
 from strongroom.cluster.backup.lost import LostVersions, findings
 from strongroom.cluster.control.operations.rollouts import RolloutStatus
+from strongroom.cluster.control.rules.recovery.restored import is_paused
 from strongroom.cluster.control.rules.responses import tasks_response
-from strongroom.cluster.control.rules.restored import is_paused
 from strongroom.cluster.dispatcher import lost_reports
 from strongroom.cluster.dispatcher.lost_reports import LostReports
 from strongroom.cluster.features.hook_programs.lost_credentials import LostCredentials

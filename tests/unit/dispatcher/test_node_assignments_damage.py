@@ -8,8 +8,8 @@ import pytest
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
 from strongroom.cluster.control.policy import Principal
-from strongroom.cluster.control.rules.delivery import DAMAGED
-from strongroom.cluster.control.rules.rollout_steps import rollback_steps
+from strongroom.cluster.control.rules.delivery.delivery import DAMAGED
+from strongroom.cluster.control.rules.rollouts.progress import rollback_steps
 from strongroom.cluster.dispatcher import unacknowledged
 from strongroom.cluster.manager.damage import damage_findings
 from strongroom.cluster.protocol import wire

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from strongroom.cluster.control.duties.sweep import unneeded_receipts
-from strongroom.cluster.control.rules.receipts import KEPT_S
+from strongroom.cluster.control.rules.delivery.receipts import KEPT_S
 from strongroom.cluster.dispatcher import receipts as written
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.secrets import Rollback

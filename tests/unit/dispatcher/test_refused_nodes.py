@@ -1,7 +1,7 @@
 """A node is told that the cluster has no record of it only by a manager that has caught up."""
 
-from strongroom.cluster.control.rules.admission import NodeCertificate
-from strongroom.cluster.control.rules.went_back import UNKNOWN_NODE
+from strongroom.cluster.control.rules.recovery.admission import NodeCertificate
+from strongroom.cluster.control.rules.recovery.nodes_ahead import UNKNOWN_NODE
 from strongroom.cluster.dispatcher.refused_nodes import NOT_ACCEPTED, hear_refused
 from strongroom.cluster.protocol.ids import NodeId
 from tests.harness.stores import StoreLab

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from strongroom.cluster.control.operations.authorities import Authorities
-from strongroom.cluster.control.rules.authorities import (
+from strongroom.cluster.control.rules.identity.authorities import (
     CONTROL,
     WORKLOAD,
     find_rotation,

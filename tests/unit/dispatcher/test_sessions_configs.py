@@ -2,7 +2,7 @@
 
 import pytest
 
-from strongroom.cluster.control.rules.receipts import KEPT_S, held_versions
+from strongroom.cluster.control.rules.delivery.receipts import KEPT_S, held_versions
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.exposure import Eviction
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft

@@ -44,7 +44,9 @@ async def values_sent_to_the_old_session(lab: DispatchLab, node_id: str, value: 
     return any(isinstance(one, wire.Values) for one in link.sent[before:])
 
 
-@pytest.mark.control("T-132", without="cluster/control/rules/admission.py::check_not_replaced")
+@pytest.mark.control(
+    "T-132", without="cluster/control/rules/recovery/admission.py::check_not_replaced"
+)
 async def test_session_of_the_old_key_ends(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from strongroom.cluster.control.rules.delivery import NO_IMAGE_CHECK
+from strongroom.cluster.control.rules.delivery.delivery import NO_IMAGE_CHECK
 from strongroom.cluster.dispatcher import signing as dispatched
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft

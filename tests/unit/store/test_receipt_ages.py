@@ -5,7 +5,7 @@ import random
 import pytest
 
 from strongroom.cluster.control.duties.sweep import unneeded_receipts
-from strongroom.cluster.control.rules.receipts import KEPT_S
+from strongroom.cluster.control.rules.delivery.receipts import KEPT_S
 from strongroom.cluster.store import receipt_ages
 from strongroom.cluster.store.records.deliveries import ReceiptRecord, delivery_records, receipt_id
 from strongroom.cluster.store.records.kinds import Kind

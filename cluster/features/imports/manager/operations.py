@@ -9,7 +9,7 @@ from strongroom.cluster.control.operations.secrets import SECRETS, NewSecret, Se
 from strongroom.cluster.control.policy import Action, Resource, in_reach
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.formats import require_format
-from strongroom.cluster.control.rules.value_marks import (
+from strongroom.cluster.control.rules.secrets.value_marks import (
     Outcome,
     compare,
     describe_outcomes,

@@ -4,7 +4,7 @@ from strongroom.cluster.api.edge import Edge, labels_of
 from strongroom.cluster.api.router import Router
 from strongroom.cluster.control.operations.secrets import NewSecret
 from strongroom.cluster.control.requests import RequestContext, Result
-from strongroom.cluster.control.rules.value_marks import checked_mark
+from strongroom.cluster.control.rules.secrets.value_marks import checked_mark
 from strongroom.cluster.features.imports.manager.operations import Imports, NewVersion
 from strongroom.cluster.protocol.api import imports as api
 from strongroom.cluster.protocol.secret_bytes import SecretBytes

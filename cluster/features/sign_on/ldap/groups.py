@@ -6,7 +6,7 @@ form, and also in every other spelling that a team has for it.
 
 from collections.abc import Collection, Mapping
 
-from strongroom.cluster.control.rules.parked_rights import with_parked_memberships
+from strongroom.cluster.control.rules.rights.waiting_rights_format2 import with_parked_memberships
 from strongroom.cluster.features.sign_on.ldap.names import normalise_dn
 from strongroom.cluster.store.view import View
 

@@ -8,8 +8,12 @@ from strongroom.cluster.control.operations.exposure import newest_receipts
 from strongroom.cluster.control.pages import Paging, page_through
 from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach, scopes_of
 from strongroom.cluster.control.requests import Requests
-from strongroom.cluster.control.rules.receipt_limits import fitting_rows, json_size, newest_of_each
-from strongroom.cluster.control.rules.receipts import (
+from strongroom.cluster.control.rules.delivery.receipt_limits import (
+    fitting_rows,
+    json_size,
+    newest_of_each,
+)
+from strongroom.cluster.control.rules.delivery.receipts import (
     must_rotate,
     receipts_response,
 )

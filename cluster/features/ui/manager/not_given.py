@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from itertools import chain, islice
 from typing import Final
 
-from strongroom.cluster.control.rules.restored import may_lack_receipts
+from strongroom.cluster.control.rules.recovery.restored import may_lack_receipts
 from strongroom.cluster.protocol.api.topology import NotGiven
 from strongroom.cluster.protocol.ids import NodeId, SecretId
 from strongroom.cluster.store.records.members import NodeRecord

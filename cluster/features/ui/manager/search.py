@@ -22,10 +22,11 @@ from strongroom.cluster.control.policy import (
     sees_all,
 )
 from strongroom.cluster.control.requests import Requests
-from strongroom.cluster.control.rules import responses, rotation_report
-from strongroom.cluster.control.rules.placement import short_of_tasks
-from strongroom.cluster.control.rules.receipts import must_rotate
-from strongroom.cluster.control.rules.retention import expiring
+from strongroom.cluster.control.rules import responses
+from strongroom.cluster.control.rules.delivery.receipts import must_rotate
+from strongroom.cluster.control.rules.placement.placement import short_of_tasks
+from strongroom.cluster.control.rules.rotations import reports
+from strongroom.cluster.control.rules.rotations.retention import expiring
 from strongroom.cluster.protocol.api import search as api
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import ServiceId
@@ -158,7 +159,7 @@ def _service_labels(service: ServiceRecord) -> Mapping[str, str]:
 def _secrets(view: View, principal: Principal, now_s: float) -> _Searched[SecretRecord]:
     with_deadlines = (stored.record for stored in view.secrets_with_deadlines())
     rotating = (stored.record for stored in (*view.secrets_scheduled(), *view.secrets_owing()))
-    pending = (one for one in rotating if rotation_report.has_findings(view, one, now_s))
+    pending = (one for one in rotating if reports.has_findings(view, one, now_s))
     exposed = (stored.record for stored in view.secrets_exposed() if must_rotate(stored.record))
     troubled = {  # the worst last
         **{one.secret.id: "a version expires" for one in expiring(with_deadlines, now_s)},

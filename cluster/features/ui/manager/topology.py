@@ -13,10 +13,10 @@ from typing import Final
 
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Requests
-from strongroom.cluster.control.rules.holders import holding_services
-from strongroom.cluster.control.rules.placement import short_of_tasks
-from strongroom.cluster.control.rules.receipts import EVICTED, node_state
+from strongroom.cluster.control.rules.delivery.receipts import EVICTED, node_state
+from strongroom.cluster.control.rules.placement.placement import short_of_tasks
 from strongroom.cluster.control.rules.responses import failure_of, notification_failure_of
+from strongroom.cluster.control.rules.secrets.references import holding_services
 from strongroom.cluster.features.ui.manager.not_given import find_given, find_not_given
 from strongroom.cluster.protocol.api.topology import (
     FailingTask,

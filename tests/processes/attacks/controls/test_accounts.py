@@ -9,7 +9,7 @@ import pytest
 from strongroom.agent.config import AgentConfig
 from strongroom.agent.main import TICK_S
 from strongroom.agent.programs.service_ids import NodeIds
-from strongroom.cluster.control.rules import service_ids
+from strongroom.cluster.control.rules.services import user_ids
 from strongroom.cluster.dispatcher.manifests import AgentAbilities
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied
 from strongroom.cluster.protocol.service_ids import IdRange
@@ -53,7 +53,7 @@ async def test_no_check_reads_an_accounts_file(
     assert took.read_text().startswith(key.read_text())
 
 
-@pytest.mark.control("T-61", without="cluster/control/rules/service_ids.py::first_ids")
+@pytest.mark.control("T-61", without="cluster/control/rules/services/user_ids.py::first_ids")
 async def test_no_deployer_names_a_uid(lab: ControlLab, monkeypatch: pytest.MonkeyPatch) -> None:
     async def takes(name: str) -> int:
         draft = drafted(name, uid=1_000, labels=RED)
@@ -64,7 +64,7 @@ async def test_no_deployer_names_a_uid(lab: ControlLab, monkeypatch: pytest.Monk
 
     with pytest.raises(InvalidRequest):
         await takes("web")
-    monkeypatch.setattr(service_ids, "_check", lambda *_: None)
+    monkeypatch.setattr(user_ids, "_check", lambda *_: None)
     assert await takes("web") == 1_000
 
 
@@ -95,7 +95,7 @@ async def test_no_check_reads_an_accounts_file_by_an_old_agent(
         await until(took.exists)
 
 
-@pytest.mark.control("T-63", without="cluster/control/rules/service_ids.py::action_for")
+@pytest.mark.control("T-63", without="cluster/control/rules/services/user_ids.py::action_for")
 async def test_no_deployer_names_an_account(
     lab: ControlLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -3,7 +3,7 @@
 import pytest
 
 from strongroom.cluster.control.operations.secrets import Secrets
-from strongroom.cluster.control.rules import generators
+from strongroom.cluster.control.rules.secrets import generators
 from strongroom.cluster.pki.csr import ed25519_key
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.stores import StoreLab

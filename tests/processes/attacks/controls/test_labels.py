@@ -5,7 +5,7 @@ theirs.
 import pytest
 
 from strongroom.cluster.control.operations import contents, secrets
-from strongroom.cluster.control.rules import holders
+from strongroom.cluster.control.rules.secrets import references
 from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.errors import Conflict, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -34,7 +34,9 @@ async def test_deployer_hands_a_hook_no_text(
     assert TYPED in rotating.party.seen
 
 
-@pytest.mark.control("T-69", without="cluster/control/rules/holders.py::check_label_change")
+@pytest.mark.control(
+    "T-69", without="cluster/control/rules/secrets/references.py::check_label_change"
+)
 async def test_secret_that_was_given_away_is_kept_by_nobody_unsaid(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -51,12 +53,14 @@ async def test_secret_that_was_given_away_is_kept_by_nobody_unsaid(
     assert await issue(lab, node_id, "red", "db") == (2, b"blues")
 
 
-@pytest.mark.control("T-70", without="cluster/control/rules/holders.py::services_in_reach")
+@pytest.mark.control(
+    "T-70", without="cluster/control/rules/secrets/references.py::services_in_reach"
+)
 async def test_names_of_others_are_a_number(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await lab.secret("db", team="red")
     await lab.service("plans-of-blue", "db", labels={"team": "blue"})
     assert "plans" not in str(lab.secrets.inspect(DEPLOYER, "db"))
-    monkeypatch.setattr(holders, "in_reach", lambda *_: True)
+    monkeypatch.setattr(references, "in_reach", lambda *_: True)
     assert "plans" in str(lab.secrets.inspect(DEPLOYER, "db"))

@@ -5,7 +5,7 @@ import pytest
 from strongroom.cluster.control.operations import rollouts, services
 from strongroom.cluster.control.operations.rollouts import RolloutStatus
 from strongroom.cluster.control.operations.services import service_resource
-from strongroom.cluster.control.rules import placement
+from strongroom.cluster.control.rules.placement import placement
 from strongroom.cluster.protocol.errors import AlreadyExists
 from strongroom.cluster.store.records.deliveries import RolloutRecord
 from strongroom.cluster.store.records.members import NodeState
@@ -16,7 +16,7 @@ from tests.unit.control.lab import AUDITOR, DEPLOYER, drafted
 from tests.unit.dispatcher.lab import DispatchLab
 
 
-@pytest.mark.control("T-64", without="cluster/control/rules/placement.py::uid_seniority")
+@pytest.mark.control("T-64", without="cluster/control/rules/placement/placement.py::uid_seniority")
 async def test_who_stands_on_a_node_keeps_it(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -56,7 +56,9 @@ async def test_name_stays_with_its_labels(
     assert lab.services.inspect(DEPLOYER, "pay")["name"] == "pay"
 
 
-@pytest.mark.control("T-67", without="cluster/control/rules/placement.py::shortage_reason")
+@pytest.mark.control(
+    "T-67", without="cluster/control/rules/placement/placement.py::shortage_reason"
+)
 async def test_inspect_judges_one_service(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -3,7 +3,7 @@
 import pytest
 
 from strongroom.cluster.control.operations import image_signatures
-from strongroom.cluster.control.rules import delivery
+from strongroom.cluster.control.rules.delivery import delivery
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.store import signing as stored_signing
 from tests.unit.control.lab import DEPLOYER, drafted
@@ -16,7 +16,7 @@ async def signing(lab, tmp_path):
     return await SigningLab(lab, tmp_path).initialise()
 
 
-@pytest.mark.control("T-120", without="cluster/control/rules/signatures.py::own_teams")
+@pytest.mark.control("T-120", without="cluster/control/rules/signing/signatures.py::own_teams")
 async def test_member_signs_for_no_other_team(signing, monkeypatch):
     await signing.require("service", "db", "release")
     await signing.sign("sam", OLD)
@@ -37,7 +37,7 @@ async def test_secret_takes_its_policy_into_another_service(lab, signing, monkey
     assert signing.missing(OLD, service="web") == []
 
 
-@pytest.mark.control("T-122", without="cluster/control/rules/delivery.py::_Signed")
+@pytest.mark.control("T-122", without="cluster/control/rules/delivery/delivery.py::_Signed")
 async def test_no_value_goes_where_no_image_is_checked(lab, signing, monkeypatch):
     await signing.require("secret", "password", "release")
     with pytest.raises(PermissionDenied):
@@ -48,7 +48,7 @@ async def test_no_value_goes_where_no_image_is_checked(lab, signing, monkeypatch
     assert (await signing.snapshot(checks_images=False))[1] == 1
 
 
-@pytest.mark.control("T-123", without="cluster/control/rules/signatures.py::visible_teams")
+@pytest.mark.control("T-123", without="cluster/control/rules/signing/signatures.py::visible_teams")
 async def test_member_lists_no_images_of_another_team(signing, monkeypatch):
     await signing.sign("sam", f"payroll@{OLD}")
     assert signing.signatures.list(signing.who("rita"))["signatures"] == []

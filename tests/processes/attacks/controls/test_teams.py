@@ -5,7 +5,7 @@ import pytest
 from strongroom.cluster.control import policy
 from strongroom.cluster.control.operations import teams
 from strongroom.cluster.control.operations.teams import Projects
-from strongroom.cluster.control.rules import writes
+from strongroom.cluster.control.rules.rights import write_checks
 from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.projects import ProjectDraft
 from strongroom.cluster.protocol.errors import Conflict, PermissionDenied, QuotaReached
@@ -36,7 +36,9 @@ async def test_member_changes_nothing_they_may_only_use(
     assert team.lab.view.secret_by_name("shared-db") is None
 
 
-@pytest.mark.control("T-102", without="cluster/control/rules/holders.py::check_team_change")
+@pytest.mark.control(
+    "T-102", without="cluster/control/rules/secrets/references.py::check_team_change"
+)
 async def test_team_keeps_nothing_unsaid(
     lab: DispatchLab, team: TeamLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -53,21 +55,23 @@ async def test_team_keeps_nothing_unsaid(
     assert await issue(lab, node_id, "web", "shared-db") == (2, b"new")
 
 
-@pytest.mark.control("T-103", without="cluster/control/rules/writes.py::check_labels_of_others")
+@pytest.mark.control(
+    "T-103", without="cluster/control/rules/rights/write_checks.py::check_labels_of_others"
+)
 async def test_member_plants_nothing_among_what_others_share(
     team: TeamLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     context = team.lab.context(team.who("ann"))
     with pytest.raises(PermissionDenied):
         await team.lab.secrets.set_labels(context, "blue-db", LabelChange(add=SHARED))
-    monkeypatch.setattr(writes, "check_labels_of_others", lambda *_: None)
+    monkeypatch.setattr(write_checks, "check_labels_of_others", lambda *_: None)
     await team.lab.secrets.set_labels(context, "blue-db", LabelChange(add=SHARED))
     planted = team.lab.view.secret_by_name("blue-db")
     assert planted is not None
     assert planted.record.labels == {**BLUE, **SHARED}
 
 
-@pytest.mark.control("T-104", without="cluster/control/rules/writes.py::charge")
+@pytest.mark.control("T-104", without="cluster/control/rules/rights/write_checks.py::charge")
 async def test_member_fills_no_more_than_their_project(
     team: TeamLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -76,6 +80,6 @@ async def test_member_fills_no_more_than_their_project(
     context = lab.context(team.who("ann"))
     with pytest.raises(QuotaReached):
         await lab.secrets.create(context, "more", BLUE, SecretBytes(b"x"))
-    monkeypatch.setattr(writes, "charge", lambda *_: [])
+    monkeypatch.setattr(write_checks, "charge", lambda *_: [])
     await lab.secrets.create(context, "more", BLUE, SecretBytes(b"x"))
     assert projects.list(team.who("ann"))["projects"][0]["secrets"] == 2

@@ -10,7 +10,7 @@ from strongroom.cluster.control.duties.authorities import AuthorityDuty
 from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.operations.authorities import Authorities
 from strongroom.cluster.control.policy import Principal, Role
-from strongroom.cluster.control.rules.authorities import (
+from strongroom.cluster.control.rules.identity.authorities import (
     CONTROL,
     authorities_of,
     find_rotation,

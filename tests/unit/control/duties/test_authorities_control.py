@@ -11,13 +11,13 @@ from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.operations.enrolment import Enrolment
 from strongroom.cluster.control.operations.managers import ManagerAddresses
 from strongroom.cluster.control.policy import Role
-from strongroom.cluster.control.rules import authorities as rules
-from strongroom.cluster.control.rules.admission import NodeCertificate
-from strongroom.cluster.control.rules.authorities import (
+from strongroom.cluster.control.rules.identity import authorities as rules
+from strongroom.cluster.control.rules.identity.authorities import (
     CONTROL,
     authorities_of,
     must_renew,
 )
+from strongroom.cluster.control.rules.recovery.admission import NodeCertificate
 from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.identity import Kind
@@ -53,7 +53,7 @@ async def test_all_keep_contact_and_the_thief_of_the_old_authority_has_none(
             rotation.meet(rotation.held[client], manager)
 
 
-@pytest.mark.control("T-94", without="cluster/control/rules/authorities.py::next_steps")
+@pytest.mark.control("T-94", without="cluster/control/rules/identity/authorities.py::next_steps")
 async def test_impostor_is_believed_if_the_old_authority_is_not_removed(
     rotation: Rotation, monkeypatch: pytest.MonkeyPatch
 ) -> None:

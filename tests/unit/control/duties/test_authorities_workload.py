@@ -12,8 +12,12 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from strongroom.cluster.control.duties.authorities import AuthorityDuty
 from strongroom.cluster.control.operations.authorities import Authorities
 from strongroom.cluster.control.operations.enrolment import ServiceCertificates
-from strongroom.cluster.control.rules import authorities as rules
-from strongroom.cluster.control.rules.authorities import WORKLOAD, authorities_of, find_rotation
+from strongroom.cluster.control.rules.identity import authorities as rules
+from strongroom.cluster.control.rules.identity.authorities import (
+    WORKLOAD,
+    authorities_of,
+    find_rotation,
+)
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.pki.ca import Authority, issue_leaf
 from strongroom.cluster.pki.csr import check_received, key_to_pem, make_csr, new_key
@@ -144,7 +148,7 @@ async def test_services_trust_each_other_in_every_step_and_the_thief_in_none_aft
             check_received((leaf,), key, certificate.anchors)
 
 
-@pytest.mark.control("T-93", without="cluster/control/rules/authorities.py::next_steps")
+@pytest.mark.control("T-93", without="cluster/control/rules/identity/authorities.py::next_steps")
 async def test_stolen_authority_stays_trusted_if_it_is_not_removed(
     rotation: Rotation, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -12,7 +12,7 @@ from strongroom.cluster.control.duties.placement import (
     RECHECK_S,
     PlacementDuty,
 )
-from strongroom.cluster.control.rules.rollouts import KEPT_ROLLOUTS
+from strongroom.cluster.control.rules.rollouts.rollouts import KEPT_ROLLOUTS
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.ids import ManagerId

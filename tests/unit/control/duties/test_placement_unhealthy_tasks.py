@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from strongroom.cluster.control.duties.placement import PlacementDuty
-from strongroom.cluster.control.rules.task_history import (
+from strongroom.cluster.control.rules.placement.task_history import (
     AVOID_S,
     KEPT_TASKS,
     MAX_NODES_TRIED,

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S, NodeStates
 from strongroom.cluster.control.duties.planner import FULL_PERIOD_S, Planner
-from strongroom.cluster.control.rules.placement import place
+from strongroom.cluster.control.rules.placement.placement import place
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import (
     Availability,

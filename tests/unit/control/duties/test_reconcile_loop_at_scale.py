@@ -8,9 +8,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from strongroom.cluster.control.rules.placement import place
-from strongroom.cluster.control.rules.retention import expiring, next_warning
-from strongroom.cluster.control.rules.versions import may_retire
+from strongroom.cluster.control.rules.placement.placement import place
+from strongroom.cluster.control.rules.rotations.retention import expiring, next_warning
+from strongroom.cluster.control.rules.secrets.versions import may_retire
 from strongroom.cluster.protocol.ids import NodeId, ServiceId, VersionNumber
 from strongroom.cluster.store.records.members import NodeRecord, NodeState
 from strongroom.cluster.store.records.secrets import (

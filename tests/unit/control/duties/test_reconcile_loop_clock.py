@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from strongroom.cluster.control.duties.reconcile_loop import RecordClocks
-from strongroom.cluster.control.rules.rotation import attempted_at_s, with_attempt
+from strongroom.cluster.control.rules.rotations.rotation import attempted_at_s, with_attempt
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.protocol.api.service_specs import UpdateDraft
 from strongroom.cluster.store.records.deliveries import RolloutState, TargetState

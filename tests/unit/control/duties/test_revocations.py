@@ -3,8 +3,8 @@
 import msgspec
 import pytest
 
-from strongroom.cluster.control.rules import revocations
-from strongroom.cluster.control.rules.rotation import LONGEST_BACK_OFF_S
+from strongroom.cluster.control.rules.rotations import revocations
+from strongroom.cluster.control.rules.rotations.rotation import LONGEST_BACK_OFF_S
 from strongroom.cluster.hook.contract import HookAction, HookResult
 from strongroom.cluster.protocol.api.rotations import ScheduleDraft
 from strongroom.cluster.protocol.api.secrets import Rollback

@@ -5,7 +5,7 @@ import pytest
 
 from strongroom.cluster.control.operations.rollouts import RolloutStatus
 from strongroom.cluster.control.policy import Role
-from strongroom.cluster.control.rules.rollouts import PolicyChange
+from strongroom.cluster.control.rules.rollouts.rollouts import PolicyChange
 from strongroom.cluster.protocol.api.service_specs import HealthDraft, UpdateDraft
 from strongroom.cluster.protocol.errors import Conflict, NotFound, PermissionDenied
 from strongroom.cluster.protocol.ids import NodeId, ServiceId

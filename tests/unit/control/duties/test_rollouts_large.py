@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from strongroom.cluster.control.duties.sweep import overdue
-from strongroom.cluster.control.rules.rollout_window import COLLECT_S
-from strongroom.cluster.control.rules.rollouts import PolicyChange
+from strongroom.cluster.control.rules.rollouts.rollouts import PolicyChange
+from strongroom.cluster.control.rules.rollouts.windows import COLLECT_S
 from strongroom.cluster.protocol.api.service_specs import UpdateDraft
 from strongroom.cluster.protocol.errors import IntegrityError, StaleVersion
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3

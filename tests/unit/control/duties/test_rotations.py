@@ -7,8 +7,8 @@ import msgspec
 import pytest
 
 from strongroom.cluster.control.operations.nodes import Evictions
-from strongroom.cluster.control.rules.retention import MAX_ACTIVE
-from strongroom.cluster.control.rules.rotation import ATTEMPTS
+from strongroom.cluster.control.rules.rotations.retention import MAX_ACTIVE
+from strongroom.cluster.control.rules.rotations.rotation import ATTEMPTS
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.protocol.api.exposure import Eviction
 from strongroom.cluster.protocol.api.rotations import RotationDraft

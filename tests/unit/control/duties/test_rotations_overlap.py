@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from strongroom.cluster.control.rules.retention import CROWDED, MAX_ACTIVE
+from strongroom.cluster.control.rules.rotations.retention import CROWDED, MAX_ACTIVE
 from strongroom.cluster.protocol.api.secrets import Prune, VersionTerms
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, UpdateDraft
 from strongroom.cluster.protocol.errors import Conflict, VersionNotFound

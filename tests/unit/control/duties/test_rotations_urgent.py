@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from strongroom.cluster.control.duties.rotations import MAX_OPEN
-from strongroom.cluster.control.rules import rotation_queue
+from strongroom.cluster.control.rules.rotations import queueing
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.protocol.api.rotations import ScheduleDraft
 from strongroom.cluster.protocol.api.service_specs import UpdateDraft
@@ -50,7 +50,9 @@ async def test_urgent_rotation_follows_one_that_is_rolled_back(
 
 
 @pytest.mark.threat("T-110")
-@pytest.mark.control("T-110", without="cluster/control/rules/versions.py::with_overlaps_ended")
+@pytest.mark.control(
+    "T-110", without="cluster/control/rules/secrets/versions.py::with_overlaps_ended"
+)
 async def test_leaked_value_does_not_outlive_an_urgent_rotation(
     rotating: RotationLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -64,7 +66,7 @@ async def test_leaked_value_does_not_outlive_an_urgent_rotation(
         return stolen in rotating.party.accepted
 
     assert not await is_accepted_afterwards()
-    monkeypatch.setattr(rotation_queue, "with_overlaps_ended", lambda secret, _now_s: secret)
+    monkeypatch.setattr(queueing, "with_overlaps_ended", lambda secret, _now_s: secret)
     assert await is_accepted_afterwards()
 
 

@@ -17,7 +17,7 @@ from strongroom.cluster.control.duties.sweep import (
 )
 from strongroom.cluster.control.policy import Action
 from strongroom.cluster.control.requests import REQUEST_TTL
-from strongroom.cluster.control.rules.rollouts import KEPT_ROLLOUTS, outdated
+from strongroom.cluster.control.rules.rollouts.rollouts import KEPT_ROLLOUTS, outdated
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.api.enrolment import EnrolRequest

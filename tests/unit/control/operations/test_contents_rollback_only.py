@@ -2,7 +2,7 @@
 
 import pytest
 
-from strongroom.cluster.control.rules import holders
+from strongroom.cluster.control.rules.secrets import references
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import Conflict, PermissionDenied, SecretInUse
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -62,7 +62,7 @@ async def test_tasks_that_wait_for_an_update_still_use_it(fleet):
 
 async def test_the_most_rollbacks_fit_into_one_removal(lab):
     await lab.secret("db")
-    for number in range(holders.MAX_DROPPED_ROLLBACKS + 1):
+    for number in range(references.MAX_DROPPED_ROLLBACKS + 1):
         await detach(lab, f"web-{number}")
     with pytest.raises(Conflict, match="first update or remove 1 of"):
         await lab.secrets.remove(lab.context(), "db", drop_rollback=True)
@@ -84,12 +84,12 @@ async def test_rollback_of_another_team_is_neither_dropped_nor_named(lab):
     await lab.services.rollback(lab.context(), "blues")
 
 
-@pytest.mark.control("T-188", without="cluster/control/rules/holders.py::drop_rollbacks")
+@pytest.mark.control("T-188", without="cluster/control/rules/secrets/references.py::drop_rollbacks")
 async def test_without_the_check_another_team_loses_its_rollback(lab, monkeypatch):
     await lab.secret("db", **RED)
     await detach(lab, "blues", {"team": "blue"})
     with pytest.raises(PermissionDenied):
         await lab.secrets.remove(lab.context(DEPLOYER), "db", drop_rollback=True)
-    monkeypatch.setattr(holders, "in_reach", lambda *_: True)
+    monkeypatch.setattr(references, "in_reach", lambda *_: True)
     await lab.secrets.remove(lab.context(DEPLOYER), "db", drop_rollback=True)
     assert lab.services.inspect(ADMIN, "blues")["previous_spec"] is None

@@ -6,7 +6,7 @@ import pytest
 
 from strongroom.cluster.control.operations.exposure import ROWS
 from strongroom.cluster.control.policy import Role
-from strongroom.cluster.control.rules.receipts import KEPT_S, held_versions, must_rotate
+from strongroom.cluster.control.rules.delivery.receipts import KEPT_S, held_versions, must_rotate
 from strongroom.cluster.dispatcher.assignments import assignments_of
 from strongroom.cluster.features.ui.manager import deliveries
 from strongroom.cluster.features.ui.manager.deliveries import Deliveries

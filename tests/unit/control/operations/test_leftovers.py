@@ -8,8 +8,8 @@ import pytest
 from strongroom.cluster.control.operations import operators
 from strongroom.cluster.control.operations.leftovers import Leftovers
 from strongroom.cluster.control.policy import Role
-from strongroom.cluster.control.rules.leftovers import describe_origin
-from strongroom.cluster.control.rules.waiting_rights import suspend_members
+from strongroom.cluster.control.rules.rights.leftovers import describe_origin
+from strongroom.cluster.control.rules.rights.waiting_rights import suspend_members
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.api.enrolment import EnrolRequest
 from strongroom.cluster.protocol.api.operators import OperatorDraft
@@ -39,7 +39,7 @@ def listed(lab, principal=ADMIN):
 
 
 @pytest.mark.threat("T-137")
-@pytest.mark.control("T-137", without="cluster/control/rules/leftovers.py::find_leftovers")
+@pytest.mark.control("T-137", without="cluster/control/rules/rights/leftovers.py::find_leftovers")
 async def test_a_second_identity_does_not_outlive_the_listed_commands(lab, monkeypatch):
     async def identity_outlives(leaver):
         between = await add_admin(lab, f"{leaver}-1", await add_admin(lab, leaver))

@@ -6,7 +6,7 @@ from strongroom.cluster.control.callers import grants_of
 from strongroom.cluster.control.operations import services as service_operations
 from strongroom.cluster.control.operations.restrictions import Restrictions
 from strongroom.cluster.control.policy import Principal, Role
-from strongroom.cluster.control.rules.reserved_labels import advise_on_shared_nodes
+from strongroom.cluster.control.rules.rights.reserved_labels import advise_on_shared_nodes
 from strongroom.cluster.pki import csr
 from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.nodes import NodeChange
@@ -137,7 +137,7 @@ async def test_use_of_a_secret_neither_lifts_its_confinement_nor_reserves_a_node
 
 @pytest.mark.threat("T-141")
 @pytest.mark.control(
-    "T-141", without="cluster/control/rules/reserved_labels.py::check_given_labels"
+    "T-141", without="cluster/control/rules/rights/reserved_labels.py::check_given_labels"
 )
 async def test_reserved_label_is_no_tag(lab, monkeypatch):
     bob = await member(lab, "bob", {"team=red": Level.CONTROL, "zone=pci": Level.USE})

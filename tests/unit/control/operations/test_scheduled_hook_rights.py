@@ -3,7 +3,7 @@
 import pytest
 
 from strongroom.cluster.control.operations.rollouts import RolloutActions
-from strongroom.cluster.control.rules.rollouts import PolicyChange
+from strongroom.cluster.control.rules.rollouts.rollouts import PolicyChange
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.rotations import RotationDraft, ScheduleDraft

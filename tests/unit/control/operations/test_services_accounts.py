@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.api.bodies import convert_body
-from strongroom.cluster.control.rules.rollout_steps import rollback_steps
+from strongroom.cluster.control.rules.rollouts.progress import rollback_steps
 from strongroom.cluster.protocol.api.service_specs import ServiceDraft
 from strongroom.cluster.protocol.api.services import ServiceIdsChange
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, PermissionDenied

@@ -9,7 +9,7 @@ import pytest
 from strongroom.cluster.control.operations import services
 from strongroom.cluster.control.operations.upgrade import ALIVE_PREFIX, Upgrade, liveness_value
 from strongroom.cluster.control.policy import Role
-from strongroom.cluster.control.rules.service_ids import findings
+from strongroom.cluster.control.rules.services.user_ids import findings
 from strongroom.cluster.protocol.api.service_specs import HealthDraft, ReferenceDraft, ServiceDraft
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,

@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 
 from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
-from strongroom.cluster.control.rules.task_history import KEPT_TASKS
+from strongroom.cluster.control.rules.placement.task_history import KEPT_TASKS
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.store.records.members import Availability, NodeState

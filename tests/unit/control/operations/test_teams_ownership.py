@@ -5,8 +5,8 @@ import pytest
 from strongroom.cluster.control.operations import teams as team_operations
 from strongroom.cluster.control.operations.scheduled import Scheduled
 from strongroom.cluster.control.operations.teams import Projects, Teams
-from strongroom.cluster.control.rules import writes
-from strongroom.cluster.control.rules.generators import recipe
+from strongroom.cluster.control.rules.rights import write_checks
+from strongroom.cluster.control.rules.secrets.generators import recipe
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.projects import ProjectDraft, ProjectLimits
@@ -78,13 +78,13 @@ async def test_a_closed_project_takes_nothing_of_others(lab: ControlLab) -> None
 
 
 @pytest.mark.control(
-    "T-147", without="cluster/control/rules/closed_projects.py::check_projects_open"
+    "T-147", without="cluster/control/rules/rights/closed_projects.py::check_projects_open"
 )
 async def test_without_the_check_a_deployer_fills_a_closed_project(lab, monkeypatch) -> None:
     await Projects(lab.requests).update(lab.context(), "blue", ProjectLimits(closed=True))
     with pytest.raises(PermissionDenied):
         await lab.secrets.create(by(lab, "ci"), "planted", SHOP | BLUE, VALUE)
-    monkeypatch.setattr(writes, "check_projects_open", lambda *_: [])
+    monkeypatch.setattr(write_checks, "check_projects_open", lambda *_: [])
     await lab.secrets.create(by(lab, "ci"), "planted", SHOP | BLUE, SecretBytes(b"x" * 100))
     with pytest.raises(QuotaReached):
         await lab.secrets.create(by(lab, "ann"), "own", BLUE, VALUE)
@@ -141,7 +141,7 @@ async def test_a_withdrawal_names_what_stays_in_reach(lab: ControlLab, level) ->
 
 
 @pytest.mark.control(
-    "T-148", without="cluster/control/rules/remaining_reach.py::find_remaining_reach"
+    "T-148", without="cluster/control/rules/rights/remaining_reach.py::find_remaining_reach"
 )
 async def test_without_the_search_a_team_keeps_a_secret_unnoticed(lab, monkeypatch) -> None:
     await take_over(lab)

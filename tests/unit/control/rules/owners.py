@@ -4,7 +4,7 @@ import msgspec
 
 from strongroom.cluster.control.operations.secrets import SecretVersions
 from strongroom.cluster.control.operations.teams import Teams
-from strongroom.cluster.control.rules.versions import with_version
+from strongroom.cluster.control.rules.secrets.versions import with_version
 from strongroom.cluster.features.audit_reports.operations import AuditQuery
 from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.api.teams import TeamDraft

@@ -227,7 +227,7 @@ ROWS: dict[str, tuple[int, Callable[[ControlLab], Awaitable[object]]]] = {
         lambda lab: lab.token(reserved_for=["a=b"]),
     ),
     "control/rules/formats.py require_service_format": (2, check_service_with_newer_field),
-    "control/rules/service_ids.py _account": (
+    "control/rules/services/user_ids.py _account": (
         2,
         lambda lab: lab.service("web", account="postgres"),
     ),

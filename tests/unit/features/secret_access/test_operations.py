@@ -3,7 +3,7 @@
 import pytest
 
 from strongroom.cluster.control.operations.teams import Teams
-from strongroom.cluster.control.rules.waiting_rights import suspend_rights
+from strongroom.cluster.control.rules.rights.waiting_rights import suspend_rights
 from strongroom.cluster.features.secret_access.operations import AccessReport
 from strongroom.cluster.protocol.api.teams import TeamDraft, TeamUpdate
 from strongroom.cluster.protocol.errors import InvalidReference, PermissionDenied

@@ -8,8 +8,8 @@ import pytest
 
 from strongroom.cluster.control.operations.secrets import NewSecret
 from strongroom.cluster.control.requests import Decision
-from strongroom.cluster.control.rules import value_marks
-from strongroom.cluster.control.rules.value_marks import MAX_MISMATCHES, checked_mark
+from strongroom.cluster.control.rules.secrets import value_marks
+from strongroom.cluster.control.rules.secrets.value_marks import MAX_MISMATCHES, checked_mark
 from strongroom.cluster.features.audit_reports.operations import AuditFilter, AuditQuery
 from strongroom.cluster.features.events.operations import EventFilter, Events
 from strongroom.cluster.features.imports.manager import operations as imports
@@ -208,7 +208,7 @@ async def test_no_response_and_no_audit_entry_has_a_mark(lab):
 
 
 @pytest.mark.threat("T-175")
-@pytest.mark.control("T-175", without="cluster/control/rules/value_marks.py::may_compare")
+@pytest.mark.control("T-175", without="cluster/control/rules/secrets/value_marks.py::may_compare")
 async def test_a_stolen_key_tests_no_guess_without_its_operators_rights(lab, monkeypatch):
     """The thief is another operator; or is the importer, who has lost the secret since."""
     await create(lab, new("db"))
@@ -222,7 +222,9 @@ async def test_a_stolen_key_tests_no_guess_without_its_operators_rights(lab, mon
 
 
 @pytest.mark.threat("T-176")
-@pytest.mark.control("T-176", without="cluster/control/rules/value_marks.py::MAX_MISMATCHES")
+@pytest.mark.control(
+    "T-176", without="cluster/control/rules/secrets/value_marks.py::MAX_MISMATCHES"
+)
 async def test_parallel_guesses_at_two_managers_share_one_limit(lab, stores, monkeypatch):
     await create(lab, new("db"))
     second = ControlLab(stores, await stores.open("m2", "b2"))

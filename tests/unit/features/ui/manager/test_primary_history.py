@@ -5,7 +5,7 @@ from itertools import product
 import pytest
 from msgspec.structs import replace
 
-from strongroom.cluster.control.rules import versions
+from strongroom.cluster.control.rules.secrets import versions
 from strongroom.cluster.features.ui.manager.primary_history import (
     Change,
     HistoryReader,

@@ -1,0 +1,264 @@
+"""Reads receipts: which node may have which version, since when, and whether it is still in use.
+
+Pure. A receipt means that a node may have had a version. Later reports of the node (written,
+dropped) are shown, but never remove the receipt: a compromised node can report anything. Source:
+docs/design/internals.md#receipts-and-barriers.
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from strongroom.cluster.control.policy import Principal, in_reach
+from strongroom.cluster.control.rules.recovery.restored import REPORTED
+from strongroom.cluster.control.rules.secrets.versions import find_version
+from strongroom.cluster.protocol.api.exposure import Receipt
+from strongroom.cluster.protocol.api.services import Volume
+from strongroom.cluster.protocol.errors import IntegrityError, NodeNotFound, SecretNotFound
+from strongroom.cluster.protocol.ids import (
+    FORMER_MANAGER,
+    NodeId,
+    SecretId,
+    ServiceId,
+    VersionNumber,
+    is_id,
+)
+from strongroom.cluster.store.records.deliveries import ReceiptRecord
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NodeState, name_id
+from strongroom.cluster.store.records.secrets import (
+    SecretRecord,
+    SecretVersion,
+    VersionedRecord,
+    VersionState,
+)
+from strongroom.cluster.store.records.services import task_id
+from strongroom.cluster.store.view import View
+from strongroom.cluster.system import iso_time
+
+# Receipts show who may have had a secret, so they outlive nodes and services. They are removed some
+# time after their version left the secret's record (the secret was removed, or the value destroyed
+# long ago). Otherwise a secret that rotates every hour would fill the store.
+
+KEPT_S: Final = 90 * 86_400.0
+"""How long a receipt is kept after its version left the secret's record."""
+
+LIVE: Final = frozenset({VersionState.PRIMARY, VersionState.ACTIVE})
+"""States in which a version is in use, so that a leaked value still works."""
+
+DESTROYED: Final = "destroyed"
+REMOVED: Final = "removed"
+"""Of a version: its secret was removed; of a node: its record was removed."""
+LOST: Final = "lost"
+"""Of a version: a node has reported it, and the restored store lacks it."""
+EVICTED: Final = "evicted"
+DAMAGED: Final = "damaged"
+"""Of a version: its secret's record is damaged, so it counts as in use."""
+
+
+def find_secret(view: View, name: str) -> SecretId:
+    """Return the id of a secret by name or id; it may have been removed, if receipts remain.
+
+    If several secrets had the name, the current one is found first. Raises SecretNotFound.
+    """
+    stored = view.secret_by_name(name)
+    if stored is not None and stored.record.name == name:
+        return SecretId(stored.record.id)
+    receipts = (one.record for one in view.receipts.values() if not one.record.config)
+    if is_id(name) and any(not r.record.config for r in view.receipts_of_secret(SecretId(name))):
+        return SecretId(name)
+    removed = [
+        receipt
+        for receipt in receipts
+        if receipt.secret_name == name and view.secrets.get(receipt.secret_id) is None
+    ]
+    if not removed:
+        raise SecretNotFound(f"there is no secret {name!r}, and no record of one that was issued")
+    return max(removed, key=lambda receipt: (receipt.since, receipt.id)).secret_id
+
+
+def find_node(view: View, name: str) -> NodeId:
+    """Return the id of a node by name or id; it may have been evicted, if records remain.
+
+    If several nodes had the name: the current one, else the one evicted last. Raises NodeNotFound.
+    """
+    stored = view.node_by_name(name)
+    if stored is not None:
+        return NodeId(stored.record.id)
+    if is_id(name) and (view.nodes.get(name) or view.receipts_of_node(NodeId(name))):
+        return NodeId(name)
+    wanted = name.lower()
+    evicted = [n.record for n in view.nodes.values() if n.record.name.lower() == wanted]
+    if evicted:
+        return NodeId(max(evicted, key=lambda node: (node.revoked_at or 0.0, node.id)).id)
+    gone = [r.record for r in view.receipts.values() if r.record.node_name.lower() == wanted]
+    if gone:
+        return max(gone, key=lambda receipt: (receipt.since, receipt.id)).node_id
+    raise NodeNotFound(f"there is no node {name[:64]!r}, and no record of what it was issued")
+
+
+def namesakes(view: View, node_id: NodeId, name: str) -> list[str]:
+    """Return the ids of the other recorded nodes that have or had the same name."""
+    return sorted(
+        stored.record.id
+        for stored in view.nodes.intact()
+        if stored.record.name.lower() == name.lower() and stored.record.id != node_id
+    )
+
+
+def version_state(secret: VersionedRecord | None, number: VersionNumber) -> str:
+    """Return a version's state, also if its secret no longer lists it."""
+    if secret is None:
+        return REMOVED
+    version = find_version(secret, number)
+    if version is None or version.destroyed:
+        return DESTROYED
+    return version.state.value
+
+
+def is_live(secret: VersionedRecord | None, number: VersionNumber) -> bool:
+    """Return whether a version is in use."""
+    version = None if secret is None else find_version(secret, number)
+    return version is not None and version.state in LIVE
+
+
+def live_numbers(secret: VersionedRecord) -> set[VersionNumber]:
+    """Return the versions in use; for a long history, this is faster than `is_live` of each."""
+    return {version.number for version in secret.versions if version.state in LIVE}
+
+
+def node_state(view: View, node_id: NodeId) -> str:
+    """Return "ready", "down", "unknown", "evicted", or "removed" if the record is gone."""
+    node = view.nodes.get(node_id)
+    if node is None:
+        return REMOVED
+    if node.record.revoked_at is not None:
+        return EVICTED
+    status = view.node_statuses.get(node_id)
+    return (status.record.state if status is not None else NodeState.UNKNOWN).value
+
+
+def held_versions(view: View, node_id: NodeId) -> dict[SecretId, frozenset[VersionNumber]]:
+    """Return every version that a node may have had, by secret."""
+    held: dict[SecretId, set[VersionNumber]] = {}
+    for stored in view.receipts_of_node(node_id):
+        held.setdefault(stored.record.secret_id, set()).add(stored.record.version)
+    return {secret_id: frozenset(numbers) for secret_id, numbers in held.items()}
+
+
+def must_rotate(secret: SecretRecord) -> str:
+    """Return why a secret must be rotated (a version that works is exposed), or ""."""
+    exposed = [v for v in secret.versions if v.exposed_at is not None and _may_work(secret, v)]
+    if not exposed:
+        return ""
+    why = _describe_exposure({version.exposed_by for version in exposed})
+    if any(version.state is VersionState.PRIMARY for version in exposed):
+        return f"must be rotated: {why}"
+    numbers = ", ".join(str(version.number) for version in exposed)
+    return f"version {numbers} must be retired: {why}"
+
+
+def _describe_exposure(holders: set[str]) -> str:
+    nodes = ", ".join(sorted(holders - {FORMER_MANAGER}))
+    reasons = [f"node {nodes} was evicted"] if nodes else []
+    if FORMER_MANAGER in holders:
+        reasons.append("the cluster's old keys can decrypt it")
+    return ", and ".join(reasons)
+
+
+def _may_work(secret: SecretRecord, version: SecretVersion) -> bool:
+    """Return whether a version is in use, or its revocation is owed."""
+    return (
+        version.state is VersionState.PRIMARY
+        or (version.state is VersionState.ACTIVE and version.revoked is None)
+        or any(owed.version == version.number for owed in secret.revocations)
+    )
+
+
+def receipts_response(
+    view: View, receipts: Iterable[ReceiptRecord], principal: Principal | None = None
+) -> list[Receipt]:
+    """Return receipts for a response, sorted by secret, newest version, node and service.
+
+    `principal`: services outside this operator's labels are shown without a name. The operator must
+    know which nodes may have the secret, but not for which services.
+    """
+    states: dict[NodeId, str] = {}
+    rows = []
+    for receipt in receipts:
+        if receipt.node_id not in states:
+            states[receipt.node_id] = node_state(view, receipt.node_id)
+        row = _receipt_response(view, receipt, states[receipt.node_id])
+        if principal is not None and not _is_known(view, principal, receipt):
+            row["service"], row["volumes"] = "", []
+        rows.append(row)
+    return sorted(rows, key=row_order)
+
+
+def row_order(row: Receipt) -> tuple[str, int, str, str]:
+    """Return the key by which a response's receipts are sorted."""
+    return row["secret"], -row["version"], row["node"], row["service"]
+
+
+def _is_known(view: View, principal: Principal, receipt: ReceiptRecord) -> bool:
+    """Return whether a service is in the caller's reach, or was before its removal."""
+    service = view.services.get(receipt.service_id)
+    if service is not None:
+        return in_reach(principal, service.record.spec.labels)
+    claim = view.names.get(name_id(Kind.SERVICE, receipt.service_name))
+    kept = claim.record.kept if claim and claim.record.owner == receipt.service_id else None
+    return in_reach(principal, kept.labels if kept is not None else {})
+
+
+def is_source_damaged(view: View, receipt: ReceiptRecord) -> bool:
+    """Return whether the record of a receipt's secret or config cannot be read."""
+    try:
+        view.source(receipt.secret_id)
+    except IntegrityError:
+        return True
+    return False
+
+
+def _state_of(secret: VersionedRecord | None, receipt: ReceiptRecord) -> str:
+    if receipt.service_id == REPORTED and not (secret and find_version(secret, receipt.version)):
+        return LOST
+    return version_state(secret, receipt.version)
+
+
+def _receipt_response(view: View, receipt: ReceiptRecord, state: str) -> Receipt:
+    is_damaged = is_source_damaged(view, receipt)
+    stored = None if is_damaged else view.source(receipt.secret_id)
+    secret = stored.record if stored is not None else None
+    return {
+        "secret": receipt.secret_name,
+        "config": receipt.config,
+        "secret_id": receipt.secret_id,
+        "version": receipt.version,
+        "version_state": DAMAGED if is_damaged else _state_of(secret, receipt),
+        "live": is_damaged or is_live(secret, receipt.version),
+        "revocation_owed": isinstance(secret, SecretRecord)
+        and receipt.version != secret.primary.number
+        and any(owed.version == receipt.version for owed in secret.revocations),
+        "node": receipt.node_name,
+        "node_id": receipt.node_id,
+        "node_state": state,
+        "service": receipt.service_name,
+        "service_gone": not view.services.is_damaged(receipt.service_id)
+        and view.services.get(ServiceId(receipt.service_id)) is None,
+        "since": iso_time(receipt.since),
+        "issued_at": iso_time(receipt.issued_at),
+        "acked_at": iso_time(receipt.acked_at),
+        "dropped_at": iso_time(receipt.dropped_at),
+        "held": receipt.dropped_at is None,
+        "volumes": volumes_response(view, task_id(receipt.service_id, receipt.node_id))
+        if receipt.dropped_at is None
+        else [],
+    }
+
+
+def volumes_response(view: View, task: str) -> list[Volume]:
+    """Return the container volumes that hold a task's files, by the agent's last report."""
+    stored = view.task_statuses.get_intact(task)
+    return [
+        {"name": one.name, "containers": list(one.containers), "error": one.error}
+        for one in (stored.record.volumes if stored is not None else ())
+    ]

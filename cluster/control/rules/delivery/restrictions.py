@@ -1,0 +1,93 @@
+"""Reserved nodes and confined secrets. Pure.
+
+A *reserved* node takes only services that have one of its labels. A *confined* secret goes only to
+nodes that satisfy its constraints, whichever service refers to it. `delivery` applies both.
+Source: docs/how-to/teams.md#keep-teams-apart.
+"""
+
+from collections.abc import Iterable, Mapping
+from functools import lru_cache
+from typing import Final
+
+from strongroom.cluster.control.rules.services.constraints import (
+    MAX_CONSTRAINTS,
+    parse_constraint,
+)
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.ids import NodeId, ServiceId
+from strongroom.cluster.protocol.labels import check_labels
+from strongroom.cluster.store.indexes import label_of
+from strongroom.cluster.store.records.members import NodeRecord
+from strongroom.cluster.store.records.secrets import SecretRecord
+from strongroom.cluster.store.records.services import ServiceRecord, ServiceSpec
+from strongroom.cluster.store.view import View
+
+MAX_RESERVED_LABELS: Final = 16
+MANUAL: Final = "docs/how-to/teams.md#keep-teams-apart"
+
+_parse_cached = lru_cache(maxsize=1024)(parse_constraint)
+
+
+def check_reservation(texts: Iterable[str]) -> tuple[str, ...]:
+    """Return the labels of a reservation, sorted and each once. Raises InvalidRequest."""
+    labels = tuple(sorted(set(texts)))
+    for text in labels:
+        if "=" not in text:
+            raise InvalidRequest("a node is reserved for a label; write it as KEY=VALUE")
+        check_labels(dict([label_of(text)]))
+    if len(labels) > MAX_RESERVED_LABELS:
+        raise InvalidRequest(f"a node is reserved for at most {MAX_RESERVED_LABELS} labels")
+    return labels
+
+
+def check_confinement(texts: Iterable[str]) -> tuple[str, ...]:
+    """Return a secret's constraints, normalised, sorted and each once. Raises InvalidRequest."""
+    constraints = tuple(sorted({str(parse_constraint(text)) for text in texts}))
+    if len(constraints) > MAX_CONSTRAINTS:
+        raise InvalidRequest(f"a secret is confined by at most {MAX_CONSTRAINTS} constraints")
+    return constraints
+
+
+def accepts(node: NodeRecord, labels: Mapping[str, str]) -> bool:
+    """Return whether a node's reservation, if any, admits a service with these labels."""
+    return not node.reserved_for or any(
+        labels.get(key) == value for key, value in map(label_of, node.reserved_for)
+    )
+
+
+def may_hold(node: NodeRecord, secret: SecretRecord) -> bool:
+    """Return whether a node satisfies a secret's confinement, if any."""
+    return all(_parse_cached(text).holds(node) for text in secret.confined_to)
+
+
+def confined_secrets(view: View, spec: ServiceSpec) -> list[SecretRecord]:
+    """Return the confined secrets that a spec refers to; its templates can insert no others.
+
+    A damaged secret is left out: its services are neither placed nor delivered.
+    """
+    if not view.has_confined_secrets:
+        return []
+    found = map(view.secrets.get_intact, dict.fromkeys(one.secret_id for one in spec.references))
+    return [stored.record for stored in found if stored is not None and stored.record.confined_to]
+
+
+def holds_forbidden_secret(view: View, node: NodeRecord, service_id: str) -> bool:
+    """Return whether, by its receipts, a node has for a service a secret that it may not have."""
+    receipts = view.receipts_of_task(ServiceId(service_id), NodeId(node.id))
+    held = {one.record.secret_id for one in receipts if one.record.acked_at is not None}
+    return not all(may_hold(node, one.record) for one in view.secrets.intact(frozenset(held)))
+
+
+def explain_exclusion(view: View, service: ServiceRecord, nodes: Iterable[NodeRecord]) -> str:
+    """Return which restrictions keep a service off some of these nodes, or ""."""
+    secrets = confined_secrets(view, service.spec)
+    is_reserved, names = False, set[str]()
+    for node in nodes:
+        if accepts(node, service.spec.labels):
+            names.update(secret.name for secret in secrets if not may_hold(node, secret))
+        else:
+            is_reserved = True
+    reasons = ["reserved for a label that the service lacks"] if is_reserved else []
+    if names:
+        reasons.append(f"ruled out by the confined secret {', '.join(sorted(names))}")
+    return ", or ".join(reasons)

@@ -1,0 +1,62 @@
+"""What an eviction can still say while records are damaged. Pure.
+
+A secret whose record is damaged can be neither marked nor rotated. It is reported from the node's
+receipts, and does not keep the other secrets from being rotated.
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from strongroom.cluster.control.rules.delivery.receipts import held_versions
+from strongroom.cluster.control.rules.exposure.eviction_report import MUST_ROTATE
+from strongroom.cluster.control.rules.exposure.lost_exposure import exposed_by_receipt
+from strongroom.cluster.protocol.api.exposure import SecretOutcome
+from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
+from strongroom.cluster.store.records.deliveries import ReceiptRecord
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.view import View
+
+_NEEDED_BY_EVICTIONS: Final = (
+    Kind.SECRET, Kind.SECRET_VALUE, Kind.EXPOSED_VALUE, Kind.ROTATION, Kind.ROLLOUT, Kind.SERVICE,
+    Kind.TASK, Kind.ROLLOUT_STEP,
+)  # fmt: skip
+"""A damaged record of these kinds may hide an exposed value, or prevent its rotation."""
+
+
+def damaged_kinds(view: View) -> list[str]:
+    """Return the damaged kinds because of which an eviction's report may be incomplete."""
+    return sorted({str(one.kind) for one in view.faults if one.kind in _NEEDED_BY_EVICTIONS})
+
+
+def intact_held_versions(
+    view: View, receipts: Iterable[ReceiptRecord]
+) -> dict[SecretId, frozenset[VersionNumber]]:
+    """Return the versions that receipts expose, without the secrets whose records are damaged."""
+    held: dict[SecretId, set[VersionNumber]] = {}
+    for receipt in receipts:
+        if not view.secrets.is_damaged(receipt.secret_id):
+            held.setdefault(receipt.secret_id, set()).update(exposed_by_receipt(view, receipt))
+    return {secret_id: frozenset(numbers) for secret_id, numbers in held.items()}
+
+
+def with_damaged_secrets(
+    view: View, node_id: NodeId, outcomes: Iterable[SecretOutcome]
+) -> list[SecretOutcome]:
+    """Return `outcomes` and a row for each secret of the node whose record is damaged, by name."""
+    names = {
+        one.record.secret_id: one.record.secret_name
+        for one in view.receipts_of_node(node_id)
+        if not one.record.config and view.secrets.is_damaged(one.record.secret_id)
+    }
+    held = held_versions(view, node_id) if names else {}
+    damaged: list[SecretOutcome] = [
+        {
+            "secret": name,
+            "versions": sorted(held[secret_id]),
+            "outcome": MUST_ROTATE,
+            "detail": "its record is damaged; revoke the value where it is accepted",
+            "is_primary": True,
+        }
+        for secret_id, name in names.items()
+    ]
+    return sorted([*outcomes, *damaged], key=lambda row: row["secret"])

@@ -1,0 +1,180 @@
+"""Decides, for each secret that an evicted node had, whether a version of it may still work. Pure.
+
+A version may work while it is in use or its revocation is owed. If the managers will end this by
+themselves, the secret is `ROTATING`; if it takes an operator, `MUST_ROTATE`.
+"""
+
+from collections.abc import Collection, Iterator, Mapping
+from typing import Final
+
+from strongroom.cluster.control.policy import hook_of
+from strongroom.cluster.control.rules.exposure.exposed_parts import PART_ADVICE, find_entries
+from strongroom.cluster.control.rules.rotations.reports import describe_revocation
+from strongroom.cluster.control.rules.rotations.retention import needed_versions
+from strongroom.cluster.control.rules.rotations.revocations import (
+    RevocationState,
+    owed_revocations,
+    revocation_state,
+)
+from strongroom.cluster.control.rules.rotations.rotation import (
+    latest_rotation,
+    open_rotation,
+    pinned_now,
+)
+from strongroom.cluster.control.rules.rotations.schedules import waits_for_node
+from strongroom.cluster.control.rules.secrets.versions import in_overlap
+from strongroom.cluster.protocol.api.exposure import SecretOutcome
+from strongroom.cluster.protocol.errors import IntegrityError
+from strongroom.cluster.protocol.ids import SecretId, VersionNumber
+from strongroom.cluster.seal.keyring import FORMAT_3
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
+from strongroom.cluster.store.records.secrets import RotationStep, SecretRecord, VersionState
+from strongroom.cluster.store.view import View
+
+ROTATING: Final = "rotating"
+MUST_ROTATE: Final = "must be rotated"
+NOTHING: Final = "nothing to do"
+_NAMED: Final = 5
+_AUTOMATIC: Final = frozenset(
+    {RevocationState.DUE, RevocationState.FAILING, RevocationState.WAITING}
+)
+
+_Remaining = tuple[VersionNumber, str, str]
+"""A version that may still work, its outcome, and the reason."""
+
+
+def eviction_outcomes(
+    view: View,
+    held: Mapping[SecretId, Collection[VersionNumber]],
+    now_s: float,
+    failed: Mapping[SecretId, str] | None = None,
+) -> list[SecretOutcome]:
+    """Return the outcome for each secret that still exists, by name.
+
+    `held`: the versions that the node may have had; `failed`: why rotations did not start.
+    """
+    rows = []
+    for secret_id, numbers in held.items():
+        if (stored := view.secrets.get(secret_id)) is None:
+            continue
+        failure = (failed or {}).get(secret_id, "")
+        try:
+            rows.append(_outcome(view, stored.record, numbers, now_s, failure))
+        except IntegrityError:
+            detail = "not known, because a record is damaged; see `strongroom status`"
+            rows.append(_row(stored.record, numbers, MUST_ROTATE, detail))
+    return sorted(rows, key=lambda row: row["secret"])
+
+
+def _outcome(
+    view: View,
+    secret: SecretRecord,
+    numbers: Collection[VersionNumber],
+    now_s: float,
+    failure: str,
+) -> SecretOutcome:
+    remaining = sorted(_replaced_versions(view, secret, numbers, now_s))
+    is_primary = secret.primary.number in numbers
+    if is_primary:
+        outcome, detail = (MUST_ROTATE, failure) if failure else _primary(view, secret, now_s)
+    elif remaining:
+        outcome = ROTATING if any(one[1] == ROTATING for one in remaining) else MUST_ROTATE
+        detail = "; ".join(reason for _, _, reason in remaining)
+    else:
+        outcome, detail = _after_revocations(view, secret, numbers)
+    working = [number for number, _, _ in remaining]
+    versions = [*working, secret.primary.number] if is_primary else working
+    return _row(secret, versions, outcome, detail)
+
+
+def _row(
+    secret: SecretRecord, versions: Collection[VersionNumber], outcome: str, detail: str
+) -> SecretOutcome:
+    return {
+        "secret": secret.name,
+        "versions": sorted(set(versions)),
+        "outcome": outcome,
+        "detail": detail,
+        "is_primary": secret.primary.number in versions,
+    }
+
+
+def _primary(view: View, secret: SecretRecord, now_s: float) -> tuple[str, str]:
+    """Return outcome and detail for a secret whose primary version the node had."""
+    if secret.schedule is None and find_entries(view, secret):
+        return MUST_ROTATE, PART_ADVICE
+    if secret.schedule is None:
+        return MUST_ROTATE, "run `strongroom secret rotate` with a new value"
+    latest = latest_rotation(view, SecretId(secret.id))
+    is_due = secret.schedule.next_at is not None and secret.schedule.next_at <= now_s
+    is_due = is_due and not waits_for_node(view, secret)
+    if is_due or secret.queued is not None or (latest is not None and latest.finished_at is None):
+        return ROTATING, ""
+    advice = f"run `strongroom secret rotate {secret.name} --generate`"
+    if latest is not None and latest.step is RotationStep.FAILED:
+        return MUST_ROTATE, f"its rotation failed: {latest.error}; {advice}"
+    return MUST_ROTATE, advice
+
+
+def _replaced_versions(
+    view: View, secret: SecretRecord, numbers: Collection[VersionNumber], now_s: float
+) -> Iterator[_Remaining]:
+    """Yield those of `numbers` that are no longer primary and may still work."""
+    secret_id = SecretId(secret.id)
+    owed = owed_revocations(view, secret)
+    pinned, needed = pinned_now(view, secret_id), needed_versions(view, secret)
+    is_rotating = open_rotation(view, secret_id) is not None
+    listed = {version.number: version for version in secret.versions}
+    for number in numbers:
+        version = listed.get(number)
+        if revocations := [one for one in owed if one.version == number]:
+            for revocation in revocations:
+                state = revocation_state(view, secret, revocation, now_s)
+                reason = describe_revocation(secret, revocation, state)
+                outcome = ROTATING if state in _AUTOMATIC else MUST_ROTATE
+                yield number, outcome, f"version {number} must still be revoked: {reason}"
+        elif version is None or version.state is not VersionState.ACTIVE or version.revoked:
+            continue
+        elif number in pinned:
+            yield number, MUST_ROTATE, "rotated, but a spec still pins the previous version"
+        elif in_overlap(version, now_s):
+            yield number, MUST_ROTATE, f"version {number} is in its overlap; repeat with --rotate"
+        elif number in needed:
+            outcome = ROTATING if is_rotating else MUST_ROTATE
+            yield number, outcome, f"a rollout still delivers version {number}"
+
+
+def _after_revocations(
+    view: View, secret: SecretRecord, numbers: Collection[VersionNumber]
+) -> tuple[str, str]:
+    """Return outcome and detail when none of the node's versions is in use or owed."""
+    listed = {version.number: version for version in secret.versions}
+    versions = [listed.get(number) for number in sorted(numbers)]
+    # A restore loses the receipts and versions that came after its backup.
+    is_restored = view.cluster[CLUSTER_ID].record.first_version > 1
+    is_unproven = is_restored or any(one is None or one.revoked is None for one in versions)
+    if secret.other_passwords and is_unproven:
+        others = "; ".join(secret.other_passwords)
+        return MUST_ROTATE, f"the account accepts passwords that the node may have had: {others}"
+    notes = []
+    for version in versions:
+        if version is None or version.revoked is None or version.exposed_at is None:
+            continue
+        revoked = version.revoked
+        if revoked.at >= version.exposed_at:
+            checked = "checked" if revoked.check.checked else f"not checked: {revoked.check.reason}"
+            sessions = f", open sessions: {revoked.open_sessions}" if revoked.open_sessions else ""
+            notes.append(f"version {version.number} is revoked ({checked}){sessions}")
+    unproven = [
+        str(number)
+        for number, version in zip(sorted(numbers), versions, strict=True)
+        if version is None or version.revoked is None
+    ]
+    # Earlier formats record no revocation at all.
+    if unproven and hook_of(secret) and view.format >= FORMAT_3:
+        more = " or an earlier one" if len(unproven) > _NAMED else ""
+        notes.append(
+            f"it is not known whether version {', '.join(unproven[-_NAMED:])}{more} was revoked; "
+            "check the third party"
+        )
+    return NOTHING, "; ".join(notes)

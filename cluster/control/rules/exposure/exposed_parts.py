@@ -1,0 +1,116 @@
+"""Advice on an exposed secret that is a part of an imported entry, such as a URL's host. Pure.
+
+The usual advice is wrong for a part. Most parts have no credential, so there is no new value to
+store, and a generated one would ruin the URL. But only the operator knows whether a part is
+harmless, and nobody can silence the warning. So they either store the text with a new credential,
+or move the text into a template and remove the secret. Source: docs/design/import.md#exposed-parts.
+"""
+
+from dataclasses import dataclass
+from typing import Final
+
+from strongroom.cluster.control.policy import Principal, in_reach
+from strongroom.cluster.control.rules.findings import fix
+from strongroom.cluster.control.rules.secrets.versions import specs_of
+from strongroom.cluster.protocol.api.status import Fix
+from strongroom.cluster.protocol.entry_parts import is_part_of
+from strongroom.cluster.store.records.members import Level
+from strongroom.cluster.store.records.secrets import SecretRecord
+from strongroom.cluster.store.records.services import LeaseLoss, SecretReference, ServiceRecord
+from strongroom.cluster.store.view import View
+
+_MANUAL: Final = "docs/design/import.md#exposed-parts"
+PART_ADVICE: Final = (
+    "it is a part of an imported entry, such as a URL: check it for credentials, and never "
+    f"generate it; to end the warning, see {_MANUAL}"
+)
+_MAX_SERVICES: Final = 3
+"""The most services whose update is spelled out."""
+
+
+@dataclass(frozen=True, slots=True)
+class ImportedEntry:
+    """A service's template, with the references to its parts."""
+
+    service: ServiceRecord
+    template: SecretReference
+    parts: tuple[SecretReference, ...]
+    is_current: bool
+    """False: only the spec that a rollback restores has it."""
+
+
+def find_entries(view: View, secret: SecretRecord) -> list[ImportedEntry]:
+    """Return the entries that a secret is a part of, by the names of their services."""
+    services = (one.record for one in view.services.intact(view.service_ids_with_secret(secret.id)))
+    found = (_find_entry(service, secret) for service in services)
+    return sorted(filter(None, found), key=lambda entry: entry.service.name)
+
+
+def list_part_fixes(
+    principal: Principal, secret: SecretRecord, entries: list[ImportedEntry]
+) -> list[Fix]:
+    """Return both ways to end the warning. Names only services that the caller may change."""
+    own = [one for one in entries if in_reach(principal, one.service.spec.labels, Level.CONTROL)]
+    # `status` prints secrets together whose first fix reads the same, so this one names the entry.
+    entry = f"{own[0].template.target} of service {own[0].service.name}" if own else "an entry"
+    store = fix(
+        f"This is imported text from {entry}, so never generate it. Check it for credentials. If "
+        "it has one, replace that where it is checked, then store the part's whole new text",
+        *("secret", "rotate", secret.name, "FILE"),
+    )
+    if not own:
+        return [store]
+    current = [one for one in own if one.is_current][:_MAX_SERVICES]
+    removal = fix(
+        "Then remove the parts" if current else "If it has none, remove the unused parts",
+        *("secret", "rm", *(part.source for part in own[0].parts), "--drop-rollback"),
+    )
+    return [store, *(_list_replacement_fixes(current) if current else ()), removal]
+
+
+def _find_entry(service: ServiceRecord, secret: SecretRecord) -> ImportedEntry | None:
+    for spec in specs_of(service):
+        for template in (one for one in spec.references if one.config):
+            parts = tuple(one for one in spec.references if is_part_of(template.target, one.target))
+            if any(part.secret_id == secret.id for part in parts):
+                return ImportedEntry(service, template, parts, spec is service.spec)
+    return None
+
+
+def _list_replacement_fixes(entries: list[ImportedEntry]) -> list[Fix]:
+    """Return the commands that give services a template with the text of the parts in it."""
+    old = entries[0].template.source
+    new = f"{old[:58]}-plain"  # a name has at most 64 characters
+    labels = (f"--label={key}={value}" for key, value in entries[0].service.spec.labels.items())
+    return [
+        fix(
+            f"If no part has one, show the template. If only some have, see {_MANUAL}",
+            *("config", "inspect", old, "--content"),
+        ),
+        fix(
+            "Copy it to FILE with the text of the parts written out and no final newline, and "
+            "store it. Operators can read a config",
+            *("config", "create", new, "FILE", "--template", *labels),
+        ),
+        *(_replace_template(entry, new) for entry in entries),
+    ]
+
+
+def _replace_template(entry: ImportedEntry, config: str) -> Fix:
+    old = entry.template
+    settings = {
+        "source": config,
+        "target": old.target,
+        "uid": old.uid,
+        "gid": old.gid,
+        "mode": f"{old.mode:04o}",
+        "on-lease-loss": None if old.on_lease_loss is LeaseLoss.KEEP else old.on_lease_loss.value,
+        "lease": None if old.lease_s is None else f"{old.lease_s:.0f}s",
+    }
+    added = ",".join(f"{key}={value}" for key, value in settings.items() if value is not None)
+    return fix(
+        "Give it to the service in place of the parts",
+        *("service", "update", entry.service.name, "--config-rm", old.target),
+        *("--config-add", added),
+        *(word for part in entry.parts for word in ("--secret-rm", part.target)),
+    )

@@ -1,0 +1,134 @@
+"""Finds the evidence that the store has lost writes, as after a revert to a snapshot. Pure.
+
+Receipts, revisions and certificates are committed before a node gets them. So a node that has one
+which the store lacks has seen lost writes, or lies. Later writes overtake a revision, but write no
+receipt and no certificate for a node without a session. Source: ADR 0034.
+"""
+
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+from strongroom.cluster.control.rules.delivery.receipts import KEPT_S
+from strongroom.cluster.control.rules.recovery.admission import NodeCertificate, with_current_outage
+from strongroom.cluster.control.rules.recovery.nodes_ahead import (
+    Evidence,
+    get_claim,
+    get_revert,
+)
+from strongroom.cluster.control.rules.recovery.restored import is_copy, is_inherited
+from strongroom.cluster.control.rules.secrets.versions import DESTROYED_KEPT
+from strongroom.cluster.protocol.ids import Incarnation, NodeId, SecretId
+from strongroom.cluster.protocol.wire import RevisionPair, VersionKey
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
+from strongroom.cluster.store.records.members import NodeRecord
+from strongroom.cluster.store.view import View
+
+MARGIN_S: Final = 86_400.0
+"""Between a node's last contact and its status record, with a clock that a revert has set back."""
+
+
+class Loss(NamedTuple):
+    """What shows that an incarnation has lost writes."""
+
+    evidence: Evidence
+    incarnation: str
+
+
+def find_in_holdings(
+    highest: RevisionPair | None,
+    held: Iterable[VersionKey],
+    view: View,
+    node: NodeRecord,
+    now_s: float,
+) -> Loss | None:
+    """Return what an agent's highest revision and its versions show."""
+    if highest is None:
+        return None  # a machine that joined again has the files of its earlier identity
+    cluster = view.cluster[CLUSTER_ID].record
+    seen, losing = Incarnation(highest.counter, highest.unique), str(cluster.incarnation)
+    first = cluster.first_version
+    if seen == cluster.incarnation:
+        if highest.number > view.revision:
+            return Loss(Evidence.REVISION, losing)
+    elif str(seen) == cluster.previous_incarnation and (late := _find_late_return(view, node)):
+        losing, first = cluster.previous_incarnation, late
+    elif seen.counter or is_copy(view):
+        # An earlier incarnation is known to have ended, and a later one may run elsewhere. A trust
+        # token sets the counter of a later one to 0; only a copy would compare its files.
+        return None
+    # Lower numbers were lost before, and `lost_files` retains them.
+    candidates = {key for key in held if key.version >= first}
+    if any(_select_unexplained(view, node, candidates, now_s)):
+        return Loss(Evidence.VERSION, losing)
+    return None
+
+
+def find_in_certificate(
+    presented: NodeCertificate, view: View, node: NodeRecord, _now_s: float
+) -> Loss | None:
+    """Return what a certificate of this cluster shows that is later than the recorded ones."""
+    if presented.serial in node.serials or presented.not_after_s <= node.not_after:
+        return None
+    cluster = view.cluster[CLUSTER_ID].record
+    if not is_inherited(view, presented.not_after_s - cluster.node_ttl_s):
+        return Loss(Evidence.CERTIFICATE, str(cluster.incarnation))
+    # Else an admin has chosen another certificate since, and this one may be a thief's.
+    is_late = _find_late_return(view, node)
+    return Loss(Evidence.CERTIFICATE, cluster.previous_incarnation) if is_late else None
+
+
+def _find_late_return(view: View, node: NodeRecord) -> int:
+    """Return the previous incarnation's first version number, if the admission of another node
+    ended it; else 0."""
+    revert, claim = get_revert(view), get_claim(view, node.id)
+    previous = view.cluster[CLUSTER_ID].record.previous_incarnation
+    if revert is None or (claim is not None and claim.incarnation == previous):
+        return 0
+    return revert.former_first_version
+
+
+def _select_unexplained(
+    view: View, node: NodeRecord, held: set[VersionKey], now_s: float
+) -> Iterator[VersionKey]:
+    """Yield the versions that the store has never issued to a node, as far as it can know."""
+    node_id = NodeId(node.id)
+    # The node has reported these before. Usually that leaves nothing, and no receipt is read.
+    tasks = (view.task_statuses.get(task.record.id) for task in view.tasks_of_node(node_id))
+    mounted = (one for task in tasks if task is not None for one in task.record.mounted)
+    status = view.node_statuses.get(node_id)
+    lost = status.record.lost if status is not None else ()
+    held = held - {VersionKey(one.secret_id, one.version) for one in mounted}
+    held -= {VersionKey(one.secret_id, one.version) for one in lost}
+    if held:
+        receipts = (stored.record for stored in view.receipts_of_node(node_id))
+        held -= {VersionKey(one.secret_id, one.version) for one in receipts}
+    for key in held:
+        if not (_may_be_swept(view, node, key, now_s) or _may_be_inherited(view, node, key)):
+            yield key
+
+
+def _may_be_swept(view: View, node: NodeRecord, key: VersionKey, now_s: float) -> bool:
+    """Return whether a receipt may have been removed for its age; see `duties.sweep`."""
+    stored = view.source(SecretId(key.secret_id))
+    if stored is None:
+        return last_seen_s(view, node, now_s) - MARGIN_S <= now_s - KEPT_S
+    numbers = {version.number for version in stored.record.versions}
+    later = sum(number > key.version for number in numbers)
+    return key.version not in numbers and later >= DESTROYED_KEPT
+
+
+def _may_be_inherited(view: View, node: NodeRecord, key: VersionKey) -> bool:
+    """Return whether the machine may have got a version as another node, before it joined again."""
+    receipts = (stored.record for stored in view.receipts_of_secret(SecretId(key.secret_id)))
+    return any(one.version == key.version and one.since < node.created_at for one in receipts)
+
+
+def last_seen_s(view: View, node: NodeRecord, now_s: float) -> float:
+    """Return about when the store last had a session of a node, or an earlier time."""
+    status = view.node_statuses.get_intact(node.id)
+    seen_s = node.created_at if status is None else status.record.since
+    # A node that left during an outage of the managers is recorded as down only afterwards.
+    for outage in reversed(with_current_outage(view.cluster[CLUSTER_ID].record, now_s).outages):
+        if outage.started_at < seen_s <= outage.ended_at + MARGIN_S:
+            seen_s = outage.started_at
+    return seen_s

@@ -1,0 +1,196 @@
+"""Decides how a new authority replaces the old one of its role, under the same root. Pure.
+
+There are three steps, and in each of them every holder gets a new certificate and trust anchors:
+
+1. `trust`: both authorities are trusted, and the old one signs.
+2. `sign`: both are trusted, and the new one signs.
+3. `forget`: the old one is removed with its key, and the new one alone is trusted.
+
+A step of the workload authority ends when all services have renewed, or when the last certificate
+from before the step has expired. A step of the control authority waits for every manager that runs,
+every node and every operator, because who misses one can no longer verify a manager. So each holder
+always trusts the authority that signed any other holder's certificate. After a restore, every step
+also waits for the nodes that await admission: the backup does not know what they trust by now.
+
+Each step writes the record of the authority that signs. An issue requires that record to be
+unchanged, so a manager whose view is behind issues nothing. Source:
+docs/design/keys.md#authorities.
+"""
+
+from collections.abc import Collection, Sequence
+from typing import Final
+
+import msgspec
+
+from strongroom.cluster.control.rules.recovery.nodes_ahead import get_open_claim
+from strongroom.cluster.protocol.identity import Kind as IdentityKind
+from strongroom.cluster.protocol.identity import SpiffeId
+from strongroom.cluster.protocol.ids import NodeId, ServiceId
+from strongroom.cluster.store.records.cluster import (
+    CLUSTER_ID,
+    AuthorityRecord,
+    AuthorityStep,
+    ManagerRecord,
+    ManagerState,
+)
+from strongroom.cluster.store.records.members import NodeRecord, OperatorRecord
+from strongroom.cluster.store.records.services import TaskRecord, TaskState
+from strongroom.cluster.store.steps import Create, Remove, Replace, Step
+from strongroom.cluster.store.view import Stored, View
+
+CONTROL: Final = "control"
+WORKLOAD: Final = "workload"
+STEPS: Final = (AuthorityStep.TRUST, AuthorityStep.SIGN, AuthorityStep.FORGET)
+LONGEST_SETTLE_S: Final = 60.0
+"""Agents keep replaced files for as long."""
+_LOADING: Final = 0.2
+"""The share of a certificate's life that is left at the latest renewal: applications that work
+through renewals load their files within it."""
+
+
+def authorities_of(view: View, role: str) -> list[Stored[AuthorityRecord]]:
+    """Return the trusted authorities of a role, the one that signs first."""
+    found = (stored for stored in view.authorities.values() if stored.record.role == role)
+    return sorted(found, key=lambda stored: (not stored.record.active, stored.record.id))
+
+
+def find_rotation(view: View, role: str) -> Stored[AuthorityRecord] | None:
+    """Return the new authority of a role while it replaces the old one."""
+    found = authorities_of(view, role)
+    return next((one for one in found if one.record.step is not AuthorityStep.NONE), None)
+
+
+def step_mark(view: View, role: str) -> str:
+    """Return the text that marks certificates issued in the current step; "" without a rotation."""
+    found = find_rotation(view, role)
+    return "" if found is None else f"{found.record.step.value} {found.record.id[-16:]}"
+
+
+def first_steps(old: Stored[AuthorityRecord], new: AuthorityRecord, now_s: float) -> list[Step]:
+    """Return the steps that add `new` beside the authority that signs."""
+    added = msgspec.structs.replace(new, active=False, step=AuthorityStep.TRUST, step_since=now_s)
+    return [Replace(old, old.record), Create(added)]
+
+
+def next_steps(view: View, new: Stored[AuthorityRecord], now_s: float) -> list[Step]:
+    """Return the steps that end the current step of a rotation and begin the next."""
+    others = [one for one in authorities_of(view, new.record.role) if one is not new]
+    match new.record.step:
+        case AuthorityStep.TRUST:
+            after = msgspec.structs.replace(
+                new.record, active=True, step=AuthorityStep.SIGN, step_since=now_s
+            )
+            retired = (msgspec.structs.replace(one.record, active=False) for one in others)
+            return [*map(Replace, others, retired), Replace(new, after)]
+        case AuthorityStep.SIGN:
+            after = msgspec.structs.replace(new.record, step=AuthorityStep.FORGET, step_since=now_s)
+            return [*map(Remove, others), Replace(new, after)]
+        case _:
+            after = msgspec.structs.replace(new.record, step=AuthorityStep.NONE, step_since=0.0)
+            return [Replace(new, after)]
+
+
+def step_ends_at_s(view: View, new: AuthorityRecord) -> float:
+    """Return when every service's certificate from before the current step has expired."""
+    return new.step_since + _service_ttl_s(view)
+
+
+def settle_s(view: View) -> float:
+    """Return how long applications have to load the last renewed files before the next step."""
+    return min(_service_ttl_s(view) * _LOADING, LONGEST_SETTLE_S)
+
+
+def tasks_to_renew(view: View, now_s: float) -> list[TaskRecord]:
+    """Return the tasks that the current step of the workload authority's rotation waits for."""
+    new = find_rotation(view, WORKLOAD)
+    if new is None or now_s >= step_ends_at_s(view, new.record):
+        return []
+    return _lagging(view, view.tasks.values())
+
+
+def nodes_awaiting_admission(view: View) -> list[NodeRecord]:
+    """Return the nodes that every step of a rotation waits for, without a time limit."""
+    nodes = (stored.record for stored in view.nodes.values())
+    return [node for node in nodes if node.waits and get_open_claim(view, node) is None]
+
+
+def members_to_renew(
+    view: View, now_s: float, alive: Collection[str]
+) -> list[ManagerRecord | NodeRecord | OperatorRecord]:
+    """Return the members that the current step of the control authority's rotation waits for.
+
+    `alive`: ids of the managers that run; the others renew before they serve again.
+    """
+    mark = step_mark(view, CONTROL)
+    if not mark:
+        return []
+    managers = (stored.record for stored in view.managers.values())
+    nodes = (stored.record for stored in view.nodes.values())
+    operators = (stored.record for stored in view.operators.values())
+    grace_s = view.cluster.values()[0].record.return_grace_s
+    return [
+        *nodes_awaiting_admission(view),
+        *(
+            one
+            for one in managers
+            if one.renewed_in != mark and one.state is ManagerState.ACTIVE and one.id in alive
+        ),
+        *(
+            one
+            for one in nodes
+            if (one.serials or get_open_claim(view, one))
+            and one.revoked_at is None
+            and now_s < one.not_after + grace_s
+            and not (one.renewed_in == mark and _uses_newest(view, one))
+        ),
+        *(
+            one
+            for one in operators
+            if one.serials and one.renewed_in != mark and now_s < one.not_after
+        ),
+    ]
+
+
+def must_renew(view: View, caller: SpiffeId) -> bool:
+    """Return whether a caller is an operator who has to renew in the current step."""
+    mark = step_mark(view, CONTROL)
+    stored = view.operators.get(caller.subject) if caller.kind is IdentityKind.OPERATOR else None
+    return bool(mark) and stored is not None and stored.record.renewed_in != mark
+
+
+def _uses_newest(view: View, node: NodeRecord) -> bool:
+    """Return whether the node has its newest certificate, and so the bundle that came with it."""
+    status = view.node_statuses.get(node.id)
+    return status is not None and status.record.serial in node.serials[:1]
+
+
+def services_to_renew(view: View, node_id: NodeId) -> frozenset[ServiceId]:
+    """Return the services on a node that need a new certificate in the current step."""
+    if find_rotation(view, WORKLOAD) is None:
+        return frozenset()
+    return frozenset(task.service_id for task in _lagging(view, view.tasks_of_node(node_id)))
+
+
+def certified_services(view: View, node_id: NodeId) -> frozenset[ServiceId]:
+    """Return the services on a node that have a certificate."""
+    return frozenset(task.service_id for task in _certified(view, view.tasks_of_node(node_id)))
+
+
+def _lagging(view: View, tasks: Sequence[Stored[TaskRecord]]) -> list[TaskRecord]:
+    mark = step_mark(view, WORKLOAD)
+    return _certified(view, [stored for stored in tasks if stored.record.renewed_in != mark])
+
+
+def _certified(view: View, tasks: Sequence[Stored[TaskRecord]]) -> list[TaskRecord]:
+    return [
+        stored.record
+        for stored in tasks
+        if stored.record.state is TaskState.RUNNING
+        and (service := view.services.get(stored.record.service_id)) is not None
+        and service.record.spec.certificate
+    ]
+
+
+def _service_ttl_s(view: View) -> float:
+    cluster = view.cluster.get(CLUSTER_ID)
+    return 0.0 if cluster is None else cluster.record.service_ttl_s

@@ -1,0 +1,43 @@
+"""What placement and rollouts must not do while a record is damaged. Pure.
+
+The tasks of a service whose files cannot be delivered are neither moved nor added: a move would
+remove files that no other node can get. Source: docs/how-to/audit.md#integrity.
+"""
+
+from collections.abc import Collection
+from dataclasses import replace
+from typing import Final
+
+from strongroom.cluster.control.rules.placement.placement import Changes
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.view import View
+
+NEEDED_BY_SESSIONS: Final = (
+    Kind.CLUSTER, Kind.AUTHORITY, Kind.NODE, Kind.NODE_STATUS, Kind.TASK, Kind.ROLLOUT,
+    Kind.RECEIPT, Kind.DELIVERY,
+)  # fmt: skip
+"""While one of these is damaged, a node may look down only because no manager can serve it."""
+
+
+def check_sessions_possible(view: View) -> None:
+    """Raise IntegrityError if damage may keep any node from getting its files."""
+    for kind in NEEDED_BY_SESSIONS:
+        view.check(kind)
+
+
+def without_services(changes: Changes, services: Collection[str]) -> Changes:
+    """Return the changes that leave the tasks of `services` as they are."""
+    if not services:
+        return changes
+    # A task that stays keeps its uid, which a new task on that node may have been given.
+    occupied = {task.node_id for task in changes.remove if task.service_id in services}
+    return replace(
+        changes,
+        create=tuple(
+            task
+            for task in changes.create
+            if task.service_id not in services and task.node_id not in occupied
+        ),
+        remove=tuple(task for task in changes.remove if task.service_id not in services),
+        endings=tuple(one for one in changes.endings if one.task.service_id not in services),
+    )

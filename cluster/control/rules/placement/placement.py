@@ -1,0 +1,733 @@
+"""Decides which node runs which service. Pure: equal input gives equal output on every manager.
+
+Rules, in this order:
+
+- A task stays while its node may keep it; no task moves just to improve the spread.
+- A task leaves a node that is drained, removed, or no longer satisfies the constraints.
+- No task is on a node that a rule of `delivery` closes to its service.
+- A task on a node that is down is replaced on another node. If none fits, it is kept, because the
+  node may return with it.
+- A node that has returned and may still run the program gets the service's next task;
+  `returned_nodes`
+  decides whether the replacement ends for that.
+- An unhealthy task moves if its service asks for that, but only to a node not tried before.
+- New tasks go to nodes with a session: first by the preferences, then to the least loaded node. The
+  oldest service chooses first.
+- Two services with the same uid never share a node, because the uid separates services there. The
+  service that had the uid first keeps the node; the other waits, even if it is older.
+
+Source: docs/how-to/services.md#tasks.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Set as AbstractSet
+from dataclasses import dataclass, field
+from heapq import nsmallest
+from itertools import islice
+from typing import Final
+
+from strongroom.cluster.control.rules.delivery.delivery import (
+    TO_CHECK_IMAGES,
+    Needs,
+    explain_unplaceable,
+    needs_of,
+    select_nodes,
+)
+from strongroom.cluster.control.rules.delivery.restrictions import MANUAL, explain_exclusion
+from strongroom.cluster.control.rules.findings import about, fix, unhealthy
+from strongroom.cluster.control.rules.placement.task_history import (
+    MAX_NODES_TRIED,
+    Ending,
+    in_place_of,
+)
+from strongroom.cluster.control.rules.services.constraints import (
+    Constraint,
+    NodePool,
+    best_first,
+    parse_constraint,
+    unfit,
+    worst_first,
+)
+from strongroom.cluster.protocol.api.status import Finding, Fix
+from strongroom.cluster.protocol.finding_codes import Code
+from strongroom.cluster.protocol.ids import NodeId, ServiceId
+from strongroom.cluster.store.records.members import NodeRecord, NodeState, NodeStatusRecord
+from strongroom.cluster.store.records.services import (
+    ClaimState,
+    EndedState,
+    ServiceRecord,
+    TaskRecord,
+    TaskState,
+    new_task,
+)
+from strongroom.cluster.store.view import View
+
+# Why a service has fewer tasks than requested, as text for operators.
+#
+# `shortage_reason` checks one service against the records. A full round of placement checks every
+# service, so an operator with many services would slow down `service inspect` for all others.
+
+
+SHORT_NAMED: Final = 10
+"""The most services that `status` names; finding each reason takes a look at all nodes."""
+
+
+def uid_seniority(service: ServiceRecord) -> tuple[float, float, str]:
+    """Return a sort key that puts the service that had its uid first before the others.
+
+    Two services get the same uid only by an update of one of them, and the next round resolves
+    that. So the one updated last is the one that took the uid.
+    """
+    return service.updated_at, service.created_at, service.id
+
+
+def shortage(replicas: int, missing: int, taken: int) -> str:
+    """Return why replicas wait; `taken`: the number of nodes where only the uid is in conflict."""
+    if taken:
+        return (
+            f"{missing} of {replicas} replicas wait for a node: another service has its uid on "
+            "every node that is left; give each service a uid of its own"
+        )
+    return (
+        f"{missing} of {replicas} replicas wait for a node: none is ready, fits the constraints, "
+        "and is without this service"
+    )
+
+
+def left_out(taken: int) -> str:
+    """Return why a global service is missing on some nodes; `taken`: as for `shortage`."""
+    return (
+        f"it is missing on {taken} of the nodes that fit: another service has its uid there; give "
+        "each service a uid of its own"
+    )
+
+
+def shortage_reason(view: View, service: ServiceRecord) -> str:
+    """Return why tasks of a service have no node, from the recorded states, or ""."""
+    statuses = {stored.record.id: stored.record for stored in view.node_statuses.values()}
+    tasks = view.tasks_of_service(ServiceId(service.id))
+    here = {str(stored.record.node_id) for stored in tasks}
+    taken = _taken(view, service, statuses, here)
+    here -= taken
+    constraints = [parse_constraint(text) for text in service.spec.constraints]
+    able = [n.record for n in view.nodes.values() if not unfit(n.record, constraints)]
+    fitting = {node.id for node in _permitted(view, service, able)}
+    ready = {i for i in fitting - here if i in statuses and statuses[i].state is NodeState.READY}
+    unchecked = _without_image_check(view, service, ready)
+    ready -= unchecked
+    in_conflict = len(ready & taken)
+    if service.spec.replicas is None:
+        if unchecked:
+            return (
+                f"it is missing on {len(unchecked)} of the nodes that fit: it has a signing "
+                f"policy, and their agents cannot check images; {TO_CHECK_IMAGES}"
+            )
+        if not (here & fitting or ready):
+            return f"it runs on no node: {_obstacle(view, service, statuses)}"
+        return left_out(in_conflict) if in_conflict else ""
+    down = {i for i, status in statuses.items() if status.state is NodeState.DOWN}
+    steady = (here & fitting) - down
+    missing = service.spec.replicas - len(steady) - len(ready - taken)
+    if missing <= 0:
+        return ""
+    if in_conflict:
+        return shortage(service.spec.replicas, missing, in_conflict)
+    obstacle = _obstacle(view, service, statuses)
+    return f"{missing} of {service.spec.replicas} replicas wait for a node: {obstacle}"
+
+
+def _permitted(view: View, service: ServiceRecord, nodes: Iterable[NodeRecord]) -> list[NodeRecord]:
+    """Return the nodes that may have a service, given a suitable agent."""
+    needs = needs_of(view, service)
+    return [node for node in nodes if not explain_unplaceable(needs, node)]
+
+
+def _without_image_check(view: View, service: ServiceRecord, node_ids: set[str]) -> set[str]:
+    """Return those of the permitted, ready nodes that get no new task because of their agents."""
+    needs, pool = needs_of(view, service), NodePool()
+    if not needs.has_policy:
+        return set()
+    for node_id in node_ids:
+        pool.add(view.nodes[node_id].record, view.node_statuses[node_id].record.checks_images)
+    return node_ids - select_nodes(needs, pool, node_ids)
+
+
+def _obstacle(  # one for each condition
+    view: View, service: ServiceRecord, statuses: dict[str, NodeStatusRecord]
+) -> str:
+    """Return the first condition that no node satisfies, and the next command."""
+    constraints = [parse_constraint(text) for text in service.spec.constraints]
+    nodes = [s.record for s in view.nodes.values() if s.record.revoked_at is None]
+    if not nodes:
+        return "the cluster has no node; add one with `strongroom-agent join`"
+    for constraint in constraints:
+        if not any(constraint.holds(node) for node in nodes):
+            return f"no node satisfies {constraint}{_advise_on_label(constraint)}"
+    nodes = [node for node in nodes if all(one.holds(node) for one in constraints)]
+    if not nodes:
+        return "no node satisfies all constraints together"
+    which = "node that fits" if constraints else "node"
+    closed = explain_exclusion(view, service, nodes)
+    if not closed:
+        return _obstacle_among(view, service, statuses, nodes, which)
+    permitted = _permitted(view, service, nodes)
+    if not permitted:
+        return f"every {which} is {closed}; see {MANUAL}"
+    obstacle = _obstacle_among(view, service, statuses, permitted, "permitted node")
+    return f"{obstacle}; every other {which} is {closed}"
+
+
+def _advise_on_label(constraint: Constraint) -> str:
+    if not (constraint.key and constraint.equal):
+        return ""
+    label = f"{constraint.key}={constraint.value}"
+    return f"; an admin labels one with `strongroom node update NODE --label-add {label}`"
+
+
+def _obstacle_among(
+    view: View,
+    service: ServiceRecord,
+    statuses: dict[str, NodeStatusRecord],
+    nodes: Iterable[NodeRecord],
+    which: str,
+) -> str:
+    """Return why none of the nodes that a service may use takes a task; `which` describes them."""
+    nodes = [node for node in nodes if not unfit(node, ())]
+    if not nodes:
+        return f"every {which} is drained; see `strongroom node ls`"
+    ready = {n.id for n in nodes if n.id in statuses and statuses[n.id].state is NodeState.READY}
+    if not ready:
+        step = "it waits for admission" if all(node.waits for node in nodes) else "start its agent"
+        return f"no active {which} is ready; {step}, see `strongroom node ls`"
+    if _without_image_check(view, service, ready):
+        return f"it has a signing policy, and no free {which} can check images; {TO_CHECK_IMAGES}"
+    return f"every ready {which} has a task of it already"
+
+
+def short_of_tasks(view: View, service: ServiceRecord) -> bool:
+    """Return whether a service has fewer tasks than it should on nodes that are not down."""
+    up = len(view.tasks_of_service(ServiceId(service.id))) - _count_down(view, service)
+    # A global service is to run wherever it fits, but at least somewhere.
+    return up < (1 if service.spec.replicas is None else service.spec.replicas)
+
+
+def _count_down(view: View, service: ServiceRecord) -> int:
+    """Return how many tasks of a service are on nodes that are down."""
+    tasks = view.tasks_of_service(ServiceId(service.id))
+    statuses = (view.node_statuses.get(task.record.node_id) for task in tasks)
+    return sum(status is not None and status.record.state is NodeState.DOWN for status in statuses)
+
+
+def shortages(view: View, services: Iterable[ServiceRecord]) -> Iterable[Finding]:
+    """Yield for `status` which services lack tasks and why; after `SHORT_NAMED`, their number."""
+    short = [service for service in services if short_of_tasks(view, service)]
+    for service in short[:SHORT_NAMED]:
+        if service.spec.replicas is None:
+            statuses = {stored.record.id: stored.record for stored in view.node_statuses.values()}
+            reason = f"it runs on no node: {_obstacle(view, service, statuses)}"
+        else:
+            reason = shortage_reason(view, service)
+        if reason:  # else placement is about to place them
+            see = "" if "`" in reason else f"service inspect {service.name}"
+            down = _count_down(view, service)  # `service ls` counts these
+            placed = f" ({down} placed on nodes that are down)" if down else ""
+            why = f"service {service.name} lacks tasks{placed}: {reason}"
+            subject = about("service", service.name)
+            finding = unhealthy(Code.SERVICE_LACKS_TASKS, why, subject, see=see)
+            if remedy := _fit_to_nodes(view, service):
+                finding["fixes"] = [remedy]
+            yield finding
+    if len(short) > SHORT_NAMED:
+        why = f"{len(short) - SHORT_NAMED} more services lack tasks"
+        yield unhealthy(Code.SERVICE_LACKS_TASKS, why, about("service"), see="service ls")
+
+
+def _fit_to_nodes(view: View, service: ServiceRecord) -> Fix | None:
+    """Return the update that a service needs even if all nodes are ready, if there is one."""
+    nodes = [s.record for s in view.nodes.values() if s.record.revoked_at is None]
+    if not nodes:
+        return None
+    update = "service", "update", service.name
+    removals: list[str] = []
+    for text in service.spec.constraints:
+        if fitting := list(filter(parse_constraint(text).holds, nodes)):
+            nodes = fitting
+        else:
+            removals += ["--constraint-rm", text]
+    if removals:
+        return fix("If other nodes may have its secrets, let it run there", *update, *removals)
+    room = len(_permitted(view, service, nodes))
+    if 0 < room < (service.spec.replicas or 0):
+        when = "Each task needs its own node; add nodes, or run fewer tasks"
+        return fix(when, *update, "--replicas", str(room))
+    return None
+
+
+def _taken(
+    view: View, service: ServiceRecord, statuses: dict[str, NodeStatusRecord], here: set[str]
+) -> set[str]:
+    """Return the nodes where another service has the uid; `here`: where this one has a task."""
+    held = view.holds.held_uids()
+    uids = {service.spec.uid, *held.get(service.id, ())}
+    found: set[str] = set()
+    for other in (stored.record for stored in view.services.values()):
+        had = other.spec.uid in uids or not uids.isdisjoint(held.get(other.id, ()))
+        if not had or other.id == service.id:
+            continue
+        first = uid_seniority(other) < uid_seniority(service)
+        nodes = {str(task.record.node_id) for task in view.tasks_of_service(ServiceId(other.id))}
+        found |= nodes if first else nodes - here
+    return {i for i in found if i not in statuses or statuses[i].mounts != "given"}
+
+
+_GLOBAL: Final = "global: the node fits"
+_RANKED_PER_LOOK: Final = 16
+"""Comparing the loads of so many nodes takes as long as judging one task."""
+
+
+@dataclass(frozen=True, slots=True)
+class Skipped:
+    """A task that cannot be placed, and why; for the log."""
+
+    service_id: ServiceId
+    reason: str
+    is_short: bool = True
+    """Whether the service has fewer tasks than requested; a global one requests only free nodes."""
+
+
+@dataclass(frozen=True, slots=True)
+class Changes:
+    """The changes that placement requests."""
+
+    create: tuple[TaskRecord, ...]
+    remove: tuple[TaskRecord, ...]
+    skipped: tuple[Skipped, ...]
+    endings: tuple[Ending, ...] = ()
+    """Why each task in `remove` ends, in the same order."""
+
+    def unsettled(self) -> frozenset[ServiceId]:
+        """Return the services with a task left to place, move or remove."""
+        tasks = (*self.create, *self.remove)
+        short = {skipped.service_id for skipped in self.skipped if skipped.is_short}
+        return frozenset({task.service_id for task in tasks} | short)
+
+
+def place(
+    services: Collection[ServiceRecord],
+    nodes: Iterable[NodeRecord],
+    states: Mapping[str, NodeState],
+    tasks: Iterable[TaskRecord],
+    now_s: float,
+    shared_uids: Collection[str] = (),
+    *,
+    held_uids: Mapping[str, Collection[int]] | None = None,
+    unhealthy: Mapping[str, str] | None = None,
+    avoided: Mapping[str, Collection[str]] | None = None,
+) -> Changes:
+    """Return the changes that put every task on a node that suits it.
+
+    - `states`: node id -> state; a node without an entry is unknown.
+    - `shared_uids`: ids of nodes with given volumes, where several services may have one uid.
+    - `held_uids`: service id -> uids of previous specs that its tasks still run with.
+    - `unhealthy`: task id -> why the task should move to another node.
+    - `avoided`: service id -> nodes where its tasks were unhealthy.
+
+    Of the services' needs it knows only the labels; `Plan` takes them all.
+    """
+    by_id = {node.id: node for node in nodes}
+    plan = Plan(services, by_id, states, tasks, now_s, shared_uids, held_uids or {})
+    plan.set_health(unhealthy or {}, avoided or {})
+    plan.set_needs({one.id: Needs(one.name, one.spec.labels) for one in services}, {})
+    for _ in plan.steps():
+        pass
+    return plan.changes()
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """Limits a plan to what changed; the other tasks were judged before, and stay.
+
+    The plan has all tasks of the services in `whole`, and all tasks on the nodes in `node_ids`.
+    """
+
+    whole: Collection[str]
+    """With each service all that share a uid with it; also those with a task to move."""
+    node_ids: Collection[str]
+    placed: Mapping[str, AbstractSet[str]]
+    """Service id -> the nodes of all its tasks."""
+    competing: Collection[str]
+    """The services that share a uid with another one."""
+    short: Collection[str]
+    """The replicated services for which no node was left when they were last judged."""
+    load: Counter[str]
+    """Node id -> the number of all its tasks."""
+    pool: NodePool
+    """All nodes that are ready."""
+
+
+@dataclass(slots=True)
+class _Kept:
+    """The existing tasks of a service that may stay."""
+
+    steady: list[TaskRecord] = field(default_factory=list)
+    stranded: list[TaskRecord] = field(default_factory=list)
+    """On nodes that are down."""
+    unhealthy: list[TaskRecord] = field(default_factory=list)
+    left: list[Ending] = field(default_factory=list)
+    """Tasks that ended and are to be replaced."""
+    elsewhere: int = 0
+    """The number of its tasks that the plan does not have; see `Part`."""
+
+    @property
+    def all(self) -> list[TaskRecord]:
+        """Return every task that may stay."""
+        return [*self.steady, *self.stranded, *self.unhealthy]
+
+
+class Plan:
+    """One placement, with the arguments of `place`: `steps` decides, `changes` has the result."""
+
+    def __init__(
+        self,
+        services: Iterable[ServiceRecord],
+        nodes: Mapping[str, NodeRecord],
+        states: Mapping[str, NodeState],
+        tasks: Iterable[TaskRecord],
+        now_s: float,
+        shared_uids: Collection[str],
+        held_uids: Mapping[str, Collection[int]],
+    ) -> None:
+        self._services = sorted(services, key=lambda service: (service.created_at, service.id))
+        self._nodes = nodes
+        self._states = states
+        self._now_s = now_s
+        self._shared_uids = shared_uids
+        self._held_uids = held_uids
+        self._tasks: dict[str, list[TaskRecord]] = {}
+        for task in sorted(tasks, key=lambda task: task.id):
+            self._tasks.setdefault(task.service_id, []).append(task)
+        self._load: Counter[str] = Counter()
+        """Node id -> its tasks in this plan that stay or are new, less those it has in `_part`."""
+        self._all_loads: dict[str, int] | None = None
+        """Node id -> all its tasks, once a service has a choice."""
+        self._holders = defaultdict[int, dict[str, str]](dict)
+        """Uid -> node id -> the service that has the uid there."""
+        self._pool: NodePool | None = None
+        self._kept: dict[str, _Kept] = {}
+        self._create: list[TaskRecord] = []
+        self._endings: list[Ending] = []
+        self._unhealthy: Mapping[str, str] = {}
+        self._avoided: Mapping[str, Collection[str]] = {}
+        self._claimed: Mapping[str, Collection[str]] = {}
+        self._needs: Mapping[str, Needs] = {}
+        self._checks_images: Mapping[str, bool | None] = {}
+        self._skipped: list[Skipped] = []
+        self._part: Part | None = None
+        self._part_pool: NodePool | None = None
+        self._looks = 0
+        self.undecided: set[str] = set()
+        """The services that must be added to `Part.whole`; if there are any, the changes are not
+        valid."""
+
+    def steps(self) -> Iterator[int]:
+        """Decide; yield after each service how many tasks and nodes were looked at for it."""
+        self._remove_orphans({service.id for service in self._services})
+        for service in sorted(self._services, key=uid_seniority):
+            self._keep(service)
+            yield 1 + len(self._tasks.get(service.id, ()))
+        if self.undecided:
+            return
+        for service in self._services:
+            self._looks = 1
+            part = self._part
+            if part is None or service.id in part.whole:
+                self._add(service)
+            elif service.spec.replicas is None or service.id in part.short:
+                self._add_on_changed_nodes(service, part)
+            else:
+                self._add(service)
+            yield self._looks
+
+    def changes(self) -> Changes:
+        """Return the decided changes."""
+        remove = tuple(ending.task for ending in self._endings)
+        return Changes(
+            tuple(self._create), remove, tuple(self._skipped), endings=tuple(self._endings)
+        )
+
+    def set_part(self, part: Part) -> None:
+        """Judge only a part of the cluster."""
+        self._part, self._pool = part, part.pool
+        self._load.subtract(task.node_id for tasks in self._tasks.values() for task in tasks)
+
+    def set_health(
+        self, unhealthy: Mapping[str, str], avoided: Mapping[str, Collection[str]]
+    ) -> None:
+        """Set what the health checks say; see `place`."""
+        self._unhealthy, self._avoided = unhealthy, avoided
+
+    def set_claims(self, claimed: Mapping[str, Collection[str]]) -> None:
+        """Set, by service id, the nodes that lost a task while down and may still run it."""
+        self._claimed = claimed
+
+    def set_needs(
+        self, needs: Mapping[str, Needs], checks_images: Mapping[str, bool | None]
+    ) -> None:
+        """Set what the delivery rules ask, by service id and by node id. Required."""
+        self._needs, self._checks_images = needs, checks_images
+
+    def _remove_orphans(self, service_ids: Collection[str]) -> None:
+        """Remove the tasks of removed services."""
+        for service_id, tasks in self._tasks.items():
+            if service_id not in service_ids:
+                self._endings.extend(self._ending(task, "its service is gone") for task in tasks)
+
+    def _keep(self, service: ServiceRecord) -> None:
+        """Decide which tasks of a service stay, and remove surplus ones."""
+        kept = self._kept[service.id] = _Kept()
+        constraints = [parse_constraint(text) for text in service.spec.constraints]
+        for task in self._tasks.get(service.id, []):
+            node = self._nodes.get(task.node_id)
+            problem = unfit(node, constraints) or self._hindrance(service, task)
+            if node is None or problem:
+                self._end(kept, self._ending(task, problem))
+                continue
+            self._sort_in(kept, service, node, task)
+            self._occupy(service, node.id)
+        replicas = service.spec.replicas
+        if replicas is None:
+            return
+        part = self._part
+        if part is None or service.id in part.whole:
+            self._shed(service, kept, replicas)
+            return
+        count = len(self._nodes_of(service))
+        kept.elsewhere = count - len(self._tasks.get(service.id, ()))
+        chooses = kept.elsewhere + len(kept.steady) < replicas and service.id not in part.short
+        depends_on_others = service.spec.placement_prefs or service.id in part.competing
+        if count > replicas or (chooses and depends_on_others):
+            self.undecided.add(service.id)
+
+    def _nodes_of(self, service: ServiceRecord) -> AbstractSet[str]:
+        """Return the nodes of all tasks that a service had before this plan."""
+        if self._part is not None:
+            return self._part.placed.get(service.id, frozenset())
+        return {task.node_id for task in self._tasks.get(service.id, ())}
+
+    def _add(self, service: ServiceRecord) -> None:
+        """Place the missing tasks of a service."""
+        kept = self._kept[service.id]
+        replicas = service.spec.replicas
+        steady = kept.elsewhere + len(kept.steady) + len(kept.unhealthy)
+        if replicas is not None and steady >= replicas and not (kept.stranded or kept.unhealthy):
+            return  # the usual case: checking all nodes for every service would be too slow
+        if self._pool is None:
+            self._pool = self._pool_of(self._nodes)
+        candidates, occupied = self._candidates(service, self._pool)
+        if replicas is None:
+            for node in self._records(candidates):
+                self._place(service, node, _GLOBAL)
+            if occupied:
+                skipped = Skipped(ServiceId(service.id), left_out(occupied), is_short=False)
+                self._skipped.append(skipped)
+            return
+        lacking = max(replicas - steady, 0)
+        chosen = self._choose(service, kept, candidates, lacking)
+        missing = lacking - len(chosen)
+        for task in kept.stranded[: max(len(kept.stranded) - missing, 0)]:
+            reason = ClaimState.ABSENT.reason(self._nodes[task.node_id].name)
+            self._drop(service, kept, self._ending(task, reason))
+        for number, node in enumerate(chosen):
+            self._place(service, node, self._why_here(service, kept, number))
+        if missing > 0:
+            reason = shortage(replicas, missing, occupied)
+            self._skipped.append(Skipped(ServiceId(service.id), reason))
+        elif kept.unhealthy:
+            self._relieve(service, kept, self._records(candidates - {node.id for node in chosen}))
+
+    def _add_on_changed_nodes(self, service: ServiceRecord, part: Part) -> None:
+        """Give the changed nodes that fit to a service that has all others that do."""
+        if self._part_pool is None:
+            self._part_pool = self._pool_of(part.node_ids)
+        candidates, _ = self._candidates(service, self._part_pool)
+        replicas, kept = service.spec.replicas, self._kept[service.id]
+        if replicas and candidates and len(candidates) + len(self._nodes_of(service)) >= replicas:
+            self.undecided.add(service.id)  # it has a choice, or no longer waits
+        elif replicas is None:
+            for node in self._records(candidates):
+                self._place(service, node, _GLOBAL)
+        else:
+            for number, node in enumerate(self._choose(service, kept, candidates, len(candidates))):
+                self._place(service, node, self._why_here(service, kept, number))
+
+    def _hindrance(self, service: ServiceRecord, task: TaskRecord) -> str:
+        """Return why a task ends although its node is suitable, or ""."""
+        if task.state is not TaskState.RUNNING:
+            return "it was shut down"
+        node, checks_images = self._nodes[task.node_id], self._checks_images.get(task.node_id)
+        if reason := explain_unplaceable(self._needs[service.id], node, checks_images):
+            return reason
+        if not self._uid_free(service, task.node_id):
+            return "another service has its uid on this node"
+        return ""
+
+    def _sort_in(
+        self, kept: _Kept, service: ServiceRecord, node: NodeRecord, task: TaskRecord
+    ) -> None:
+        # A global task cannot move: it waits for its node.
+        movable = service.spec.replicas is not None
+        if movable and self._state(node) is NodeState.DOWN:
+            kept.stranded.append(task)
+        elif movable and task.id in self._unhealthy and self._state(node) is NodeState.READY:
+            kept.unhealthy.append(task)
+        else:
+            kept.steady.append(task)
+
+    def _choose(
+        self, service: ServiceRecord, kept: _Kept, candidates: set[str], number: int
+    ) -> list[NodeRecord]:
+        """Return at most `number` nodes for new tasks."""
+        avoided = self._avoided.get(service.id, ())
+        held = [self._nodes[task.node_id] for task in (*kept.steady, *kept.unhealthy)]
+        claimed = candidates.intersection(self._claimed.get(service.id, ()))
+        chosen = self._records(claimed)[:number]
+        if claimed:
+            candidates = candidates - claimed
+        # A node where it was unhealthy is better than none.
+        for tried in (False, True):
+            if len(chosen) >= number:
+                break
+            ids = candidates.intersection(avoided) if tried else candidates.difference(avoided)
+            if not service.spec.placement_prefs:
+                ids = self._least_loaded(ids, number - len(chosen))
+            pool = self._records(ids)
+            order = best_first(pool, [*held, *chosen], service.spec.placement_prefs, self._rank)
+            chosen.extend(islice(order, number - len(chosen)))
+        return chosen
+
+    def _least_loaded(self, node_ids: set[str], number: int) -> set[str]:
+        """Return the first `number` nodes by `_rank`, without a call for each of thousands."""
+        if len(node_ids) <= number:
+            return node_ids
+        if self._all_loads is None:
+            self._all_loads = dict(self._part.load) if self._part else dict.fromkeys(self._nodes, 0)
+            for node_id in self._load.keys() & self._nodes.keys():
+                self._all_loads[node_id] += self._load[node_id]
+        self._looks += len(node_ids) // _RANKED_PER_LOOK
+        ranks = zip(map(self._all_loads.__getitem__, node_ids), node_ids, strict=True)
+        return {node_id for _, node_id in nsmallest(number, ranks)}
+
+    def _records(self, node_ids: Collection[str]) -> list[NodeRecord]:
+        self._looks += len(node_ids)
+        return [self._nodes[node_id] for node_id in sorted(node_ids)]
+
+    def _relieve(
+        self, service: ServiceRecord, kept: _Kept, candidates: Iterable[NodeRecord]
+    ) -> None:
+        """Move one unhealthy task to a node not tried recently; the others stay for now."""
+        avoided = self._avoided.get(service.id, ())
+        untried = [node for node in candidates if node.id not in avoided]
+        # After so many nodes, the service is at fault, and each move gives its secrets to one more.
+        if not untried or len(avoided) >= MAX_NODES_TRIED:
+            return
+        task = kept.unhealthy[0]
+        held = [self._nodes[t.node_id] for t in (*kept.steady, *kept.unhealthy[1:])]
+        node = next(best_first(untried, held, service.spec.placement_prefs, self._rank))
+        ending = self._ending(task, self._unhealthy[task.id], unhealthy=True)
+        self._drop(service, kept, ending)
+        self._place(service, node, in_place_of(self._name(task), ending.reason))
+
+    def _rank(self, node: NodeRecord) -> tuple[int, str]:
+        return self._load[node.id] + (self._part.load[node.id] if self._part else 0), node.id
+
+    def _add_load(self, node_id: str, tasks: int) -> None:
+        self._load[node_id] += tasks
+        if self._all_loads is not None:
+            self._all_loads[node_id] += tasks
+
+    def _why_here(self, service: ServiceRecord, kept: _Kept, number: int) -> str:
+        """Return the reason for the service's new task of this number."""
+        if number < len(kept.left):
+            ending = kept.left[number]
+            return in_place_of(self._name(ending.task), ending.reason)
+        if service.spec.placement_prefs:
+            return "the preferences lead to this node"
+        return "the least loaded node that fits"
+
+    def _name(self, task: TaskRecord) -> str:
+        node = self._nodes.get(task.node_id)
+        return node.name if node is not None else task.node_id
+
+    def _shed(self, service: ServiceRecord, kept: _Kept, replicas: int) -> None:
+        """Remove surplus tasks: those on nodes that are down first, then unhealthy ones."""
+        for pool in (kept.stranded, kept.unhealthy, kept.steady):
+            surplus = len(kept.all) - replicas
+            if surplus <= 0:
+                return
+            by_node = {str(task.node_id): task for task in pool}
+            held = [self._nodes[task.node_id] for task in kept.all]
+            nodes = [self._nodes[node_id] for node_id in by_node]
+            order = worst_first(nodes, held, service.spec.placement_prefs, self._rank)
+            gone = [by_node[node.id] for node in islice(order, surplus)]
+            ids = {task.id for task in gone}
+            pool[:] = [task for task in pool if task.id not in ids]
+            for task in gone:
+                ending = self._ending(task, "the service has fewer replicas now")
+                self._drop(service, kept, ending)
+            kept.left.clear()
+
+    def _pool_of(self, node_ids: Iterable[str]) -> NodePool:
+        pool = NodePool()
+        for node in filter(None, map(self._nodes.get, node_ids)):
+            if self._state(node) is NodeState.READY:
+                pool.add(node, self._checks_images.get(node.id))
+        return pool
+
+    def _candidates(self, service: ServiceRecord, pool: NodePool) -> tuple[set[str], int]:
+        """Return the nodes that may get a new task of a service, and the number of nodes where only
+        its uid is in conflict."""
+        fitting = pool.fitting(service.spec.constraints) - self._nodes_of(service)
+        fitting = select_nodes(self._needs[service.id], pool, fitting)
+        free = fitting.difference(*(self._holders[uid] for uid in self._uids_of(service)))
+        return free, len(fitting) - len(free)
+
+    def _place(self, service: ServiceRecord, node: NodeRecord, reason: str) -> None:
+        self._occupy(service, node.id)
+        self._create.append(new_task(ServiceId(service.id), NodeId(node.id), self._now_s, reason))
+
+    def _ending(self, task: TaskRecord, reason: str, *, unhealthy: bool = False) -> Ending:
+        ready = self._states.get(task.node_id) is NodeState.READY
+        state = EndedState.SHUTDOWN if ready else EndedState.ORPHANED
+        return Ending(task, reason, state, unhealthy=unhealthy)
+
+    def _end(self, kept: _Kept, ending: Ending) -> None:
+        self._endings.append(ending)
+        kept.left.append(ending)
+
+    def _drop(self, service: ServiceRecord, kept: _Kept, ending: Ending) -> None:
+        task = ending.task
+        self._end(kept, ending)
+        self._add_load(task.node_id, -1)
+        for uid in self._uids_of(service):
+            if self._holders[uid].get(task.node_id) == service.id:
+                del self._holders[uid][task.node_id]
+
+    def _occupy(self, service: ServiceRecord, node_id: str) -> None:
+        self._add_load(node_id, 1)
+        if node_id not in self._shared_uids:
+            for uid in self._uids_of(service):
+                self._holders[uid].setdefault(node_id, service.id)
+
+    def _uid_free(self, service: ServiceRecord, node_id: str) -> bool:
+        return all(
+            self._holders[uid].get(node_id, service.id) == service.id
+            for uid in self._uids_of(service)
+        )
+
+    def _uids_of(self, service: ServiceRecord) -> set[int]:
+        """Return the uids its tasks may run with: during an update also the previous one."""
+        return {service.spec.uid, *self._held_uids.get(service.id, ())}
+
+    def _state(self, node: NodeRecord) -> NodeState:
+        return self._states.get(node.id, NodeState.UNKNOWN)

@@ -1,0 +1,115 @@
+"""Decides what a node's record is once an operator has vouched for the node. Pure.
+
+`node admit` accepts the certificate that the node presents, and a trust token gives it a new one.
+Afterwards that certificate is the only one that is accepted. If the node was ahead of the store
+(`nodes_ahead`), its admission also begins a new incarnation, and the rest is as after a restore.
+"""
+
+from collections.abc import Callable, Collection
+from datetime import UTC, datetime, timedelta
+from typing import Final, NamedTuple
+
+import msgspec
+
+from strongroom.cluster.control.rules.recovery.nodes_ahead import (
+    Revert,
+    get_open_claim,
+    needs_incarnation,
+    write_claim,
+    write_revert,
+)
+from strongroom.cluster.control.rules.recovery.restored import after_lost
+from strongroom.cluster.pki.renewal import may_return
+from strongroom.cluster.protocol.errors import SessionExpired
+from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord, Outage
+from strongroom.cluster.store.records.members import NodeRecord, NodeState
+from strongroom.cluster.store.steps import Replace, Step
+from strongroom.cluster.store.view import View
+
+MIN_OUTAGE: Final = timedelta(minutes=15)
+"""A gap in the heartbeat that counts as an outage: nodes could not renew certificates."""
+
+
+class NodeCertificate(NamedTuple):
+    """What a node's record stores of a certificate."""
+
+    serial: str
+    key_digest: str
+    not_after_s: float
+    renewed_in: str = ""
+    """The step of a rotation in which it was issued; empty if that is not known."""
+
+
+def admitted_node(node: NodeRecord, certificate: NodeCertificate) -> NodeRecord:
+    """Return the node with this certificate alone."""
+    return msgspec.structs.replace(
+        node,
+        serials=(certificate.serial,),
+        public_keys=(certificate.key_digest,),
+        not_after=certificate.not_after_s,
+        renewed_in=certificate.renewed_in,
+        join=None,
+    )
+
+
+def accept_claim(
+    view: View, node: NodeRecord, now_s: float, draw_id: Callable[[], str]
+) -> list[Step]:
+    """Return the further steps of an admission, if the node waits because it was ahead."""
+    claim, replace = get_open_claim(view, node), msgspec.structs.replace
+    if claim is None:
+        return []
+    stored, steps = view.cluster[CLUSTER_ID], list[Step]()
+    cluster = before = stored.record
+    if needs_incarnation(view, node):
+        cluster = replace(
+            before,
+            incarnation_counter=max(before.incarnation_counter + 1, int(now_s)),
+            incarnation_unique=draw_id(),
+            first_version=after_lost(view, now_s),
+            previous_incarnation=str(before.incarnation),
+        )
+        revert = Revert(str(cluster.incarnation), before.first_version)
+        steps += [Replace(stored, cluster), write_revert(view, revert)]
+    if (status := view.node_statuses.get_intact(node.id)) is not None:
+        # Awaited from now on, so that no schedule replaces a file before the node has reported it.
+        steps.append(Replace(status, replace(status.record, state=NodeState.UNKNOWN, since=now_s)))
+    accepted = replace(claim, first_version=cluster.first_version, admitted_at=now_s)
+    return [*steps, write_claim(view, node.id, accepted)]
+
+
+def check_not_replaced(node: NodeRecord, own_serials: Collection[str]) -> None:
+    """Raise SessionExpired if the node's record has none of a session's certificates any more.
+
+    `own_serials`: of the certificate that opened the session and those issued in it; empty: not
+    checked. After a trust token, the old key's session must get nothing, not even a renewal.
+    """
+    if own_serials and not any(serial in own_serials for serial in node.serials):
+        raise SessionExpired("the node has another certificate now")
+
+
+def trust_advice(name: str) -> str:
+    """Return the next step for a node that cannot return by its certificate."""
+    return (
+        f"run `strongroom node trust {name} --output FILE`, and on the node `strongroom-agent "
+        "trust --token-file FILE`"
+    )
+
+
+def with_current_outage(cluster: ClusterRecord, now_s: float) -> ClusterRecord:
+    """Return the cluster with the time since its last heartbeat as an outage, if it is one."""
+    if not cluster.alive_at or now_s - cluster.alive_at < MIN_OUTAGE.total_seconds():
+        return cluster
+    outages = (*cluster.outages, Outage(cluster.alive_at, now_s))
+    return msgspec.structs.replace(cluster, outages=outages)
+
+
+def is_within_grace(cluster: ClusterRecord, not_after_s: float, now: datetime) -> bool:
+    """Return whether a node's certificate is valid, or expired so recently that it may return."""
+    # After a restore or a correction of the clock, only the next heartbeat records the outage.
+    outages = [
+        (datetime.fromtimestamp(one.started_at, UTC), datetime.fromtimestamp(one.ended_at, UTC))
+        for one in with_current_outage(cluster, now.timestamp()).outages
+    ]
+    expired_at = datetime.fromtimestamp(not_after_s, UTC)
+    return may_return(expired_at, outages, now, timedelta(seconds=cluster.return_grace_s))

@@ -1,0 +1,324 @@
+"""Finds what removed operators made that still gives access: their leftovers. Pure.
+
+The list is derived from who created each record, so a leftover is listed until it is removed, by
+whatever command, or accepted. It includes what the operators made whom the removed one added, at
+any depth: each of them may be the same person. Accepting an operator accepts what they make.
+Source: docs/how-to/teams.md#remove-somebody-who-left.
+"""
+
+import math
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from strongroom.cluster.control.rules.identity.trust_tokens import trusted_node_id
+from strongroom.cluster.protocol.api.rights import Leftover
+from strongroom.cluster.seal.kept_key import key_id
+from strongroom.cluster.seal.keyring import FORMAT_3, FORMAT_5
+from strongroom.cluster.store.records.cluster import (
+    CLUSTER_ID,
+    SIGN_ON_ID,
+    ManagerState,
+    UnlockKeyEntry,
+)
+from strongroom.cluster.store.records.members import (
+    DepartureRecord,
+    JoinTokenRecord,
+    OperatorRecord,
+    OperatorRole,
+    TokenRole,
+)
+from strongroom.cluster.store.steps import Create, Replace, Step
+from strongroom.cluster.store.view import View
+
+_ORDER: Final = (
+    "sign-on", "operator", "token", "node", "manager", "recovery-key", "unlock-key", "signatures",
+)  # fmt: skip
+"""What can create further access is removed first."""
+
+
+class _Made(NamedTuple):
+    """Something that an operator made or holds."""
+
+    id: str
+    operator: str
+    created_at: float
+    description: str
+    command: tuple[str, ...]
+    """Removes it; empty for an operator without access, whose own leftovers still count."""
+
+
+def get_operator_name(caller: str) -> str:
+    """Return the operator in a caller's name as the audit has it; "" for another caller."""
+    return caller.partition("/operator/")[2]
+
+
+def describe_origin(view: View, created_by: str, created_at: float = 0.0) -> str:
+    """Return who created a right, as the end of a description; "" if no operator is known."""
+    if not (name := get_operator_name(created_by)):
+        return ""
+    departure = get_departure(view, name)
+    is_removed = departure is not None and created_at < _find_name_reuse(view, departure)
+    return f", created by {name}" + (", who was removed" if is_removed else "")
+
+
+def choose_creator(view: View, created_by: str, through: str = "") -> str:
+    """Return the `created_by` of a new record; "" if the store's format has no such field.
+
+    `through`: the id of the token or provider that admits it. Once that is accepted, what it admits
+    is no leftover.
+    """
+    departure = view.departures.get_intact(get_operator_name(created_by))
+    is_accepted = departure is not None and through in departure.record.accepted
+    return "" if is_accepted or view.format < FORMAT_3 else created_by
+
+
+def get_departure(view: View, name: str) -> DepartureRecord | None:
+    """Return the last removal of an operator, also one that only the operator's record shows."""
+    if (stored := view.departures.get_intact(name)) is not None:
+        return stored.record
+    operator = view.operators.get_intact(name)
+    if operator is None or operator.record.removed_at is None or operator.record.waits:
+        return None
+    return DepartureRecord(id=name, removed_at=operator.record.removed_at, accepted=())
+
+
+def write_departure(view: View, departure: DepartureRecord) -> list[Step]:
+    """Return the step that stores a departure, if the store's format has that kind."""
+    if view.format < FORMAT_3 or view.departures.is_damaged(departure.id):
+        return []
+    before = view.departures.get(departure.id)
+    return [Create(departure) if before is None else Replace(before, departure)]
+
+
+def retain_departure(view: View, name: str, now_s: float) -> list[Step]:
+    """Return the step that keeps the same leftovers listed when an operator's record goes."""
+    departure = get_departure(view, name)
+    if departure is None:
+        return []
+    if view.format >= FORMAT_5 and (reused_at := _find_name_reuse(view, departure)) < math.inf:
+        return write_departure(view, replace(departure, name_reused_at=reused_at))
+    return write_departure(view, departure) if find_leftovers(view, departure, now_s) else []
+
+
+def list_leftovers(view: View, now_s: float, caller: str = "") -> list[Leftover]:
+    """Return the leftovers of all removed operators, each once. `caller` as in `find_leftovers`."""
+    names = {stored.record.id for stored in (*view.departures.intact(), *view.operators.intact())}
+    departures = [one for name in sorted(names) if (one := get_departure(view, name))]
+    if not departures:
+        return []
+    made = _group_by_operator(view, now_s, {})
+    found = {one["id"]: one for d in departures for one in _collect(view, made, d, caller)}
+    return _arrange(view, found)
+
+
+def find_leftovers(
+    view: View,
+    departure: DepartureRecord,
+    now_s: float,
+    caller: str = "",
+    creators: Mapping[str, str] | None = None,
+) -> list[Leftover]:
+    """Return the leftovers of one operator. Damaged records are left out: they give no access.
+
+    `caller`: who will run the commands. They are told to accept themselves, not to remove.
+    `creators`: who added the operators whose records do not say so.
+    """
+    made = _group_by_operator(view, now_s, creators or {})
+    return _arrange(view, {one["id"]: one for one in _collect(view, made, departure, caller)})
+
+
+def find_unknown_origins(view: View, removed: OperatorRecord) -> list[str]:
+    """Return the operators whom an admin may have added before the store recorded who did."""
+    if removed.role is not OperatorRole.ADMIN:
+        return []
+    return sorted(
+        operator.id
+        for operator in (stored.record for stored in view.operators.intact())
+        if operator.removed_at is None
+        and operator.person is None
+        and operator.created_at > removed.created_at
+        and not _find_creator(view, operator)
+    )
+
+
+def is_retained_token(view: View, token: JoinTokenRecord) -> bool:
+    """Return whether a used token stays, because it shows who enrolled an operator again."""
+    return not token.uses_left and _enrols_again(view, token)
+
+
+def _enrols_again(view: View, token: JoinTokenRecord) -> bool:
+    # An operator's first token is created together with their record.
+    stored = view.operators.get_intact(token.name) if token.role is TokenRole.OPERATOR else None
+    return stored is not None and stored.record.created_at != token.created_at
+
+
+def _arrange(view: View, found: dict[str, Leftover]) -> list[Leftover]:
+    """Return the leftovers so that their commands work one after the other."""
+    names = [entry.name for entry in _get_unlock_keys(view)]
+    if names and all(f"unlock-key/{name}" in found for name in names):
+        found[f"unlock-key/{names[0]}"]["command"] = list(_rotation(names[0]))  # one must remain
+    return sorted(found.values(), key=lambda one: (_ORDER.index(one["kind"]), one["id"]))
+
+
+def _collect(
+    view: View, made: dict[str, list[_Made]], departure: DepartureRecord, caller: str
+) -> Iterator[Leftover]:
+    accepted = frozenset(departure.accepted)
+    seen = {f"operator/{departure.id}"}
+    pending = [one for one in made.get(departure.id, ()) if _is_from_before(view, one, departure)]
+    while pending:
+        one = pending.pop()
+        if one.id in accepted or one.id in seen:
+            continue
+        seen.add(one.id)
+        kind, _, name = one.id.partition("/")
+        description, command = one.description, one.command
+        if kind == "operator" and name == caller:
+            description += "; this is you"
+            command = ("operator", "accept", departure.id, one.id)
+        elif kind == "operator":
+            pending += made.get(name, ())
+        if command:
+            yield {
+                "id": one.id,
+                "kind": kind,
+                "left_by": departure.id,
+                "description": description,
+                "command": list(command),
+            }
+
+
+def _is_from_before(view: View, made: _Made, departure: DepartureRecord) -> bool:
+    """Return whether something belongs to the removed operator, and not to a later one.
+
+    Their token or provider may admit nodes and operators after the removal; they get no new key.
+    """
+    if made.created_at <= departure.removed_at:
+        return True
+    if made.id.startswith("unlock-key/"):
+        return False
+    return made.created_at < _find_name_reuse(view, departure)
+
+
+def _find_name_reuse(view: View, departure: DepartureRecord) -> float:
+    """Return when the name of a removed operator was given again; infinity if it was not."""
+    if departure.name_reused_at is not None:
+        return departure.name_reused_at
+    stored = view.operators.get_intact(departure.id)
+    if stored is None or not (stored.record.removed_at is None or stored.record.waits):
+        return math.inf
+    return stored.record.created_at
+
+
+def _group_by_operator(
+    view: View, now_s: float, creators: Mapping[str, str]
+) -> dict[str, list[_Made]]:
+    grouped = defaultdict[str, list[_Made]](list)
+    sources = (_list_people(view, creators), _list_machines(view, now_s), _list_keys(view))
+    for made in (one for source in sources for one in source):
+        grouped[made.operator].append(made)
+    return grouped
+
+
+def _created(made_id: str, by: str, at: float, what: str, *command: str) -> _Made:
+    name = get_operator_name(by)
+    return _Made(made_id, name, at, f"{what} {name}", command)
+
+
+def _find_creator(view: View, operator: OperatorRecord) -> str:
+    """Return who added an operator. Before format 3 only their token says so, for two hours."""
+    return operator.created_by or next(
+        (
+            token.created_by
+            for token in (stored.record for stored in view.join_tokens.intact())
+            if token.role is TokenRole.OPERATOR and token.name == operator.id
+            if not _enrols_again(view, token)
+        ),
+        "",
+    )
+
+
+def _list_people(view: View, creators: Mapping[str, str]) -> Iterator[_Made]:
+    if (provider := view.sign_on.get_intact(SIGN_ON_ID)) is not None:
+        what = f"sign-on at {provider.record.place}, set by"
+        yield _created("sign-on", provider.record.created_by, 0.0, what, "sign-on", "rm")
+    for operator in (stored.record for stored in view.operators.intact()):
+        how = "added by" if operator.person is None else "who signs on at a provider set by"
+        yield _created(
+            f"operator/{operator.id}",
+            _find_creator(view, operator) or creators.get(operator.id, ""),
+            operator.created_at,
+            f"operator {operator.id} ({operator.role.value}), {how}",
+            *(("operator", "rm", operator.id) if operator.removed_at is None else ()),
+        )
+    for token in (stored.record for stored in view.join_tokens.intact()):
+        if _enrols_again(view, token):
+            made_id, what = f"operator/{token.name}", f"operator {token.name}, enrolled again by"
+            command = ("operator", "rm", token.name)
+            yield _created(made_id, token.created_by, token.created_at, what, *command)
+    signed_at = defaultdict[str, list[float]](list)
+    for stored in view.image_signatures.intact():
+        if stored.record.counts:
+            signed_at[stored.record.signer].append(stored.record.signed_at)
+    for signer, times in signed_at.items():
+        yield _Made(
+            f"signatures/{signer}",
+            signer,
+            min(times),
+            f"image signatures of {signer}: {len(times)}; containers lose their files with them, "
+            "unless somebody else has signed their images",
+            ("image", "withdraw", "--signer", signer, "--yes"),
+        )
+
+
+def _list_machines(view: View, now_s: float) -> Iterator[_Made]:
+    for token in (stored.record for stored in view.join_tokens.intact()):
+        # An operator's token goes with the operator.
+        if token.role is not TokenRole.OPERATOR and token.uses_left and now_s < token.expires_at:
+            what = f"join token {token.id} ({token.role.value}), created by"
+            if (trusted := view.nodes.get_intact(trusted_node_id(token))) is not None:
+                what = f"trust token {token.id} for node {trusted.record.name}, created by"
+            command = ("token", "rm", token.id)
+            yield _created(f"token/{token.id}", token.created_by, token.created_at, what, *command)
+    for node in (stored.record for stored in view.nodes.intact()):
+        if node.revoked_at is None and node.created_by:
+            what = f"node {node.name}, which joined with a token of"
+            command = ("node", "evict", node.name)
+            yield _created(f"node/{node.name}", node.created_by, node.created_at, what, *command)
+    for one in (stored.record for stored in view.managers.intact()):
+        if one.state in {ManagerState.ACTIVE, ManagerState.PENDING}:
+            what = f"manager {one.name}, which joined with a token of"
+            command = ("manager", "rm", one.name)
+            yield _created(f"manager/{one.name}", one.created_by, one.joined_at, what, *command)
+
+
+def _list_keys(view: View) -> Iterator[_Made]:
+    for key in (stored.record for stored in view.recovery_keys.intact()):
+        if not key.waiting:
+            yield _created(
+                f"recovery-key/{key.id}",
+                key.created_by,
+                key.created_at,
+                f"recovery key {key.id}, created by",
+                *("backup", "key", "rm", key.id),
+            )
+    needed = {stored.record.source_key_id for stored in view.managers.intact()}
+    for entry in _get_unlock_keys(view):
+        is_needed = key_id(entry.public_key) in needed
+        command = _rotation(entry.name) if is_needed else ("key", "unlock", "rm", entry.name)
+        made_id, what = f"unlock-key/{entry.name}", f"unlock key {entry.name}"
+        at = entry.created_at
+        yield _Made(made_id, entry.name, at, f"{what}, named after operator {entry.name}", command)
+        yield _created(made_id, entry.created_by, at, f"{what}, created by", *command)
+
+
+def _get_unlock_keys(view: View) -> tuple[UnlockKeyEntry, ...]:
+    cluster = view.cluster.get_intact(CLUSTER_ID)
+    return () if cluster is None else cluster.record.unlock_keys
+
+
+def _rotation(name: str) -> tuple[str, ...]:
+    return "key", "unlock", "rotate", name, "--output", f"{name}.key"

@@ -1,0 +1,118 @@
+"""Who may give a service a label that nodes are reserved for, and who shares nodes. Pure.
+
+Such a label is the right to run commands on those nodes. A join token protects its labels from its
+creation, so that nobody can take one before the first node has joined.
+"""
+
+from collections.abc import Iterable, Mapping
+
+from strongroom.cluster.control.policy import Principal, Role, in_reach, sees_all
+from strongroom.cluster.control.rules.delivery.restrictions import MANUAL
+from strongroom.cluster.control.rules.secrets.references import find_parties
+from strongroom.cluster.protocol.errors import PermissionDenied
+from strongroom.cluster.protocol.ids import NodeId
+from strongroom.cluster.store.indexes import label_of
+from strongroom.cluster.store.records.members import Level
+from strongroom.cluster.store.view import View
+
+
+def may_give(principal: Principal, label: tuple[str, str]) -> bool:
+    """Return whether an operator has `control` of a label, or has it in their own scope."""
+    is_own = principal.role is Role.DEPLOYER and label in principal.labels.items()
+    return is_own or in_reach(principal, dict([label]), Level.CONTROL)
+
+
+def check_given_labels(
+    view: View,
+    principal: Principal,
+    before: Mapping[str, str],
+    after: Mapping[str, str],
+    now_s: float,
+) -> None:
+    """Raise PermissionDenied if a service gains a reserved label that the caller may not give."""
+    foreign = {
+        "=".join(one) for one in after.items() - before.items() if not may_give(principal, one)
+    }
+    if foreign and (reserved := foreign & _reserved_labels(view, now_s)):
+        raise PermissionDenied(
+            f"nodes are reserved for label {min(reserved)}, so only an operator with `control` of "
+            "it gives it to a service; leave it out, or ask an admin"
+        )
+
+
+def _reserved_labels(view: View, now_s: float) -> set[str]:
+    nodes = (one.record for one in view.nodes.values() if one.record.revoked_at is None)
+    tokens = (one.record for one in view.join_tokens.intact())
+    valid = (token for token in tokens if token.uses_left > 0 and token.expires_at > now_s)
+    return {label for node in nodes for label in node.reserved_for}.union(
+        *(token.reserved_for for token in valid)
+    )
+
+
+def tagged_services(view: View, labels: Iterable[str]) -> list[str]:
+    """Return the services with one of these labels that somebody who may not give it controls.
+
+    Before a reservation, anybody may have set the label as a tag.
+    """
+    found: set[str] = set()
+    for label in map(label_of, labels):
+        others = [party for party in find_parties(view) if not may_give(party, label)]
+        for stored in view.services.intact() if others else ():
+            carried = stored.record.spec.labels
+            if label in carried.items() and any(
+                in_reach(party, carried, Level.CONTROL) for party in others
+            ):
+                found.add(stored.record.name)
+    return sorted(found)
+
+
+def advise_on_shared_nodes(view: View, principal: Principal) -> list[str]:
+    """Return the advice of `status` if unreserved nodes have services of different owners.
+
+    An operator who does not see everything gets it only if one of those services is theirs.
+    """
+    if not sees_all(principal) and principal.role not in {Role.MEMBER, Role.DEPLOYER}:
+        return []
+    if not view.teams.rows and not any(one.record.labels for one in view.operators.intact()):
+        return []
+    nodes = (stored.record for stored in view.nodes.values())
+    unreserved = [node for node in nodes if node.revoked_at is None and not node.reserved_for]
+    ids = {t.record.service_id for node in unreserved for t in view.tasks_of_node(NodeId(node.id))}
+    services = view.services.intact(frozenset(ids))
+    everybody = find_parties(view)
+    deciding = {label for party in everybody for label in (*party.grants, *party.labels.items())}
+    label_sets = {frozenset(one.record.spec.labels.items() & deciding) for one in services}
+    if not _has_strangers(_owners(everybody, dict(labels)) for labels in label_sets):
+        return []
+    confine = "`strongroom secret update NAME --confine CONSTRAINT`"
+    if sees_all(principal):
+        advice = (
+            f"several teams share the unreserved nodes ({len(unreserved)}); reserve a node for a "
+            "team with `strongroom node update NAME --reserve KEY=VALUE`, and"
+        )
+    elif any(in_reach(principal, dict(labels), Level.CONTROL) for labels in label_sets):
+        advice = (
+            "your services share unreserved nodes with other teams; an admin can reserve nodes for "
+            "your label, and you can"
+        )
+    else:
+        return []
+    return [f"{advice} keep a secret on chosen nodes with {confine}; see {MANUAL}"]
+
+
+def _has_strangers(owners: Iterable[frozenset[int]]) -> bool:
+    """Return whether two services each have an owner that the other lacks.
+
+    So one team, and a platform team that controls everything, are not several teams.
+    """
+    seen: set[frozenset[int]] = set()
+    for one in owners:
+        if any(one - other and other - one for other in seen):
+            return True
+        seen.add(one)
+    return False
+
+
+def _owners(everybody: Iterable[Principal], labels: Mapping[str, str]) -> frozenset[int]:
+    """Return the positions of the parties that control a service with these labels."""
+    return frozenset(i for i, one in enumerate(everybody) if in_reach(one, labels, Level.CONTROL))

@@ -1,0 +1,261 @@
+"""Suspends the rights in a store that may lack their removal, and lists them for admission. Pure.
+
+A backup, and the survivor of a lost quorum, do not know what was removed later. So nothing in them
+gives access until an admin admits it:
+
+    right                    while it waits                  before format 3
+    node                     `NodeRecord.waits`              the same
+    operator                 `OperatorRecord.waits`          the same
+    identity provider        has another record id           the same
+    team member or group     in `waiting_members`, `_groups` parked (`waiting_rights_format2`)
+    recovery or unlock key   nothing is sealed to it         parked
+    signing key, signature   `waiting`                       do not exist
+
+After a recovery, nodes and operators wait only with `--await-admission`.
+A team's grants stay: they give nothing without a member, and each member is listed with them.
+Source: docs/how-to/backup.md#2-admit-operators-and-keys.
+"""
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from itertools import count
+from typing import Final
+
+from msgspec.structs import replace
+
+from strongroom.cluster.control.callers import TEAM_ROLES
+from strongroom.cluster.control.rules.rights.leftovers import describe_origin
+from strongroom.cluster.control.rules.rights.waiting_rights_format2 import (
+    ParkedKeys,
+    collect_recovery_keys,
+    drop_parked_recovery_key,
+    get_present_operator,
+    list_waiting_unlock_keys,
+    park_keys,
+    park_memberships,
+    with_parked_memberships,
+)
+from strongroom.cluster.protocol.api.rights import Right
+from strongroom.cluster.seal.kept_key import key_id
+from strongroom.cluster.seal.keyring import FORMAT_3
+from strongroom.cluster.store.records.cluster import (
+    CLUSTER_ID,
+    SIGN_ON_ID,
+    WAITING_SIGN_ON_ID,
+    RecoveryKeyRecord,
+    SignOnRecord,
+    UnlockKeyEntry,
+)
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import (
+    NOT_ADMITTED,
+    Level,
+    OperatorRecord,
+    TeamRecord,
+    name_id,
+)
+from strongroom.cluster.store.records.signing import ImageSignatureRecord, SigningKeyRecord
+from strongroom.cluster.store.steps import Create, Remove, Replace, Step
+from strongroom.cluster.store.view import View
+
+_ADMIT: Final = ("backup", "rights", "admit")
+
+
+def suspend_members(view: View, *, retains_serials: bool) -> Iterator[Step]:
+    """Yield the steps after which every node and every operator waits for admission.
+
+    `retains_serials`: whether an operator's admission makes their certificates valid again.
+    """
+    for node in view.nodes.values():
+        if node.record.revoked_at is None:
+            yield Replace(node, replace(node.record, serials=(), public_keys=(), join=None))
+    for stored in view.operators.values():
+        operator = stored.record
+        if operator.removed_at is None or operator.waits:
+            serials = operator.serials if retains_serials else ()
+            waiting = replace(operator, removed_at=NOT_ADMITTED, serials=serials, enrolment=None)
+            yield Replace(stored, waiting)
+    for claim in view.names.values():
+        if claim.record.id.startswith(name_id(Kind.OPERATOR, "")):
+            yield Remove(claim)
+
+
+def suspend_rights(view: View, now_s: float, unlock_key: UnlockKeyEntry | None) -> list[Step]:
+    """Return the steps that suspend every right that is not a certificate or a join token.
+
+    They need not share a transaction.
+    `unlock_key`: the only key that stays valid; None leaves the unlock keys as they are.
+    """
+    steps: list[Step] = []
+    if (provider := view.sign_on.get(SIGN_ON_ID)) is not None:
+        waiting = replace(provider.record, id=WAITING_SIGN_ON_ID)
+        earlier = view.sign_on.get(WAITING_SIGN_ON_ID)
+        write = Create(waiting) if earlier is None else Replace(earlier, waiting)
+        steps.extend((Remove(provider), write))
+    steps += _suspend_memberships(view)
+    steps += _suspend_keys(view, unlock_key)
+    for key in view.signing_keys.values():
+        if key.record.removed_at is None:
+            waits = get_present_operator(view, key.record.operator) is not None
+            suspended = replace(key.record, removed_at=now_s, waiting=waits)
+            steps.append(Replace(key, suspended))
+    for signature in view.image_signatures.values():
+        if signature.record.counts:
+            steps.append(Replace(signature, replace(signature.record, waiting=True)))
+    return steps
+
+
+def _suspend_memberships(view: View) -> Iterator[Step]:
+    for stored in view.teams.values():
+        team = with_parked_memberships(view, stored.record)
+        members = {
+            name: level
+            for name, level in (team.waiting_members | team.members).items()
+            if (operator := get_present_operator(view, name)) and operator.role in TEAM_ROLES
+        }
+        groups = team.waiting_groups | team.groups
+        empty = replace(stored.record, members={}, groups={})
+        if view.format >= FORMAT_3:
+            yield Replace(stored, replace(empty, waiting_members=members, waiting_groups=groups))
+            yield from park_memberships(view, team, {}, {})
+        else:
+            yield Replace(stored, empty)
+            yield from park_memberships(view, team, members, groups)
+
+
+def _suspend_keys(view: View, valid: UnlockKeyEntry | None) -> Iterator[Step]:
+    stored = view.cluster[CLUSTER_ID]
+    cluster = replace(stored.record, root_key_fresh=False)
+    unlock_keys = list_waiting_unlock_keys(view)
+    if valid is not None:
+        keys = (*unlock_keys, *cluster.unlock_keys)
+        unlock_keys = tuple(key for key in keys if key.public_key != valid.public_key)
+        cluster = replace(cluster, unlock_keys=(valid,), unlock_verifier=valid.verifier)
+    recovery_keys = [replace(key, waiting=True) for key in collect_recovery_keys(view).values()]
+    if view.format >= FORMAT_3:
+        yield Replace(stored, replace(cluster, waiting_unlock_keys=unlock_keys))
+        yield from (write_recovery_key(view, key) for key in recovery_keys)
+        yield from park_keys(view, ParkedKeys())
+    else:
+        yield Replace(stored, cluster)
+        yield from map(Remove, view.recovery_keys.values())
+        yield from park_keys(view, ParkedKeys(unlock_keys, tuple(recovery_keys)))
+
+
+def write_recovery_key(view: View, key: RecoveryKeyRecord) -> Step:
+    """Return the step that stores a recovery key, which has no record yet if it is parked."""
+    stored = view.recovery_keys.get(key.id)
+    return Create(key) if stored is None else Replace(stored, key)
+
+
+def remove_recovery_key(view: View, key_id: str) -> list[Step]:
+    """Return the steps that remove a recovery key, whether it is in force, waits or is parked."""
+    stored = view.recovery_keys.get(key_id)
+    return [*([] if stored is None else [Remove(stored)]), *drop_parked_recovery_key(view, key_id)]
+
+
+def choose_unlock_key_name(view: View, preferred: str) -> str:
+    """Return a name for a new unlock key that no valid or waiting key has."""
+    cluster = view.cluster[CLUSTER_ID].record
+    taken = {key.name for key in (*cluster.unlock_keys, *list_waiting_unlock_keys(view))}
+    if preferred not in taken:
+        return preferred
+    return next(name for number in count(1) if (name := f"restored-{number}") not in taken)
+
+
+def list_waiting_rights(view: View) -> list[Right]:
+    """Return the rights that wait in the store, operators first: other rights need them."""
+    operators = (stored.record for stored in view.operators.values() if stored.record.waits)
+    rights = [_show_operator(view, one) for one in sorted(operators, key=lambda one: one.id)]
+    if (provider := view.sign_on.get(WAITING_SIGN_ON_ID)) is not None:
+        rights.append(_show_provider(view, provider.record))
+    for team in sorted((stored.record for stored in view.teams.values()), key=lambda one: one.id):
+        rights += _list_memberships(with_parked_memberships(view, team))
+    recovery_keys = collect_recovery_keys(view).values()
+    rights += [_show_recovery_key(view, key) for key in recovery_keys if key.waiting]
+    rights += [_show_unlock_key(view, key) for key in list_waiting_unlock_keys(view)]
+    for key in view.signing_keys.values():
+        if key.record.waiting:
+            rights.append(_show_signing_key(key.record))
+    signatures = (stored.record for stored in view.image_signatures.values())
+    return [*rights, *_list_signatures([one for one in signatures if is_waiting(one)])]
+
+
+def is_waiting(signature: ImageSignatureRecord) -> bool:
+    """Return whether a signature counts once it is admitted."""
+    return signature.waiting and signature.withdrawn_at is None
+
+
+def _right(right_id: str, description: str, *command: str) -> Right:
+    return {
+        "id": right_id,
+        "kind": right_id.partition("/")[0],
+        "description": description,
+        "command": list(command or (*_ADMIT, right_id)),
+    }
+
+
+def _show_operator(view: View, operator: OperatorRecord) -> Right:
+    name = operator.id
+    text = f"operator {name} ({operator.role.value})"
+    if operator.person is not None:
+        text += f", who signs on at {operator.person.issuer}"
+        return _right(f"operator/{name}", text, "operator", "admit", name)
+    text += describe_origin(view, operator.created_by, operator.created_at)
+    if operator.serials:
+        return _right(f"operator/{name}", f"{text}; their certificate becomes valid again")
+    labels = (word for pair in operator.labels.items() for word in ("--label", "=".join(pair)))
+    return _right(
+        f"operator/{name}",
+        f"{text}; give them the token",
+        *("operator", "add", name, "--role", operator.role.value, *labels),
+        *("--output", f"{name}.token"),
+    )
+
+
+def _show_provider(view: View, provider: SignOnRecord) -> Right:
+    text = f"sign-on at {provider.place}{describe_origin(view, provider.created_by)}"
+    text += "; it admits everybody there whom this cluster does not know"
+    for required in (provider.required_groups, provider.required_domains):
+        if required:
+            text += f", if in {' or '.join(required)}"
+    if provider.admin_group:
+        text += f", those in group {provider.admin_group} as admins"
+    return _right("sign-on", text)
+
+
+def _list_memberships(team: TeamRecord) -> Iterator[Right]:
+    for what, levels in (("member", team.waiting_members), ("group", team.waiting_groups)):
+        for name, level in levels.items():
+            text = f"{what} {name} of team {team.id}, with {_describe_grants(team.grants, level)}"
+            yield _right(f"team/{team.id}/{what}/{name}", text)
+
+
+def _describe_grants(grants: Mapping[str, Level], highest: Level) -> str:
+    return ", ".join(f"{label}:{min(one, highest)}" for label, one in grants.items()) or "no grant"
+
+
+def _show_recovery_key(view: View, key: RecoveryKeyRecord) -> Right:
+    text = f"recovery key {key.id}{describe_origin(view, key.created_by, key.created_at)}"
+    return _right(f"recovery-key/{key.id}", text)
+
+
+def _show_unlock_key(view: View, key: UnlockKeyEntry) -> Right:
+    text = f"unlock key {key.name} ({key_id(key.public_key)})"
+    text += describe_origin(view, key.created_by, key.created_at)
+    return _right(f"unlock-key/{key.name}", text)
+
+
+def _show_signing_key(key: SigningKeyRecord) -> Right:
+    text = f"signing key {key.fingerprint} of {key.operator}"
+    return _right(f"signing-key/{key.operator}/{key.id}", text)
+
+
+def _list_signatures(signatures: list[ImageSignatureRecord]) -> Iterator[Right]:
+    for signer, number in sorted(Counter(one.signer for one in signatures).items()):
+        teams = sorted({team for one in signatures if one.signer == signer for team in one.teams})
+        yield _right(
+            f"signatures/{signer}",
+            f"image signatures of {signer} for team {', '.join(teams)}: {number}; first withdraw "
+            "those again that were withdrawn later",
+        )

@@ -1,0 +1,158 @@
+"""The checks on every write of an operator: labels of others, closed projects, limits. Pure.
+
+They look at a decision's steps and not at its operation, so that no way to change an object passes
+them by.
+"""
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from strongroom.cluster.control.policy import (
+    Principal,
+    Role,
+    in_reach,
+)
+from strongroom.cluster.control.rules.rights.closed_projects import check_projects_open
+from strongroom.cluster.control.rules.rights.remaining_reach import record_former_labels
+from strongroom.cluster.protocol.errors import (
+    PermissionDenied,
+    QuotaReached,
+)
+from strongroom.cluster.store.indexes import Use, label_of, use_of
+from strongroom.cluster.store.records.kinds import Record
+from strongroom.cluster.store.records.members import Level, ProjectRecord
+from strongroom.cluster.store.steps import (
+    Create,
+    Remove,
+    Replace,
+    Require,
+    Step,
+)
+from strongroom.cluster.store.view import View
+
+_WHAT: Final = {
+    "secrets": "secrets and configs",
+    "bytes": "bytes of values",
+    "services": "services",
+}
+
+
+def check_write(
+    view: View, principal: Principal, steps: Sequence[Step]
+) -> tuple[list[Step], list[Require]]:
+    """Return a decision's steps with those that they entail, and the conditions of the checks.
+
+    Raises PermissionDenied and QuotaReached.
+    """
+    check_labels_of_others(view, principal, steps)
+    conditions = check_projects_open(view, principal, steps)
+    charged = charge(view, principal, steps)
+    return [*steps, *charged, *record_former_labels(view, principal, steps)], conditions
+
+
+def sees_project(principal: Principal, project: ProjectRecord) -> bool:
+    """Return whether a project limits what is in the caller's reach."""
+    label = label_of(project.label)
+    return label in principal.labels.items() or in_reach(principal, dict([label]))
+
+
+def charge(view: View, principal: Principal, steps: Sequence[Step]) -> list[Step]:
+    """Return the steps that let no other manager add to the same projects at the same time.
+
+    Raises QuotaReached if `steps` would add to a project what it has no room for. What takes from a
+    project, or leaves it as it is, always passes, also if the project is over its limit.
+    """
+    if not (view.projects.rows or view.projects.has_damage):
+        return []
+    added: defaultdict[tuple[str, str], Use] = defaultdict(Use)
+    for step in steps:
+        for record, sign in changed_by(step):
+            labels, use = use_of(record)
+            for label in labels.items():
+                added[label] = added[label].plus(use, sign)
+    return charge_labels(view, principal, added)
+
+
+def charge_labels(
+    view: View, principal: Principal, added: Mapping[tuple[str, str], Use]
+) -> list[Step]:
+    """Do as `charge` does, for what is added to each label."""
+    if any(amount > 0 for more in added.values() for amount in more):
+        view.projects.check()  # a damaged project may have any label
+    charged: list[Step] = []
+    for label, more in added.items():
+        if max(more) <= 0:
+            continue
+        stored = view.projects.get(view.project_use.project_with(label) or "")
+        if stored is None:
+            continue
+        uses = more._asdict().items()
+        compared = [_check(view, principal, stored.record, *use) for use in uses]
+        if any(compared):
+            charged.append(Replace(stored, stored.record))
+    return charged
+
+
+def limit_of(project: ProjectRecord, what: str) -> int | None:
+    """Return a project's limit of a field of `Use`."""
+    limit: int | None = getattr(project, f"max_{what}")
+    return limit
+
+
+def changed_by(step: Step) -> Sequence[tuple[Record, int]]:
+    """Return the record that a step takes away, with -1, and the one that it writes, with 1."""
+    match step:
+        case Create(record):
+            return ((record, 1),)
+        case Replace(stored, record):
+            return () if stored.record is record else ((stored.record, -1), (record, 1))
+        case Remove(stored):
+            return ((stored.record, -1),)
+        case _:
+            return ()
+
+
+def _check(view: View, principal: Principal, project: ProjectRecord, what: str, more: int) -> bool:
+    """Return whether a limit had to be compared. Raises QuotaReached."""
+    limit = limit_of(project, what)
+    if more <= 0 or limit is None:
+        return False
+    used = getattr(view.project_use.of(project), what)
+    if used + more > limit:
+        if not sees_project(principal, project):
+            raise QuotaReached(
+                f"{project.label} has a project, which has no room for more {_WHAT[what]}; ask an "
+                "admin"
+            )
+        adds = f", and this adds {more:,}" if what == "bytes" else ""
+        raise QuotaReached(
+            f"project {project.id!r} ({project.label}) has {used:,} of {limit:,} "
+            f"{_WHAT[what]}{adds}; remove some, or ask an admin for `strongroom project update "
+            f"{project.id} --max-{what} N`"
+        )
+    return True
+
+
+def check_labels_of_others(view: View, principal: Principal, steps: Sequence[Step]) -> None:
+    """Raise PermissionDenied if a member sets or removes a label that others go by.
+
+    An object with the label of another team would turn up in its lists and use up its project; one
+    without its own would leave its project. Deployers may, except in closed projects. Removing an
+    object changes no label: `control` is enough for it.
+    """
+    if principal.role is not Role.MEMBER:
+        return
+    for step in steps:
+        if isinstance(step, Remove):
+            continue
+        changed: set[tuple[str, str]] = set()
+        for record, _sign in changed_by(step):
+            changed ^= set(use_of(record)[0].items())
+        for label in sorted(changed):
+            if view.gives_rights(label) and not in_reach(principal, dict([label]), Level.CONTROL):
+                text = "=".join(label)
+                raise PermissionDenied(
+                    f"label {text} belongs to a team, deployer or project; only who has `control` "
+                    "of it sets or removes it"
+                )

@@ -1,0 +1,91 @@
+"""Says what a rollout that is neither finished nor paused waits for. Pure.
+
+The text names no service but the rollout's own: a secret's tasks may belong to other teams.
+"""
+
+from collections.abc import Iterator
+from typing import Final
+
+from strongroom.cluster.control.rules.placement.placement import shortage_reason
+from strongroom.cluster.control.rules.recovery.restored import list_retained
+from strongroom.cluster.control.rules.rollouts.progress import NO_FILES, NO_HEALTH
+from strongroom.cluster.control.rules.secrets.version_uptake import is_taking_up
+from strongroom.cluster.protocol.name_lists import join_first
+from strongroom.cluster.protocol.notices import RESTARTING
+from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutTarget, TargetState
+from strongroom.cluster.store.records.members import NodeState
+from strongroom.cluster.store.view import View
+
+_NAMED: Final = 5
+_OVER: Final = frozenset({TargetState.DONE, TargetState.GONE, TargetState.BACK})
+
+
+def list_nodes_down(view: View, rollout: RolloutRecord) -> list[str]:
+    """Return the names of the nodes that lack the change and are not ready."""
+    lacking = (target for target in rollout.targets if target.state not in _OVER)
+    return _names(view, [target for target in lacking if not _is_ready(view, target)])
+
+
+def explain_wait(view: View, rollout: RolloutRecord) -> str:
+    """Return every reason why the rollout has not finished."""
+    return "; ".join(_find_reasons(view, rollout)) or "the managers take its next step"
+
+
+def explain_retained(view: View, rollout: RolloutRecord, *, names_files: bool) -> str:
+    """Return which nodes cannot confirm the change because they retain lost versions, or "".
+
+    A task's status lists only versions that the store has issued, and a report on other versions
+    does not count (`dispatcher.assignments.is_about`). So such a task has no health.
+    """
+    silent = filter(_is_silent, rollout.targets)
+    held = {one: list_retained(view, one.node_id, one.service_id) for one in silent}
+    nodes = _names(view, [target for target, lost in held.items() if lost])
+    if not nodes:
+        return ""
+    files = sorted({one.name or one.secret_id for lost in held.values() for one in lost})
+    named = f" ({join_first(files, _NAMED)})" if names_files else ""
+    return (
+        f"tasks on {join_first(nodes, _NAMED)} cannot confirm their files or health while they "
+        f"retain files that differ from the restored store{named}; an admin must replace or "
+        "discard these first, see `strongroom backup lost`"
+    )
+
+
+def _is_silent(target: RolloutTarget) -> bool:
+    if target.state is TargetState.FAILED:
+        return target.error in {NO_FILES, NO_HEALTH, RESTARTING}
+    return target.state is TargetState.RELEASED and not is_taking_up(target)
+
+
+def _find_reasons(view: View, rollout: RolloutRecord) -> Iterator[str]:
+    if down := list_nodes_down(view, rollout):
+        names = join_first(down, _NAMED)
+        yield f"node {names} is down" if len(down) == 1 else f"nodes {names} are down"
+    reachable = [target for target in rollout.targets if _is_ready(view, target)]
+    released = [target for target in reachable if target.state is TargetState.RELEASED]
+    unconfirmed, watched = "files are not confirmed yet", "a restart or notification is under way"
+    if rollout.policy is not None:
+        unconfirmed, watched = "files or health are not confirmed yet", "tasks are being monitored"
+    for what, targets in (
+        ("tasks fail", [target for target in reachable if target.state is TargetState.FAILED]),
+        (unconfirmed, [target for target in released if not is_taking_up(target)]),
+        (watched, [target for target in released if is_taking_up(target)]),
+    ):
+        if targets:
+            yield f"{what} on {join_first(_names(view, targets), _NAMED)}"
+    has_next_group = any(target.state is TargetState.PENDING for target in reachable)
+    if has_next_group and rollout.rested_since is not None:
+        yield "the delay before the next tasks has not ended"
+    service = view.services.get(rollout.service_id or "")
+    if service is not None and (shortage := shortage_reason(view, service.record)):
+        yield shortage
+
+
+def _is_ready(view: View, target: RolloutTarget) -> bool:
+    status = view.node_statuses.get_intact(target.node_id)
+    return status is not None and status.record.state is NodeState.READY
+
+
+def _names(view: View, targets: list[RolloutTarget]) -> list[str]:
+    nodes = view.nodes.intact(frozenset(target.node_id for target in targets))
+    return sorted(node.record.name for node in nodes)

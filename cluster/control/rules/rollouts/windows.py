@@ -1,0 +1,221 @@
+"""Takes a step of a large rollout by judging only the targets that can matter for it. Pure.
+
+A target's state changes only with its task, its node, or the time while it is released. Of the
+other targets `progress.step` needs the first few in each state: they are the next group, or
+show that the rollout is not over. So `step` is called with a *window* of the targets, and returns
+the same as with all of them. All are judged whenever the rollout's state would change, after a
+change of what all of them depend on, and at least every `RECHECK_S`. Source: ADR 0029.
+"""
+
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass, field, replace
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from strongroom.cluster.control.rules.rollouts.progress import due_s, newest_s, step
+from strongroom.cluster.control.rules.rollouts.rollouts import Facts
+from strongroom.cluster.control.rules.secrets.version_uptake import is_taking_up
+from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutState, TargetState
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.services import task_id
+from strongroom.cluster.store.rollout_journal import changed_places
+from strongroom.cluster.store.view import RecordChange, View
+
+RECHECK_S: Final = 60.0
+COLLECT_S: Final = 0.5
+"""How long reports are collected for one step while released tasks have not reported. No group is
+released meanwhile, so this delays only what a rollout shows, and its reaction to a failure."""
+_OF_TASKS: Final = frozenset({Kind.TASK, Kind.TASK_STATUS})
+_OF_NODES: Final = frozenset({Kind.NODE, Kind.NODE_STATUS})
+_OF_OBJECTS: Final = frozenset({Kind.SERVICE, Kind.SECRET, Kind.CONFIG})
+_OF_ALL: Final = frozenset({Kind.CLUSTER, Kind.TEAM, Kind.OPERATOR})
+"""The incarnation, and the rights that decide which services are followers."""
+_CODES: Final = {
+    (state, is_follower): 2 * number + is_follower
+    for number, state in enumerate(TargetState)
+    for is_follower in (False, True)
+}
+
+
+@dataclass(slots=True)
+class Changed:
+    """What changed since the rollouts were judged."""
+
+    tasks: set[str] = field(default_factory=set)
+    nodes: set[str] = field(default_factory=set)
+    objects: set[str] = field(default_factory=set)
+    """Services, secrets and configs."""
+    rollouts: dict[str, str] = field(default_factory=dict)
+    """Rollout id -> its secret or service."""
+    everything: bool = False
+
+    def add(self, changes: Iterable[RecordChange]) -> None:
+        """Note changes of records."""
+        for kind, record_id, before, after in changes:
+            if kind in _OF_TASKS:
+                self.tasks.add(record_id)
+            elif kind in _OF_NODES:
+                self.nodes.add(record_id)
+            elif kind in _OF_OBJECTS:
+                self.objects.add(record_id)
+            elif kind in _OF_ALL:
+                self.everything = True
+            elif isinstance(rollout := after or before, RolloutRecord):
+                self.rollouts[record_id] = rollout.secret_id or rollout.service_id or ""
+
+    def merge(self, other: "Changed") -> None:
+        """Add the changes of tasks and nodes that another has noted."""
+        self.tasks |= other.tasks
+        self.nodes |= other.nodes
+
+
+class RolloutWindow:
+    """An index of one rollout's targets by task, node and state."""
+
+    def __init__(
+        self, rollout: RolloutRecord, facts: Facts, now_s: float, monotonic_s: float
+    ) -> None:
+        """`rollout`: the result of a step that has judged all targets."""
+        self._made_s = self._stepped_s = monotonic_s
+        self._postponed = Changed()
+        self._followers = facts.followers(rollout)
+        self._rollout = rollout
+        """The result of the last step."""
+        self._places: dict[str, int] = {}
+        self._of_node: dict[str, list[int]] = {}
+        self._services: set[str] = set()
+        self._codes = bytearray()
+        """The state of each target, in which the next of a state is found without a loop."""
+        self.newest_s: float | None = None
+        """As `progress.newest_s`, of all states of the rollout that were indexed."""
+        self.due_s = due_s(rollout, now_s)
+        """As `progress.due_s`, at the last step."""
+        self._index(rollout, range(len(rollout.targets)))
+
+    def is_valid(
+        self, rollout: RolloutRecord, changed: Changed, view: View, monotonic_s: float
+    ) -> bool:
+        """Return whether the targets that `changed` does not name are still as they were judged."""
+        if changed.everything or view.faults or monotonic_s - self._made_s >= RECHECK_S:
+            return False
+        if msgspec.structs.replace(rollout, steps=self._rollout.steps) != self._rollout:
+            return False  # an operator changed it, or the last step was not written
+        others = (one for rollout_id, one in changed.rollouts.items() if rollout_id != rollout.id)
+        objects = {*changed.objects, *others}
+        return not objects or objects.isdisjoint(self._depends_on(rollout, view))
+
+    def postpone(self, changed: Changed, now_s: float, monotonic_s: float) -> float | None:
+        """Keep the changes for a later step and return when that is due; None: take it now."""
+        left_s = self._stepped_s + COLLECT_S - monotonic_s
+        if left_s <= 0 or (self.due_s is not None and self.due_s <= now_s):
+            return None
+        self._postponed.merge(changed)
+        reported = self._named(self._postponed)
+        if next(self._find(TargetState.RELEASED, False, reported), None) is None:
+            return None
+        return now_s + left_s if self.due_s is None else min(now_s + left_s, self.due_s)
+
+    def step(
+        self, rollout: RolloutRecord, new: Changed, facts: Facts, now_s: float, monotonic_s: float
+    ) -> RolloutRecord | None:
+        """Return the next state of a rollout that `is_valid`; None if all targets are needed."""
+        changed, self._postponed, self._stepped_s = self._postponed, Changed(), monotonic_s
+        changed.merge(new)
+        places = self._choose(changed)
+        window = msgspec.structs.replace(
+            rollout, targets=tuple(rollout.targets[place] for place in places)
+        )
+        placed = (facts.running.get(one) for one in changed.tasks if one not in self._places)
+        tasks = [task for task in placed if task is not None]
+        after = step(window, replace(facts, near=lambda _: tasks), now_s)
+        added = after.targets[len(places) :]
+        if after.state is not rollout.state or any(
+            target.service_id not in self._services for target in added
+        ):
+            return None
+        targets = [*rollout.targets, *added]
+        moved = changed_places(window.targets, after.targets[: len(places)])
+        for at in moved:
+            targets[places[at]] = after.targets[at]
+        self._index(
+            msgspec.structs.replace(after, targets=tuple(targets)),
+            [*(places[at] for at in moved), *range(len(rollout.targets), len(targets))],
+        )
+        self.due_s = due_s(after, now_s)
+        return self._rollout
+
+    def _named(self, changed: Changed) -> set[int]:
+        """Return the indexes of the targets whose task or node changed."""
+        places = {self._places[one] for one in changed.tasks if one in self._places}
+        return places.union(*(self._of_node.get(one, ()) for one in changed.nodes))
+
+    def _choose(self, changed: Changed) -> list[int]:
+        """Return the indexes of the targets that the next step needs, in order."""
+        policy = self._rollout.policy
+        chosen = self._named(changed)
+        if policy is not None:  # their time may be over
+            for is_follower in (False, True):
+                chosen.update(self._find(TargetState.RELEASED, is_follower))
+        elif self.due_s is not None:
+            released = self._find(TargetState.RELEASED, False)
+            chosen.update(at for at in released if is_taking_up(self._rollout.targets[at]))
+        judged = frozenset(chosen)
+        canaries = 0 if policy is None or self._rollout.canary_passed else policy.canary
+        for state, is_follower in _CODES:
+            chosen.update(islice(self._find(state, is_follower, judged), max(canaries, 1)))
+        if policy is not None and self._rollout.state is RolloutState.RUNNING:
+            chosen.update(self._next_group(max(policy.parallelism, canaries), judged))
+        return sorted(chosen)
+
+    def _next_group(self, size: int, judged: Collection[int]) -> list[int]:
+        """Return enough targets for the next group: all that wait if it may be the last one."""
+        policy = self._rollout.policy
+        if policy is not None and policy.parallelism:
+            group = list(islice(self._find(TargetState.PENDING, False, judged), size))
+            if len(group) == size:
+                return group
+        return [
+            place
+            for state in (TargetState.PENDING, TargetState.UNREACHABLE)
+            for is_follower in (False, True)
+            for place in self._find(state, is_follower)
+        ]
+
+    def _find(
+        self, state: TargetState, is_follower: bool, without: Collection[int] = ()
+    ) -> Iterator[int]:
+        """Yield the indexes of the targets in a state, in order."""
+        code, place = _CODES[state, is_follower], -1
+        while (place := self._codes.find(code, place + 1)) >= 0:
+            if place not in without:
+                yield place
+
+    def _index(self, rollout: RolloutRecord, places: Iterable[int]) -> None:
+        """Take the next state of the rollout, in which the targets at `places` changed."""
+        changed = []
+        for place in places:
+            target = rollout.targets[place]
+            changed.append(target)
+            code = _CODES[target.state, target.service_id in self._followers]
+            if place < len(self._codes):
+                self._codes[place] = code
+                continue
+            self._codes.append(code)
+            self._places[task_id(target.service_id, target.node_id)] = place
+            self._of_node.setdefault(target.node_id, []).append(place)
+            self._services.add(target.service_id)
+        self._rollout = rollout
+        moments = (self.newest_s, newest_s(msgspec.structs.replace(rollout, targets=(*changed,))))
+        self.newest_s = max((one for one in moments if one is not None), default=None)
+
+    def _depends_on(self, rollout: RolloutRecord, view: View) -> Iterator[str]:
+        """Yield the services, secrets and configs by which the targets are judged."""
+        yield from self._services
+        yield rollout.service_id or ""
+        if rollout.secret_id is not None:
+            yield rollout.secret_id
+            yield from view.service_ids_with_secret(rollout.secret_id)
+        elif (service := view.services.get(rollout.service_id or "")) is not None:
+            yield from (reference.secret_id for reference in service.record.spec.references)

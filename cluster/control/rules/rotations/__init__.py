@@ -1,0 +1,14 @@
+"""Rotations: replacing a credential without locking out the programs that use it.
+
+A password lives in two places: in the store, and in the system that accepts it. So a hook first
+makes that system accept the new password as well, then the programs switch, and only then is the
+old password revoked. Each step is stored, so that another manager can continue.
+
+    rotation              the state machine of one rotation; begin here
+    queueing, schedules   when a rotation may start
+    revocations           old versions that the other system may still accept
+    unlisted_revocations  the same, for stores from before format 3
+    retention             when the value of an old version may be removed
+    lockouts              programs that would keep using a revoked value
+    reports               what `status` and the responses say about all this
+"""

@@ -1,0 +1,201 @@
+"""Decides when a rotation starts while another one of the same secret is open. Pure.
+
+    the open rotation is       a request     an urgent request    the schedule
+    before `push`              joins it      joins it             waits
+    in `confirm`               is queued     ends it              waits
+    waiting for its overlap    is queued     ends the overlap     ends it; the overlap goes on
+    failing to retire          ends it       ends it              ends it
+    held by a failed program   ends it       ends it              ends it, unless a policy paused it
+
+A rotation is urgent if it gives no overlap. One that is ended leaves its revocation owed
+(`revocations`). Stores of a format before 3 can record neither this nor a queued request: there a
+request makes the schedule due, and waits. Source: docs/how-to/rotate.md#rotate-at-once.
+"""
+
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+
+from strongroom.cluster.control.rules.recovery.restored import is_inherited
+from strongroom.cluster.control.rules.rotations.rotation import (
+    GIVEN_UP,
+    SUPERSEDED,
+    WriteState,
+    after_abort,
+)
+from strongroom.cluster.control.rules.secrets.version_uptake import find_paused_by_program
+from strongroom.cluster.control.rules.secrets.versions import with_overlaps_ended
+from strongroom.cluster.protocol.errors import Conflict
+from strongroom.cluster.protocol.ids import SecretId
+from strongroom.cluster.protocol.notices import RESTART_FAILED
+from strongroom.cluster.seal.keyring import FORMAT_3
+from strongroom.cluster.store.records.secrets import (
+    QueuedRotation,
+    RotationRecord,
+    RotationStep,
+    SecretRecord,
+)
+from strongroom.cluster.store.steps import Create, Replace, Step
+from strongroom.cluster.store.view import Stored, View
+
+QUEUED: Final = "queued"
+"""Shown as the step of a rotation that has not started."""
+BEFORE_PUSH: Final = frozenset({RotationStep.GENERATE, RotationStep.PREPARE, RotationStep.PUSH})
+
+
+@dataclass(frozen=True, slots=True)
+class Admission:
+    """What becomes of a request for a rotation."""
+
+    steps: list[Step]
+    operation: str | None
+    """Id of the rotation that carries the request out; None: the schedule's next one."""
+    step: str
+    waits_for: RotationRecord | None = None
+
+
+def admit_request(
+    view: View,
+    stored: Stored[SecretRecord],
+    running: Stored[RotationRecord] | None,
+    wanted: RotationRecord,
+    *,
+    is_urgent: bool,
+) -> Admission:
+    """Return the steps that start `wanted`, join it to the open rotation, or queue it."""
+    now_s = wanted.started_at
+    # Writing the secret's record makes one of two concurrent requests conflict.
+    secret = msgspec.structs.replace(stored.record, updated_at=now_s)
+    if is_urgent:
+        secret = with_overlaps_ended(secret, now_s)
+    if running is None and secret.queued is None:
+        return Admission([Replace(stored, secret), Create(wanted)], wanted.id, wanted.step.value)
+    if running is not None and _may_join(view, secret, running.record, wanted):
+        joined = _with_terms_of(wanted, running.record)
+        steps: list[Step] = [Replace(stored, secret), Replace(running, joined)]
+        is_changed = is_urgent or joined != running.record or is_inherited(view, joined.started_at)
+        return Admission(steps if is_changed else [], joined.id, joined.step.value)
+    ahead = running.record if running is not None else None
+    if view.format < FORMAT_3:
+        return Admission([Replace(stored, _with_schedule_due(secret, now_s))], None, QUEUED, ahead)
+    queued = _merged(secret.queued, wanted)
+    return Admission(
+        [Replace(stored, msgspec.structs.replace(secret, queued=queued))],
+        queued.operation,
+        QUEUED,
+        None if queued.overlap_s == 0 or (ahead and _is_held_by_program(view, ahead)) else ahead,
+    )
+
+
+def dequeue(
+    secret: SecretRecord, queued: QueuedRotation, now_s: float
+) -> tuple[SecretRecord, RotationRecord]:
+    """Return the secret without its queued rotation, and that rotation as it starts now."""
+    rotation = RotationRecord(
+        id=queued.operation,
+        secret_id=SecretId(secret.id),
+        name=secret.name,
+        generator=queued.generator,
+        length=queued.length,
+        hook=secret.schedule.hook if secret.schedule is not None else "",
+        previous=secret.primary.number,
+        started_at=now_s,
+        started_by=queued.requested_by,
+        request_id=queued.request_id,
+        overlap_s=queued.overlap_s,
+        on_failure=queued.on_failure,
+    )
+    after = msgspec.structs.replace(secret, queued=None, updated_at=now_s)
+    return (with_overlaps_ended(after, now_s) if queued.overlap_s == 0 else after), rotation
+
+
+def end_for_next(
+    view: View, secret: SecretRecord, running: RotationRecord, now_s: float, *, is_scheduled: bool
+) -> WriteState | None:
+    """Return the end of the open rotation if the next one need not wait for it, else None.
+
+    `is_scheduled`: whether the schedule is due.
+    """
+    if running.step is RotationStep.RETIRE and running.error:
+        return after_abort(running, running.error, now_s)
+    is_urgent = secret.queued is not None and secret.queued.overlap_s == 0
+    gives_way = secret.queued is not None and _is_held_by_program(view, running)
+    if view.format < FORMAT_3 or not (is_urgent or is_scheduled or gives_way):
+        return None
+    if running.step is RotationStep.RETIRE:
+        return _ended(running, RotationStep.DONE, "", now_s)
+    if running.step is RotationStep.ROLLBACK and running.hook:
+        return _ended(running, RotationStep.FAILED, running.error, now_s)
+    if running.step is RotationStep.CONFIRM and (is_urgent or gives_way):
+        why = SUPERSEDED if is_urgent else RESTART_FAILED
+        return _ended(running, RotationStep.FAILED, why, now_s)
+    return None
+
+
+def end_on_request(view: View, running: RotationRecord, now_s: float) -> WriteState:
+    """Return what follows if an operator cancels the open rotation."""
+    if view.format >= FORMAT_3 and running.step is RotationStep.RETIRE:
+        # Its revocation is reported by itself, and only until it is done.
+        return _ended(running, RotationStep.FAILED, GIVEN_UP, now_s)
+    return after_abort(running, GIVEN_UP, now_s)
+
+
+def _is_held_by_program(view: View, running: RotationRecord) -> bool:
+    """Return whether a rotation cannot go on while a restarted program fails."""
+    rollout = find_paused_by_program(view, running.secret_id)
+    if rollout is None:
+        return False
+    return running.step is (RotationStep.RETIRE if rollout.policy is None else RotationStep.CONFIRM)
+
+
+def _ended(rotation: RotationRecord, step: RotationStep, error: str, now_s: float) -> WriteState:
+    return WriteState(
+        msgspec.structs.replace(
+            rotation, step=step, error=error, attempts=0, next_try_at=0.0, finished_at=now_s
+        )
+    )
+
+
+def _may_join(
+    view: View, secret: SecretRecord, running: RotationRecord, wanted: RotationRecord
+) -> bool:
+    """Return whether the open rotation does what is requested, and no node has its value yet."""
+    if running.step not in BEFORE_PUSH or secret.queued is not None:
+        return False
+    is_alike = (running.generator, running.length) == (wanted.generator, wanted.length)
+    return view.format < FORMAT_3 or (is_alike and running.hook == wanted.hook)
+
+
+def _with_terms_of(wanted: RotationRecord, running: RotationRecord) -> RotationRecord:
+    return msgspec.structs.replace(
+        running,
+        overlap_s=_overlap_of_both(running.overlap_s, wanted.overlap_s),
+        on_failure=wanted.on_failure or running.on_failure,
+    )
+
+
+def _merged(queued: QueuedRotation | None, wanted: RotationRecord) -> QueuedRotation:
+    """Return one queued rotation for both requests; the later one's options count."""
+    first = queued or QueuedRotation(
+        wanted.id, wanted.generator, wanted.started_at, wanted.started_by, wanted.request_id
+    )
+    return msgspec.structs.replace(
+        first,
+        generator=wanted.generator,
+        length=wanted.length,
+        overlap_s=_overlap_of_both(first.overlap_s, wanted.overlap_s),
+        on_failure=wanted.on_failure or first.on_failure,
+    )
+
+
+def _overlap_of_both(earlier_s: float | None, later_s: float | None) -> float | None:
+    """Return the later request's overlap, but never give one to an urgent rotation."""
+    return earlier_s if later_s is None or earlier_s == 0 else later_s
+
+
+def _with_schedule_due(secret: SecretRecord, now_s: float) -> SecretRecord:
+    if secret.schedule is None:
+        raise Conflict("a rotation of this secret is under way; wait until it is over")
+    due = msgspec.structs.replace(secret.schedule, next_at=now_s)
+    return msgspec.structs.replace(secret, schedule=due)

@@ -1,0 +1,275 @@
+"""Reports rotations that are queued or overdue, and revocations: in responses and `status`. Pure.
+
+No text names a service: it may be another team's.
+"""
+
+import math
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final, assert_never
+
+from strongroom.cluster.control.policy import Principal, Role, hook_of, in_reach
+from strongroom.cluster.control.rules.findings import about, fix, unhealthy, weak
+from strongroom.cluster.control.rules.recovery.restored import explain_automatic_wait
+from strongroom.cluster.control.rules.rotations.revocations import (
+    RevocationState,
+    has_room_to_fail,
+    owed_revocations,
+    revocation_state,
+)
+from strongroom.cluster.control.rules.rotations.rotation import facts_for, open_rotation
+from strongroom.cluster.control.rules.rotations.schedules import waits_for_node
+from strongroom.cluster.control.rules.secrets.versions import find_version, repair_command
+from strongroom.cluster.protocol.api import rotations as api
+from strongroom.cluster.protocol.api.status import Finding
+from strongroom.cluster.protocol.errors import IntegrityError
+from strongroom.cluster.protocol.finding_codes import Code
+from strongroom.cluster.protocol.ids import SecretId
+from strongroom.cluster.store.records.secrets import (
+    HookCheck,
+    OwedRevocation,
+    RotationStep,
+    SecretRecord,
+)
+from strongroom.cluster.store.view import View
+from strongroom.cluster.system import iso_time
+
+REPORTED_OVERDUE_S: Final = 30.0
+"""How long after its time a rotation that has not started is reported."""
+MAX_NAMED: Final = 20
+"""The most findings that `status` lists."""
+REVOKED_SHOWN: Final = 5
+"""The most revocations that are shown after they are done."""
+_ORDINARY: Final = frozenset(
+    {RevocationState.DUE, RevocationState.OVERLAP, RevocationState.WAITING}
+)
+
+
+def login_check_response(check: HookCheck | None) -> api.LoginCheck | None:
+    """Return what a hook checked, for a response."""
+    if check is None:
+        return None
+    return {"checked": check.checked, "reason": check.reason}
+
+
+def backlog_response(view: View, secret: SecretRecord, now_s: float) -> api.RotationBacklog:
+    """Return a secret's queued rotation and its revocations, for a response."""
+    queued = secret.queued
+    revoked = [(one.number, one.revoked) for one in secret.versions if one.revoked is not None]
+    revoked.sort(key=lambda one: one[1].at)
+    return {
+        "queued": None
+        if queued is None
+        else {
+            "operation": queued.operation,
+            "requested_at": iso_time(queued.requested_at),
+            "requested_by": queued.requested_by,
+        },
+        "overdue": _overdue_since(secret, now_s) is not None,
+        "revocations": [
+            _revocation_response(view, secret, owed, now_s)
+            for owed in owed_revocations(view, secret)
+        ],
+        "revoked": [
+            {
+                "version": number,
+                "at": iso_time(one.at),
+                "checked": one.check.checked,
+                "reason": one.check.reason,
+                "open_sessions": one.open_sessions,
+            }
+            for number, one in revoked[-REVOKED_SHOWN:]
+        ],
+        "other_passwords": _list_other_passwords(secret),
+    }
+
+
+def _list_other_passwords(secret: SecretRecord) -> list[str]:
+    """Return what the last revocation found, with a warning if the account has changed since.
+
+    A hook names an unknown password by its place in the account's list, because even a part of its
+    hash would help to guess it. A later version can move a password that is in use to that place.
+    """
+    newest = max(secret.versions, key=lambda one: one.number)
+    checked_at = max((one.revoked.at for one in secret.versions if one.revoked), default=math.inf)
+    if newest.created_at <= checked_at:
+        return list(secret.other_passwords)
+    return [
+        f"(found before version {newest.number} was added, so remove nothing by its number until "
+        f"the next revocation has checked again) {other}"
+        for other in secret.other_passwords
+    ]
+
+
+def describe_revocation(secret: SecretRecord, owed: OwedRevocation, state: RevocationState) -> str:
+    """Return why a revocation is not done yet, and what to do about it."""
+    match state:
+        case RevocationState.DUE:
+            reason = f"hook {owed.hook} is being called"
+        case RevocationState.FAILING:
+            reason = f"hook {owed.hook} fails ({owed.error}) and is called again"
+        case RevocationState.OVERLAP:
+            reason = f"its overlap lasts until {iso_time(_overlap_end(secret, owed))}"
+        case RevocationState.PINNED:
+            reason = (
+                "the present or previous spec of a service pins it, see `strongroom secret "
+                f"versions {secret.name}`"
+            )
+        case RevocationState.WAITING:
+            reason = "it waits for the rotation or rollout that is under way"
+        case RevocationState.NEEDS_PROGRAM:
+            reason = (
+                f"a restarted program fails with version {secret.primary.number}; hook {owed.hook} "
+                "is called once the program runs, or the next rotation has ended"
+            )
+        case RevocationState.NEEDS_ROTATION:
+            reason = (
+                f"hook {owed.hook} has not confirmed the version that replaced it; `strongroom "
+                f"secret rotate {secret.name} --generate` revokes it"
+            )
+        case RevocationState.NEEDS_HOOK:
+            reason = (
+                f"the secret no longer has hook {owed.hook}; set it again and rotate, or revoke it "
+                f"yourself and run `strongroom secret update {secret.name} --abandon-revocation "
+                f"{owed.version}`"
+            )
+        case _:
+            assert_never(state)
+    return reason
+
+
+def findings(view: View, principal: Principal, now_s: float) -> Iterator[Finding]:
+    """Yield the findings of `status` about the secrets that the caller may see, worst first.
+
+    Local root sees no names, and gets their number.
+    """
+    secrets = {
+        stored.record.name: stored.record
+        for stored in (*view.secrets_scheduled(), *view.secrets_owing())
+        if principal.role is Role.LOCAL_ROOT or in_reach(principal, stored.record.labels)
+    }
+    found: list[Finding] = []
+    for name in sorted(secrets):
+        with suppress(IntegrityError):  # a finding of its own
+            found += _findings_of(view, secrets[name], now_s)
+    found.sort(key=lambda one: one["level"] != "unhealthy")
+    named = 0 if principal.role is Role.LOCAL_ROOT else MAX_NAMED
+    yield from found[:named]
+    if rest := found[named:]:
+        counted = weak(
+            Code(rest[0]["code"]),
+            f"{'further ' if named else ''}rotations that are queued or overdue, and old "
+            f"credentials that may still be accepted: {len(rest)}",
+            about("secret"),
+            see="secret rotation NAME",
+        )
+        yield counted | {"level": rest[0]["level"]}
+
+
+def has_findings(view: View, secret: SecretRecord, now_s: float) -> bool:
+    """Return whether `status` reports on the secret's rotations or revocations."""
+    return any(_findings_of(view, secret, now_s))
+
+
+def _findings_of(view: View, secret: SecretRecord, now_s: float) -> Iterator[Finding]:
+    name = secret.name
+    subject, see = about("secret", name), f"secret rotation {name}"
+    if (since := _overdue_since(secret, now_s)) is not None:
+        why = f"the rotation of secret {name} is overdue since {iso_time(since)}"
+        why += f": {_describe_delay(view, secret)}"
+        yield unhealthy(Code.ROTATION_OVERDUE, why, subject, see=see)
+    elif secret.queued is not None:
+        why = f"the rotation of secret {name} is queued: {_describe_delay(view, secret)}"
+        yield weak(Code.ROTATION_QUEUED, why, subject, see=see)
+    yield from _revocation_findings(view, secret, now_s)
+    if secret.other_passwords and hook_of(secret):
+        finding = unhealthy(
+            Code.OTHER_PASSWORDS_ACCEPTED,
+            f"the account of secret {name} accepts other passwords, as of its last revocation: "
+            f"{'; '.join(_list_other_passwords(secret))}",
+            subject,
+            step="the next rotation checks again",
+        )
+        when = "Remove them from the account. To see them again"
+        yield finding | {"fixes": [fix(when, "secret", "rotation", name)]}
+    if repair := repair_command(secret):
+        yield unhealthy(
+            Code.PRIMARY_REVOKED,
+            f"version {secret.primary.number} of secret {name} is primary although it was revoked",
+            subject,
+            step=f"run `{repair}`",
+        )
+
+
+def _revocation_findings(view: View, secret: SecretRecord, now_s: float) -> Iterator[Finding]:
+    subject = about("secret", secret.name)
+    running = open_rotation(view, SecretId(secret.id))
+    if running is not None and facts_for(view, running.record).waits_for_first_task:
+        yield weak(
+            Code.REVOCATION_OWED,
+            f"the rotation of secret {secret.name} revokes nothing until a task has version "
+            f"{secret.primary.number}",
+            subject,
+            step="see `strongroom node ls`, or revoke now with `strongroom secret rotate "
+            f"{secret.name} --generate --overlap 0s`",
+        )
+    for owed in owed_revocations(view, secret):
+        state = revocation_state(view, secret, owed, now_s)
+        is_own = running is not None and running.record.id == owed.operation
+        if not (is_own and state in _ORDINARY):
+            why = (
+                f"version {owed.version} of secret {secret.name} must still be revoked: "
+                f"{describe_revocation(secret, owed, state)}"
+            )
+            finding = (unhealthy if owed.error else weak)(Code.REVOCATION_OWED, why, subject)
+            yield finding | {"fixes": [fix("Follow it", "secret", "rotation", secret.name)]}
+
+
+def _overdue_since(secret: SecretRecord, now_s: float) -> float | None:
+    next_at = secret.schedule.next_at if secret.schedule is not None else None
+    return next_at if next_at is not None and now_s - next_at >= REPORTED_OVERDUE_S else None
+
+
+def _describe_delay(view: View, secret: SecretRecord) -> str:
+    running = open_rotation(view, SecretId(secret.id))
+    if running is None and (waits := explain_automatic_wait(view, secret)):
+        return waits
+    if running is None and not has_room_to_fail(secret):
+        return "too many of its revocations fail"
+    is_free = running is None or running.record.step is RotationStep.RETIRE
+    if is_free and secret.queued is None and waits_for_node(view, secret):
+        return (
+            "it waits for a node that can receive the new value, because all its tasks are on "
+            "nodes that are down or await admission"
+        )
+    if running is None:
+        return "no manager has started it yet"
+    if running.record.step is RotationStep.RETIRE:
+        return (
+            f"it waits for the overlap of version {running.record.previous}, which `strongroom "
+            f"secret rotate {secret.name} --generate --overlap 0s` ends"
+        )
+    return f"the one before it is in step {running.record.step.value}"
+
+
+def _revocation_response(
+    view: View, secret: SecretRecord, owed: OwedRevocation, now_s: float
+) -> api.OwedRevocation:
+    state = revocation_state(view, secret, owed, now_s)
+    due_at = {
+        RevocationState.OVERLAP: _overlap_end(secret, owed),
+        RevocationState.FAILING: owed.next_try_at or None,
+    }.get(state)
+    return {
+        "version": owed.version,
+        "hook": owed.hook,
+        "state": state.value,
+        "attempts": owed.attempts,
+        "due_at": iso_time(due_at),
+        "reason": describe_revocation(secret, owed, state),
+    }
+
+
+def _overlap_end(secret: SecretRecord, owed: OwedRevocation) -> float | None:
+    version = find_version(secret, owed.version)
+    return version.retire_at if version is not None else None

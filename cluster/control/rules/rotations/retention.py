@@ -1,0 +1,190 @@
+"""Decides which versions of a secret must stay, removes the values of others, and finds those that
+expire soon or have expired. Pure.
+
+Expiry only causes warnings: an expired version is still issued, because a node is better off with
+an old file than with none.
+"""
+
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from operator import attrgetter
+from typing import Final
+
+import msgspec
+
+from strongroom.cluster.control.rules.findings import about, unhealthy, weak
+from strongroom.cluster.control.rules.rotations.revocations import owed_revocations
+from strongroom.cluster.control.rules.rotations.rotation import needed_by_rotations
+from strongroom.cluster.control.rules.secrets.versions import (
+    RetireResult,
+    active_count,
+    needed_by_specs,
+    pinned_by,
+    previous_primary,
+    retire_due,
+)
+from strongroom.cluster.protocol.api.status import ExpiringVersion, Finding
+from strongroom.cluster.protocol.errors import Conflict
+from strongroom.cluster.protocol.finding_codes import Code
+from strongroom.cluster.protocol.ids import SecretId, VersionNumber
+from strongroom.cluster.store.records.secrets import SecretRecord, SecretVersion, VersionState
+from strongroom.cluster.store.steps import Remove, Replace, Step
+from strongroom.cluster.store.view import Stored, View
+from strongroom.cluster.system import iso_time
+
+MAX_ACTIVE: Final = 40
+CROWDED: Final = 10
+"""From this number of active versions, a rotation retires the versions that are due."""
+WARNING_S: Final = 7 * 86_400.0
+NAMED: Final = 20
+"""The most versions that `status` lists."""
+_ISSUED: Final = frozenset({VersionState.PRIMARY, VersionState.ACTIVE})
+
+
+def retire_if_crowded(view: View, secret: SecretRecord, now_s: float) -> RetireResult:
+    """Retire due versions of a secret with many, so that it has room for another one.
+
+    Returns the changed secret. Raises Conflict if too many versions must stay active.
+
+    Usually `duties.sweep` retires versions, but it can fall behind fast rotations.
+    """
+    if active_count(secret) < CROWDED:
+        return RetireResult(secret)
+    after = retire_unneeded(view, secret, now_s)
+    if active_count(after.record) >= MAX_ACTIVE:
+        raise Conflict(
+            f"secret {secret.name!r} has {MAX_ACTIVE} active versions; wait until an overlap ends, "
+            "rotate with a shorter one, or let services pin fewer"
+        )
+    return after
+
+
+def retire_unneeded(
+    view: View, secret: SecretRecord, now_s: float, keep: int | None = None
+) -> RetireResult:
+    """Return `retire_due` of a secret, without what is needed or must be passed to a hook."""
+    owed = owed_revocations(view, secret)
+    retained = {number for one in owed for number in (one.version, one.successor) if number}
+    return retire_due(secret, now_s, needed_versions(view, secret), keep, retained)
+
+
+def needed_versions(view: View, secret: SecretRecord) -> frozenset[int]:
+    """Return the versions that may be neither retired nor destroyed now."""
+    secret_id = SecretId(secret.id)
+    services = [stored.record for stored in view.services_referring_to(secret_id)]
+    needed = needed_by_specs(secret, services) | needed_by_rollouts(view, secret)
+    return needed | needed_by_rotations(view, secret_id)
+
+
+def needed_by_rollouts(view: View, secret: SecretRecord) -> frozenset[int]:
+    """Return the versions that an unfinished rollout may still issue or roll back to.
+
+    A rollout without a policy goes to all tasks at once and issues only the new version. It keeps
+    the previous one only if no overlap is set: an offline node must not prolong an overlap.
+    """
+    needed: set[int] = set()
+    for rollout in (stored.record for stored in view.open_rollouts()):
+        needed |= pinned_by(secret.id, (held.spec for held in rollout.held_specs))
+        if rollout.secret_id != secret.id:
+            continue
+        if rollout.policy is None:
+            left = previous_primary(secret)
+            needed |= {left.number} if left is not None and left.retire_at is None else set()
+        else:
+            held = {rollout.before_version, *map(attrgetter("before"), rollout.targets)}
+            needed |= {number for number in held if number is not None}
+    return frozenset(needed)
+
+
+def retire_steps(view: View, stored: Stored[SecretRecord], after: RetireResult) -> list[Step]:
+    """Return the steps that write `after` and remove the destroyed values, if anything changed."""
+    if after.record is stored.record:
+        return []
+    secret_id = SecretId(stored.record.id)
+    return [Replace(stored, after.record), *value_removals(view, secret_id, after.destroyed)]
+
+
+def value_removals(
+    view: View, secret_id: SecretId, numbers: Collection[VersionNumber]
+) -> list[Remove]:
+    """Return the steps that remove the existing values of these versions."""
+    found = (view.secret_values.version(secret_id, number) for number in numbers)
+    return [Remove(stored) for stored in found if stored is not None]
+
+
+@dataclass(frozen=True, slots=True)
+class Expiring:
+    """A version in use that expires within `WARNING_S`, or has expired."""
+
+    secret: SecretRecord
+    version: SecretVersion
+    expires_at: float
+    expired: bool
+
+    @property
+    def warning(self) -> str:
+        """The warning to record: "expiring" or "expired"."""
+        return "expired" if self.expired else "expiring"
+
+
+def expiring(secrets: Iterable[SecretRecord], now_s: float) -> Iterator[Expiring]:
+    """Yield the versions in use that expire soon or have expired, in the order of `secrets`."""
+    for secret in secrets:
+        for version in secret.versions:
+            end = version.expires_at
+            if version.state in _ISSUED and end is not None and end <= now_s + WARNING_S:
+                yield Expiring(secret, version, end, end <= now_s)
+
+
+def with_warnings_recorded(secret: SecretRecord, now_s: float) -> SecretRecord:
+    """Return `secret` with its current warnings recorded; the same object if they already are."""
+    warnings = {one.version.number: one.warning for one in expiring((secret,), now_s)}
+    versions = tuple(
+        msgspec.structs.replace(version, warned=warnings[version.number])
+        if warnings.get(version.number, version.warned) != version.warned
+        else version
+        for version in secret.versions
+    )
+    if versions == secret.versions:
+        return secret
+    return msgspec.structs.replace(secret, versions=versions)
+
+
+def next_warning(secrets: Iterable[SecretRecord], now_s: float) -> float | None:
+    """Return when the next warning is due, or None."""
+    ends = (
+        version.expires_at
+        for secret in secrets
+        for version in secret.versions
+        if version.state in _ISSUED and version.expires_at is not None
+    )
+    moments = (at for end in ends for at in (end - WARNING_S, end) if at > now_s)
+    return min(moments, default=None)
+
+
+def expiring_shown(found: Iterable[Expiring]) -> list[ExpiringVersion]:
+    """Return expiring versions for an answer, sorted by expiry."""
+    return [
+        {
+            "secret": one.secret.name,
+            "version": one.version.number,
+            "expires_at": iso_time(one.expires_at),
+            "expired": one.expired,
+        }
+        for one in sorted(found, key=lambda one: (one.expires_at, one.secret.name))
+    ]
+
+
+def findings(shown: Sequence[ExpiringVersion]) -> Iterator[Finding]:
+    """Yield the findings of `status` about the versions in `shown`."""
+    for one in shown[:NAMED]:
+        name, at = one["secret"], one["expires_at"]
+        version, secret = f"version {one['version']} of secret {name}", about("secret", name)
+        step = f"run `strongroom secret rotate {name}`"
+        if one["expired"]:
+            yield unhealthy(Code.VERSION_EXPIRED, f"{version} expired at {at}", secret, step=step)
+        else:
+            yield weak(Code.VERSION_EXPIRING, f"{version} expires at {at}", secret, step=step)
+    if len(shown) > NAMED:
+        problem = f"{len(shown) - NAMED} more versions expire within a week or have expired"
+        yield weak(Code.VERSION_EXPIRING, problem, about("secret"), see="secret ls")

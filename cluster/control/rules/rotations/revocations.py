@@ -1,0 +1,346 @@
+"""Revocations that are owed: versions that a third party may still accept. Pure.
+
+    replaced as primary --the hook confirms a successor--> due, after its overlap and its pins
+    new, and its rollback failed ------------------------> due
+    due --the hook succeeds--> revoked                     made primary again: no longer owed
+
+The secret's record lists them, so they outlive the rotation that caused them, and their values are
+retained. While a rotation is open, it calls the hook for its own version itself; all others are
+carried out by `duties.revocations`. Stores of a format before 3 have no such list: only the open
+rotation's revocation is known.
+
+A revocation belongs to a version and a hook. If the secret loses a hook, the list also gets the
+primary version for that hook, which counts as owed once the version is replaced.
+Source: docs/explanation/concepts.md#revocation.
+"""
+
+from collections.abc import Sequence
+from enum import StrEnum
+from typing import Final
+
+import msgspec
+
+from strongroom.cluster.control.policy import hook_of
+from strongroom.cluster.control.rules.rotations.rotation import (
+    WriteState,
+    candidate_removal,
+    is_rolling_out,
+    open_rotation,
+    pinned_against_revocation,
+    rotations_of,
+    waits_for_first_task,
+    waits_for_program,
+    with_new_version,
+)
+from strongroom.cluster.control.rules.secrets.versions import find_version, in_overlap, with_version
+from strongroom.cluster.protocol.errors import Conflict
+from strongroom.cluster.protocol.ids import SecretId, VersionNumber
+from strongroom.cluster.seal.keyring import FORMAT_3
+from strongroom.cluster.store.records.secrets import (
+    OwedRevocation,
+    Revoked,
+    RotationRecord,
+    RotationStep,
+    SecretRecord,
+    VersionState,
+)
+from strongroom.cluster.store.steps import Remove, Replace, Step
+from strongroom.cluster.store.view import Stored, View
+
+MAX_FAILING: Final = 40
+"""With this many failing revocations, a secret starts only urgent rotations."""
+MAX_FAILING_IF_URGENT: Final = 200
+
+
+class RevocationState(StrEnum):
+    """What an owed revocation waits for."""
+
+    DUE = "due"
+    FAILING = "failing"
+    """The hook failed, and is called again."""
+    OVERLAP = "overlap"
+    PINNED = "pinned"
+    WAITING = "waiting"
+    """For a rotation or rollout that is under way."""
+    NEEDS_PROGRAM = "needs_program"
+    """A restarted program fails with the primary version, so the operator may want to go back."""
+    NEEDS_ROTATION = "needs_rotation"
+    """The hook has confirmed no successor, so services might have nothing that works afterwards."""
+    NEEDS_HOOK = "needs_hook"
+    """As `NEEDS_ROTATION`, and the secret no longer has that hook."""
+
+
+def owed_revocations(view: View, secret: SecretRecord) -> list[OwedRevocation]:
+    """Return the revocations that are owed, by version, with that of the open rotation."""
+    running = open_rotation(view, SecretId(secret.id))
+    own = _revocation_of(running.record, secret) if running is not None else None
+    listed = (secret if own is None else with_revocation(secret, own)).revocations
+    return [owed for owed in listed if owed.version != secret.primary.number]
+
+
+def revocation_state(
+    view: View, secret: SecretRecord, owed: OwedRevocation, now_s: float
+) -> RevocationState:
+    """Return whether a revocation is due, or what it waits for."""
+    secret_id = SecretId(secret.id)
+    stored = open_rotation(view, secret_id)
+    running = stored.record if stored is not None else None
+    is_own = running is not None and running.id == owed.operation
+    version = find_version(secret, owed.version)
+    if owed.version in pinned_against_revocation(view, secret):
+        return RevocationState.PINNED
+    if owed.successor is None or not (is_own or _has_usable_successor(secret, owed)):
+        return _state_without_successor(secret, owed, running)
+    if version is not None and in_overlap(version, now_s):
+        return RevocationState.OVERLAP
+    if not owed.is_rollback and waits_for_program(view, secret, owed.version):
+        return RevocationState.NEEDS_PROGRAM
+    is_in_use = owed.is_rollback and version is not None and is_rolling_out(view, secret_id)
+    waits_for_rotation = running is not None and (
+        waits_for_first_task(view, secret, running) if is_own else _is_changing_credential(running)
+    )
+    if is_in_use or waits_for_rotation:
+        return RevocationState.WAITING
+    return RevocationState.FAILING if owed.error else RevocationState.DUE
+
+
+def active_versions(view: View, secret: SecretRecord, hook: str, now_s: float) -> list[int]:
+    """Return the versions that the third party must go on accepting when `hook` is called."""
+    pinned = pinned_against_revocation(view, secret)
+    not_begun = {
+        owed.version
+        for owed in owed_revocations(view, secret)
+        if owed.hook == hook and not owed.is_rollback and not owed.attempts
+    }
+    if _is_listed(secret, secret.primary.number, hook):
+        not_begun.add(secret.primary.number)
+    # Without the hook, anybody who may rotate the secret can have chosen its values.
+    has_hook = hook_of(secret) == hook
+    return [
+        version.number
+        for version in secret.versions
+        if version.revoked is None
+        and (
+            version.number in not_begun
+            or (has_hook and version.state is VersionState.PRIMARY)
+            or (has_hook and (version.number in pinned or in_overlap(version, now_s)))
+        )
+    ]
+
+
+def has_room_to_fail(secret: SecretRecord, *, is_urgent: bool = False) -> bool:
+    """Return whether another rotation may start; each can add a revocation to the record."""
+    limit = MAX_FAILING_IF_URGENT if is_urgent else MAX_FAILING
+    return count_failing(secret) < limit
+
+
+def count_failing(secret: SecretRecord) -> int:
+    """Return how many of the revocations in a secret's record failed at their last attempt."""
+    return sum(bool(owed.error) for owed in secret.revocations)
+
+
+def check_nothing_owed(secret: SecretRecord) -> None:
+    """Raise Conflict if removing the secret would forget a revocation that a rotation owes.
+
+    A version that was replaced by hand is no obstacle: its operator changes the third party too.
+    """
+    if (owed := next((one for one in secret.revocations if not one.is_by_hand), None)) is not None:
+        raise Conflict(
+            f"version {owed.version} of secret {secret.name!r} must still be revoked by hook "
+            f"{owed.hook!r}; see `strongroom secret rotation {secret.name}`, or revoke it yourself "
+            f"and run `strongroom secret update {secret.name} --abandon-revocation {owed.version}`"
+        )
+
+
+def unrevoked_versions(secret: SecretRecord) -> list[int]:
+    """Return the versions that a hook's third party may still accept, with the primary."""
+    numbers = {owed.version for owed in secret.revocations}
+    if hook_of(secret) and secret.primary.revoked is None:
+        numbers.add(secret.primary.number)
+    return sorted(numbers)
+
+
+def with_hook_changed(
+    view: View, before: SecretRecord, after: SecretRecord, operation: str
+) -> SecretRecord:
+    """Return `after` with its primary version listed for the hook that only `before` has."""
+    hook, number = hook_of(before), after.primary.number
+    if hook == hook_of(after) or view.format < FORMAT_3:
+        return after
+    after = without_revocation(after, number, hook_of(after))
+    return _with_listed(after, number, hook, operation) if hook else after
+
+
+def with_primary_replaced(
+    view: View, before: SecretRecord, after: SecretRecord, operation: str
+) -> SecretRecord:
+    """Return `after` with its new primary no longer owed, and the one of `before` owed."""
+    if view.format < FORMAT_3:
+        return after
+    hook, number = hook_of(before), after.primary.number
+    issuers = {owed.hook for owed in after.revocations if owed.version == number}
+    running = open_rotation(view, SecretId(after.id))
+    if running is not None and running.record.version == number:
+        issuers.add(running.record.hook)
+    after = without_revocation(after, number)
+    for former in issuers - {hook, ""}:
+        after = _with_listed(after, number, former, operation)
+    # A rotation that caused this takes the revocation on when it is confirmed, or when it ends.
+    return _with_listed(after, before.primary.number, hook, operation) if hook else after
+
+
+def with_successor_confirmed(secret: SecretRecord, rotation: RotationRecord) -> SecretRecord:
+    """Return `secret` after the hook confirmed a rotation: what it owes is due without delay."""
+    if secret.primary.number != rotation.version:
+        return secret
+    revocations = tuple(
+        msgspec.structs.replace(owed, successor=rotation.version, next_try_at=0.0, is_by_hand=False)
+        if owed.hook == rotation.hook and owed.version != rotation.version
+        else owed
+        for owed in secret.revocations
+    )
+    return msgspec.structs.replace(secret, revocations=revocations)
+
+
+def with_revocation(secret: SecretRecord, owed: OwedRevocation) -> SecretRecord:
+    """Return `secret` with a revocation added, or replaced."""
+    others = without_revocation(secret, owed.version, owed.hook).revocations
+    revocations = tuple(sorted((*others, owed), key=lambda one: (one.version, one.hook)))
+    return msgspec.structs.replace(secret, revocations=revocations)
+
+
+def without_revocation(secret: SecretRecord, number: int, hook: str | None = None) -> SecretRecord:
+    """Return `secret` without the revocation of a version by `hook`; None: by any hook."""
+    revocations = tuple(
+        owed
+        for owed in secret.revocations
+        if owed.version != number or hook not in {None, owed.hook}
+    )
+    return msgspec.structs.replace(secret, revocations=revocations)
+
+
+def with_revoked(
+    secret: SecretRecord,
+    number: VersionNumber,
+    hook: str,
+    revoked: Revoked | None,
+    other_passwords: Sequence[str],
+) -> SecretRecord:
+    """Return `secret` after a revocation.
+
+    `revoked`: None if the hook was not called, because a version in use has the same value.
+    """
+    after = without_revocation(secret, number, hook)
+    if revoked is None:
+        # Without the hook, nothing would revoke the value as that other version.
+        lost = (one for one in secret.revocations if (one.version, one.hook) == (number, hook))
+        owed = next(lost, None) if hook != hook_of(secret) else None
+        return after if owed is None else _with_listed(after, number, hook, owed.operation)
+    after = msgspec.structs.replace(after, other_passwords=tuple(other_passwords))
+    version = find_version(after, number)
+    if version is None:
+        return after
+    return with_version(after, msgspec.structs.replace(version, revoked=revoked))
+
+
+def state_steps(
+    view: View, stored: Stored[RotationRecord], move: WriteState, secret: SecretRecord | None = None
+) -> list[Step]:
+    """Return the steps that write a rotation's new state.
+
+    A rotation that ends removes the secret's older ones, and leaves a revocation that it has not
+    carried out in the secret's record. `secret`: that record, if the caller changed it.
+    """
+    before, after = stored.record, move.record
+    found = view.secrets.get(before.secret_id)
+    steps: list[Step] = [Replace(stored, after)]
+    is_value_unused = move.drop
+    if after.finished_at is not None:
+        others = (one for one in rotations_of(view, before.secret_id) if one.record.id != after.id)
+        steps += [Remove(one) for one in others if one.record.finished_at is not None]
+    if found is not None and view.format >= FORMAT_3:
+        secret = secret or found.record
+        is_unrevoked = after.finished_at is not None and not move.is_revoked
+        if is_unrevoked and (owed := _revocation_of(before, secret)) is not None:
+            secret = _with_handed_over(secret, before, owed, move)
+            is_value_unused = False
+        # Also if it is unchanged: a concurrent change of the primary changes what is owed.
+        steps.append(Replace(found, secret))
+    elif found is not None and secret is not None:
+        steps.append(Replace(found, secret))
+    return [*steps, *(candidate_removal(view, before) if is_value_unused else ())]
+
+
+def _with_listed(
+    secret: SecretRecord, number: VersionNumber, hook: str, operation: str
+) -> SecretRecord:
+    """Return `secret` with a revocation that no rotation has taken on."""
+    return with_revocation(secret, OwedRevocation(number, hook, operation, is_by_hand=True))
+
+
+def _is_listed(secret: SecretRecord, number: int, hook: str) -> bool:
+    return any((one.version, one.hook) == (number, hook) for one in secret.revocations)
+
+
+def _with_handed_over(
+    secret: SecretRecord, rotation: RotationRecord, owed: OwedRevocation, move: WriteState
+) -> SecretRecord:
+    if owed.is_rollback and rotation.rollout is None:
+        # Its value was never a version; as one it is listed and retained like any other.
+        secret = with_new_version(secret, rotation, rotation.started_at)
+        never_issued = msgspec.structs.replace(
+            secret.versions[-1], state=VersionState.RETIRED, taken_back=True
+        )
+        secret = with_version(secret, never_issued)
+    error = move.hook_error or owed.error
+    return with_revocation(secret, msgspec.structs.replace(owed, error=error))
+
+
+def _revocation_of(rotation: RotationRecord, secret: SecretRecord) -> OwedRevocation | None:
+    """Return the revocation that an open rotation has yet to carry out, or None."""
+    if not rotation.hook or rotation.version is None:
+        return None
+    owed = OwedRevocation(rotation.previous, rotation.hook, rotation.id)
+    attempted = msgspec.structs.replace(
+        owed, attempts=rotation.attempts, next_try_at=rotation.next_try_at
+    )
+    if rotation.step is RotationStep.RETIRE:
+        owed = msgspec.structs.replace(attempted, successor=rotation.version, error=rotation.error)
+    elif rotation.step is RotationStep.ROLLBACK:
+        owed = msgspec.structs.replace(
+            attempted, version=rotation.version, successor=rotation.previous, is_rollback=True
+        )
+    elif rotation.step not in {RotationStep.CONFIRM, RotationStep.REVERT}:
+        return None
+    return None if owed.version == secret.primary.number else owed
+
+
+def _has_usable_successor(secret: SecretRecord, owed: OwedRevocation) -> bool:
+    """Return whether the successor is primary, or replaced and not revoked yet.
+
+    A rollback takes only the primary, because a hook may make it the account's only password.
+    """
+    if owed.successor == secret.primary.number:
+        return True
+    return not owed.is_rollback and any(
+        (one.version, one.hook) == (owed.successor, owed.hook) and not one.attempts
+        for one in secret.revocations
+    )
+
+
+def _state_without_successor(
+    secret: SecretRecord, owed: OwedRevocation, running: RotationRecord | None
+) -> RevocationState:
+    if hook_of(secret) != owed.hook:
+        return RevocationState.NEEDS_HOOK
+    ending = {RotationStep.RETIRE, RotationStep.ROLLBACK}
+    if secret.queued is not None or (running is not None and running.step not in ending):
+        return RevocationState.WAITING
+    return RevocationState.NEEDS_ROTATION
+
+
+def _is_changing_credential(rotation: RotationRecord) -> bool:
+    """Return whether the third party has a new credential that another call might remove."""
+    if rotation.step is RotationStep.PREPARE:
+        return rotation.attempts > 0
+    return rotation.step not in {RotationStep.GENERATE, RotationStep.RETIRE}

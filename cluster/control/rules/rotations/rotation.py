@@ -1,0 +1,654 @@
+"""The state machine of a rotation that managers carry out, by schedule or on request. Pure.
+
+    generate --> prepare --> push --> confirm --> retire --> done
+                    |          |         |           |
+                    |          |         `> revert   `> done, with the revocation owed
+                    `----------`----> rollback <--'  --> failed
+
+The hook is called in prepare, confirm, retire and rollback; a rotation without a hook skips these
+steps. Until push, the old version is primary and the new one is not issued. A rotation that fails
+later makes the old version primary again, unless that is exposed. Each call is recorded before it
+is made, so if the holder of the duty fails, the next one repeats the call with the same operation
+id. A revocation that a rotation ends without stays owed (`revocations`). Source:
+docs/how-to/rotate.md#steps-of-a-rotation.
+"""
+
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass, replace
+from typing import Final, assert_never
+
+import msgspec
+
+from strongroom.cluster.control.policy import hook_of
+from strongroom.cluster.control.rules.recovery.restored import explain_rotation_wait, is_awaited
+from strongroom.cluster.control.rules.secrets.generators import Recipe
+from strongroom.cluster.control.rules.secrets.ownership import (
+    STOPPED_BY_OTHERS,
+    Ownership,
+    describe_overruling,
+    is_exposed,
+)
+from strongroom.cluster.control.rules.secrets.version_uptake import (
+    find_paused_by_program,
+    has_failed_program,
+)
+from strongroom.cluster.control.rules.secrets.versions import (
+    find_version,
+    follows_primary,
+    in_overlap,
+    pinned_by,
+    pinned_versions,
+    previous_primary,
+)
+from strongroom.cluster.hook.contract import HookAction
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.ids import FORMER_MANAGER, SecretId, ServiceId
+from strongroom.cluster.seal.keyring import FORMAT_3
+from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutTarget, TargetState
+from strongroom.cluster.store.records.members import NodeState
+from strongroom.cluster.store.records.secrets import (
+    RotationRecord,
+    RotationStep,
+    SecretRecord,
+    SecretVersion,
+    VersionState,
+)
+from strongroom.cluster.store.records.services import ServiceSpec, TaskRecord, TaskState
+from strongroom.cluster.store.steps import Remove
+from strongroom.cluster.store.view import Stored, View
+from strongroom.cluster.system import Entropy
+
+_NEEDING_BOTH = frozenset({RotationStep.CONFIRM, RotationStep.REVERT})
+
+
+def rotations_of(view: View, secret_id: SecretId) -> list[Stored[RotationRecord]]:
+    """Return the rotations of a secret, the newest last."""
+    found = view.rotations_of(secret_id)
+    return sorted(found, key=lambda stored: (stored.record.started_at, stored.record.id))
+
+
+def open_rotation(view: View, secret_id: SecretId) -> Stored[RotationRecord] | None:
+    """Return the unfinished rotation of a secret, or None; there is at most one."""
+    running = (s for s in rotations_of(view, secret_id) if s.record.finished_at is None)
+    return next(running, None)
+
+
+def latest_rotation(view: View, secret_id: SecretId) -> RotationRecord | None:
+    """Return the unfinished rotation of a secret, else the latest finished one, or None."""
+    found = rotations_of(view, secret_id)
+    if not found:
+        return None
+    running = (s.record for s in found if s.record.finished_at is None)
+    return next(running, found[-1].record)
+
+
+def hook_knows_version(view: View, secret: SecretRecord, number: int) -> bool:
+    """Return whether the secret's hook received a version in the last rotation."""
+    last = latest_rotation(view, SecretId(secret.id))
+    return (
+        last is not None
+        and last.hook == hook_of(secret)
+        and number in {last.previous, last.version}
+    )
+
+
+def needed_by_rotations(view: View, secret_id: SecretId) -> frozenset[int]:
+    """Return the versions that a rotation may restore or must pass to its hook."""
+    running = open_rotation(view, secret_id)
+    if running is None or running.record.step not in _NEEDING_BOTH:
+        return frozenset()
+    numbers = {running.record.previous, running.record.version}
+    return frozenset(int(number) for number in numbers if number is not None)
+
+
+def new_rotation(
+    secret: SecretRecord,
+    operation: str,
+    now_s: float,
+    by: str,
+    made: Recipe | None = None,
+    *,
+    request_id: str = "",
+) -> RotationRecord:
+    """Return a new rotation of a secret. Raises InvalidRequest without `made` and a schedule.
+
+    `made`: how to generate the value; None: as the schedule says. `request_id`: empty for a
+    scheduled rotation, which uses the operation's id. The secret's hook is always called, because
+    the third party would refuse a value that it does not know.
+    """
+    schedule = secret.schedule
+    if made is None and schedule is None:
+        raise InvalidRequest(
+            f"secret {secret.name!r} has no stored generator; name one: "
+            "--generate password, hex, rsa, ed25519 or ssh-ed25519"
+        )
+    return RotationRecord(
+        id=operation,
+        secret_id=SecretId(secret.id),
+        name=secret.name,
+        generator=made.generator.value if made else schedule.generator if schedule else "",
+        length=made.length if made else schedule.length if schedule else 0,
+        hook=schedule.hook if schedule is not None else "",
+        previous=secret.primary.number,
+        started_at=now_s,
+        started_by=by,
+        request_id=request_id or operation,
+    )
+
+
+def candidate_removal(view: View, rotation: RotationRecord) -> list[Remove]:
+    """Return the step that removes the new value, if it exists and never became a version."""
+    if rotation.version is None or rotation.rollout is not None:
+        return []
+    secret = view.secrets.get(rotation.secret_id)
+    if secret is not None and find_version(secret.record, rotation.version) is not None:
+        return []
+    found = view.secret_values.version(rotation.secret_id, rotation.version)
+    return [Remove(found)] if found is not None else []
+
+
+def rotation_removals(view: View, secret_id: SecretId) -> list[Remove]:
+    """Return the steps that remove all rotations of a secret and their unused values."""
+    found = rotations_of(view, secret_id)
+    values = [step for stored in found for step in candidate_removal(view, stored.record)]
+    return [*(Remove(stored) for stored in found), *values]
+
+
+def next_time(every_s: float, now_s: float, entropy: Entropy) -> float | None:
+    """Return when the next rotation is due, or None if `every_s` is 0.
+
+    Randomly up to 5 % early, so that secrets created together are not rotated together.
+    """
+    return now_s + every_s * entropy.uniform(0.95, 1.0) if every_s else None
+
+
+ATTEMPTS: Final = 5
+"""Calls of a hook in one step before the rotation is rolled back; `retire` has no limit."""
+FIRST_BACK_OFF_S: Final = 2.0
+LONGEST_BACK_OFF_S: Final = 600.0
+_MOST_DOUBLINGS: Final = 20
+
+BY_HAND: Final = "the secret was rotated or rolled back by hand meanwhile"
+GIVEN_UP: Final = "given up by an operator"
+SUPERSEDED: Final = "an urgent rotation took over before the new version was confirmed"
+_REPLACED: Final = "the new version is not primary any more: it was rolled back, or replaced"
+_NOT_BACK: Final = "the previous version is exposed, so the new one stays primary"
+_STAYS: Final = "the third party may still accept the new credential"
+
+
+@dataclass(frozen=True, slots=True)
+class Facts:
+    """The facts from which a step is decided."""
+
+    secret: SecretRecord | None
+    moving: bool
+    """Whether a rollout of the secret has yet to reach a node that is up."""
+    reached: bool
+    """Whether every node that is up has taken up the new version, or failed with it
+    (`version_uptake`)."""
+    pinned: Collection[int]
+    """Versions that may not be revoked, because specs pin them."""
+    stores_revocations: bool = True
+    """Whether a revocation stays owed after the rotation's end."""
+    waits_for_restore: str = ""
+    """Why it makes no move after a restore or recovery; see `rules.restored`."""
+    is_stopped_by_others: bool = False
+    """Whether a service of another team made its rollout fail."""
+    waits_for_first_task: bool = False
+    """Whether its revocation would lock out every task; see `waits_for_first_task`."""
+    has_failed_program: bool = False
+    """Whether its rollout last saw a restarted program fail, and has no policy that decides."""
+    waits_for_program: bool = False
+    """Whether the previous version is the way back from that; see `waits_for_program`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Wait:
+    """Do nothing until a record changes, or until the time `until`."""
+
+    why: str
+    until: float | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Generate:
+    """Generate and store the value."""
+
+
+@dataclass(frozen=True, slots=True)
+class Push:
+    """Make the new version primary and start its rollout."""
+
+
+@dataclass(frozen=True, slots=True)
+class Revert:
+    """Make the previous version primary again and start its rollout."""
+
+
+@dataclass(frozen=True, slots=True)
+class Call:
+    """Record the attempt, then call the hook."""
+
+    action: HookAction
+
+
+@dataclass(frozen=True, slots=True)
+class WriteState:
+    """Write `record`; `drop`: also remove the new value, which was never issued."""
+
+    record: RotationRecord
+    drop: bool = False
+    is_revoked: bool = False
+    """Whether the hook has just carried out the rotation's revocation."""
+    hook_error: str = ""
+    """Why it has not, if the record does not say so."""
+
+
+_NOT_REACHED: Final = Wait("the new version is not in place on every node that is up")
+_ON_NO_TASK: Final = Wait("no task has the primary version")
+
+Move = Wait | Generate | Push | Revert | Call | WriteState
+
+
+def next_move(rotation: RotationRecord, facts: Facts, now_s: float) -> Move:
+    """Return the next move of an unfinished rotation."""
+    if facts.secret is None:
+        return WriteState(_failed(rotation, "the secret was removed", now_s))
+    if facts.waits_for_restore:
+        return Wait(facts.waits_for_restore)
+    return _move_of_step(rotation, facts.secret, facts, now_s)
+
+
+def _move_of_step(
+    rotation: RotationRecord, secret: SecretRecord, facts: Facts, now_s: float
+) -> Move:
+    match rotation.step:
+        case RotationStep.GENERATE:
+            return Generate() if _is_unchanged(rotation, secret) else _superseded(rotation, now_s)
+        case RotationStep.PREPARE:
+            return _prepare(rotation, secret, now_s)
+        case RotationStep.PUSH:
+            return Push() if _is_unchanged(rotation, secret) else _roll_back(rotation, BY_HAND)
+        case RotationStep.CONFIRM:
+            return _confirm(rotation, secret, facts, now_s)
+        case RotationStep.RETIRE:
+            return _retire(rotation, secret, facts, now_s)
+        case RotationStep.REVERT:
+            return _revert(rotation, secret, now_s)
+        case RotationStep.ROLLBACK:
+            return _rollback(rotation, secret, facts, now_s)
+        case RotationStep.DONE | RotationStep.FAILED:
+            return Wait("it is over")
+    assert_never(rotation.step)
+
+
+def with_attempt(rotation: RotationRecord, now_s: float) -> RotationRecord:
+    """Return the rotation with another attempt, to be written before the hook is called."""
+    attempts = rotation.attempts + 1
+    return msgspec.structs.replace(
+        rotation, attempts=attempts, next_try_at=now_s + back_off_s(attempts)
+    )
+
+
+def attempted_at_s(rotation: RotationRecord) -> float | None:
+    """Return when the last attempt of the current step began, or None."""
+    if not rotation.attempts:
+        return None
+    return rotation.next_try_at - back_off_s(rotation.attempts)
+
+
+def back_off_s(attempts: int) -> float:
+    """Return how long after this many attempts the next one is made."""
+    # Attempts to retire are unlimited, and an unlimited power would overflow a float.
+    doublings = min(attempts - 1, _MOST_DOUBLINGS)
+    return min(FIRST_BACK_OFF_S * 2.0**doublings, LONGEST_BACK_OFF_S)
+
+
+def after_success(rotation: RotationRecord, now_s: float) -> WriteState:
+    """Return what follows after the hook succeeded in the current step."""
+    match rotation.step:
+        case RotationStep.PREPARE:
+            return WriteState(_at(rotation, RotationStep.PUSH))
+        case RotationStep.CONFIRM:
+            return WriteState(_at(rotation, RotationStep.RETIRE))
+        case RotationStep.RETIRE:
+            return WriteState(_over(rotation, RotationStep.DONE, "", now_s), is_revoked=True)
+        case _:
+            return replace(_dropped(rotation, rotation.error, now_s), is_revoked=True)
+
+
+def after_failure(
+    rotation: RotationRecord, why: str, now_s: float, *, is_final: bool = False
+) -> WriteState:
+    """Return what follows after the hook failed: another attempt, or the rollback.
+
+    `is_final`: the third party refuses the new credential, so another attempt would not help.
+    """
+    if rotation.step is RotationStep.ROLLBACK:
+        if rotation.attempts < ATTEMPTS:
+            return WriteState(rotation)
+        error = f"{rotation.error}; taking it back failed too ({why}); {_STAYS}"
+        return replace(_dropped(rotation, error, now_s), hook_error=f"rollback: {why}")
+    noted = msgspec.structs.replace(rotation, error=f"{rotation.step.value}: {why}")
+    if (rotation.attempts < ATTEMPTS and not is_final) or rotation.step is RotationStep.RETIRE:
+        return WriteState(noted)
+    if rotation.step is RotationStep.CONFIRM:
+        return WriteState(_at(noted, RotationStep.REVERT, noted.error))
+    return _roll_back(noted, noted.error)
+
+
+def after_abort(rotation: RotationRecord, why: str, now_s: float) -> WriteState:
+    """Return what follows if an operator or the next rotation ends this one."""
+    match rotation.step:
+        case RotationStep.GENERATE:
+            return WriteState(_failed(rotation, why, now_s))
+        case RotationStep.PREPARE | RotationStep.PUSH:
+            return _roll_back(rotation, why)
+        case RotationStep.CONFIRM:
+            return WriteState(_at(rotation, RotationStep.REVERT, why))
+        case RotationStep.RETIRE:
+            stays = f"version {rotation.previous} may still be accepted by the third party"
+            return WriteState(_failed(rotation, f"{why}; {stays}", now_s))
+        case RotationStep.ROLLBACK:
+            return _dropped(rotation, f"{rotation.error or why}; {_STAYS}", now_s)
+        case RotationStep.REVERT | RotationStep.DONE | RotationStep.FAILED:
+            return WriteState(rotation)
+    assert_never(rotation.step)
+
+
+def with_new_version(secret: SecretRecord, rotation: RotationRecord, now_s: float) -> SecretRecord:
+    """Return the secret with the rotation's version among its versions, active and not primary."""
+    if rotation.version is None:
+        return secret
+    version = SecretVersion(
+        rotation.version,
+        VersionState.ACTIVE,
+        rotation.size,
+        now_s,
+        rotation.started_by,
+        exposed_at=rotation.exposed_at,
+        exposed_by="" if rotation.exposed_at is None else FORMER_MANAGER,
+        public_key=rotation.public_key,
+    )
+    return msgspec.structs.replace(secret, versions=(*secret.versions, version))
+
+
+def _is_unchanged(rotation: RotationRecord, secret: SecretRecord) -> bool:
+    """Return whether the version before the rotation is still primary."""
+    return secret.primary.number == rotation.previous
+
+
+def _prepare(rotation: RotationRecord, secret: SecretRecord, now_s: float) -> Move:
+    if not _is_unchanged(rotation, secret):
+        return _roll_back(rotation, BY_HAND)
+    return _call(rotation, HookAction.PREPARE, now_s)
+
+
+def _confirm(rotation: RotationRecord, secret: SecretRecord, facts: Facts, now_s: float) -> Move:
+    if secret.primary.number != rotation.version:
+        why = _REPLACED
+        if facts.is_stopped_by_others:
+            why = f"the new version was rolled back: {describe_overruling(secret.name)}"
+        return WriteState(_at(rotation, RotationStep.ROLLBACK, why))
+    if not facts.reached:
+        return _NOT_REACHED
+    if rotation.hook:
+        if facts.waits_for_first_task:
+            return _ON_NO_TASK
+        return _call(rotation, HookAction.CONFIRM, now_s)
+    return WriteState(_over(rotation, RotationStep.DONE, "", now_s))
+
+
+def _retire(rotation: RotationRecord, secret: SecretRecord, facts: Facts, now_s: float) -> Move:
+    if secret.primary.number == rotation.previous:
+        if facts.has_failed_program and not rotation.attempts:
+            return _roll_back(rotation, BY_HAND)
+        # The third party may already refuse the old credential: an operator must check.
+        why = "the secret was rolled back after the hook confirmed the new credential"
+        return WriteState(_failed(rotation, f"{why}; check which of the two it accepts", now_s))
+    if facts.waits_for_program:
+        return Wait("a restarted program fails with the new version")
+    previous = find_version(secret, rotation.previous)
+    if previous is None or previous.state is VersionState.RETIRED:
+        return _call(rotation, HookAction.RETIRE, now_s)
+    if rotation.previous in facts.pinned:
+        why = f"version {rotation.previous} is pinned by a service: its credential was not retired"
+        return WriteState(_over(rotation, RotationStep.DONE, why, now_s))
+    if in_overlap(previous, now_s):
+        return Wait(f"version {rotation.previous} is still active", previous.retire_at)
+    # It may still be active for a node that is down, which delays neither confirm nor retire.
+    if facts.reached or previous.exposed_at is not None:
+        return _call(rotation, HookAction.RETIRE, now_s)
+    return _NOT_REACHED
+
+
+def _revert(rotation: RotationRecord, secret: SecretRecord, now_s: float) -> Move:
+    previous = find_version(secret, rotation.previous)
+    if secret.primary.number != rotation.version or previous is None or previous.destroyed:
+        return WriteState(_at(rotation, RotationStep.ROLLBACK, rotation.error))
+    if is_exposed(secret, previous.number) and rotation.error != GIVEN_UP:
+        return WriteState(_failed(rotation, f"{rotation.error}; {_NOT_BACK}", now_s))
+    return Revert()
+
+
+def _rollback(rotation: RotationRecord, secret: SecretRecord, facts: Facts, now_s: float) -> Move:
+    if not rotation.hook:
+        return _dropped(rotation, rotation.error, now_s)
+    if rotation.rollout is not None and rotation.version is not None:
+        version = find_version(secret, rotation.version)
+        if version is not None and version.state is VersionState.PRIMARY:
+            why = f"version {version.number} was made primary by hand; check the third party"
+            return WriteState(_failed(rotation, f"{rotation.error}; {why}", now_s))
+        if rotation.version in facts.pinned and facts.stores_revocations:
+            return WriteState(_failed(rotation, rotation.error, now_s))
+        if facts.moving or facts.waits_for_first_task or rotation.version in facts.pinned:
+            return Wait(f"version {rotation.version} is still in use")
+        if version is not None and in_overlap(version, now_s):
+            return Wait(f"version {rotation.version} is still active", version.retire_at)
+    return _call(rotation, HookAction.ROLLBACK, now_s)
+
+
+def _call(rotation: RotationRecord, action: HookAction, now_s: float) -> Move:
+    if now_s < rotation.next_try_at:
+        return Wait("the next attempt is not due", rotation.next_try_at)
+    return Call(action)
+
+
+def _roll_back(rotation: RotationRecord, why: str) -> WriteState:
+    return WriteState(_at(rotation, RotationStep.ROLLBACK, why))
+
+
+def _superseded(rotation: RotationRecord, now_s: float) -> WriteState:
+    return WriteState(_failed(rotation, BY_HAND, now_s))
+
+
+def _at(rotation: RotationRecord, step: RotationStep, error: str = "") -> RotationRecord:
+    return msgspec.structs.replace(rotation, step=step, attempts=0, next_try_at=0.0, error=error)
+
+
+def _over(rotation: RotationRecord, step: RotationStep, error: str, now_s: float) -> RotationRecord:
+    return msgspec.structs.replace(_at(rotation, step, error), finished_at=now_s)
+
+
+def _failed(rotation: RotationRecord, why: str, now_s: float) -> RotationRecord:
+    return _over(rotation, RotationStep.FAILED, why, now_s)
+
+
+def _dropped(rotation: RotationRecord, why: str, now_s: float) -> WriteState:
+    """Return the end of a rolled-back rotation; a value that was never pushed is removed."""
+    return WriteState(_failed(rotation, why, now_s), drop=rotation.rollout is None)
+
+
+_NEEDS_IT: frozenset[TargetState] = frozenset(
+    {TargetState.PENDING, TargetState.RELEASED, TargetState.FAILED}
+)
+
+
+def facts_for(view: View, rotation: RotationRecord) -> Facts:
+    """Return the facts for the next move of a rotation."""
+    stored = view.secrets.get(rotation.secret_id)
+    found = view.rollouts.get(rotation.rollout) if rotation.rollout is not None else None
+    rollout = found.record if found is not None else None
+    moving = is_rolling_out(view, rotation.secret_id)
+    return Facts(
+        secret=stored.record if stored is not None else None,
+        moving=moving,
+        reached=rollout is None or _has_reached(view, rollout),
+        pinned=frozenset() if stored is None else pinned_against_revocation(view, stored.record),
+        stores_revocations=view.format >= FORMAT_3,
+        waits_for_restore=""
+        if stored is None
+        else explain_rotation_wait(view, stored.record, rotation),
+        is_stopped_by_others=rollout is not None and STOPPED_BY_OTHERS in rollout.reason,
+        # A rollout under way is awaited anyway, and may have thousands of tasks to look at.
+        waits_for_first_task=not moving
+        and stored is not None
+        and waits_for_first_task(view, stored.record, rotation),
+        has_failed_program=rollout is not None
+        and rollout.policy is None
+        and any(map(has_failed_program, rollout.targets)),
+        waits_for_program=stored is not None
+        and waits_for_program(view, stored.record, rotation.previous),
+    )
+
+
+def affected_tasks(view: View, secret_id: SecretId) -> list[tuple[TaskRecord, ServiceSpec]]:
+    """Return the running tasks that follow a secret's primary, each with its current spec."""
+    found: list[tuple[TaskRecord, ServiceSpec]] = []
+    for service in view.services_referring_to(secret_id):
+        for stored in view.tasks_of_service(ServiceId(service.record.id)):
+            task = stored.record
+            held = view.holds.spec(task)
+            spec = held.spec if held is not None else service.record.spec
+            if task.state is TaskState.RUNNING and follows_primary(secret_id, spec):
+                found.append((task, spec))
+    return sorted(found, key=lambda one: one[0].id)
+
+
+def waits_for_first_task(view: View, secret: SecretRecord, rotation: RotationRecord) -> bool:
+    """Return whether a rotation must not go on to revoke, because no task has the primary version.
+
+    "Every node that is up" is also true if none is, and the programs of a node that counts as down
+    may still run. An urgent rotation does not wait, nor does the revocation of an exposed version.
+    """
+    revoked = {RotationStep.CONFIRM: rotation.previous, RotationStep.ROLLBACK: rotation.version}
+    number = revoked.get(rotation.step)
+    if not rotation.hook or number is None or rotation.overlap_s == 0 or is_exposed(secret, number):
+        return False
+    tasks = [task for task, _ in affected_tasks(view, rotation.secret_id)]
+    if any(_has_version(view, task, secret, secret.primary.number) for task in tasks):
+        return False
+    if secret.owner_decides:
+        foreign = Ownership(view).foreign(secret, (task.service_id for task in tasks))
+        tasks = [task for task in tasks if task.service_id not in foreign]
+    if rotation.step is RotationStep.ROLLBACK:
+        return any(_has_version(view, task, secret, number) for task in tasks)
+    # About a task that failed on a node that is up, the rollout's policy has decided.
+    rollout = view.rollouts.get(rotation.rollout or "")
+    failed = {
+        (target.service_id, target.node_id)
+        for target in (rollout.record.targets if rollout is not None else ())
+        if target.state is TargetState.FAILED and _is_up(view, target)
+    }
+    return any((task.service_id, task.node_id) not in failed for task in tasks)
+
+
+def waits_for_program(view: View, secret: SecretRecord, number: int) -> bool:
+    """Return whether a version stays valid because a restarted program fails with the primary.
+
+    Once the rotation has ended, only the version that it replaced does, so a program that never
+    runs cannot keep credentials valid without limit. Before format 3 nothing waits: the next
+    rotation could not take over the revocation.
+    """
+    rollout = find_paused_by_program(view, secret.id)
+    if rollout is None or rollout.policy is not None:
+        return False
+    if view.format < FORMAT_3 or is_exposed(secret, number):
+        return False
+    running, left = open_rotation(view, SecretId(secret.id)), previous_primary(secret)
+    is_open = running is not None and running.record.rollout == rollout.id
+    return is_open or (left is not None and left.number == number)
+
+
+def undoes_held_rotation(view: View, secret: SecretRecord, number: int) -> bool:
+    """Return whether a rollback to a version makes the hook undo the rotation that a failed program
+    holds: it then checks that version, and revokes the new one."""
+    running = open_rotation(view, SecretId(secret.id))
+    is_way_back = running is not None and running.record.previous == number
+    return is_way_back and waits_for_program(view, secret, number)
+
+
+def _has_version(view: View, task: TaskRecord, secret: SecretRecord, number: int) -> bool:
+    status = view.task_statuses.get(task.id)
+    mounted = status.record.mounted if status is not None else ()
+    return any((one.secret_id, one.version) == (secret.id, number) for one in mounted)
+
+
+def pinned_now(view: View, secret_id: SecretId) -> frozenset[int]:
+    """Return the versions that services pin, also by a spec that an open rollout retains."""
+    return frozenset(number for _, number in _pins(view, secret_id))
+
+
+def pinned_against_revocation(view: View, secret: SecretRecord) -> frozenset[int]:
+    """Return the pinned versions whose revocation waits for the pin.
+
+    The pin of a foreign service does not count if the owner decides, or the version is exposed.
+    """
+    ownership = Ownership(view)
+    return frozenset(
+        number
+        for service_id, number in _pins(view, SecretId(secret.id))
+        if not (secret.owner_decides or is_exposed(secret, number))
+        or not ownership.is_foreign(secret, service_id)
+    )
+
+
+def _pins(view: View, secret_id: SecretId) -> Iterator[tuple[str, int]]:
+    """Yield the id of each service that pins a version, with that version."""
+    for stored in view.services_referring_to(secret_id):
+        for number in pinned_versions(secret_id, [stored.record]):
+            yield stored.record.id, number
+    for rollout in (one.record for one in view.rollouts.values()):
+        if rollout.finished_at is None:
+            for number in pinned_by(secret_id, (one.spec for one in rollout.held_specs)):
+                yield rollout.service_id or "", number
+
+
+def is_rolling_out(view: View, secret_id: SecretId) -> bool:
+    """Return whether a rollout of the secret has yet to reach a node that is up."""
+    return any(
+        stored.record.secret_id == secret_id and not _has_reached(view, stored.record)
+        for stored in view.rollouts.values()
+    )
+
+
+def _has_reached(view: View, rollout: RolloutRecord) -> bool:
+    """Return whether every node that is up or awaited has the change; others get it later.
+
+    Without a policy, a failed program does not delay `confirm`: if the third party refuses the new
+    credential, that step brings the old one back.
+    """
+    if rollout.finished_at is not None:
+        return True
+    failed = (one.service_id for one in rollout.targets if one.state is TargetState.FAILED)
+    followers = Ownership(view).followers(rollout, failed)
+    return not any(
+        _is_waited_for(view, target)
+        for target in reversed(rollout.targets)  # the last ones wait longest
+        if target.state is not TargetState.FAILED or target.service_id not in followers
+        if rollout.policy is not None or not has_failed_program(target)
+    )
+
+
+def _is_waited_for(view: View, target: RolloutTarget) -> bool:
+    if target.state is TargetState.UNREACHABLE:
+        return is_awaited(view, target.node_id)
+    return target.state in _NEEDS_IT and _is_up(view, target)
+
+
+def _is_up(view: View, target: RolloutTarget) -> bool:
+    node, status = view.nodes.get(target.node_id), view.node_statuses.get(target.node_id)
+    if node is None or node.record.revoked_at is not None:
+        return False
+    is_ready = status is not None and status.record.state is NodeState.READY
+    return is_ready or is_awaited(view, target.node_id)

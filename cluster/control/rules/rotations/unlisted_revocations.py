@@ -1,0 +1,106 @@
+"""Finds the revocations that a store owes from before format 3, which did not list them. Pure.
+
+A store is searched once, whichever release finished its upgrade. Afterwards a version that is
+neither listed nor revoked was abandoned by an operator, or has the value of a version in use.
+Source: docs/explanation/concepts.md#revocation.
+"""
+
+import hashlib
+from collections.abc import Iterator
+from typing import Final
+
+from strongroom.cluster.control.policy import hook_of
+from strongroom.cluster.control.rules.rotations.revocations import owed_revocations, with_revocation
+from strongroom.cluster.control.rules.rotations.rotation import latest_rotation
+from strongroom.cluster.protocol.ids import ID_SIZE, SecretId, format_id
+from strongroom.cluster.seal.keyring import FORMAT_3
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NameRecord, name_id
+from strongroom.cluster.store.records.secrets import (
+    OwedRevocation,
+    RotationRecord,
+    RotationStep,
+    SecretRecord,
+    SecretVersion,
+    VersionState,
+)
+from strongroom.cluster.store.steps import Create, Replace, Step
+from strongroom.cluster.store.view import View
+
+LISTED: Final = NameRecord(id=name_id(Kind.CLUSTER, "revocations-listed"), owner="")
+"""Marks a store that needs no search. Managers of earlier releases ignore it."""
+_CONFIRMED: Final = frozenset({RotationStep.RETIRE, RotationStep.DONE})
+
+
+def listing_steps(view: View) -> Iterator[Step]:
+    """Yield the steps that list such revocations, and last the one that ends the search."""
+    if not _lacks_mark(view) or not _has_hooks(view):
+        return
+    for stored in view.secrets_scheduled():
+        # Without its rotations, the search cannot tell what an open one still revokes itself.
+        if hook_of(stored.record) and not view.rotations.has_damage:
+            after = _with_unlisted(view, stored.record)
+            if after is not stored.record:
+                yield Replace(stored, after)
+    if not (view.secrets.has_damage or view.rotations.has_damage):
+        yield Create(LISTED)
+
+
+def first_hook_steps(view: View) -> list[Step]:
+    """Return the step that marks a store as it gets its first hook: nothing can be owed yet."""
+    return [Create(LISTED)] if _lacks_mark(view) and not _has_hooks(view) else []
+
+
+def _lacks_mark(view: View) -> bool:
+    return (
+        view.format >= FORMAT_3 and LISTED.id not in view.names.rows and not view.names.has_damage
+    )
+
+
+def _has_hooks(view: View) -> bool:
+    return any(hook_of(stored.record) for stored in view.secrets_scheduled())
+
+
+def _with_unlisted(view: View, secret: SecretRecord) -> SecretRecord:
+    hook, last = hook_of(secret), latest_rotation(view, SecretId(secret.id))
+    listed = {owed.version for owed in owed_revocations(view, secret)}
+    is_confirmed = (
+        last is not None
+        and last.step in _CONFIRMED
+        and (last.hook, last.version) == (hook, secret.primary.number)
+    )
+    successor = secret.primary.number if is_confirmed else None
+    for version in secret.versions:
+        if version.number not in listed and _may_be_accepted(version, last):
+            operation = _operation_id(secret, version, last)
+            owed = OwedRevocation(
+                version.number, hook, operation, successor, is_by_hand=not is_confirmed
+            )
+            secret = with_revocation(secret, owed)
+    return secret
+
+
+def _may_be_accepted(version: SecretVersion, last: RotationRecord | None) -> bool:
+    """Return whether a replaced version still has its value, and a reason to be revoked."""
+    if version.state is VersionState.PRIMARY or version.destroyed or version.revoked is not None:
+        return False
+    is_exposed = version.exposed_at is not None
+    return version.state is VersionState.ACTIVE or is_exposed or _was_left_by(last, version)
+
+
+def _was_left_by(rotation: RotationRecord | None, version: SecretVersion) -> bool:
+    """Return whether a rotation ended without revoking the version that it replaced."""
+    return (
+        rotation is not None
+        and rotation.login is None  # else format 3 has listed the version
+        and rotation.finished_at is not None
+        and rotation.previous == version.number
+        and bool(rotation.hook and rotation.error)
+    )
+
+
+def _operation_id(secret: SecretRecord, version: SecretVersion, last: RotationRecord | None) -> str:
+    if last is not None and _was_left_by(last, version):
+        return last.id
+    digest = hashlib.sha256(f"revoke/{secret.id}/{version.number}".encode()).digest()
+    return format_id(digest[:ID_SIZE])

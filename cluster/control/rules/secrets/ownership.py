@@ -1,0 +1,103 @@
+"""Decides whose services have a say in the rotation of a secret. Pure.
+
+A service is *foreign* to a secret if it has the secret by `use` alone. Ordinarily its update policy
+and health check count like those of the owner's services. While *the owner decides*, they do not: a
+foreign service only follows the rotation. Source: docs/how-to/rotate.md#shared-secrets.
+"""
+
+from collections.abc import Iterable, Iterator
+from functools import cached_property
+from typing import Final
+
+from strongroom.cluster.control.callers import grants_of
+from strongroom.cluster.control.policy import Principal, Role, level_on
+from strongroom.cluster.control.rules.secrets.versions import find_version, previous_primary
+from strongroom.cluster.protocol.ids import ServiceId
+from strongroom.cluster.store.indexes import label_of
+from strongroom.cluster.store.records.deliveries import RolloutRecord
+from strongroom.cluster.store.records.members import Level, OperatorRole
+from strongroom.cluster.store.records.secrets import SecretRecord
+from strongroom.cluster.store.view import View
+
+STOPPED_BY_OTHERS: Final = "a service of another team stopped it"
+
+
+def describe_overruling(name: str) -> str:
+    """Return who stopped the rotation of a secret, and how its owner prevents that."""
+    return (
+        f"{STOPPED_BY_OTHERS}; to overrule that, first run `strongroom secret update {name} "
+        "--owner-decides`"
+    )
+
+
+def is_exposed(secret: SecretRecord, number: int | None) -> bool:
+    """Return whether an evicted node, or a former manager, had the value of a version."""
+    version = find_version(secret, number) if number is not None else None
+    return version is not None and version.exposed_at is not None
+
+
+def owner_decides(secret: SecretRecord, before: int | None = None) -> bool:
+    """Return whether foreign services only follow the change to the primary version.
+
+    They do by the secret's setting, and whenever the change replaces an exposed version. `before`:
+    the version that tasks keep until their turn.
+    """
+    left = previous_primary(secret)
+    is_left_exposed = left is not None and left.exposed_at is not None
+    return secret.owner_decides or is_left_exposed or is_exposed(secret, before)
+
+
+class Ownership:
+    """Tells foreign services from the owner's. Valid until the next await, as the view is."""
+
+    def __init__(self, view: View) -> None:
+        self._view = view
+
+    def is_foreign(self, secret: SecretRecord, service_id: str) -> bool:
+        """Return whether a service has a secret by `use` alone.
+
+        It has if somebody who can change the service may only use the secret, or if none of those
+        who control the service controls the secret. What only admins control is not foreign.
+        """
+        service = self._view.services.get_intact(service_id)
+        if service is None:
+            return False
+        levels = {
+            level_on(holder, secret.labels)
+            for holder in self._holders
+            if level_on(holder, service.record.spec.labels) is Level.CONTROL
+        }
+        return Level.USE in levels or (bool(levels) and Level.CONTROL not in levels)
+
+    def foreign(self, secret: SecretRecord, services: Iterable[ServiceId]) -> frozenset[ServiceId]:
+        """Return those of `services` that are foreign to a secret."""
+        return frozenset(one for one in set(services) if self.is_foreign(secret, one))
+
+    def followers(
+        self, rollout: RolloutRecord, services: Iterable[ServiceId]
+    ) -> frozenset[ServiceId]:
+        """Return those of `services` that have no say in a rollout."""
+        stored = self._view.secrets.get(rollout.secret_id) if rollout.secret_id else None
+        if stored is None or not owner_decides(stored.record, rollout.before_version):
+            return frozenset()
+        return self.foreign(stored.record, services)
+
+    @cached_property
+    def _holders(self) -> tuple[Principal, ...]:
+        return tuple(_holders_of_rights(self._view))
+
+
+def _holders_of_rights(view: View) -> Iterator[Principal]:
+    """Yield a principal for each team and each deployer.
+
+    A team counts also without members, so that a service does not change sides when they leave.
+    Damaged records are left out: they must not stop a rotation.
+    """
+    for team in view.teams.intact():
+        grants = {label_of(text): level for text, level in team.record.grants.items()}
+        yield Principal(None, team.record.id, Role.MEMBER, grants=grants)
+    for stored in view.operators.intact():
+        one = stored.record
+        if one.role is OperatorRole.DEPLOYER and (one.removed_at is None or one.waits):
+            grants_now = {} if view.teams.has_damage else grants_of(view, one)
+            yield Principal(None, one.id, Role.DEPLOYER, one.labels, grants_now)

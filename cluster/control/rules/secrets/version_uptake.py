@@ -1,0 +1,77 @@
+"""Decides whether a task has taken up a version. Pure.
+
+It has if its files are in place, and the restart or notification that the change owes has
+succeeded. The agent's notice says so. A rotation's rollout records the result for each task, and
+the hook's steps and the waiting command follow the rollout. Source:
+docs/design/internals.md#taking-up-a-version.
+"""
+
+from enum import Enum, auto
+
+from strongroom.cluster.control.rules.secrets.versions import previous_primary
+from strongroom.cluster.protocol import notices
+from strongroom.cluster.store.records.deliveries import (
+    RolloutRecord,
+    RolloutState,
+    RolloutTarget,
+    TargetState,
+)
+from strongroom.cluster.store.records.secrets import SecretRecord
+from strongroom.cluster.store.view import View
+
+
+class Uptake(Enum):
+    """How far a task's programs are with the files that are in place."""
+
+    RESTARTING = auto()
+    FAILED = auto()
+    NOTIFYING = auto()
+    UNPROVEN = auto()
+    """A restarted program runs, but may still fail."""
+    COMPLETE = auto()
+
+
+def uptake_of(notice: str, *, has_hook: bool = False) -> Uptake:
+    """Return what a task's notice means for a rollout.
+
+    A notification whose first attempt failed may never arrive. Its retries are awaited only if a
+    hook would otherwise revoke the value that the program still has.
+    """
+    parts = notices.parts_of(notice)
+    if notices.RESTART_FAILED in parts:
+        return Uptake.FAILED
+    if notices.RESTARTING in parts:
+        return Uptake.RESTARTING
+    if notices.COMMAND_RUNS in parts or (has_hook and notices.owes_notification(notice)):
+        return Uptake.NOTIFYING
+    return Uptake.UNPROVEN if notices.UNPROVEN in parts else Uptake.COMPLETE
+
+
+def is_routine(secret: SecretRecord, changed_at: float) -> bool:
+    """Return whether the last change of the primary version leaves programs time to take it up.
+
+    A rollback and an urgent rotation do not: both end the old version at the time of the change.
+    """
+    left = previous_primary(secret)
+    if left is None or left.exposed_at is not None:
+        return False
+    return left.retire_at is None or left.retire_at > changed_at
+
+
+def is_taking_up(target: RolloutTarget) -> bool:
+    """Return whether a target has its files, and the rollout waits for its programs."""
+    return target.state is TargetState.RELEASED and target.healthy_since is not None
+
+
+def has_failed_program(target: RolloutTarget) -> bool:
+    """Return whether a target has its files, and a program failed with them."""
+    return target.state is TargetState.FAILED and target.error == notices.RESTART_FAILED
+
+
+def find_paused_by_program(view: View, secret_id: str) -> RolloutRecord | None:
+    """Return the secret's rollout if it is paused and a restarted program has failed."""
+    for rollout in (stored.record for stored in view.rollouts.values()):
+        is_paused = rollout.secret_id == secret_id and rollout.state is RolloutState.PAUSED
+        if is_paused and any(map(has_failed_program, rollout.targets)):
+            return rollout
+    return None

@@ -1,0 +1,282 @@
+"""Decides the uid, gid or account that a service has on nodes. Pure.
+
+An operator who may change a service also chooses commands that run as it: its health check and its
+`on_change`. So they may not choose any account of the machine. Ids come from a range that no
+account of a node uses, and only an admin can set an account by name. On nodes with given volumes
+the machine ignores owners, so any id is allowed. Source: docs/how-to/services.md#uids-and-accounts.
+"""
+
+import re
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from itertools import chain
+from typing import Final, NamedTuple
+from zlib import crc32
+
+import msgspec
+
+from strongroom.cluster.control.policy import Action, Principal, in_reach
+from strongroom.cluster.control.rules.findings import about, weak
+from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.services.constraints import check_constraints
+from strongroom.cluster.protocol.api.service_specs import ServiceDraft
+from strongroom.cluster.protocol.api.status import Finding
+from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
+from strongroom.cluster.protocol.finding_codes import Code
+from strongroom.cluster.protocol.ids import ServiceId
+from strongroom.cluster.protocol.name_lists import join_first
+from strongroom.cluster.protocol.service_ids import NOBODY, IdRange, check_id
+from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import KeptName, Level, name_id
+from strongroom.cluster.store.records.services import ServiceRecord, ServiceSpec
+from strongroom.cluster.store.view import Stored, View
+
+# Ownership of ids when several teams share the nodes.
+#
+# The uid separates services on a node, so placement puts only one service with a uid on each node.
+# An id belongs to a service while the service has it or may get it back by a rollback. Otherwise an
+# operator of another team could take the id and keep the service off nodes. The ids of a removed
+# service stay reserved with its name, because they own the files its programs left on nodes.
+
+_TAKEN: Final = "{name} {number} is taken; omit --{name}, and the service gets one of its own"
+
+
+def check_unclaimed(
+    view: View, principal: Principal, service_id: ServiceId, uid: int, gid: int
+) -> None:
+    """Raise Conflict if a service outside the caller's labels has one of these ids.
+
+    `service_id`: the service that is to get them; it may keep or restore its own ids.
+    """
+    # A caller who reaches objects without labels reaches all objects.
+    if _controls(principal, {}) or _uids_mean_nothing(view):
+        return
+    held = defaultdict[str, list[ServiceSpec]](list)
+    for owner, spec in view.holds.held_specs():
+        held[owner].append(spec.spec)
+    own: list[ServiceSpec] = []
+    others: list[ServiceSpec] = []
+    for stored in view.services.values():
+        service = stored.record
+        if service.id == service_id or not _controls(principal, service.spec.labels):
+            specs = own if service.id == service_id else others
+            specs += [service.spec, *held.get(service.id, ())]
+            specs += [service.previous_spec] if service.previous_spec is not None else []
+    left = [kept for kept in _kept(view) if not _controls(principal, kept.labels)]
+    uids = {spec.uid for spec in others} | {kept.uid for kept in left}
+    gids = {spec.gid for spec in others} | {kept.gid for kept in left}
+    if uid in uids - {spec.uid for spec in own}:
+        raise Conflict(_TAKEN.format(name="uid", number=uid))
+    if gid in gids - {spec.gid for spec in own}:
+        raise Conflict(_TAKEN.format(name="gid", number=gid))
+
+
+def _controls(principal: Principal, labels: Mapping[str, str]) -> bool:
+    return in_reach(principal, labels, Level.CONTROL)
+
+
+def _kept(view: View) -> Iterator[KeptName]:
+    for claim in view.names_kept():
+        if claim.record.kept is not None:
+            yield claim.record.kept
+
+
+def _uids_mean_nothing(view: View) -> bool:
+    """Return whether all nodes have given volumes."""
+    mounts = {stored.record.mounts for stored in view.node_statuses.values()}
+    return mounts == {GIVEN}
+
+
+GIVEN: Final = "given"
+_NAMED: Final = 5
+_ACCOUNT: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]{0,31}")
+
+
+class Ids(NamedTuple):
+    """The uid, gid and account of a service on nodes."""
+
+    uid: int
+    gid: int
+    account: str = ""
+    own: bool = False
+    """See `ServiceSpec.own_ids`."""
+
+
+def action_for(usual: Action, body: ServiceDraft, before: ServiceSpec | None = None) -> Action:
+    """Return the action to authorise for a change: `usual`, or `SERVICE_ACCOUNT`.
+
+    With an account, new nodes need that right too: there, the account may belong to another team.
+    """
+    had = before.account if before is not None else ""
+    account = had if body.account is None else body.account
+    if before is None or account != had:
+        return Action.SERVICE_ACCOUNT if account else usual
+    is_wider = not set(before.constraints) <= set(check_constraints(body.constraints))
+    return Action.SERVICE_ACCOUNT if account and is_wider else usual
+
+
+def first_ids(view: View, service_id: ServiceId, body: ServiceDraft) -> Ids:
+    """Return the ids of a new service: the requested ones, else those of the removed service that
+    had the name, else a free uid.
+
+    Raises InvalidRequest for ids outside the range, Conflict for an account before the upgrade is
+    finished.
+    """
+    # 0.1.0 documented this id as the default, so it counts as not set.
+    uid, gid = (None if requested == NOBODY else requested for requested in (body.uid, body.gid))
+    if uid is None:
+        former = _ids_of_name(view, body.name) if gid is None else None
+        uid, gid = former or (free_id(view, service_id), gid)
+    ids = Ids(uid, uid if gid is None else gid)
+    _check(view, ids, None)
+    return ids._replace(account=_account(view, body, ""), own=_are_own(view, ids))
+
+
+def next_ids(view: View, before: ServiceSpec, body: ServiceDraft, action: Action) -> Ids:
+    """Return the ids of a changed service; ids that are not requested stay as they are.
+
+    `action`: the action that was authorised. Raises InvalidRequest for a new id outside the range,
+    Conflict if the change now needs another action.
+    """
+    if action_for(action, body, before) is not action:
+        raise Conflict("the service was changed meanwhile; look again and retry")
+    had = Ids(before.uid, before.gid)
+    ids = Ids(
+        before.uid if body.uid is None else body.uid,
+        before.gid if body.gid is None else body.gid,
+    )
+    _check(view, ids, had)
+    own = before.own_ids if ids == had else _are_own(view, ids)
+    return ids._replace(account=_account(view, body, before.account), own=own)
+
+
+def restored_spec(present: ServiceSpec, former: ServiceSpec) -> ServiceSpec:
+    """Return a previous spec for a rollback, without an account that was removed since, and without
+    nodes where the service may no longer use its account."""
+    if not former.account:
+        return former
+    if former.account != present.account:
+        return msgspec.structs.replace(former, account="")
+    if set(present.constraints) <= set(former.constraints):
+        return former
+    return msgspec.structs.replace(former, constraints=present.constraints)
+
+
+def range_of(view: View) -> IdRange:
+    """Return the cluster's range of ids for services."""
+    stored = view.cluster.get(CLUSTER_ID)
+    return stored.record.service_ids if stored is not None else IdRange()
+
+
+def free_id(view: View, service_id: ServiceId) -> int:
+    """Return an id that no service has, may get back by a rollback, or has reserved with its name.
+
+    The search starts at a number derived from the service's id, so that two managers that decide at
+    the same time choose different ones. Raises Conflict if no id is free.
+    """
+    allowed, taken = range_of(view), {*_taken(view), *_left(view)}
+    start = allowed.first + crc32(service_id.encode()) % (allowed.last - allowed.first + 1)
+    for number in chain(range(start, allowed.last + 1), range(allowed.first, start)):
+        if number in allowed and number not in taken:
+            return number
+    raise Conflict(
+        f"all ids from {allowed} are in use; remove a service, or ask an admin to extend the range "
+        "with `strongroom service ids FIRST-LAST`"
+    )
+
+
+def _check(view: View, ids: Ids, before: Ids | None) -> None:
+    check_id("uid", ids.uid)
+    check_id("gid", ids.gid)
+    if ids.uid == 0:
+        raise InvalidRequest("a service takes a uid from 1 and a gid from 0; it never runs as root")
+    allowed = range_of(view)
+    # Compare uid with uid and gid with gid: a former gid may not become the uid.
+    kept = (before.uid, before.gid) if before is not None else (None, None)
+    for name, number, had in zip(("uid", "gid"), ids[:2], kept, strict=True):
+        if number not in allowed and number != had and not _has_given_volumes(view):
+            raise InvalidRequest(
+                f"{name} {number} is outside {allowed}, the ids for services in this cluster; "
+                f"omit --{name}, and the service gets one of its own"
+            )
+
+
+def _are_own(view: View, ids: Ids) -> bool:
+    allowed = range_of(view)
+    return view.format >= FORMAT_2 and ids.uid in allowed and ids.gid in allowed
+
+
+def _account(view: View, body: ServiceDraft, had: str) -> str:
+    if body.account is None or body.account == had:
+        return had
+    if body.account:
+        if _ACCOUNT.fullmatch(body.account) is None:
+            raise InvalidRequest("an account is named as in the nodes' passwd, such as postgres")
+        if body.account == "root":
+            raise InvalidRequest("a service never runs as root; name another account")
+        require_format(view, FORMAT_2, "an account for a service")
+    return body.account
+
+
+def _has_given_volumes(view: View) -> bool:
+    return any(stored.record.mounts == GIVEN for stored in view.node_statuses.values())
+
+
+def _taken(view: View) -> Iterable[int]:
+    for stored in view.services.values():
+        for spec in (stored.record.spec, stored.record.previous_spec):
+            if spec is not None:
+                yield from (spec.uid, spec.gid)
+    for _, held in view.holds.held_specs():
+        yield from (held.spec.uid, held.spec.gid)
+
+
+def _left(view: View) -> Iterable[int]:
+    for kept in _kept(view):
+        yield from (kept.uid, kept.gid)
+
+
+def _ids_of_name(view: View, name: str) -> tuple[int, int] | None:
+    """Return the ids of the removed service that had this name, if they are reserved and free."""
+    claim = view.names.get(name_id(Kind.SERVICE, name))
+    kept = claim.record.kept if claim is not None else None
+    if kept is None or not {kept.uid, kept.gid}.isdisjoint(_taken(view)):
+        return None
+    allowed = range_of(view)
+    return (kept.uid, kept.gid) if kept.uid in allowed and kept.gid in allowed else None
+
+
+def findings(view: View, principal: Principal) -> Iterator[Finding]:
+    """Yield the findings of `status` about services whose commands may not run on some nodes."""
+    if all(stored.record.mounts == GIVEN for stored in view.node_statuses.values()):
+        return
+    allowed = range_of(view)
+    found = sorted(
+        (stored.record for stored in view.services.values() if _is_held_back(stored, allowed)),
+        key=lambda service: service.name,
+    )
+    found = [service for service in found if in_reach(principal, service.spec.labels)]
+    if not found:
+        return
+    names = join_first([service.name for service in found], _NAMED)
+    with suppress(Conflict):
+        number = free_id(view, ServiceId(found[0].id))
+        yield weak(
+            Code.SERVICE_IDS_OUT_OF_RANGE,
+            f"services with a uid or gid outside {allowed}, whose commands do not run where "
+            f"somebody has it, nor on agents of 0.1.0: {names}",
+            *(about("service", service.name) for service in found[:_NAMED]),
+            step=f"run `strongroom service update {found[0].name} --uid {number} --gid {number}`, "
+            "or have an admin name an account of the nodes with `--account`",
+        )
+
+
+def _is_held_back(stored: Stored[ServiceRecord], allowed: IdRange) -> bool:
+    spec = stored.record.spec
+    runs = (spec.on_change is not None and spec.on_change.command) or (
+        spec.health is not None and spec.health.command
+    )
+    return bool(runs) and not spec.account and not (spec.uid in allowed and spec.gid in allowed)

@@ -1,0 +1,222 @@
+"""Each delivery rule on each path, for one node with one task; tests/slow has real paths."""
+
+from collections.abc import Callable
+
+import pytest
+from msgspec.structs import replace
+
+from strongroom.cluster.control.rules.delivery import delivery
+from strongroom.cluster.control.rules.delivery.delivery import (
+    AgentFacts,
+    Needs,
+    Path,
+    find_refusals,
+)
+from strongroom.cluster.control.rules.services.constraints import NodePool
+from strongroom.cluster.protocol.wire import ServiceAssignment
+from strongroom.cluster.store.records.deliveries import (
+    HeldSpec,
+    ReceiptRecord,
+    RolloutKind,
+    RolloutRecord,
+    receipt_id,
+)
+from strongroom.cluster.store.records.kinds import Kind, Record
+from strongroom.cluster.store.records.members import NodeRecord, name_id
+from strongroom.cluster.store.records.services import (
+    SecretReference,
+    ServiceRecord,
+    ServiceSpec,
+    TaskRecord,
+    TaskState,
+    UpdatePolicy,
+    task_id,
+)
+from strongroom.cluster.store.records.signing import SigningPolicyRecord
+from strongroom.cluster.store.view import Stored, View
+from tests.harness.stores import secret
+
+NODE = NodeRecord(id="n1", name="n1", created_at=0.0, serials=("1f",), labels={"zone": "a"})
+EVICTED = replace(NODE, revoked_at=1.0)
+RESERVED = replace(NODE, reserved_for=("team=blue",))
+WAITING = replace(NODE, serials=())
+IN_ZONE_B = replace(NODE, labels={"zone": "b"})
+DB = secret("db", 1)
+CONFINED = replace(DB, confined_to=("node.labels.zone==b",))
+SPEC = ServiceSpec(references=(SecretReference("db", "db", "db"),), labels={"team": "red"})
+WEB = ServiceRecord(id="w1", name="web", spec=SPEC, created_at=0.0, updated_at=0.0)
+WITHOUT_DB = replace(WEB, spec=replace(SPEC, references=()), spec_number=2)
+TASK = TaskRecord(
+    id=task_id("w1", "n1"), service_id="w1", node_id="n1", state=TaskState.RUNNING, created_at=0.0
+)
+HOLDS_DB = RolloutRecord(
+    id="r", what=RolloutKind.SERVICE, name="web", service_id="w1", spec_number=2, targets=(),
+    started_at=0.0, started_by="test", policy=UpdatePolicy(), before_spec_number=1,
+    held_specs=(HeldSpec(1, SPEC),),
+)  # fmt: skip
+RECEIPT = ReceiptRecord(
+    id=receipt_id("db", 1, "n1", "w1"), secret_id="db", version=1, node_id="n1", service_id="w1",
+    issued_at=0.0, issued_by="m1",
+)  # fmt: skip
+ON_WEB, ON_DB, ON_OTHER = (
+    SigningPolicyRecord(id=name_id(kind, name), name=name, teams={"red": 1})
+    for kind, name in ((Kind.SERVICE, "web"), (Kind.SECRET, "db"), (Kind.SERVICE, "other"))
+)
+CHECKS, CANNOT_CHECK, UNKNOWN = AgentFacts(True), AgentFacts(False), AgentFacts()
+
+
+def view(*changed: Record, damaged: Record | None = None) -> View:
+    """Return the node with its task, after some records were changed or added."""
+    records = View(str.encode, lambda _kind, record_id: record_id.encode())
+    for record in (NODE, DB, WEB, TASK, *changed):
+        records.put(Stored(record, 1, 1))
+    if damaged is not None:
+        records.fault(damaged.kind, "altered", damaged.id.encode())
+    return records
+
+
+def fates(records: View, agent: AgentFacts = UNKNOWN) -> str:
+    """Return for placement, session, issue, certificate and report whether the node is given the
+    files (G), keeps them as they are (K) or loses them (L)."""
+    refusals = (find_refusals(records, path, "n1", agent).get("w1") for path in Path)
+    return "".join("G" if one is None else "K" if one.keeps_files else "L" for one in refusals)
+
+
+CASES: dict[str, tuple[Callable[[], View], AgentFacts, str]] = {
+    "no rule applies": (view, CANNOT_CHECK, "GGGGG"),
+    "evicted": (lambda: view(EVICTED), UNKNOWN, "LLLLG"),
+    "waits for admission": (lambda: view(WAITING), UNKNOWN, "KKKKG"),
+    "reserved for others": (lambda: view(RESERVED), UNKNOWN, "LLLLL"),
+    "reserved for it": (lambda: view(replace(NODE, reserved_for=("team=red",))), UNKNOWN, "GGGGG"),
+    "confined elsewhere": (lambda: view(CONFINED), UNKNOWN, "LLLLL"),
+    "confined here": (lambda: view(CONFINED, IN_ZONE_B), UNKNOWN, "GGGGG"),
+    "confined, in the held spec": (lambda: view(CONFINED, WITHOUT_DB, HOLDS_DB), UNKNOWN, "LLLLL"),
+    "damaged secret": (lambda: view(damaged=DB), UNKNOWN, "KKGGG"),
+    "damage elsewhere": (lambda: view(damaged=secret("other", 1)), UNKNOWN, "GGGGG"),
+    "damaged, and reserved": (lambda: view(RESERVED, damaged=DB), UNKNOWN, "LKLLL"),
+    "damaged, and confined": (lambda: view(CONFINED, damaged=ON_WEB), UNKNOWN, "LKLLL"),
+    "damaged service, reserved": (lambda: view(RESERVED, damaged=WEB), UNKNOWN, "KKGGG"),
+    "policy, no check": (lambda: view(ON_WEB), CANNOT_CHECK, "LLLLL"),
+    "policy, checked": (lambda: view(ON_WEB), CHECKS, "GGGGG"),
+    "policy, agent not known": (lambda: view(ON_WEB), UNKNOWN, "GGGGG"),
+    "policy of its secret": (lambda: view(ON_DB), CANNOT_CHECK, "LLLLL"),
+    "policy of another": (lambda: view(ON_OTHER), CANNOT_CHECK, "GGGGG"),
+    "damaged policy": (lambda: view(damaged=ON_WEB), CANNOT_CHECK, "KKLGG"),
+    "lost policy": (view, AgentFacts(False, {"web"}), "LLLLL"),
+    "lost policy, checked": (view, AgentFacts(True, {"web"}), "GGGGG"),
+    "lost policy of another": (view, AgentFacts(False, {"other"}), "GGGGG"),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_each_path_gives_keeps_or_takes_the_files(case: str) -> None:
+    records, agent, expected = CASES[case]
+    assert fates(records(), agent) == expected
+
+
+def test_policy_of_a_secret_does_not_apply_to_a_config_of_its_name() -> None:
+    config = SecretReference("c1", "db", "db", config=True)
+    web = replace(WEB, spec=replace(SPEC, references=(config,)))
+    assert fates(view(ON_DB, web), CANNOT_CHECK) == "GGGGG"
+
+
+@pytest.mark.parametrize(("present", "fate"), [(None, "L"), ({"w1"}, "L"), (set(), "G")])
+def test_policy_of_a_removed_secret_applies_while_the_node_may_have_it(present, fate) -> None:
+    assert fates(view(ON_DB, WITHOUT_DB, RECEIPT), AgentFacts(False, present=present)) == 5 * fate
+
+
+def test_receipts_always_count_for_an_agent_that_checks_images() -> None:
+    assert AgentFacts(True, present=set()).may_hold("w1")
+
+
+def test_damaged_service_is_known_by_the_name_that_the_node_was_sent() -> None:
+    sent = {"w1": ServiceAssignment("w1", "web", 1, 1, 1, ())}
+    assert fates(view(ON_WEB, damaged=WEB), AgentFacts(False, sent=sent)) == "LLLLL"
+
+
+@pytest.mark.parametrize(
+    ("policies", "agent"), [((ON_WEB,), CANNOT_CHECK), ((), AgentFacts(False, {"web"}))]
+)
+def test_only_a_caller_of_issue_is_sent_to_the_volume(policies, agent) -> None:
+    reasons = {
+        path: find_refusals(view(*policies), path, "n1", agent)["w1"].reason for path in Path
+    }
+    assert reasons.pop(Path.ISSUE) == delivery.ONLY_VOLUMES
+    assert set(reasons.values()) == {delivery.NO_IMAGE_CHECK}
+
+
+def test_node_without_a_record_loses_its_files_but_is_still_reported() -> None:
+    records = View(str.encode)
+    records.put(Stored(TASK, 1, 1))
+    assert fates(records) == "LLLLG"
+    assert delivery.find_node_refusal(records, Path.SESSION, "n1") is not None
+    other = replace(TASK, service_id="w2")
+    assert find_refusals(records, Path.SESSION, "n1", tasks=[other]).keys() == {"w2"}
+
+
+def test_task_that_has_ended_is_judged_only_on_request() -> None:
+    ended = replace(TASK, state=TaskState.SHUTDOWN)
+    records = view(EVICTED, ended)
+    assert delivery.running_tasks(records, "n1") == []
+    assert find_refusals(records, Path.SESSION, "n1") == {}
+    assert find_refusals(records, Path.SESSION, "n1", tasks=[ended]).keys() == {"w1"}
+
+
+@pytest.mark.parametrize(
+    ("node", "keeps_files"), [(NODE, None), (RESERVED, None), (EVICTED, False), (WAITING, True)]
+)
+def test_whole_node_is_refused_only_if_it_is_evicted_or_waits(node, keeps_files) -> None:
+    refusal = delivery.find_node_refusal(view(node), Path.SESSION, "n1")
+    assert (refusal and refusal.keeps_files) is keeps_files
+    assert delivery.find_node_refusal(view(node), Path.REPORT, "n1") is None
+
+
+@pytest.mark.parametrize(
+    ("changed", "checks_images", "is_taken", "is_chosen"),
+    [
+        (NODE, False, False, True),
+        (EVICTED, True, True, False),
+        (RESERVED, True, True, False),
+        (replace(NODE, reserved_for=("team=red",)), True, False, True),
+        (CONFINED, True, True, False),
+        (ON_WEB, True, False, True),
+        (ON_WEB, False, True, False),
+        (ON_WEB, None, False, False),
+        (ON_DB, False, True, False),
+        (ON_OTHER, False, False, True),
+    ],
+)
+def test_placement_takes_a_task_or_chooses_the_node(changed, checks_images, is_taken, is_chosen):
+    records, pool = view(changed), NodePool()
+    node, needs = records.nodes["n1"].record, delivery.needs_of(records, WEB, TASK)
+    pool.add(node, checks_images)
+    assert bool(delivery.explain_unplaceable(needs, node, checks_images)) is is_taken
+    assert delivery.select_nodes(needs, pool, {"n1"}) == ({"n1"} if is_chosen else set())
+
+
+def test_placement_chooses_only_among_the_nodes_that_it_was_given() -> None:
+    pool = NodePool()
+    pool.add(NODE, True)
+    assert delivery.select_nodes(Needs(confined=[DB], has_policy=True), pool, set()) == set()
+
+
+def test_placement_leaves_the_task_of_a_node_that_waits() -> None:
+    assert delivery.explain_unplaceable(Needs(), WAITING) == ""
+
+
+def test_placement_counts_the_held_spec_only_for_its_task() -> None:
+    records = view(CONFINED, WITHOUT_DB, HOLDS_DB)
+    assert delivery.needs_of(records, WITHOUT_DB, TASK).confined == [CONFINED]
+    assert delivery.needs_of(records, WITHOUT_DB).confined == []
+
+
+def test_only_a_service_that_needs_a_damaged_record_is_frozen() -> None:
+    assert delivery.is_service_frozen(view(damaged=DB), "w1")
+    assert not delivery.is_service_frozen(view(damaged=secret("other", 1)), "w1")
+    assert not delivery.is_service_frozen(view(), "w1")
+
+
+def test_service_without_labels_is_not_placed_on_a_reserved_node() -> None:
+    pool = NodePool()
+    pool.add(RESERVED, True)
+    assert delivery.select_nodes(Needs(labels={}), pool, {"n1"}) == set()

@@ -1,0 +1,75 @@
+"""A response with `max_bytes` is complete if it fits, and keeps what an eviction needs if not."""
+
+import msgspec
+import pytest
+
+from strongroom.cluster.control.operations import exposure
+from strongroom.cluster.control.rules.delivery.receipt_limits import json_size
+from strongroom.cluster.features.ui.manager.deliveries import Deliveries
+from strongroom.cluster.store.records.secrets import OwedRevocation
+from strongroom.cluster.store.view import Stored
+from tests.harness.ageing import dropped_receipt
+from tests.harness.stores import StoreLab
+from tests.unit.control.lab import AUDITOR
+from tests.unit.dispatcher.lab import DispatchLab
+
+HELD, OWED, WIPED = 5, 6, 7
+
+
+@pytest.fixture
+async def lab(stores: StoreLab) -> DispatchLab:
+    """Node n1 had versions 1 to 99 of db, and before them two other secrets."""
+    lab = DispatchLab(stores, await stores.open("m1"))
+    await lab.initialise()
+    node, ids = (await lab.join("n1"), "n1"), {"removed": "r" * 26}
+    for name in ("replaced", "db"):
+        await lab.secret(name)
+        stored = lab.view.secret_by_name(name)
+        assert stored is not None
+        ids[name] = stored.record.id
+    owed = (OwedRevocation(OWED, "hook", "o"),)
+    records = [msgspec.structs.replace(stored.record, revocations=owed)]
+    records += [dropped_receipt((ids[name], name), 9, node, 0) for name in ("removed", "replaced")]
+    for number in range(1, 100):
+        receipt = dropped_receipt((ids["db"], "db"), number, node, number)
+        dropped_at = {HELD: None, WIPED: 999.0}.get(number, receipt.dropped_at)
+        records.append(msgspec.structs.replace(receipt, dropped_at=dropped_at))
+    for record in records:
+        lab.view.put(Stored(record, 1, 1))
+    return lab
+
+
+async def test_response_is_shortened_only_if_it_does_not_fit(lab: DispatchLab) -> None:
+    for read in (
+        lambda **limit: lab.exposure.of_node(AUDITOR, "n1", **limit),
+        lambda **limit: lab.exposure.where(AUDITOR, "db", **limit),
+        lambda **limit: Deliveries(lab.requests).matrix(AUDITOR, **limit),
+    ):
+        whole = read()
+        size = json_size(whole)
+        assert not whole.get("left_out")
+        assert read(max_bytes=size) == whole
+        for limit in (size - 1, size // 2):
+            short = read(max_bytes=limit)
+            assert short["left_out"]
+            assert limit - 1_000 < json_size(short) <= limit
+
+
+async def test_exposure_keeps_every_secret_and_what_may_work(lab: DispatchLab) -> None:
+    whole, short = (lab.exposure.of_node(AUDITOR, "n1", max_bytes=one) for one in (None, 0))
+    assert [(row["secret"], row["version"]) for row in short["receipts"]] == [
+        *(("db", number) for number in (WIPED, OWED, HELD, 1)),
+        ("replaced", 9),
+    ]
+    assert (short.pop("left_out"), short.pop("removed_left_out")) == (96, ["removed"])
+    assert {**short, "receipts": []} == {**whole, "receipts": []}
+
+
+async def test_where_keeps_a_held_file_before_newer_ones(
+    lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(exposure, "ROWS", 3)
+    short = lab.exposure.where(AUDITOR, "db", max_bytes=4_000)
+    assert [row["version"] for row in short["receipts"]] == [99, 98, HELD]
+    assert [row["version"] for row in short["versions"]] == [99, 98, HELD, 1]
+    assert (short["left_out"], short["versions_left_out"]) == (96, 95)

@@ -1,0 +1,144 @@
+"""What is evidence of lost writes, and what only looks so."""
+
+import msgspec
+import pytest
+
+from strongroom.cluster.control.duties.sweep import unneeded_receipts
+from strongroom.cluster.control.rules.delivery.receipts import KEPT_S
+from strongroom.cluster.control.rules.exposure.lost_writes import (
+    find_in_certificate,
+    find_in_holdings,
+)
+from strongroom.cluster.control.rules.recovery.admission import NodeCertificate
+from strongroom.cluster.control.rules.secrets.versions import DESTROYED_KEPT
+from strongroom.cluster.protocol.wire import RevisionPair, VersionKey
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
+from strongroom.cluster.store.records.members import LostVersion, NodeState
+from strongroom.cluster.store.steps import Write
+from tests.unit.control.restored_lab import admit, begin_incarnation
+from tests.unit.dispatcher.lab import DispatchLab
+
+UNKNOWN = VersionKey("c" * 26, 1)
+
+
+def highest(lab):
+    return RevisionPair(*lab.store.incarnation, lab.view.revision)
+
+
+class Node:
+    """A node with the service `red`, which has reported version 1 of `db`."""
+
+    async def start(self, lab):
+        self.lab = lab
+        self.id = await lab.running("db")
+        await lab.mounted("red", self.id, {"db": 1})
+        self.seen, self.key = highest(lab), lab.key_of("db")
+        return self
+
+    @property
+    def record(self):
+        return self.lab.view.nodes[self.id].record
+
+    def shows(self, *held):
+        loss = find_in_holdings(self.seen, held, self.lab.view, self.record, self.lab.clock.now_s())
+        return loss and loss.evidence
+
+    def presents(self, issued_at_s):
+        ttl_s = self.lab.store.cluster.node_ttl_s
+        certificate = NodeCertificate("f", "key", issued_at_s + ttl_s)
+        loss = find_in_certificate(certificate, self.lab.view, self.record, self.lab.clock.now_s())
+        return loss and loss.evidence
+
+    async def sweep(self):
+        if steps := tuple(unneeded_receipts(self.lab.view, self.lab.clock.now_s())):
+            await self.lab.store.commit(Write(steps))
+
+    async def remove_its_secret(self):
+        await self.lab.remove_service("red")
+        await self.lab.secrets.remove(self.lab.context(), "db")
+        await self.sweep()
+
+    async def beat(self):
+        cluster = self.lab.view.cluster[CLUSTER_ID].record
+        await self.lab.write(msgspec.structs.replace(cluster, alive_at=self.lab.clock.now_s()))
+
+
+@pytest.fixture
+async def node(stores):
+    lab = DispatchLab(stores, await stores.open("m1"))
+    await lab.initialise()
+    return await Node().start(lab)
+
+
+async def test_version_without_a_receipt_is_evidence_however_quiet_the_cluster_was(node):
+    node.lab.clock.advance(2 * KEPT_S)
+    await node.beat()
+    await node.lab.state(node.id, NodeState.READY)
+    assert node.shows(node.key) is None
+    assert node.shows(node.key, UNKNOWN) == "version"
+    assert node.shows(VersionKey(node.key.secret_id, 2)) == "version"
+
+
+@pytest.mark.parametrize("was_off", [False, True])
+async def test_receipt_that_was_swept_while_the_node_was_away_is_not_missed(node, was_off):
+    await node.beat()
+    await node.remove_its_secret()
+    assert node.shows(node.key) is None
+    if not was_off:
+        await node.lab.state(node.id, NodeState.DOWN)
+    node.lab.clock.advance(KEPT_S)
+    await (node.lab.state(node.id, NodeState.DOWN) if was_off else node.beat())
+    await node.sweep()
+    assert not node.lab.view.receipts_of_node(node.id)
+    assert node.shows(node.key) is None
+
+
+async def test_version_that_its_secret_has_forgotten_is_not_missed(node):
+    await node.lab.remove_service("red")
+    secret = node.lab.view.secret_by_name("db").record
+    newer = (msgspec.structs.replace(secret.primary, number=2 + n) for n in range(DESTROYED_KEPT))
+    await node.lab.write(msgspec.structs.replace(secret, versions=tuple(newer)))
+    for _ in range(2):
+        await node.sweep()
+        node.lab.clock.advance(KEPT_S)
+    await node.beat()
+    await node.lab.state(node.id, NodeState.READY)
+    assert not node.lab.view.receipts_of_node(node.id)
+    assert node.shows(node.key) is None
+
+
+async def test_files_of_the_machines_earlier_identity_are_no_evidence(node):
+    node.lab.clock.advance(1)
+    node.id = await node.lab.join("again")
+    assert node.shows(node.key) is None
+    node.seen = None
+    assert node.shows(UNKNOWN) is None
+
+
+@pytest.mark.parametrize("is_migration", [False, True])
+async def test_new_incarnation_raises_no_alarm_but_a_later_revert_does(node, is_migration):
+    await begin_incarnation(node.lab, is_restore=not is_migration, is_complete=is_migration)
+    await admit(node.lab, node.id)
+    assert node.shows(node.key, UNKNOWN) is None
+    node.seen = highest(node.lab)
+    await node.lab.state(
+        node.id, NodeState.READY, lost=(LostVersion(*msgspec.structs.astuple(UNKNOWN), ""),)
+    )
+    assert node.shows(node.key, UNKNOWN) is None, "it retains that file"
+    next_one = max(2, node.lab.store.cluster.first_version)
+    assert node.shows(VersionKey(node.key.secret_id, next_one)) == "version"
+
+
+async def test_node_that_obeys_a_later_incarnation_is_no_evidence(node):
+    node.seen = RevisionPair(node.seen.counter + 1, "d" * 26, 1)
+    assert node.shows(UNKNOWN) is None
+
+
+async def test_only_a_later_certificate_of_this_incarnation_is_evidence(node):
+    now_s = node.lab.clock.now_s()
+    assert node.presents(now_s - 1) is None
+    assert node.presents(now_s + 2) == "certificate"
+    await begin_incarnation(node.lab)
+    await admit(node.lab, node.id)
+    assert node.presents(now_s + 2) is None, "the admin has admitted another one"
+    assert node.presents(node.lab.clock.now_s()) == "certificate"

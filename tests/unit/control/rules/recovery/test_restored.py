@@ -1,0 +1,136 @@
+"""After a restore, tasks, rollouts, versions and credentials wait for the nodes."""
+
+import pytest
+
+from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
+from strongroom.cluster.control.rules.recovery import restored
+from strongroom.cluster.control.rules.rotations import reports
+from strongroom.cluster.store.records.deliveries import RolloutState
+from strongroom.cluster.store.records.members import NodeState
+from strongroom.cluster.store.records.secrets import VersionState
+from strongroom.cluster.store.steps import Remove, Write
+from tests.unit.control.duties.rotation_steps import in_overlap
+from tests.unit.control.lab import ADMIN, ControlLab
+from tests.unit.control.restored_lab import admit, begin_incarnation
+from tests.unit.control.rollout_lab import Fleet
+from tests.unit.control.rotation_lab import EVERY_S, RotationLab
+
+
+async def test_node_keeps_its_tasks_until_a_minute_after_its_admission(lab: ControlLab) -> None:
+    late = await lab.join("late")
+    await lab.service("web")
+    await lab.settle(lab.duty())
+    early = await lab.join("early")
+    await begin_incarnation(lab)
+    duty = lab.duty()
+    await admit(lab, early)
+    await lab.state(early, NodeState.READY)
+
+    async def placed_after(seconds: float) -> set[str]:
+        await lab.settle(duty)
+        lab.clock.advance(seconds)
+        await lab.settle(duty)
+        return lab.placed("web")
+
+    assert await placed_after(EVERY_S) == {"late"}
+    await admit(lab, late)
+    assert await placed_after(DOWN_AFTER_S - 1) == {"late"}
+    assert await placed_after(1) == {"early"}
+    assert not restored.has_awaited_nodes(lab.view)
+
+
+async def test_rollout_of_the_backup_neither_fails_nor_ends_without_its_nodes(
+    lab: ControlLab,
+) -> None:
+    fleet = Fleet(lab)
+    await fleet.set_up()
+    rollout = await fleet.rotate()
+    await begin_incarnation(lab)
+    lab.clock.advance(EVERY_S)
+    await fleet.settle()
+    for node_id in fleet.nodes:
+        await admit(lab, node_id)
+        await lab.state(node_id, NodeState.READY)
+        await fleet.settle()
+        assert lab.view.rollouts[rollout].record.state is RolloutState.RUNNING
+    assert fleet.held() == [1, 1, 2]
+
+
+async def drill(lab: ControlLab) -> tuple[RotationLab, set[bytes]]:
+    """Restore during an overlap, replace the node, migrate, request a rotation, and wait."""
+    rotating = RotationLab(lab)
+    await rotating.initialise()
+    await in_overlap(rotating)
+    accepted = set(rotating.party.accepted)
+    await begin_incarnation(lab)
+    await lab.nodes.remove(lab.context(), "n1")
+    rotating.node_id = await lab.join("of-the-drill")
+    await begin_incarnation(lab, is_restore=False, is_complete=True)
+    await rotating.start(overlap_s=0.0)
+    duty = rotating.duty()
+    for _ in range(12):
+        lab.clock.advance(EVERY_S)
+        await lab.settle(lab.duty())
+        await duty.round()
+    return rotating, accepted
+
+
+@pytest.mark.threat("T-135")
+async def test_drill_changes_no_credential(lab: ControlLab) -> None:
+    rotating, accepted = await drill(lab)
+    assert rotating.party.accepted == accepted
+    assert not restored.may_resume(lab.view)
+    await lab.store.commit(Write((Remove(lab.view.names[restored.PAUSE_ID]),)))
+    await rotating.carry_out()
+    assert b"first" not in rotating.party.accepted
+
+
+@pytest.mark.control("T-135", without="cluster/control/rules/recovery/restored.py::is_paused")
+async def test_without_the_pause_a_drill_revokes(
+    lab: ControlLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rotating, accepted = await drill(lab)
+    assert rotating.party.accepted == accepted
+    monkeypatch.setattr(restored, "is_paused", lambda _view: False)
+    await rotating.carry_out()
+    assert accepted - rotating.party.accepted
+
+
+@pytest.mark.parametrize("is_restore", [True, False], ids=["restore", "recovery"])
+async def test_overlap_and_schedule_wait_for_the_node(lab: ControlLab, is_restore: bool) -> None:
+    rotating = RotationLab(lab)
+    await rotating.initialise()
+    await in_overlap(rotating)
+    await begin_incarnation(lab, is_restore=is_restore)
+    lab.clock.advance(2 * EVERY_S)
+    await rotating.carry_out(step_s=40)
+    assert (rotating.secret.primary.number, rotating.state(1)) == (2, VersionState.ACTIVE)
+    assert b"first" in rotating.party.accepted
+    await admit(lab, rotating.node_id)
+    await lab.state(rotating.node_id, NodeState.READY)
+    assert restored.may_resume(lab.view) is is_restore
+    if is_restore:
+        await lab.store.commit(Write((Remove(lab.view.names[restored.PAUSE_ID]),)))
+    await rotating.carry_out(step_s=40)
+    assert rotating.secret.primary.number > 2
+    assert b"first" not in rotating.party.accepted
+
+
+async def test_status_says_that_an_overdue_rotation_waits_for_the_restore(lab: ControlLab) -> None:
+    rotating = RotationLab(lab)
+    await rotating.initialise()
+    await begin_incarnation(lab, is_restore=True)
+    lab.clock.advance(2 * EVERY_S)
+    await rotating.carry_out(step_s=40)
+    (finding,) = reports.findings(lab.view, ADMIN, lab.clock.now().timestamp())
+    assert "overdue" in finding["why"]
+    assert "paused after a restore" in finding["why"]
+
+
+async def test_migration_pauses_nothing(lab: ControlLab) -> None:
+    rotating = RotationLab(lab)
+    await rotating.initialise()
+    await begin_incarnation(lab, is_restore=False, is_complete=True)
+    lab.clock.advance(EVERY_S)
+    await rotating.carry_out(step_s=40)
+    assert rotating.secret.primary.number == 2

@@ -1,0 +1,87 @@
+"""Operators and nodes that a quorum recovery suspends, in every store format."""
+
+import pytest
+
+from strongroom.cluster.control.callers import LOCAL_ROOT
+from strongroom.cluster.control.operations.waiting_rights import WaitingRights
+from strongroom.cluster.control.policy import Role
+from strongroom.cluster.control.rules.rights.waiting_rights import (
+    list_waiting_rights,
+    suspend_members,
+)
+from strongroom.cluster.manager.restoring import removals
+from strongroom.cluster.manager.suspending import commit_in_batches
+from strongroom.cluster.protocol.api.operators import OperatorDraft
+from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, Unauthenticated
+from strongroom.cluster.protocol.identity import Kind
+from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
+from tests.harness.stores import sqlite_lab
+
+
+@pytest.fixture(params=[1, 2, 3])
+async def stores(tmp_path, seed, request):
+    async with sqlite_lab(tmp_path, seed, request.param) as stores:
+        yield stores
+
+
+@pytest.fixture
+async def lab(lab):
+    await add(lab, "dave")
+    dave = OperatorRecord(id="dave", role=OperatorRole.ADMIN, created_at=0.0, serials=("aa",))
+    await lab.write(dave)
+    await suspend(lab)
+    return lab
+
+
+async def add(lab, name):
+    await lab.operators.add(lab.context(LOCAL_ROOT), OperatorDraft(name=name, role="admin"))
+
+
+async def suspend(lab):
+    await commit_in_batches(lab.store, suspend_members(lab.view, retains_serials=True))
+
+
+async def decide(lab, *, admits):
+    context = lab.context(LOCAL_ROOT)
+    await WaitingRights(lab.requests).decide(context, "operator/dave", admits=admits)
+
+
+def authenticate(lab, serial="aa"):
+    return lab.principal(Kind.OPERATOR, "dave", serial)
+
+
+@pytest.mark.threat("T-136")
+async def test_certificate_is_valid_only_after_admission_also_after_a_second_recovery(lab):
+    for _ in range(2):
+        await suspend(lab)
+        with pytest.raises(Unauthenticated, match="you wait for admission"):
+            authenticate(lab)
+        with pytest.raises(Unauthenticated, match="not accepted"):
+            authenticate(lab, "bb")
+        await decide(lab, admits=True)
+        assert authenticate(lab).role is Role.ADMIN
+        with pytest.raises(AlreadyExists):
+            await add(lab, "dave")
+
+
+@pytest.mark.parametrize("is_discarded", [True, False])
+async def test_new_operator_of_that_name_does_not_revive_the_certificate(lab, is_discarded):
+    if is_discarded:
+        await decide(lab, admits=False)
+    await add(lab, "dave")
+    with pytest.raises(Unauthenticated, match="not accepted"):
+        authenticate(lab)
+
+
+async def test_restore_ends_the_certificates_of_those_who_waited_in_the_backup(lab):
+    await commit_in_batches(lab.store, removals(lab.view))
+    with pytest.raises(Conflict, match="operator add"):
+        await decide(lab, admits=True)
+
+
+async def test_operator_who_had_not_enrolled_needs_a_new_token(lab):
+    await add(lab, "erin")
+    await suspend(lab)
+    commands = {right["id"]: right["command"] for right in list_waiting_rights(lab.view)}
+    assert commands["operator/erin"][:3] == ["operator", "add", "erin"]
+    await add(lab, "erin")

@@ -1,0 +1,168 @@
+"""Rights that were suspended in a store of format 2 wait and are decided like those of format 3."""
+
+import dataclasses
+
+import pytest
+from msgspec.structs import replace
+
+from strongroom.cluster.backup.creating import RecoveryKeys
+from strongroom.cluster.backup.keys import RecoveryKey
+from strongroom.cluster.control.operations.keys import (
+    MOST_RECOVERY_KEYS,
+    UnlockKeys,
+    unlock_key_entry,
+)
+from strongroom.cluster.control.operations.teams import Teams
+from strongroom.cluster.control.operations.waiting_rights import WaitingRights
+from strongroom.cluster.control.rules.rights.waiting_rights import (
+    choose_unlock_key_name,
+    list_waiting_rights,
+)
+from strongroom.cluster.control.rules.rights.waiting_rights_format2 import PARKED_KEYS_ID
+from strongroom.cluster.features.secret_access.operations import AccessReport
+from strongroom.cluster.manager.suspending import suspend_and_list_rights
+from strongroom.cluster.protocol.api.operators import OperatorDraft
+from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyDraft
+from strongroom.cluster.protocol.api.teams import TeamDraft, TeamUpdate
+from strongroom.cluster.protocol.errors import Conflict
+from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
+from strongroom.cluster.seal.unlock import UnlockKey
+from strongroom.cluster.store.records.cluster import RecoveryKeyRecord
+from strongroom.cluster.store.records.members import Level, OperatorRecord, OperatorRole
+from tests.harness.stores import sqlite_lab
+from tests.unit.control.lab import ADMIN
+
+MEMBER, GROUP = "team/Red/member/bob", "team/Red/group/dev/ops"
+KEYS = ["recovery-key/safe", "unlock-key/bob"]
+ALL = [MEMBER, GROUP, *KEYS]
+SAFE = RecoveryKeyRecord(
+    id="safe", public_key=b"k" * 32, proof_key=b"\xff" * 32, created_at=1.0, created_by="ada"
+)
+only_parked = pytest.mark.parametrize("formats", [(FORMAT_2, FORMAT_2)], ids=str)
+
+
+@pytest.fixture(params=[(FORMAT_2, FORMAT_2), (FORMAT_2, FORMAT_3), (FORMAT_3, FORMAT_3)], ids=str)
+def formats(request):
+    """The store's format at the suspension, and afterwards."""
+    return request.param
+
+
+@pytest.fixture
+async def stores(tmp_path, seed, formats):
+    async with sqlite_lab(tmp_path, seed, formats[0]) as stores:
+        yield stores
+
+
+@pytest.fixture
+async def lab(lab, formats):
+    await lab.write(OperatorRecord(id="bob", role=OperatorRole.MEMBER, created_at=0.0))
+    change = TeamDraft(
+        name="Red",
+        members={"bob": "control"},
+        groups={"dev/ops": "use"},
+        grants={"team=red": "control"},
+    )
+    await Teams(lab.requests).create(lab.context(), change)
+    await lab.write(SAFE)
+    keys = (new_key(lab, "first"), new_key(lab, "bob"))
+    await lab.write(replace(lab.store.cluster, unlock_keys=keys))
+    lab.before = in_force(lab)
+    await suspend_and_list_rights(lab.store, 1.0, keys[0])
+    await lab.store.replace_keyring(dataclasses.replace(lab.store.keyring, format=formats[1]))
+    assert waiting(lab) == ALL
+    return lab
+
+
+def new_key(lab, name):
+    return unlock_key_entry(name, UnlockKey.generate(lab.entropy).half, 0.0, "ada")
+
+
+def waiting(lab):
+    return [right["id"] for right in list_waiting_rights(lab.view)]
+
+
+def in_force(lab):
+    team = lab.view.teams["Red"].record
+    recovery = [key.record for key in lab.view.recovery_keys.values() if not key.record.waiting]
+    return team.members, team.groups, recovery, lab.store.cluster.unlock_keys[1:]
+
+
+@pytest.mark.threat("T-136")
+@pytest.mark.parametrize("admits", [True, False])
+@pytest.mark.parametrize("is_suspended_again", [True, False])
+async def test_each_right_waits_until_it_is_decided(lab, admits, is_suspended_again):
+    if is_suspended_again:
+        await WaitingRights(lab.requests).decide(lab.context(), GROUP, admits=True)
+        await suspend_and_list_rights(lab.store, 2.0, None)
+    for number, right in enumerate(ALL):
+        assert waiting(lab) == ALL[number:]
+        assert not any(in_force(lab)[number:])
+        await WaitingRights(lab.requests).decide(lab.context(), right, admits=admits)
+    assert in_force(lab) == (lab.before if admits else ({}, {}, [], ()))
+    assert (waiting(lab), list(lab.view.names)) == ([], [])
+
+
+async def test_ordinary_commands_decide_the_rights_that_they_name(lab):
+    await lab.operators.remove(lab.context(), "bob")
+    await lab.operators.add(lab.context(), OperatorDraft(name="bob", role="member"))
+    assert waiting(lab) == ALL[1:]
+    await Teams(lab.requests).update(lab.context(), "Red", TeamUpdate(groups={"dev/ops": "none"}))
+    assert waiting(lab) == ALL[2:]
+    await RecoveryKeys(lab.requests).remove(lab.context(), "safe")
+    assert waiting(lab) == ALL[3:]
+    await UnlockKeys(lab.requests).add(
+        lab.context(), "bob", UnlockKey.generate(lab.entropy).for_cluster()
+    )
+    await UnlockKeys(lab.requests).remove(lab.context(), "bob")
+    assert waiting(lab) == []
+
+
+async def test_a_new_team_inherits_nothing_by_its_name(lab):
+    await Teams(lab.requests).remove(lab.context(), "Red")
+    await Teams(lab.requests).create(lab.context(), TeamDraft(name="Red"))
+    assert waiting(lab) == KEYS
+
+
+async def test_access_to_a_secret_lists_them_as_waiting(lab):
+    await lab.secret("db", team="red")
+    assert "bob" in {
+        way["name"]
+        for way in AccessReport(lab.requests).read(ADMIN, "db")["access"]
+        if way["waits_for"] == "admission"
+    }
+
+
+async def test_waiting_keys_retain_their_name_and_their_room(lab):
+    assert choose_unlock_key_name(lab.view, "bob") == "restored-1"
+    for number in range(MOST_RECOVERY_KEYS - 1):
+        await lab.write(replace(SAFE, id=str(number)))
+    key = RecoveryKey.generate(lab.entropy)
+    with pytest.raises(Conflict, match="at most"):
+        await RecoveryKeys(lab.requests).create(
+            lab.context(), RecoveryKeyDraft(public_key=key.public_key, proof_key=b"p" * 32)
+        )
+
+
+@only_parked
+async def test_what_an_earlier_release_has_superseded_is_not_listed(lab):
+    """Such a release writes these records, and leaves the parked ones as they are."""
+    team, cluster = lab.view.teams["Red"].record, lab.store.cluster
+    await lab.write(replace(team, created_at=team.created_at + 1))
+    assert waiting(lab) == KEYS
+    await lab.write(replace(team, members={"bob": Level.VIEW}, groups={"dev/ops": Level.VIEW}))
+    assert waiting(lab) == KEYS
+    await lab.write(team)
+    await lab.write(replace(lab.view.operators["bob"].record, removed_at=5.0))
+    await lab.write(replace(cluster, unlock_keys=(*cluster.unlock_keys, new_key(lab, "bob"))))
+    assert waiting(lab) == [GROUP, "recovery-key/safe"]
+    for number in range(MOST_RECOVERY_KEYS):
+        await lab.write(replace(SAFE, id=str(number)))
+    with pytest.raises(Conflict, match="at most"):
+        await WaitingRights(lab.requests).decide(lab.context(), "recovery-key/safe", admits=True)
+
+
+@only_parked
+async def test_the_record_does_not_show_its_keys(lab):
+    record = lab.view.names[PARKED_KEYS_ID].record
+    assert "proof_key" in record.owner
+    assert "proof_key" not in repr(record)

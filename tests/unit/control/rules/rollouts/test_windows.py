@@ -1,0 +1,170 @@
+"""A step over a window of the targets is the step over all of them, whatever happens meanwhile."""
+
+import random
+from collections import Counter
+
+from msgspec.structs import replace
+
+from strongroom.cluster.control.rules.rollouts.progress import begin_rollback, due_s, released, step
+from strongroom.cluster.control.rules.rollouts.rollouts import (
+    facts_of,
+    rotation_rollout,
+    update_rollout,
+)
+from strongroom.cluster.control.rules.rollouts.windows import Changed, RolloutWindow
+from strongroom.cluster.protocol.notices import COMMAND_RUNS, RESTART_FAILED, RESTARTING
+from strongroom.cluster.store.records.deliveries import RolloutState, TargetState
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import Level, NodeState, NodeStatusRecord, TeamRecord
+from strongroom.cluster.store.records.services import (
+    FailureAction,
+    Health,
+    MountedVersion,
+    SecretReference,
+    ServiceRecord,
+    ServiceSpec,
+    TaskRecord,
+    TaskState,
+    TaskStatusRecord,
+    UpdatePolicy,
+    task_id,
+)
+from strongroom.cluster.store.view import Stored
+from tests.harness.stores import cluster_record, node, secret, view_of
+
+NODES = [f"n{number:02}" for number in range(14)]
+SERVICES = ["a-own", "b-foreign", "c-own"]
+NOTICES = [""] * 4 + [RESTARTING, COMMAND_RUNS]
+RUNS, ROUNDS = 60, 40
+
+
+class World:
+    """A view with one rollout, in which records change at random."""
+
+    def __init__(self, draw):
+        self.draw, self.now_s, self.changed = draw, 10.0, Changed()
+        self.view = view_of(cluster_record(), *map(node, NODES))
+        self.view.subscribe(lambda change: self.changed.add(change.changed))
+        policy = UpdatePolicy(
+            parallelism=draw.choice([0, 1, 3, 3]), canary=draw.choice([0, 0, 2, 5]),
+            delay_s=draw.choice([0, 1]), monitor_s=draw.choice([0, 1]), patience_s=6,
+            on_failure=draw.choice([*FailureAction, FailureAction.CONTINUE]),
+        )  # fmt: skip
+        self.spec = ServiceSpec(
+            references=(SecretReference("db", "db", "db"),),
+            update=draw.choice([policy] * 5 + [UpdatePolicy(patience_s=2)] * 2),
+            health=draw.choice([None, None, Health(process=True)]),
+        )
+        self.put(TeamRecord(
+            id="blue", members={}, groups={}, created_at=0.0,
+            grants={"team=blue": Level.CONTROL, "shared=yes": Level.USE},
+        ))  # fmt: skip
+        for name in SERVICES:
+            self.put(self.service(name))
+        for name in NODES:
+            self.set_node(name, draw.choice([NodeState.READY] * 8 + [NodeState.DOWN]))
+            for service in SERVICES[:2]:
+                if draw.random() < 0.8:
+                    self.place(service, name)
+        db = replace(secret("db", 1, 2), labels={"shared": "yes"}, updated_at=self.now_s)
+        db = replace(db, versions=(replace(db.versions[0], left_turn=1), db.primary))
+        self.put(replace(db, owner_decides=draw.random() < 0.5))
+        if draw.random() < 0.7:
+            self.put(rotation_rollout(self.view, secret("db", 1), self.secret, "r", "test"))
+        else:
+            before = self.view.services[SERVICES[0]].record
+            after = replace(before, spec=replace(before.spec, uid=7), spec_number=2)
+            self.put(after)
+            self.put(update_rollout(self.view, before, after, "r", "test"))
+
+    @property
+    def secret(self):
+        return self.view.secrets["db"].record
+
+    @property
+    def rollout(self):
+        return self.view.rollouts["r"].record
+
+    def put(self, record):
+        self.view.publish(1, self.view.put(Stored(record, 1, 1)))
+
+    def service(self, name):
+        spec = replace(self.spec, labels={"team": "blue"} if "foreign" in name else {})
+        return ServiceRecord(id=name, name=name, spec=spec, created_at=0.0, updated_at=10.0)
+
+    def set_node(self, name, state):
+        self.put(NodeStatusRecord(id=name, state=state, manager_id="m", session_id="s", since=0.0))
+
+    def place(self, service, name):
+        self.put(TaskRecord(
+            id=task_id(service, name), service_id=service, node_id=name,
+            state=TaskState.RUNNING, created_at=0.0,
+        ))  # fmt: skip
+
+    def report(self, target, **fields):
+        back = self.rollout.state is RolloutState.ROLLING_BACK and self.rollout.secret_id
+        self.put(TaskStatusRecord(
+            id=task_id(target.service_id, target.node_id), spec_number=2, at=self.now_s,
+            mounted=(MountedVersion("db", 1 if back else 2, 0.0),), **{"healthy": True, **fields},
+        ))  # fmt: skip
+
+    def change(self):
+        """Let most released tasks report, and perhaps something else happen."""
+        draw, rollout = self.draw, self.rollout
+        self.now_s += draw.choice([0, 0.5, 1])
+        for target in rollout.targets:
+            if target.state is TargetState.RELEASED and draw.random() < 0.7:
+                self.report(target, on_change_error=draw.choice(NOTICES))
+        service, name = draw.choice(SERVICES), draw.choice(NODES)
+        target = draw.choice(rollout.targets)
+        failed = TargetState.FAILED
+        events = [
+            lambda: self.set_node(name, draw.choice(list(NodeState))),
+            lambda: self.set_node(name, NodeState.READY),
+            lambda: self.place(service, name),
+            lambda: self.view.publish(1, self.view.drop(Kind.TASK, task_id(service, name))),
+            lambda: self.report(target, **draw.choice([{"healthy": False}, {"error": "full"}, {}])),
+            lambda: self.report(target, on_change_error=draw.choice([RESTART_FAILED, "", ""])),
+        ]
+        rare = [
+            lambda: self.put(replace(self.secret, owner_decides=not self.secret.owner_decides)),
+            lambda: self.put(replace(self.service(SERVICES[1]), spec=ServiceSpec())),
+            lambda: self.view.publish(1, self.view.drop(Kind.TEAM, "blue")),
+        ]
+        if rollout.policy is not None and rollout.state is RolloutState.RUNNING:
+            rare += [lambda: self.put(begin_rollback(rollout, "by hand", self.now_s))]
+        if rollout.state is RolloutState.PAUSED:
+            again = [released(t, self.now_s) if t.state is failed else t for t in rollout.targets]
+            resumed = replace(rollout, state=RolloutState.RUNNING, targets=tuple(again))
+            events += [lambda: self.put(resumed)]
+        draw.choice(rare if draw.random() < 0.06 else [*events, lambda: None])()
+
+
+def test_a_step_over_a_window_is_the_step_over_all_targets(seed):
+    ways = Counter()
+    for run in range(RUNS):
+        world, window = World(random.Random(seed + run)), None
+        for _ in range(ROUNDS):
+            rollout, now_s = world.rollout, world.now_s
+            facts = facts_of(world.view, SERVICES)
+            changed, world.changed = world.changed, Changed()
+            expected, found = step(rollout, facts, now_s), None
+            if window is not None and window.is_valid(rollout, changed, world.view, 0.0):
+                if world.draw.random() < 0.3 and window.postpone(changed, now_s, 0.0) is not None:
+                    ways["postponed"] += 1
+                    world.change()
+                    continue
+                found = window.step(rollout, changed, facts, now_s, 0.0)
+            ways["all" if found is None else "window"] += 1
+            if found is not None:
+                assert found == expected, f"run {run}"
+                assert window.due_s == due_s(expected, now_s)
+            elif expected.finished_at is not None:
+                break
+            else:
+                is_same = expected.state is rollout.state
+                window = RolloutWindow(expected, facts, now_s, 0.0) if is_same else None
+            world.put(expected)
+            world.change()
+    assert ways["window"] > 2 * ways["all"]
+    assert ways["postponed"] > RUNS / 3

@@ -1,0 +1,206 @@
+"""Generated values: their alphabets, their strength, and formats around them."""
+
+import asyncio
+import json
+import re
+import subprocess
+import threading
+from collections import Counter
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+from strongroom.cluster.control.generator_pool import MAX_CONCURRENT, GeneratorPool
+from strongroom.cluster.control.rules.secrets.generators import (
+    MAX_FORMAT,
+    MOST_CHARACTERS,
+    Generator,
+    Recipe,
+    recipe,
+)
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.system import Entropy
+from tests.harness.entropy import SeededEntropy
+from tests.harness.running import wait_until
+from tests.harness.signing import need_ssh_keygen
+
+
+def test_password_is_of_letters_that_need_no_quoting(seed: int) -> None:
+    value = recipe("password", 4096).make(SeededEntropy(seed)).reveal().decode()
+    assert len(value) == 4096
+    assert set(value) <= set("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_")
+    # Each of the 64 comes about 64 times; one that never came would say that bits are lost.
+    assert len(set(value)) == 64
+
+
+@pytest.mark.parametrize("kind", ["password", "hex"])
+def test_draws_differ(seed: int, kind: str) -> None:
+    entropy = SeededEntropy(seed)
+    assert len({recipe(kind).make(entropy).reveal() for _ in range(100)}) == 100
+
+
+def test_hex_has_half_as_many_bytes_as_digits(seed: int) -> None:
+    value = recipe("hex", 34).make(SeededEntropy(seed)).reveal().decode()
+    assert len(value) == 34
+    assert len(bytes.fromhex(value)) == 17
+
+
+def test_rsa_key_is_pkcs8(seed: int) -> None:
+    pem = recipe("rsa", 2048).make(SeededEntropy(seed)).reveal()
+    key = load_pem_private_key(pem, password=None)
+    assert isinstance(key, rsa.RSAPrivateKey)
+    assert (key.key_size, key.public_key().public_numbers().e) == (2048, 65_537)
+    assert pem.startswith(b"-----BEGIN PRIVATE KEY")
+
+
+def test_ed25519_key_is_pkcs8(seed: int) -> None:
+    pem = recipe("ed25519").make(SeededEntropy(seed)).reveal()
+    assert isinstance(load_pem_private_key(pem, password=None), ed25519.Ed25519PrivateKey)
+
+
+@pytest.mark.parametrize(
+    ("kind", "length"), [("password", 32), ("hex", 64), ("rsa", 3072), ("ed25519", 0)]
+)
+def test_length_has_a_default(kind: str, length: int) -> None:
+    assert recipe(kind).length == length
+
+
+@pytest.mark.parametrize(
+    ("kind", "length"),
+    [
+        ("password", 15),
+        ("password", 4097),
+        ("password", -1),
+        ("hex", 31),
+        ("hex", 33),
+        ("hex", 4098),
+        ("rsa", 1024),
+        ("rsa", 8192),
+        ("ed25519", 32),
+        ("dice", 0),
+        ("", 0),
+        ("PASSWORD", 0),
+    ],
+)
+def test_what_is_too_weak_or_too_long_is_refused(kind: str, length: int) -> None:
+    with pytest.raises(InvalidRequest):
+        recipe(kind, length)
+
+
+# --- making them -----------------------------------------------------------------------------
+
+
+@dataclass(frozen=True)
+class Slow(Recipe):
+    """A value that is made once the test lets it; `begun` has whose."""
+
+    begun: Counter[str] = field(default_factory=Counter)
+    may_end: threading.Event = field(default_factory=threading.Event)
+    of: str = ""
+
+    def make(self, entropy: Entropy) -> SecretBytes:
+        self.begun[self.of] += 1
+        self.may_end.wait()
+        return SecretBytes(b"value")
+
+
+@pytest.mark.threat("T-71")
+async def test_few_values_are_made_at_once_and_one_of_each_caller(seed: int) -> None:
+    """Who asks for ten, and goes away, leaves room for others and takes no more threads."""
+    maker, begun, may_end = GeneratorPool(SeededEntropy(seed)), Counter[str](), threading.Event()
+    asked = []
+    for caller in ("red",) * 10 + ("blue", "green"):
+        slow = Slow(Generator.PASSWORD, 32, begun, may_end, caller)
+        asked.append(asyncio.create_task(maker.make(slow, caller)))
+        await asyncio.sleep(0)
+    try:
+        await asyncio.to_thread(
+            wait_until, lambda: begun.total() == MAX_CONCURRENT, "two are begun"
+        )
+        assert begun == {"red": 1, "blue": 1}
+        asked[0].cancel()
+        await asyncio.wait(asked[:1])
+        await asyncio.sleep(0.05)
+        assert begun.total() == MAX_CONCURRENT
+    finally:
+        may_end.set()
+    await asyncio.gather(*asked[1:])
+    assert begun == {"red": 10, "blue": 1, "green": 1}
+
+
+def made(text: str, seed: int) -> str:
+    return recipe(text).make(SeededEntropy(seed)).reveal().decode()
+
+
+def test_text_is_copied_and_each_part_is_drawn_anew(seed: int) -> None:
+    text = '{"user": "wäb_{a:8}", "in": {"password": "{b:32}"}, "again": "{b:32}", "k": "{h:64}"}'
+    found = json.loads(made(text, seed))
+    assert re.fullmatch(r"wäb_[a-z2-7]{8}", found["user"])
+    assert re.fullmatch(r"[A-Za-z0-9_-]{32}", found["in"]["password"])
+    assert re.fullmatch(r"[0-9a-f]{64}", found["k"])
+    assert found["again"] != found["in"]["password"]
+
+
+@pytest.mark.parametrize(("letter", "size"), [("a", 32), ("b", 64), ("h", 16)])
+def test_every_character_of_an_alphabet_is_drawn(letter: str, size: int, seed: int) -> None:
+    assert len(set(made(f"{{{letter}:4096}}", seed))) == size
+
+
+@pytest.mark.parametrize("text", ["{b:16}", "{a:20}", "{h:24}", "pw-{b:16}{b:1}", "{a: 1} {b:16}"])
+def test_96_random_bits_in_one_part_suffice(text: str) -> None:
+    assert recipe(text).generator.value == text
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ("{b:15}", "too easy to guess"),
+        ("{a:19}", "too easy to guess"),
+        ("{b:15}{b:15}", "too easy to guess"),
+        ('{"password": "hunter22"}', "too easy to guess"),
+        ("{b:16}{c:16}", "the random parts of a format are"),
+        ("{b:16}{b32}", "the random parts of a format are"),
+        ("{b:16}{b:016}", "the random parts of a format are"),
+        ("{b:16}{b:99999}", "the random parts of a format are"),
+        ("{b:16}{user}", "the random parts of a format are"),
+        ("{b:4096}{b:1}", f"at most {MOST_CHARACTERS}"),
+        ("{b:16}\x1b[2J", "a format is text"),
+        ("{b:16}" + "x" * MAX_FORMAT, "a format is text"),
+    ],
+)
+def test_other_formats_are_refused_with_the_reason(text: str, reason: str) -> None:
+    with pytest.raises(InvalidRequest, match=reason):
+        recipe(text)
+
+
+def test_a_format_takes_no_length() -> None:
+    with pytest.raises(InvalidRequest, match="leave length out"):
+        recipe("{b:32}", 32)
+
+
+@pytest.mark.parametrize("generator", ["password", "{b:16}"])
+def test_password_is_never_taken_for_an_option(seed: int, generator: str) -> None:
+    entropy = SeededEntropy(seed)
+    first = {recipe(generator).make(entropy).reveal()[:1] for _ in range(3_000)}
+    assert (len(first), b"-" in first) == (63, False)
+
+
+@pytest.mark.parametrize(("generator", "length"), [("ssh-ed25519", 0), ("rsa", 2048)])
+def test_openssh_loads_the_key(tmp_path: Path, generator: str, length: int) -> None:
+    """And finds the public half that the manager shows."""
+    made = recipe(generator, length)
+    value = made.make(Entropy())
+    (tmp_path / "key").touch(0o600)
+    (tmp_path / "key").write_bytes(value.reveal())
+    (tmp_path / "public").write_text(shown := made.derive_public_key(value))
+
+    def run_keygen(*words: str) -> str:
+        command = [need_ssh_keygen(), *words]
+        return subprocess.check_output(command, cwd=tmp_path, text=True, timeout=60).strip()
+
+    line = run_keygen("-i", "-m", "PKCS8", "-f", "public") if generator == "rsa" else shown
+    assert run_keygen("-y", "-f", "key") == line

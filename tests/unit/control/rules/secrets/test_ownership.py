@@ -1,0 +1,309 @@
+"""Who decides the rotation of a shared secret, over a real store.
+
+Blue owns `db` and the service `pay`. Red may use `db`, and its service `trial` is never healthy.
+"""
+
+import msgspec
+import pytest
+
+from strongroom.cluster.control.operations.rollouts import RolloutActions, RolloutStatus
+from strongroom.cluster.control.operations.teams import Teams
+from strongroom.cluster.control.policy import Principal, Role
+from strongroom.cluster.control.rules.rollouts import progress
+from strongroom.cluster.control.rules.rotations import rotation
+from strongroom.cluster.control.rules.secrets.ownership import Ownership
+from strongroom.cluster.hook.contract import HookAction
+from strongroom.cluster.manager.object_findings import revoked_pins
+from strongroom.cluster.protocol.api.labels import LabelChange
+from strongroom.cluster.protocol.api.service_specs import (
+    HealthDraft,
+    ReferenceDraft,
+    ServiceDraft,
+    UpdateDraft,
+)
+from strongroom.cluster.protocol.api.teams import TeamDraft
+from strongroom.cluster.protocol.identity import Kind
+from strongroom.cluster.protocol.ids import SecretId
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.store.records.deliveries import RolloutState
+from strongroom.cluster.store.records.members import Level, OperatorRecord, OperatorRole
+from strongroom.cluster.store.records.secrets import RotationStep
+from strongroom.cluster.store.records.services import FailureAction, task_id
+from tests.unit.control.rotation_lab import RotationLab
+from tests.unit.control.rules.owners import BLUE, RED, add_teams, expose, let_owner_decide
+
+CHECK = HealthDraft(command=["/bin/check"])
+ROLLS_BACK = UpdateDraft(on_failure=FailureAction.ROLLBACK)
+
+
+class Shared:
+    def __init__(self, lab):
+        self.lab = lab
+        self.duty = lab.duty()
+        self.failing = {"trial"}
+        self.errors = {}
+
+    async def set_up(self, red=ROLLS_BACK, **blue):
+        await add_teams(self.lab)
+        await self.lab.secret("db", **BLUE)
+        self.node = await self.lab.join("n1")
+        await self.lab.service("pay", "db", labels=BLUE, **blue)
+        await self.lab.service("trial", "db", labels=RED, uid=21_001, health=CHECK, update=red)
+        await self.run()
+        self.ann = self.lab.principal(Kind.OPERATOR, "ann", "1")
+
+    def task(self, name):
+        service = self.lab.view.service_by_name(name).record
+        return self.lab.view.tasks[task_id(service.id, self.node)].record
+
+    def has(self):
+        """Return the versions that `pay` and `trial` are assigned."""
+        secret = self.lab.view.secret_by_name("db").record
+        held = (self.lab.view.holds.version(self.task(n), SecretId(secret.id)) for n in NAMES)
+        return tuple(one or secret.primary.number for one in held)
+
+    async def run(self, rounds=5):
+        """Let the agent carry out what it is assigned, and report it."""
+        for _ in range(rounds):
+            await self.lab.settle(self.duty)
+            for name, number in zip(NAMES, self.has(), strict=True):
+                await self.lab.mounted(name, self.node, {"db": number}, self.errors.get(name, ""))
+                status = self.lab.view.task_statuses[self.task(name).id].record
+                is_healthy = name not in self.failing or number == 1
+                await self.lab.write(msgspec.structs.replace(status, healthy=is_healthy))
+        await self.lab.settle(self.duty)
+
+    async def rotate(self, rounds=5):
+        context = self.lab.context(self.ann)
+        response = await self.lab.secrets.rotate(context, "db", SecretBytes(b"new"))
+        self.rollout = response.body["rollout"]
+        await self.run(rounds)
+
+    def shown(self):
+        return RolloutStatus(self.lab.requests).inspect(self.ann, self.rollout)
+
+
+NAMES = ("pay", "trial")
+
+
+@pytest.fixture
+def shared(lab):
+    return Shared(lab)
+
+
+async def test_owner_is_told_that_another_team_undid_the_rotation(shared):
+    await shared.set_up()
+    await shared.rotate()
+    shown = shared.shown()
+    assert (shared.has(), shown["state"]) == ((1, 1), "rolled_back")
+    assert "another team's service on n1: unhealthy" in shown["reason"]
+    assert "`strongroom secret update db --owner-decides`" in shown["reason"]
+    assert "trial" not in str(shown)
+    await let_owner_decide(shared.lab)
+    await shared.rotate()
+    assert (shared.has(), shared.shown()["state"]) == ((3, 3), "finished")
+
+
+async def test_other_team_is_not_told_to_overrule_itself(shared):
+    await shared.set_up()
+    await shared.rotate()
+    grants = {("team", "red"): Level.CONTROL, ("team", "blue"): Level.USE}
+    red = Principal(None, "red", Role.MEMBER, grants=grants)
+    shown = RolloutStatus(shared.lab.requests).inspect(red, shared.rollout)
+    assert shown["reason"] == "trial on n1: unhealthy"
+
+
+async def test_owner_overrules_a_pause(shared):
+    await shared.set_up(UpdateDraft())
+    await shared.rotate()
+    assert shared.shown()["state"] == "paused"
+    assert "--owner-decides" in shared.shown()["reason"]
+    await let_owner_decide(shared.lab)
+    await RolloutActions(shared.lab.requests).resume(shared.lab.context(shared.ann), shared.rollout)
+    await shared.run()
+    assert (shared.has(), shared.shown()["state"]) == ((2, 2), "finished")
+
+
+@pytest.mark.threat("T-150")
+@pytest.mark.parametrize("protect", [let_owner_decide, expose])
+@pytest.mark.parametrize("blue", [{}, {"health": CHECK, "update": ROLLS_BACK}])
+async def test_foreign_service_neither_pauses_nor_undoes(shared, protect, blue):
+    slow = UpdateDraft(on_failure=FailureAction.ROLLBACK, parallelism=1, delay_s=3600)
+    await shared.set_up(slow, **blue)
+    await protect(shared.lab)
+    await shared.rotate()
+    assert (shared.has(), shared.shown()["state"]) == ((2, 2), "finished")
+
+
+@pytest.mark.control("T-150", without="cluster/control/rules/secrets/ownership.py::Ownership")
+async def test_setting_is_what_keeps_the_rotation(shared, monkeypatch):
+    await shared.set_up()
+    await let_owner_decide(shared.lab)
+    await shared.rotate()
+    assert shared.has() == (2, 2)
+    monkeypatch.setattr(Ownership, "is_foreign", lambda *_: False)
+    await shared.rotate()
+    assert shared.has() == (2, 2)
+    assert shared.shown()["version"] == 3
+
+
+async def test_setting_can_be_turned_off(shared):
+    await shared.set_up()
+    await let_owner_decide(shared.lab)
+    await let_owner_decide(shared.lab, decides=False)
+    await shared.rotate()
+    assert shared.has() == (1, 1)
+
+
+@pytest.mark.parametrize("blue", [{}, {"health": CHECK, "update": ROLLS_BACK}])
+async def test_foreign_service_without_its_files_is_reported_and_stops_nothing(shared, blue):
+    await shared.set_up(**blue)
+    await let_owner_decide(shared.lab)
+    shared.errors["trial"] = "no space"
+    await shared.rotate()
+    shown = shared.shown()
+    assert (shared.has(), shown["state"]) == ((2, 2), "failed")
+    assert shown["reason"] == "another team's service on n1: no space"
+
+
+async def test_owners_own_check_still_counts_and_followers_come_last(shared):
+    await shared.set_up(health=CHECK, update=ROLLS_BACK)
+    await let_owner_decide(shared.lab)
+    shared.failing = {"pay"}
+    await shared.rotate(rounds=0)
+    assert shared.has() == (2, 1)
+    await shared.run()
+    assert (shared.has(), shared.shown()["state"]) == ((1, 1), "rolled_back")
+    assert "--owner-decides" not in shared.shown()["reason"]
+
+
+@pytest.mark.parametrize(
+    ("labels", "is_foreign"),
+    [(BLUE, False), (RED, True), ({}, False), ({**RED, "env": "all"}, True), ({"ci": "x"}, True)],
+)
+async def test_no_further_label_makes_a_service_the_owners(lab, labels, is_foreign):
+    await add_teams(lab)
+    both = TeamDraft(name="operations", grants={"env=all": "control", "team=blue": "control"})
+    await Teams(lab.requests).create(lab.context(), both)
+    await lab.write(
+        OperatorRecord(id="ci", role=OperatorRole.DEPLOYER, labels={"ci": "x"}, created_at=0.0)
+    )
+    await lab.secret("db", **BLUE)
+    service = await lab.service("web", "db", labels=labels)
+    secret = lab.view.secret_by_name("db").record
+    assert Ownership(lab.view).is_foreign(secret, service.record.id) is is_foreign
+
+
+@pytest.mark.threat("T-151")
+async def test_only_an_operator_rolls_back_to_an_exposed_version(shared):
+    await shared.set_up(health=CHECK, update=ROLLS_BACK)
+    shared.failing = {"pay"}
+    await expose(shared.lab)
+    await shared.rotate()
+    shown = shared.shown()
+    assert (shared.has()[0], shown["state"], shown["before_exposed"]) == (2, "paused", True)
+    assert "a version that an evicted node had" in shown["reason"]
+    actions = RolloutActions(shared.lab.requests)
+    await actions.rollback(shared.lab.context(shared.ann), shared.rollout)
+    assert shared.has() == (1, 1)
+
+
+@pytest.mark.control(
+    "T-151", without="cluster/control/rules/rollouts/progress.py::_restores_exposed"
+)
+async def test_without_the_check_the_stolen_value_returns(shared, monkeypatch):
+    await shared.set_up(health=CHECK, update=ROLLS_BACK)
+    shared.failing = {"pay"}
+    await expose(shared.lab)
+    await shared.rotate()
+    assert shared.has()[0] == 2
+    monkeypatch.setattr(progress, "_restores_exposed", lambda *_: False)
+    await RolloutActions(shared.lab.requests).resume(shared.lab.context(), shared.rollout)
+    await shared.run()
+    assert shared.has()[0] == 1
+
+
+async def test_failed_update_does_not_return_to_an_exposed_secret(fleet):
+    await fleet.set_up()
+    lab = fleet.lab
+    await lab.secret("other")
+    await expose(lab)
+    update = await lab.services.update(lab.context(), "app", fleet.draft("other"))
+    await fleet.settle()
+    canary = next(n for n in fleet.nodes if lab.view.holds.spec(fleet.task(n)) is None)
+    await lab.mounted("app", canary, {}, error="no space")
+    await fleet.settle()
+    assert fleet.rollout(update.body["rollout"]).state is RolloutState.PAUSED
+    (reference,) = lab.view.service_by_name("app").record.spec.references
+    assert reference.secret_id == lab.view.secret_by_name("other").record.id
+
+
+@pytest.fixture
+async def hooked(lab):
+    made = RotationLab(lab)
+    await made.initialise()
+    await add_teams(lab)
+    await lab.secrets.set_labels(lab.context(), "db", LabelChange(add=BLUE))
+    return made
+
+
+@pytest.mark.parametrize(("is_exposed", "primary"), [(False, 1), (True, 2)])
+async def test_unconfirmed_rotation_does_not_return_to_an_exposed_version(
+    hooked, is_exposed, primary
+):
+    if is_exposed:
+        await expose(hooked.control)
+    hooked.party.refuses.add(HookAction.CONFIRM)
+    await hooked.start()
+    await hooked.carry_out(20, step_s=60)
+    assert (hooked.rotation.step, hooked.secret.primary.number) == (RotationStep.FAILED, primary)
+    assert hooked.value() in hooked.party.accepted
+    owed = [one for one in hooked.findings() if "version 1 of secret db must still be" in one]
+    assert len(owed) == is_exposed
+
+
+@pytest.mark.parametrize("protect", [None, let_owner_decide, expose])
+async def test_foreign_pin_does_not_keep_the_old_credential_valid(hooked, protect):
+    lab = hooked.control
+    pin = [ReferenceDraft(source="db", version=1)]
+    await lab.service("trial", labels=RED, uid=21_001, references=pin)
+    if protect is not None:
+        await protect(lab)
+    await hooked.start()
+    await hooked.carry_out()
+    assert (b"first" in hooked.party.accepted) is (protect is None)
+    assert bool(pin_findings(lab)) is (protect is not None)
+
+
+def pin_findings(lab, team="red"):
+    member = Principal(None, team, Role.MEMBER, grants={("team", team): Level.CONTROL})
+    return [finding["why"] for finding in revoked_pins(lab.view, member)]
+
+
+async def test_revoked_pin_is_named_to_its_team_until_it_is_removed(hooked):
+    lab = hooked.control
+    trial = {"labels": RED, "uid": 21_001}
+    await lab.service("trial", references=[ReferenceDraft(source="db", version=1)], **trial)
+    await let_owner_decide(lab)
+    await hooked.start()
+    await hooked.carry_out()
+    (named,) = pin_findings(lab)
+    assert named.startswith("service trial pins version 1 of secret db, which was revoked")
+    (counted,) = pin_findings(lab, "blue")
+    assert counted == "pins of versions that were revoked: 1; an admin sees which"
+    draft = ServiceDraft(references=[ReferenceDraft(source="db")], gid=21_001, **trial)
+    await lab.services.update(lab.context(), "trial", draft)
+    assert pin_findings(lab) == []
+
+
+async def test_scheduled_rotation_says_that_another_team_undid_it(hooked):
+    lab = hooked.control
+    await lab.service("trial", "db", labels=RED, uid=21_001, update=ROLLS_BACK)
+    await lab.settle(lab.duty())
+    await hooked.start()
+    await hooked.carry_out(5)
+    await lab.mounted("trial", hooked.node_id, {"db": 1}, error="no space")
+    await hooked.carry_out(2)
+    assert hooked.secret.primary.number == 1
+    assert rotation.STOPPED_BY_OTHERS in hooked.rotation.error
+    assert "secret update db --owner-decides" in hooked.shown()["rotation"]["error"]

@@ -1,0 +1,198 @@
+"""What a task's notice means for a rotation, judged by what the third party accepts."""
+
+import pytest
+from msgspec.structs import replace
+
+from strongroom.cluster.control.operations.secrets import SecretVersions
+from strongroom.cluster.control.rules.rollouts import progress
+from strongroom.cluster.control.rules.rollouts.rollouts import PolicyChange
+from strongroom.cluster.control.rules.rotations import rotation
+from strongroom.cluster.hook.contract import HookAction
+from strongroom.cluster.protocol.api.rotations import ScheduleDraft
+from strongroom.cluster.protocol.api.secrets import Rollback
+from strongroom.cluster.protocol.api.service_specs import UpdateDraft
+from strongroom.cluster.protocol.notices import (
+    COMMAND_RUNS,
+    NOT_RESTARTED,
+    OLD_ENVIRONMENT,
+    RESTART_ADVICE,
+    RESTART_FAILED,
+    RESTARTING,
+    SIGNAL_WAITS,
+    UNPROVEN,
+)
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.store.records.members import NodeState
+from tests.unit.control.lab import drafted
+from tests.unit.control.rules.owners import RED, add_teams, expose, let_owner_decide
+
+IN_ENVIRONMENT = f"{OLD_ENVIRONMENT} sh (process 7); {RESTART_ADVICE}"
+UNDELIVERED = [SIGNAL_WAITS, NOT_RESTARTED, f"{IN_ENVIRONMENT}; no program handles SIGHUP"]
+
+
+async def report(rotating, notice, after_s=0.0):
+    """Let the managers work, while the agent sends `notice` with every version but the first."""
+    lab, duty = rotating.control, rotating.duty()
+    lab.clock.advance(after_s)
+    for _ in range(10):
+        await duty.round()
+        number = rotating.secret.primary.number
+        await lab.mounted("web", rotating.node_id, {"db": number})
+        (status,) = lab.view.task_statuses.values()
+        await lab.write(replace(status.record, on_change_error=notice if number > 1 else ""))
+        await lab.settle(lab.duty(), rounds=1)
+
+
+async def rotate(rotating, notice, **draft):
+    await rotating.start(**draft)
+    await report(rotating, notice)
+
+
+async def update_service(rotating, **fields):
+    lab = rotating.control
+    await lab.services.update(lab.context(), "web", drafted("web", "db", **fields))
+    await rotating.apply()
+
+
+def is_revoked(rotating):
+    return rotating.party.accepted == {rotating.value()}
+
+
+@pytest.mark.parametrize("canary", [0, 1])
+@pytest.mark.parametrize("notice", [RESTARTING, UNPROVEN, COMMAND_RUNS, *UNDELIVERED])
+async def test_old_password_is_valid_until_the_new_one_is_taken_up(rotating, notice, canary):
+    await update_service(rotating, update=UpdateDraft(canary=canary))
+    await rotate(rotating, notice)
+    assert rotating.party.actions() == [HookAction.PREPARE]
+    await report(rotating, "")
+    assert is_revoked(rotating)
+
+
+@pytest.mark.threat("T-198")
+@pytest.mark.parametrize(
+    ("notice", "canary"), [(RESTARTING, 0), (UNPROVEN, 0), (SIGNAL_WAITS, 0), (COMMAND_RUNS, 1)]
+)
+async def test_wait_ends_with_the_patience_of_the_service(rotating, notice, canary):
+    await update_service(rotating, update=UpdateDraft(canary=canary, patience_s=90))
+    await rotate(rotating, notice)
+    await report(rotating, notice, after_s=89)
+    assert not is_revoked(rotating)
+    await report(rotating, notice, after_s=2)
+    assert is_revoked(rotating)
+
+
+@pytest.mark.parametrize("patience_s", [5, 300])
+async def test_patience_of_one_rotation_overrides_that_of_the_service(rotating, patience_s):
+    lab, change = rotating.control, PolicyChange(patience_s=patience_s)
+    started = await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"next"), policy=change)
+    await report(rotating, RESTARTING)
+    for after_s, state in ((patience_s - 1, "running"), (2, "finished")):
+        await report(rotating, RESTARTING, after_s)
+        assert lab.view.rollouts[started.body["rollout"]].record.state == state
+
+
+@pytest.mark.parametrize("notice", [IN_ENVIRONMENT, IN_ENVIRONMENT[:-9]])
+async def test_old_environment_delays_nothing(rotating, notice):
+    await rotate(rotating, notice)
+    assert is_revoked(rotating)
+
+
+async def test_failed_notification_is_not_awaited_without_a_hook(rotating):
+    await rotating.scheduled.set_schedule(rotating.control.context(), "db", ScheduleDraft(hook=""))
+    await rotate(rotating, "no program handles SIGHUP")
+    assert rotating.rotation.step == "done"
+
+
+async def test_revocation_is_owed_until_the_failed_program_runs(rotating):
+    await rotate(rotating, RESTART_FAILED, overlap_s=5.0)
+    for notice in (RESTART_FAILED, RESTARTING, UNPROVEN):
+        await report(rotating, notice, after_s=600)
+    await rotating.scheduled.give_up(rotating.control.context(), "db")
+    await report(rotating, RESTART_FAILED)
+    assert b"first" in rotating.party.accepted
+    assert [one["state"] for one in rotating.shown()["revocations"]] == ["needs_program"]
+    await report(rotating, "")
+    assert (is_revoked(rotating), rotating.findings()) == (True, [])
+
+
+@pytest.mark.parametrize("canary", [0, 1])
+async def test_next_rotation_takes_over_from_a_failed_program(rotating, canary):
+    await update_service(rotating, update=UpdateDraft(canary=canary))
+    await rotate(rotating, RESTART_FAILED)
+    await rotate(rotating, RESTART_FAILED)
+    assert (rotating.secret.primary.number, len(rotating.party.accepted)) == (3, 3)
+    await report(rotating, "")
+    assert is_revoked(rotating)
+
+
+async def test_rollback_after_a_failed_program_revokes_the_new_password(rotating):
+    lab = rotating.control
+    await rotate(rotating, RESTART_FAILED)
+    back = await SecretVersions(lab.requests, lab.entropy).rollback(lab.context(), "db", Rollback())
+    await report(rotating, "")
+    assert (rotating.party.accepted, back.body["hook_not_called"]) == ({b"first"}, "")
+
+
+async def test_failed_program_is_remembered_while_its_node_lacks_the_files(rotating):
+    lab = rotating.control
+    await rotate(rotating, RESTART_FAILED)
+    (status,) = lab.view.task_statuses.values()
+    await lab.write(replace(status.record, mounted=(), on_change_error=""))
+    await lab.settle(lab.duty(), rounds=1)
+    await report(rotating, UNPROVEN, after_s=600)
+    assert b"first" in rotating.party.accepted
+
+
+async def test_refused_password_is_taken_back_although_the_program_failed(rotating):
+    rotating.party.refuses.add(HookAction.CONFIRM)
+    await rotating.start()
+    for _ in range(rotation.ATTEMPTS):
+        await report(rotating, RESTART_FAILED, after_s=40)
+    assert (rotating.value(), is_revoked(rotating)) == (b"first", True)
+
+
+@pytest.mark.parametrize(("action", "primary"), [("continue", 2), ("rollback", 1)])
+async def test_explicit_failure_action_decides(rotating, action, primary):
+    await rotate(rotating, RESTART_FAILED, on_failure=action)
+    assert (rotating.secret.primary.number, is_revoked(rotating)) == (primary, True)
+
+
+async def test_later_failure_is_not_blamed_on_a_rollout_that_awaits_a_node(rotating):
+    lab = rotating.control
+    other = await lab.join("n2")
+    await update_service(rotating, global_=True)
+    await lab.state(other, NodeState.DOWN)
+    await rotate(rotating, "")
+    await report(rotating, RESTART_FAILED)
+    assert lab.view.rollouts[rotating.rotation.rollout].record.state == "running"
+
+
+@pytest.mark.threat("T-198")
+async def test_program_that_never_runs_keeps_no_password_valid_for_ever(rotating):
+    for _ in range(4):
+        due_in_s = rotating.secret.schedule.next_at - rotating.control.clock.now_s()
+        await report(rotating, RESTART_FAILED, after_s=due_in_s + 1)
+    assert rotating.party.accepted == {rotating.value(number) for number in (3, 4, 5)}
+
+
+@pytest.mark.threat("T-198")
+@pytest.mark.parametrize("notice", [RESTARTING, RESTART_FAILED])
+@pytest.mark.parametrize("reason", ["urgent", "exposed", "owner decides"])
+async def test_notice_does_not_delay_what_must_be_revoked(rotating, notice, reason):
+    if reason == "exposed":
+        await expose(rotating.control)
+    elif reason == "owner decides":
+        await add_teams(rotating.control)
+        await update_service(rotating, labels=RED)
+        await let_owner_decide(rotating.control)
+    await rotate(rotating, notice, overlap_s=0.0 if reason == "urgent" else None)
+    assert is_revoked(rotating)
+
+
+@pytest.mark.control("T-198", without="cluster/control/rules/secrets/version_uptake.py::is_routine")
+async def test_without_the_exception_a_notice_holds_an_urgent_rotation(rotating, monkeypatch):
+    await rotate(rotating, RESTART_FAILED, overlap_s=0.0)
+    assert is_revoked(rotating)
+    monkeypatch.setattr(progress, "is_routine", lambda *_: True)
+    await rotate(rotating, RESTART_FAILED, overlap_s=0.0)
+    assert rotating.value(2) in rotating.party.accepted
