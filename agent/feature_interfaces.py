@@ -13,6 +13,7 @@ from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.session.session import Session
 from strongroom.agent.signing_policies import SigningPolicies
 from strongroom.agent.workload.local_api import AnswerHttp, LocalApi, MayServe
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.wire import (
     EngineReport,
@@ -21,7 +22,6 @@ from strongroom.cluster.protocol.wire import (
     ServiceResult,
     VolumeReport,
 )
-from strongroom.cluster.system import Clock
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,8 +7,8 @@ shows what is weak. Standard library only.
 import resource
 
 from strongroom.agent import linux
-from strongroom.cluster.protocol import memory
-from strongroom.cluster.protocol.checks import Check, Strength
+from strongroom.cluster.host import memory
+from strongroom.cluster.host.checks import Check, Strength
 
 
 def harden_process() -> tuple[Check, ...]:

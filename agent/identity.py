@@ -21,7 +21,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from strongroom.agent import linux
-from strongroom.cluster import durable
+from strongroom.cluster.host import durable
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.csr import UNREADABLE, is_signed
 from strongroom.cluster.pki.trust_bundle import TrustBundle

@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from strongroom.agent.identity import AgentIdentity, DataDirectory
-from strongroom.cluster import durable
+from strongroom.cluster.host import durable
 from strongroom.cluster.protocol.addresses import api_address
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.fallback_addresses import (

@@ -35,8 +35,8 @@ def log_to_stderr() -> None:
 
     import structlog  # on use only: `get` starts fast
 
-    from strongroom.cluster.protocol.daemon import LogStream
-    from strongroom.cluster.protocol.library_logs import configure_library_logs
+    from strongroom.cluster.host.daemon import LogStream
+    from strongroom.cluster.host.library_logs import configure_library_logs
 
     configure_library_logs(sys.stderr, "json")
     structlog.configure(

@@ -11,7 +11,7 @@ from typing import TypeVar
 import msgspec
 import structlog
 
-from strongroom.cluster import durable
+from strongroom.cluster.host import durable
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 
 log = structlog.get_logger(__name__)

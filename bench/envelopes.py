@@ -6,10 +6,10 @@ from collections.abc import Callable
 from typing import Final
 
 from bench.rows import Row
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.node_envelope import EnvelopeSuite, NodeKeys, Recipient, staged
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import Values, VersionKey
-from strongroom.cluster.system import Entropy
 
 NODE, SESSION = "node", "session"
 VALUE_BYTES: Final = 1_024

@@ -17,13 +17,13 @@ from ipaddress import IPv6Address, ip_address
 from pathlib import Path
 from typing import Final, TypeVar
 
+from strongroom.cluster.host.supervisor import Supervisor
+from strongroom.cluster.host.written_files import read_settings_file
 from strongroom.cluster.protocol.addresses import API_PORT, JOIN_PORT, Address, is_unspecified
 from strongroom.cluster.protocol.dev_paths import get_default_path
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.parsing import duration_s, path
-from strongroom.cluster.protocol.supervisor import Supervisor
-from strongroom.cluster.protocol.written_files import read_settings_file
 
 _T = TypeVar("_T")
 

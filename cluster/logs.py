@@ -15,9 +15,9 @@ from typing import BinaryIO, Final, TextIO, cast
 import msgspec
 import structlog
 
-from strongroom.cluster.protocol.daemon import LogStream
-from strongroom.cluster.protocol.library_logs import configure_library_logs
-from strongroom.cluster.protocol.tracebacks import describe_failure
+from strongroom.cluster.host.daemon import LogStream
+from strongroom.cluster.host.library_logs import configure_library_logs
+from strongroom.cluster.host.tracebacks import describe_failure
 
 _NULL_DEVICE: Final = Path(os.devnull)
 _PLAIN: Final = frozenset({str, int, float, bool, type(None)})

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from strongroom.cluster.features.dev.directory import find_memory_directories
-from strongroom.cluster.protocol.memory import active_swaps
+from strongroom.cluster.host.memory import active_swaps
 from strongroom.lab.layout import PYTHON
 
 SWAP_WARNING = """Swap is active, and a tmpfs cannot be kept out of it here: that needs Linux 6.4,

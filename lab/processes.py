@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from strongroom.cluster.protocol.system_calls import open_pidfd, send_pidfd_signal
+from strongroom.cluster.host.system_calls import open_pidfd, send_pidfd_signal
 from strongroom.lab.layout import Layout
 
 STOP_TIMEOUT_S = 20.0

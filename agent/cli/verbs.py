@@ -143,7 +143,7 @@ def _advise_on_command(word: str) -> str:
 def load_verb(name: str) -> Verb:
     """Import the module of one of `VERBS`. Exits if this build or system cannot run it."""
     if sys.platform != "linux":
-        from strongroom.cluster.protocol.platform import NOT_LINUX
+        from strongroom.cluster.host.platform import NOT_LINUX
 
         sys.exit(fail(NOT_LINUX))
     pattern = features.VERB_MODULE if name in features.VERBS else "strongroom.agent.cli.{}"

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
-from strongroom.cluster.protocol.memory import usable_memory
+from strongroom.cluster.host.memory import usable_memory
 
 _MIB: Final = 1024 * 1024
 _MOST_RESERVED: Final = 512 * _MIB

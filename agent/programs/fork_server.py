@@ -20,8 +20,8 @@ from typing import Final
 
 from strongroom.agent import linux
 from strongroom.agent.programs.final_program import default_environment
+from strongroom.cluster.host.system_calls import open_pidfd, send_pidfd_signal
 from strongroom.cluster.protocol import dev_paths
-from strongroom.cluster.protocol.system_calls import open_pidfd, send_pidfd_signal
 
 IDLE_S: Final = 60.0
 """The server is stopped after this time without a command."""

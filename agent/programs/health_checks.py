@@ -21,11 +21,11 @@ from strongroom.agent.programs.health import Basis, Finding, HealthWatch
 from strongroom.agent.programs.processes import find_running
 from strongroom.agent.programs.service_command import ServiceCommands
 from strongroom.agent.programs.service_ids import WITHHELD
+from strongroom.cluster.host.system import Clock
+from strongroom.cluster.host.tracebacks import describe_failure
 from strongroom.cluster.protocol.addresses import LoopbackUrl, parse_loopback_url
 from strongroom.cluster.protocol.errors import InvalidRequest, TooManyRequests
-from strongroom.cluster.protocol.tracebacks import describe_failure
 from strongroom.cluster.protocol.wire import NOT_ASKED, HealthReport, ServiceAssignment
-from strongroom.cluster.system import Clock
 
 log = structlog.get_logger(__name__)
 

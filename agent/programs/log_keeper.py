@@ -25,8 +25,8 @@ from strongroom.agent import linux
 from strongroom.agent.programs.launch import Launch, complain
 from strongroom.agent.programs.output_copy import Captured, Copier, capture
 from strongroom.agent.workload.call import MAX_LINE_BYTES, PROTOCOL_VERSION, short_address
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.postgresql_login import split_login
-from strongroom.cluster.system import Clock
 
 RING_BYTES: Final = 524_288
 RING_LINES: Final = 5_000

@@ -19,8 +19,8 @@ import structlog
 from strongroom.agent.programs.processes import Program, programs_of
 from strongroom.agent.programs.service_command import ServiceCommands
 from strongroom.agent.state_files import load_state, save_state
+from strongroom.cluster.host.system_calls import send_pidfd_signal
 from strongroom.cluster.protocol.notices import COMMAND_RUNS
-from strongroom.cluster.protocol.system_calls import send_pidfd_signal
 from strongroom.cluster.protocol.wire import ServiceAssignment
 
 log = structlog.get_logger(__name__)

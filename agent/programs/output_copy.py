@@ -21,9 +21,9 @@ from typing import Final, NoReturn
 
 from strongroom.agent import linux
 from strongroom.agent.programs.launch import BROKEN_PIPE, OUTPUT_LOST, Launch, complain
-from strongroom.cluster.protocol import job_control, memory
-from strongroom.cluster.protocol.tracebacks import report_uncaught
-from strongroom.cluster.system import Clock
+from strongroom.cluster.host import job_control, memory
+from strongroom.cluster.host.system import Clock
+from strongroom.cluster.host.tracebacks import report_uncaught
 
 STALLED_S: Final = 10.0
 """How long a copier may pass on nothing while output of its ended program remains."""

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from strongroom.agent import linux
-from strongroom.cluster.protocol.system_calls import open_pidfd
+from strongroom.cluster.host.system_calls import open_pidfd
 
 _CONTAINER: Final = re.compile(r"[0-9a-f]{64}")
 """A container's id, in the name of its cgroup."""

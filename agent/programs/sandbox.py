@@ -52,8 +52,8 @@ from strongroom.agent.programs.supervision import (
     supervise,
     supervise_as_init,
 )
-from strongroom.cluster.protocol.job_control import INTERRUPTED, StopReports
-from strongroom.cluster.protocol.tracebacks import report_uncaught
+from strongroom.cluster.host.job_control import INTERRUPTED, StopReports
+from strongroom.cluster.host.tracebacks import report_uncaught
 
 if TYPE_CHECKING:
     from strongroom.agent.programs.notify_relay import NotifyRelay

@@ -16,8 +16,8 @@ from typing import Final
 
 from strongroom.agent import linux
 from strongroom.agent.programs.fork_server import ForkServer, Supervisor
+from strongroom.cluster.host.system_calls import open_pidfd, send_pidfd_signal
 from strongroom.cluster.protocol.errors import TooManyRequests
-from strongroom.cluster.protocol.system_calls import open_pidfd, send_pidfd_signal
 
 MAX_CONCURRENT: Final = 8
 """Slots, each of which one command holds for `SLOT_S` at most."""

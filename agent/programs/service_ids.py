@@ -23,9 +23,9 @@ import structlog
 
 from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.programs.id_owners import owners_of
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.service_ids import LOWEST, NOBODY, IdRange
 from strongroom.cluster.protocol.wire import HealthCheck, ServiceAssignment
-from strongroom.cluster.system import Clock
 
 log = structlog.get_logger(__name__)
 

@@ -14,7 +14,7 @@ from typing import Final
 
 from strongroom.agent import linux
 from strongroom.agent.programs.launch import Watch
-from strongroom.cluster.protocol import job_control
+from strongroom.cluster.host import job_control
 
 WAITED: Final = job_control.CATCHABLE
 GRACE_S: Final = 10.0
@@ -146,4 +146,4 @@ def reap(child: int, options: int = 0) -> int | None:
 
 
 def _now_s() -> float:
-    return time.monotonic()  # noqa: TID251  # only for timeouts; `cluster.system` loads slowly
+    return time.monotonic()  # noqa: TID251  # only for timeouts; `cluster.host.system` loads slowly

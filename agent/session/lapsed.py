@@ -13,7 +13,7 @@ from typing import TypeVar
 import msgspec
 import structlog
 
-from strongroom.cluster import durable
+from strongroom.cluster.host import durable
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.protocol.wire import FileSpec, Inserted
 

@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from strongroom.cluster import durable
+from strongroom.cluster.host import durable
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.protocol.wire import FileSpec, Inserted
 

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from strongroom.cluster.protocol.disk_space import is_disk_full
+from strongroom.cluster.host.disk_space import is_disk_full
 
 log = structlog.get_logger(__name__)
 

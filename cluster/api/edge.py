@@ -34,13 +34,13 @@ from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.requests import RequestContext, Result
 from strongroom.cluster.control.rules.identity.authorities import must_renew
 from strongroom.cluster.control.rules.recovery.nodes_ahead import is_revert_reported
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, NoQuorum
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.ids import Revision, is_id
 from strongroom.cluster.store.records.cluster import ManagerState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.view import View, ViewChange
-from strongroom.cluster.system import Entropy
 
 T = TypeVar("T")
 

@@ -16,6 +16,7 @@ from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 from starlette.routing import Match
 
+from strongroom.cluster.host.tracebacks import describe_failure
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     InternalFailure,
@@ -23,7 +24,6 @@ from strongroom.cluster.protocol.errors import (
     MethodNotAllowed,
     NotFound,
 )
-from strongroom.cluster.protocol.tracebacks import describe_failure
 
 log = structlog.get_logger(__name__)
 

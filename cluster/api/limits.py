@@ -18,9 +18,9 @@ from strongroom.cluster.api.error_map import error_response
 from strongroom.cluster.api.peer import caller_identity, caller_of
 from strongroom.cluster.api.refused import CountRefused, LimitedLog, Refused, ignore_refusal
 from strongroom.cluster.control.fair_slots import FairSlots
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.errors import ClusterError, PayloadTooLarge, TooManyRequests
 from strongroom.cluster.protocol.networks import network_of
-from strongroom.cluster.system import Clock
 
 CALLERS_REMEMBERED: Final = 10_000
 """Bounds the table of buckets: during a flood of addresses the oldest are dropped."""

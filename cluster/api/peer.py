@@ -24,10 +24,10 @@ from websockets.exceptions import InvalidState
 from strongroom.cluster.api.listener import BoundedHttpProtocol
 from strongroom.cluster.api.refused import CountRefused, LimitedLog, Refused, ignore_refusal
 from strongroom.cluster.control.fair_slots import FairSlots
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.pki.tls import caller_from_der
 from strongroom.cluster.protocol.errors import ClusterError, TooManyRequests, Unauthenticated
 from strongroom.cluster.protocol.identity import Caller, Kind
-from strongroom.cluster.system import Clock
 
 log = structlog.get_logger()
 

@@ -15,8 +15,8 @@ from typing import Final
 
 import structlog
 
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.identity import Caller
-from strongroom.cluster.system import Clock
 
 log = structlog.get_logger(__name__)
 

@@ -18,9 +18,9 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from strongroom.cluster.api.error_map import error_response
 from strongroom.cluster.api.peer import caller_of
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.errors import OutcomeUnknown, Unavailable
 from strongroom.cluster.protocol.ids import is_id
-from strongroom.cluster.system import Clock, Entropy
 
 log = structlog.get_logger(__name__)
 

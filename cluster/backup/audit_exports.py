@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.backup.file import EXPORT_NAME, ExportPiece, Time
-from strongroom.cluster.durable import NewFile
+from strongroom.cluster.host.durable import NewFile
 from strongroom.cluster.store.audit_export import archive_paths
 
 PIECE_BYTES: Final = 256 * 1024

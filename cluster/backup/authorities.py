@@ -6,12 +6,12 @@ from cryptography import x509
 
 from strongroom.cluster.backup.reading import OpenBackup
 from strongroom.cluster.control.operations.authority_renewal import renew_if_due
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.pki.ca import Authority
 from strongroom.cluster.protocol.errors import Conflict, IntegrityError
 from strongroom.cluster.store.records.cluster import AuthorityRecord
 from strongroom.cluster.store.records.codec import decode
 from strongroom.cluster.store.records.kinds import Kind
-from strongroom.cluster.system import Clock, Entropy
 
 
 def load_signing_authority(

@@ -36,6 +36,7 @@ from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.identity.root_key import expose_root_key
 from strongroom.cluster.control.rules.rights.waiting_rights import remove_recovery_key
 from strongroom.cluster.control.rules.rights.waiting_rights_format2 import collect_recovery_keys
+from strongroom.cluster.host.system import Entropy, iso_time
 from strongroom.cluster.protocol.api import recovery_keys as api
 from strongroom.cluster.protocol.api.backup_files import BackupsDue, StoredBackup
 from strongroom.cluster.protocol.errors import (
@@ -62,7 +63,6 @@ from strongroom.cluster.store.start_check import checkpoint_of
 from strongroom.cluster.store.steps import Create, Write
 from strongroom.cluster.store.tables import SealedRow, Stored
 from strongroom.cluster.store.view import View
-from strongroom.cluster.system import Entropy, iso_time
 
 log = structlog.get_logger(__name__)
 

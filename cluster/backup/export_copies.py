@@ -29,9 +29,9 @@ from strongroom.cluster.backup.file import ExportPiece
 from strongroom.cluster.control.duties.reconcile_loop import Pause, ReconcileLoop, changes_of
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Requests
-from strongroom.cluster.durable import PART, NewFile
+from strongroom.cluster.host.disk_space import MIB, describe_shortage, free_bytes
+from strongroom.cluster.host.durable import PART, NewFile
 from strongroom.cluster.protocol.api import backup_files as api
-from strongroom.cluster.protocol.disk_space import MIB, describe_shortage, free_bytes
 from strongroom.cluster.protocol.errors import (
     AuditChainBroken,
     ClusterError,

@@ -32,12 +32,12 @@ from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import IntegrityError, InvalidRequest, OpenFailed
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.seal import aead
 from strongroom.cluster.seal.envelope import open_record, seal_record
 from strongroom.cluster.seal.keyring import ENGINE_KEY_SIZE, STREAM_KEY_SIZE, Keyring
-from strongroom.cluster.system import Entropy
 
 MAGIC: Final = b"SRBKUP"
 WHOLE: Final = 1

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from strongroom.cluster.backup.file import KeySlot
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyDraft
 from strongroom.cluster.protocol.errors import OpenFailed, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -28,7 +29,6 @@ from strongroom.cluster.seal.unlock import (
     seal_beside,
 )
 from strongroom.cluster.store.records.cluster import RecoveryKeyRecord
-from strongroom.cluster.system import Entropy
 
 _TEXT: Final = KeyText(b"SRRECV-1-", b"strongroom recovery key 1", "a", "recovery key")
 _SLOT_INFO: Final = b"strongroom backup slot 1"

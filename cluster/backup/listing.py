@@ -8,7 +8,7 @@ from pathlib import Path
 
 from strongroom.cluster.backup.file import MAGIC, Head
 from strongroom.cluster.backup.reading import digest_of, read_cover
-from strongroom.cluster.durable import PART
+from strongroom.cluster.host.durable import PART
 from strongroom.cluster.protocol.errors import ClusterError
 
 

@@ -7,8 +7,8 @@ the file is deleted at once, and the rest is only counted.
 import os
 from pathlib import Path
 
-from strongroom.cluster.durable import PART, NewFile
-from strongroom.cluster.protocol.disk_space import describe_shortage, free_bytes, is_disk_full
+from strongroom.cluster.host.disk_space import describe_shortage, free_bytes, is_disk_full
+from strongroom.cluster.host.durable import PART, NewFile
 from strongroom.cluster.protocol.errors import Conflict
 
 

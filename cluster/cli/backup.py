@@ -425,7 +425,7 @@ def _show_step(step: str) -> None:
 def _create_key(args: Namespace) -> None:
     from strongroom.cluster.backup.keys import RecoveryKey
     from strongroom.cluster.client.credentials import keep_new_key
-    from strongroom.cluster.system import Entropy
+    from strongroom.cluster.host.system import Entropy
 
     connection = connect(args)
     key = RecoveryKey.generate(Entropy())

@@ -15,10 +15,11 @@ from strongroom.cluster.backup.output import BackupOutput
 from strongroom.cluster.client import admin_socket
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import clear_progress, show_progress, warn
+from strongroom.cluster.host.disk_space import format_needed, is_disk_full
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.api import backup_files as api
 from strongroom.cluster.protocol.api.admin import read_local_status
 from strongroom.cluster.protocol.api.status import read_status
-from strongroom.cluster.protocol.disk_space import format_needed, is_disk_full
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     ClusterError,
@@ -27,7 +28,6 @@ from strongroom.cluster.protocol.errors import (
     InvalidRequest,
     Unavailable,
 )
-from strongroom.cluster.system import Clock
 
 TIMEOUT_S: Final = 60.0
 """The longest time without any data from the manager."""

@@ -320,7 +320,7 @@ def _create(
     """Create a key, hand it over, and let the cluster seal to it."""
     from strongroom.cluster.backup.keys import UnlockKey
     from strongroom.cluster.client.credentials import keep_new_key
-    from strongroom.cluster.system import Entropy
+    from strongroom.cluster.host.system import Entropy
 
     key = UnlockKey.generate(Entropy())
     keep_new_key(args.output, key.text(), "unlock key")

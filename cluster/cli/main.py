@@ -135,7 +135,7 @@ def _dispatch(words: list[str]) -> int:
     if not words or words[0] not in COMMANDS:
         words = _parse_front(words, given)
     if sys.platform != "linux":
-        from strongroom.cluster.protocol.platform import NOT_LINUX
+        from strongroom.cluster.host.platform import NOT_LINUX
 
         return complain(NOT_LINUX)
     parser = Parser(prog=f"strongroom {words[0]}", description=_sentence(COMMANDS[words[0]]))

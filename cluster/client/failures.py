@@ -9,6 +9,8 @@ from typing import Final
 
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
 from strongroom.cluster.client.output import ExitCode, complain
+from strongroom.cluster.host.platform import explain_missing_module
+from strongroom.cluster.host.tracebacks import describe_failure, request_report
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     PermissionDenied,
@@ -16,8 +18,6 @@ from strongroom.cluster.protocol.errors import (
     Unauthenticated,
     Unavailable,
 )
-from strongroom.cluster.protocol.platform import explain_missing_module
-from strongroom.cluster.protocol.tracebacks import describe_failure, request_report
 
 _EXIT_CODES: Final[tuple[tuple[type[ClusterError], ExitCode], ...]] = (
     (Unauthenticated, ExitCode.NOT_PERMITTED),

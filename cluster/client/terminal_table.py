@@ -29,7 +29,7 @@ from strongroom.cluster.client.terminal import (
     write_line,
     write_wrapped,
 )
-from strongroom.cluster.system import Clock
+from strongroom.cluster.host.system import Clock
 
 SEE_ALL: Final = "see `--format table` or `--format json`"
 NOTHING: Final = Span("(none)", Tone.FAINT)

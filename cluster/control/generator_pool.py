@@ -6,8 +6,8 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from strongroom.cluster.control.rules.secrets.generators import Recipe
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.system import Entropy
 
 MAX_CONCURRENT: Final = 2
 """The most values generated at the same time."""

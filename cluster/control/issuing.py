@@ -20,6 +20,7 @@ from strongroom.cluster.control.rules.identity.authorities import (
     authorities_of,
     step_mark,
 )
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.pki.ca import Authority, issue_leaf
 from strongroom.cluster.pki.csr import check_csr, public_key_digest
 from strongroom.cluster.pki.trust_bundle import TrustBundle
@@ -34,7 +35,6 @@ from strongroom.cluster.store.records.cluster import (
     ManagerState,
 )
 from strongroom.cluster.store.view import Stored, View
-from strongroom.cluster.system import Clock, Entropy
 
 
 @dataclass(frozen=True, slots=True)

@@ -33,6 +33,7 @@ from strongroom.cluster.control.policy import (
 from strongroom.cluster.control.rules.rights.right_changes import describe_changes
 from strongroom.cluster.control.rules.rights.write_checks import check_write
 from strongroom.cluster.control.rules.services.attachments import describe_attachments
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     Conflict,
@@ -61,7 +62,6 @@ from strongroom.cluster.store.steps import (
     Write,
 )
 from strongroom.cluster.store.view import Stored, View
-from strongroom.cluster.system import Clock
 
 log = structlog.get_logger(__name__)
 

@@ -22,6 +22,7 @@ from strongroom.cluster.dispatcher.lost_reports import LostReports
 from strongroom.cluster.dispatcher.manifests import sealed_values
 from strongroom.cluster.dispatcher.receipts import Receipts
 from strongroom.cluster.dispatcher.sessions import DECISIONS
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.node_envelope import Recipient
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied, Unavailable
@@ -30,7 +31,6 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import ServiceAssignment
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.view import View
-from strongroom.cluster.system import Entropy
 
 
 @dataclass(frozen=True, slots=True)

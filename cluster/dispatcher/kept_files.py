@@ -29,6 +29,7 @@ from strongroom.cluster.control.rules.placement.returned_nodes import (
 from strongroom.cluster.dispatcher.link import Link
 from strongroom.cluster.dispatcher.manifests import placeholder
 from strongroom.cluster.dispatcher.receipts import CHANGES_PER_WRITE
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.protocol.wire import KeptVersion, ServiceAssignment, Use, VersionKey
@@ -37,7 +38,6 @@ from strongroom.cluster.store.records.services import ClaimState, LeaseLoss, tas
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import View
-from strongroom.cluster.system import Clock
 
 _REASON: Final = "its task moved while this node was down, so it gets no new files"
 _STATES: Final = {

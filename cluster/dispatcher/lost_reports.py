@@ -28,6 +28,7 @@ from strongroom.cluster.dispatcher.lost_files import (
     needs_attention,
     versions_to_record,
 )
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
@@ -37,7 +38,6 @@ from strongroom.cluster.store.records.members import LostVersion, NodeRecord, No
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Remove, Replace, Write
 from strongroom.cluster.store.view import View
-from strongroom.cluster.system import Clock
 
 MAX_EXPOSED: Final = 1_000
 """The most versions of one report that count as the node's exposure."""

@@ -24,6 +24,7 @@ from typing import Final, Self
 import msgspec
 
 from strongroom.cluster.dispatcher.assignments import Assignments, Difference
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.node_envelope import Recipient
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId
@@ -45,7 +46,6 @@ from strongroom.cluster.protocol.wire import (
 )
 from strongroom.cluster.store.records.services import task_id
 from strongroom.cluster.store.view import View
-from strongroom.cluster.system import Entropy
 
 _NO_ID: Final = -1
 """A uid that every agent refuses."""

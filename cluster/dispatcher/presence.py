@@ -27,6 +27,7 @@ from strongroom.cluster.dispatcher.affected_nodes import affected_nodes
 from strongroom.cluster.dispatcher.lost_reports import LostReports
 from strongroom.cluster.dispatcher.unacknowledged import AckWatch
 from strongroom.cluster.engine.interface import Compare
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.ids import (
     Incarnation,
@@ -42,7 +43,6 @@ from strongroom.cluster.store.records.members import EngineState, NodeState, Nod
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Replace, Write
 from strongroom.cluster.store.view import Stored, View, ViewChange
-from strongroom.cluster.system import Clock
 
 if TYPE_CHECKING:
     from strongroom.cluster.dispatcher.sessions import AgentSession

@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.control.rules.findings import about, read_agent_log, unhealthy
+from strongroom.cluster.host.system import Clock, iso_time
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
@@ -22,7 +23,6 @@ from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.suspensions import DELIVERIES
 from strongroom.cluster.store.view import View
-from strongroom.cluster.system import Clock, iso_time
 
 OVERDUE_S: Final = 15.0
 """A node is reported after it has acknowledged nothing for this long."""

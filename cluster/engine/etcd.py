@@ -58,8 +58,8 @@ from strongroom.cluster.engine.interface import (
     check_transaction,
     prefix_end,
 )
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.errors import Compacted, InvalidRequest, Unavailable
-from strongroom.cluster.system import Clock, Entropy
 
 GIVE_UP_S: Final = 10.0
 STATUS_S: Final = 2.0

@@ -41,6 +41,7 @@ from strongroom.cluster.engine.interface import (
     OutcomeUnknown,
     Put,
 )
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     Compacted,
@@ -51,7 +52,6 @@ from strongroom.cluster.protocol.errors import (
     TransactionTooLarge,
     Unavailable,
 )
-from strongroom.cluster.system import Clock, Entropy
 
 APPLIED = b"+"
 CANCELLED = b"x"

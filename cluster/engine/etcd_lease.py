@@ -29,7 +29,7 @@ from strongroom.cluster.engine.etcd_channel import (
 )
 from strongroom.cluster.engine.etcd_watch import watch
 from strongroom.cluster.engine.interface import REQUEST_TTL_S, Held, prefix_end
-from strongroom.cluster.system import Clock
+from strongroom.cluster.host.system import Clock
 
 log = structlog.get_logger()
 

@@ -36,8 +36,8 @@ from strongroom.cluster.engine.interface import (
     check_transaction,
 )
 from strongroom.cluster.engine.sqlite_file import BUSY, PAGE_BYTES, Broken, Busy, SqliteFile
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.errors import InvalidRequest, StorageFull, Unavailable
-from strongroom.cluster.system import Clock
 
 log = structlog.get_logger()
 

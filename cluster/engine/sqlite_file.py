@@ -15,8 +15,6 @@ import sqlite3
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from strongroom.cluster import durable
-from strongroom.cluster.durable import flush_directory
 from strongroom.cluster.engine.interface import (
     MAX_KEY_BYTES,
     REQUEST_TTL_S,
@@ -34,6 +32,8 @@ from strongroom.cluster.engine.interface import (
     holds,
     prefix_end,
 )
+from strongroom.cluster.host import durable
+from strongroom.cluster.host.durable import flush_directory
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     Compacted,

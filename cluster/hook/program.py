@@ -18,9 +18,9 @@ from pathlib import Path
 from typing import Final
 
 from strongroom.cluster.hook import launch
+from strongroom.cluster.host.system_calls import memory_file_with
 from strongroom.cluster.protocol.errors import HookFailed, InvariantViolation
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.protocol.system_calls import memory_file_with
 
 _END_S: Final = 5.0
 _HOOK: Final = "the hook"

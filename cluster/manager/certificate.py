@@ -28,6 +28,7 @@ from strongroom.cluster.control.operations.managers import ManagerAddresses, Man
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.rules.identity.authorities import CONTROL, step_mark
 from strongroom.cluster.engine.interface import EngineMembership
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.unlocking import KeySource, SealFile, key_source
 from strongroom.cluster.pki.audit_statement import AuditStatement, sign
 from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
@@ -40,7 +41,6 @@ from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.seal.unlock import SealFileContents
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.view import View
-from strongroom.cluster.system import Clock, Entropy
 
 log = structlog.get_logger(__name__)
 

@@ -15,8 +15,8 @@ from typing import Final
 import structlog
 
 from strongroom.cluster.engine.interface import REQUEST_ID_SIZE, Committed, Engine, Put
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import ClusterError, Compacted
-from strongroom.cluster.system import Entropy
 
 log = structlog.get_logger(__name__)
 

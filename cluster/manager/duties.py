@@ -54,6 +54,7 @@ from strongroom.cluster.engine.interface import (
     Put,
 )
 from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.root_key import RootKeyDuty, RootKeyShares
 from strongroom.cluster.manager.slow_writes import SLOW_WRITE_S, SlowWrites
 from strongroom.cluster.manager.space_estimates import is_nearly_full
@@ -62,7 +63,6 @@ from strongroom.cluster.protocol.ids import ManagerId, NodeId
 from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.sealed_store import SealedStore
-from strongroom.cluster.system import Clock, Entropy
 
 log = structlog.get_logger(__name__)
 

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from strongroom.cluster.config import Config
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.engine_start import StartedEngine
 from strongroom.cluster.manager.pausing import PausableManager
 from strongroom.cluster.manager.quorum_recovery import (
@@ -23,7 +24,6 @@ from strongroom.cluster.protocol.admin import State
 from strongroom.cluster.protocol.api.admin import LostQuorum, MigrateRequest, RecoverRequest, Step
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
 from strongroom.cluster.seal.unlock import SealFileContents, SealKey
-from strongroom.cluster.system import Clock, Entropy
 
 ReportProgress = Callable[[str | Step], None]
 """Receives each step, or its name."""

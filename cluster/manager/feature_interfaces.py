@@ -13,6 +13,7 @@ from strongroom.cluster.backup.creating import Backups
 from strongroom.cluster.config import Config
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.hook.database import DatabaseHookReader
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.manager.certificate import ManagerCertificate
 from strongroom.cluster.manager.duties import Duty, Writability
 from strongroom.cluster.manager.engine_change import MigrateStore
@@ -20,7 +21,6 @@ from strongroom.cluster.manager.status import FindingSource
 from strongroom.cluster.manager.use_cases import UseCases
 from strongroom.cluster.protocol.admin import State
 from strongroom.cluster.protocol.errors import InvalidRequest
-from strongroom.cluster.system import Clock
 
 T = TypeVar("T")
 

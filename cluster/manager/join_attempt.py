@@ -14,10 +14,10 @@ from typing import Final
 import structlog
 
 from strongroom.cluster.config import Config
+from strongroom.cluster.host.tracebacks import describe_failure
 from strongroom.cluster.manager.engine_change import Background
 from strongroom.cluster.manager.engine_start import StartedEngine
 from strongroom.cluster.protocol.errors import ClusterError, Unavailable
-from strongroom.cluster.protocol.tracebacks import describe_failure
 
 STOP_TIMEOUT_S: Final = 30.0
 """etcd removes no member in the first seconds of a connection."""

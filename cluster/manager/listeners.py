@@ -11,6 +11,7 @@ from strongroom.cluster.api.listener import Listener
 from strongroom.cluster.api.peer import ConnectionRegistry, connection_places, peer_protocols
 from strongroom.cluster.api.refused import LimitedLog, Refused
 from strongroom.cluster.api.request_log import RequestCounters, RequestLog
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.certificate import ManagerCertificate
 from strongroom.cluster.pki.tls import LiveContext
 from strongroom.cluster.protocol import wire
@@ -20,7 +21,6 @@ from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import NodeRecord, OperatorRecord
 from strongroom.cluster.store.view import ViewChange
-from strongroom.cluster.system import Clock, Entropy
 
 JSON_BYTES: Final = 256 * 1024
 JOIN_BYTES: Final = 16 * 1024

@@ -39,6 +39,7 @@ from strongroom.cluster.control.rules.rights.waiting_rights_format2 import (
     ParkedKeys,
     decode_parked,
 )
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.new_cluster import new_authority_records
 from strongroom.cluster.protocol.errors import IntegrityError, InvalidRequest
 from strongroom.cluster.protocol.ids import FORMER_MANAGER, ManagerId, SecretId
@@ -68,7 +69,6 @@ from strongroom.cluster.store.records.secrets import (
     SecretVersion,
     value_id,
 )
-from strongroom.cluster.system import Clock, Entropy
 
 _LEFT_OUT: Final = frozenset(
     {Kind.CLUSTER, Kind.AUTHORITY, Kind.RECOVERY_KEY, Kind.JOIN_TOKEN, Kind.REQUEST}

@@ -6,10 +6,10 @@
 from typing import Protocol
 
 from strongroom.cluster.config import Config
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.engine_start import StartedEngine
 from strongroom.cluster.protocol.admin import State
 from strongroom.cluster.seal.unlock import SealFileContents, SealKey
-from strongroom.cluster.system import Clock, Entropy
 
 
 class PausableManager(Protocol):

@@ -19,10 +19,10 @@ from strongroom.cluster.backup.audit_exports import write_pieces
 from strongroom.cluster.backup.keys import OpeningKey
 from strongroom.cluster.backup.reading import OpenBackup
 from strongroom.cluster.config import Config
-from strongroom.cluster.durable import flush_directory
+from strongroom.cluster.host.disk_space import describe_shortage, free_bytes, is_disk_full
+from strongroom.cluster.host.durable import flush_directory
 from strongroom.cluster.manager.new_cluster import DataDirectory
 from strongroom.cluster.manager.space_estimates import estimate_engine_bytes
-from strongroom.cluster.protocol.disk_space import describe_shortage, free_bytes, is_disk_full
 from strongroom.cluster.protocol.errors import ClusterError, Conflict, StorageFull, Unavailable
 
 

@@ -39,6 +39,7 @@ from strongroom.cluster.control.rules.rights.waiting_rights import (
     suspend_members,
 )
 from strongroom.cluster.engine.interface import Engine
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.engine_start import (
     EngineKind,
     StartedEngine,
@@ -82,7 +83,6 @@ from strongroom.cluster.store.records.members import (
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step, Write
 from strongroom.cluster.store.view import View
-from strongroom.cluster.system import Clock, Entropy
 
 log = structlog.get_logger(__name__)
 

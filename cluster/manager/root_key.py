@@ -36,6 +36,7 @@ from strongroom.cluster.control.operations.keys import (
     rotation_of,
 )
 from strongroom.cluster.control.policy import Action
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.manager.unlocking import SealFile
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
@@ -62,7 +63,6 @@ from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Replace, Require, Step, Write
 from strongroom.cluster.store.view import Stored, View
-from strongroom.cluster.system import Entropy
 
 log = structlog.get_logger(__name__)
 

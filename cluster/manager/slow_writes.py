@@ -7,7 +7,7 @@ from collections import deque
 from pathlib import Path
 from typing import Final
 
-from strongroom.cluster.system import Clock
+from strongroom.cluster.host.system import Clock
 
 TESTS: Final = 3
 """Slow tests in a row that make a finding; an election delays only one."""

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from strongroom.cluster.engine.interface import Engine, list_entries
-from strongroom.cluster.protocol.disk_space import MIB, describe_shortage, free_bytes
+from strongroom.cluster.host.disk_space import MIB, describe_shortage, free_bytes
 from strongroom.cluster.protocol.errors import Conflict
 
 ROOM_BYTES: Final = 64 * MIB

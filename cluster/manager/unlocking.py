@@ -28,15 +28,16 @@ from strongroom.cluster.control.operations.keys import (
     unlock_key_entry,
 )
 from strongroom.cluster.hook.program import check_directory, check_owned, read_output
-from strongroom.cluster.protocol.api.managers import Unlocking
-from strongroom.cluster.protocol.errors import ClusterError
-from strongroom.cluster.protocol.ids import ManagerId
-from strongroom.cluster.protocol.tracebacks import describe_failure
-from strongroom.cluster.protocol.written_files import (
+from strongroom.cluster.host.system import Entropy
+from strongroom.cluster.host.tracebacks import describe_failure
+from strongroom.cluster.host.written_files import (
     CREDENTIAL_LIMIT,
     credential,
     read_credential_file,
 )
+from strongroom.cluster.protocol.api.managers import Unlocking
+from strongroom.cluster.protocol.errors import ClusterError
+from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.seal.unlock import (
     SealFileContents,
@@ -50,7 +51,6 @@ from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import View, ViewChange
-from strongroom.cluster.system import Entropy
 
 log = structlog.get_logger(__name__)
 

@@ -25,10 +25,10 @@ from strongroom.cluster.dispatcher.presence import Presence
 from strongroom.cluster.dispatcher.receipts import Receipts
 from strongroom.cluster.dispatcher.sessions import SessionParts
 from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.store.sealed_store import SealedStore
-from strongroom.cluster.system import Clock, Entropy
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,10 +16,10 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.pki.csr import key_to_pem, new_key
 from strongroom.cluster.protocol.errors import Conflict, IntegrityError, InvalidRequest
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
-from strongroom.cluster.system import Clock, Entropy
 
 ROOT_LIFE = timedelta(days=20 * 365)
 INTERMEDIATE_LIFE = timedelta(days=10 * 365)

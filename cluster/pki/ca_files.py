@@ -14,8 +14,8 @@ from base64 import b64decode
 from collections.abc import Iterator
 from typing import Final
 
+from strongroom.cluster.host.system_calls import memory_file_with
 from strongroom.cluster.protocol.errors import InvalidRequest
-from strongroom.cluster.protocol.system_calls import memory_file_with
 
 CA_FILE_BYTES: Final = 4 * 1024 * 1024
 _PLAIN: Final = "CERTIFICATE"

@@ -12,10 +12,10 @@ import hmac
 import re
 from dataclasses import dataclass, field
 
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import MalformedJoinToken
 from strongroom.cluster.protocol.ids import TokenId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.system import Entropy
 
 PREFIX = "SRTKN-1-"
 SECRET_SIZE = 32

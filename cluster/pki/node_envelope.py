@@ -25,10 +25,10 @@ from cryptography.hazmat.primitives.asymmetric.mlkem import MLKEM768PrivateKey, 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import InvalidRequest, OpenFailed
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import EnvelopeKey, Value, Values, VersionKey
-from strongroom.cluster.system import Entropy
 
 ISSUE: Final = "issue"
 """Used instead of a session id for `POST /v1/issue`, with keys for that request only."""

@@ -15,9 +15,9 @@ import ssl
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from strongroom.cluster.host.system_calls import create_memory_file
 from strongroom.cluster.protocol.errors import InvalidRequest, Unauthenticated
 from strongroom.cluster.protocol.identity import Caller, SpiffeId, manager_identity
-from strongroom.cluster.protocol.system_calls import create_memory_file
 
 if TYPE_CHECKING:
     from cryptography import x509

@@ -18,6 +18,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
+from strongroom.cluster.host.system_calls import require_memory_files
 from strongroom.cluster.pki.csr import UNREADABLE
 from strongroom.cluster.pki.tls import client_context, unverified_context
 from strongroom.cluster.protocol.api.declaration import ApiRequest
@@ -34,7 +35,6 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.failover import Failover
 from strongroom.cluster.protocol.https_client import request as send_request
 from strongroom.cluster.protocol.responses import checked, parse
-from strongroom.cluster.protocol.system_calls import require_memory_files
 
 FORMAT = 1
 CERTIFICATES_LIMIT = 8

@@ -16,9 +16,9 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.hmac import HMAC
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import InvalidRequest, InvariantViolation, OpenFailed
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.system import Entropy
 
 # Padding hides the exact size of a plaintext: a 0x80 byte and zeros (ISO/IEC 7816-4) fill it up to
 # 256 bytes, and above that to the next Padmé size, which adds 12 % at most. Padding is removed only

@@ -18,10 +18,10 @@ from functools import cache
 
 import msgspec
 
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import InvariantViolation, OpenFailed
 from strongroom.cluster.seal import aead
 from strongroom.cluster.seal.keyring import Keyring
-from strongroom.cluster.system import Entropy
 
 FORMAT = 1
 MAX_GENERATION = 2**64 - 1

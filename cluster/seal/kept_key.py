@@ -20,10 +20,10 @@ from base64 import b32encode
 from dataclasses import dataclass
 from typing import Final
 
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal import aead
-from strongroom.cluster.system import Entropy
 
 ID_SIZE: Final = 5
 OVERHEAD: Final = aead.KEY_SIZE + aead.TAG_SIZE + aead.SALTED_OVERHEAD

@@ -28,7 +28,8 @@ from typing import Final
 
 import msgspec
 
-from strongroom.cluster import durable
+from strongroom.cluster.host import durable
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.api.keys import UnlockKeyDraft
 from strongroom.cluster.protocol.errors import (
     IntegrityError,
@@ -42,7 +43,6 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.seal import aead, kept_key
 from strongroom.cluster.seal.kept_key import KeyText
-from strongroom.cluster.system import Entropy
 
 SIZE_LIMIT = 1_048_576
 """Maximum size of a seal file, in bytes."""

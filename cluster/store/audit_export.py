@@ -23,7 +23,8 @@ from typing import BinaryIO, Final, Self
 
 import msgspec
 
-from strongroom.cluster.durable import PART, NewFile, flush_directory
+from strongroom.cluster.host.durable import PART, NewFile, flush_directory
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import AuditChainBroken, InvalidRequest, OpenFailed
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.envelope import open_record, seal_record
@@ -32,7 +33,6 @@ from strongroom.cluster.store.audit_chain import NO_LINK, ChainHead, trimmed_hea
 from strongroom.cluster.store.records.audit import AuditCheckpointRecord, AuditRecord
 from strongroom.cluster.store.records.codec import decode, decode_audit, encode
 from strongroom.cluster.store.records.kinds import Kind
-from strongroom.cluster.system import Entropy
 
 MAGIC: Final = b"SRAUDT\x00\x01"
 LINK_KIND: Final = "audit-export"

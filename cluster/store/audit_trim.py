@@ -30,6 +30,7 @@ from strongroom.cluster.engine.interface import (
     Delete,
     OutcomeUnknown,
 )
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.envelope import peek
@@ -48,7 +49,6 @@ from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import ChainSummary, checkpoint_of, summarize_chains
 from strongroom.cluster.store.steps import Create, Remove, Replace, Write
 from strongroom.cluster.store.view import Stored, View
-from strongroom.cluster.system import Clock, Entropy
 
 log = structlog.get_logger(__name__)
 

@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from strongroom.cluster.engine.interface import REQUEST_ID_SIZE, Committed, Engine, Put
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.errors import NoQuorum, StoreRolledBack, Unavailable
 from strongroom.cluster.store.view import ALL_KINDS, View
-from strongroom.cluster.system import Clock, Entropy
 
 BARRIER_S: Final = 10.0
 GRACE_S: Final = 0.05

@@ -26,6 +26,7 @@ from strongroom.cluster.engine.interface import (
     Unchanged,
     holds,
 )
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     ClusterError,
@@ -50,7 +51,6 @@ from strongroom.cluster.store.steps import (
     Write,
 )
 from strongroom.cluster.store.tables import Stored
-from strongroom.cluster.system import Entropy
 
 MAX_WRITES: Final = 40
 LARGE_BYTES: Final = 256 * 1024

@@ -42,6 +42,7 @@ from strongroom.cluster.engine.interface import (
     Put,
     holds,
 )
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.envelope import seal_record
@@ -52,7 +53,6 @@ from strongroom.cluster.store.batch import MAX_WRITES, Pending, distinct, take
 from strongroom.cluster.store.key_epochs import KeyringCell
 from strongroom.cluster.store.records.audit import AuditRecord
 from strongroom.cluster.store.records.codec import encode
-from strongroom.cluster.system import Clock, Entropy
 
 log = structlog.get_logger(__name__)
 

@@ -32,6 +32,7 @@ from strongroom.cluster.engine.interface import (
     Unchanged,
     list_entries,
 )
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.errors import Locked, StoreRolledBack, Unavailable
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -43,7 +44,6 @@ from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.tables import SealedValue, Stored
 from strongroom.cluster.store.view import View
-from strongroom.cluster.system import Entropy
 
 if TYPE_CHECKING:
     from strongroom.cluster.store.sealed_store import SealedStore

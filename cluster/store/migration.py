@@ -25,6 +25,7 @@ from strongroom.cluster.engine.interface import (
     Put,
     list_entries,
 )
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal import aead
@@ -34,7 +35,6 @@ from strongroom.cluster.store.audit_chain import AUDIT_KIND, links_in_commit_ord
 from strongroom.cluster.store.key_epochs import KEYRING_KEY
 from strongroom.cluster.store.records.codec import decode
 from strongroom.cluster.store.records.kinds import Kind
-from strongroom.cluster.system import Entropy
 
 BATCH: Final = 100
 BATCH_BYTES: Final = 512 * 1024

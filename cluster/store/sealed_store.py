@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Final, Self
 
 from strongroom.cluster.engine.interface import Engine, Put
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.errors import (
     OLDER_STORE_ADVICE,
     AlreadyExists,
@@ -60,7 +61,6 @@ from strongroom.cluster.store.steps import (
 )
 from strongroom.cluster.store.tables import SealedRow
 from strongroom.cluster.store.view import KEYRING, View
-from strongroom.cluster.system import Clock, Entropy
 
 APPLY_S: Final = 10.0
 """How long a commit waits until this manager's view shows it."""

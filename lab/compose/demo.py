@@ -13,7 +13,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from strongroom.cluster import durable
+from strongroom.cluster.host import durable
 from strongroom.lab.compose import bootstrap
 from strongroom.lab.compose.bootstrap import (
     DEMO,

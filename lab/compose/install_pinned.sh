@@ -70,7 +70,7 @@ install_own() {
 
     rm -rf /out/manager/lib/strongroom/agent /out/manager/lib/strongroom/lab /out/agent/lib/strongroom/lab
     find /out/agent/lib/strongroom/cluster -mindepth 1 -maxdepth 1 \
-        ! -name protocol ! -name pki ! -name system.py ! -name durable.py ! -name '__init__.py' ! -name py.typed \
+        ! -name protocol ! -name host ! -name pki ! -name '__init__.py' ! -name py.typed \
         -exec rm -rf {} +
     launcher /out/manager/bin/strongroom strongroom.cluster.cli.main
     launcher /out/agent/bin/strongroom-agent strongroom.agent.cli.main

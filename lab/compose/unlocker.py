@@ -20,10 +20,10 @@ from typing import Final
 
 from strongroom.cluster.client import admin_socket
 from strongroom.cluster.client.credentials import credential_text
+from strongroom.cluster.host.memory import lock_memory
+from strongroom.cluster.host.written_files import read_credential_file
 from strongroom.cluster.protocol.api import admin as api
 from strongroom.cluster.protocol.errors import ClusterError, Unavailable
-from strongroom.cluster.protocol.memory import lock_memory
-from strongroom.cluster.protocol.written_files import read_credential_file
 
 MANAGER_ID: Final = 64010
 """The manager's uid and gid."""

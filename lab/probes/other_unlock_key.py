@@ -6,8 +6,8 @@ other_unlock_key.py FILE
 import sys
 from pathlib import Path
 
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.seal.unlock import UnlockKey
-from strongroom.cluster.system import Entropy
 
 
 def main(file: str) -> None:

@@ -18,8 +18,8 @@ from strongroom.cluster.engine import etcd_launch
 from strongroom.cluster.engine.etcd import EtcdEngine
 from strongroom.cluster.engine.etcd_member import QUOTA_BYTES
 from strongroom.cluster.engine.interface import Committed, Put
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.errors import ClusterError
-from strongroom.cluster.system import Clock, Entropy
 from strongroom.lab.layout import HOST
 from strongroom.lab.raftos.streams import StreamRelay
 

@@ -14,7 +14,7 @@ import pytest
 
 from strongroom.cluster.engine.etcd import EtcdEngine
 from strongroom.cluster.engine.interface import Delete
-from strongroom.cluster.system import Entropy
+from strongroom.cluster.host.system import Entropy
 from strongroom.lab.raftos.engine import GIVE_UP_S, NotExpressible, RaftosEngine
 from strongroom.lab.raftos.etcd_cluster import etcd_cluster
 from strongroom.lab.raftos.raftos_cluster import RaftosCluster, raftos_cluster

@@ -18,9 +18,9 @@ from typing import Final
 from strongroom.cluster.features.hook_programs.postgresql_statements import make_verifier
 from strongroom.cluster.features.hook_programs.server import MANUAL, ONE_ROLE, Server, read_server
 from strongroom.cluster.hook.description import read_fields
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import ClusterError, HookFailed
 from strongroom.cluster.protocol.ids import check_name
-from strongroom.cluster.system import Entropy
 
 Fields = Mapping[str, str]
 """Of a description."""

@@ -9,6 +9,7 @@ import msgspec
 
 from strongroom.cluster.config import Config
 from strongroom.cluster.engine.interface import REQUEST_ID_SIZE, Committed, Put
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.engine_start import start_engine, wait_for_keyring
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.ids import (
@@ -27,7 +28,6 @@ from strongroom.cluster.store.records.codec import encode
 from strongroom.cluster.store.records.deliveries import ReceiptRecord, receipt_id
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Replace, Write
-from strongroom.cluster.system import Clock, Entropy
 from tests.harness.etcd_cluster import need_etcd
 from tests.harness.running import RunningCluster
 

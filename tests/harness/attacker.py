@@ -21,6 +21,7 @@ from websockets.exceptions import ConnectionClosed, WebSocketException
 from websockets.sync.client import connect
 
 from strongroom.cluster.engine.etcd import EtcdEngine
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.pki.ca import Authority, issue_leaf
 from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
 from strongroom.cluster.pki.node_envelope import NodeKeys, staged
@@ -39,7 +40,6 @@ from strongroom.cluster.store.records import codec as records
 from strongroom.cluster.store.records.cluster import AuthorityRecord
 from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.records.members import NodeRecord, OperatorRecord
-from strongroom.cluster.system import Clock, Entropy
 from tests.harness.api_schema import validate_in_tests
 from tests.harness.running import (
     TRUST_DOMAIN,

@@ -8,11 +8,11 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.ca import Authority, issue_leaf, new_intermediate, new_root
 from strongroom.cluster.pki.trust_bundle import TrustBundle
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
-from strongroom.cluster.system import Clock, Entropy
 
 TRUST_DOMAIN = "lab.test"
 CLIENT, SERVER = ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH

@@ -2,7 +2,7 @@
 
 from datetime import UTC, datetime, timedelta
 
-from strongroom.cluster.system import Clock
+from strongroom.cluster.host.system import Clock
 
 START = datetime(2026, 1, 1, tzinfo=UTC)
 

@@ -2,7 +2,7 @@
 
 import random
 
-from strongroom.cluster.system import Entropy
+from strongroom.cluster.host.system import Entropy
 
 
 class SeededEntropy(Entropy):

@@ -26,8 +26,8 @@ from strongroom.cluster.engine.etcd_member import (
     MemberSettings,
     check_version,
 )
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.errors import ClusterError
-from strongroom.cluster.system import Clock, Entropy
 from tests.harness.frozen import freeze_process
 from tests.harness.ports import free_ports
 

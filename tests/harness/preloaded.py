@@ -16,7 +16,7 @@ from importlib import import_module
 from multiprocessing import connection
 from pathlib import Path
 
-from strongroom.cluster.protocol.system_calls import create_memory_file
+from strongroom.cluster.host.system_calls import create_memory_file
 
 MAINS = {
     "strongroom": "strongroom.cluster.cli.main",

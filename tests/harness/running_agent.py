@@ -9,7 +9,7 @@ from strongroom.agent.config import AgentConfig
 from strongroom.agent.feature_interfaces import Features
 from strongroom.agent.identity import DataDirectory
 from strongroom.agent.main import Agent
-from strongroom.cluster.system import Clock, Entropy
+from strongroom.cluster.host.system import Clock, Entropy
 from tests.harness.tls_peer import TlsPeer
 
 

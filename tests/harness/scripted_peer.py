@@ -10,11 +10,11 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from strongroom.cluster.dispatcher.assignments import difference, versions_of
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.node_envelope import Recipient
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import FileSpec, RevisionPair, ServiceAssignment, VersionKey
-from strongroom.cluster.system import Entropy
 
 NODE_ID = "node1"
 

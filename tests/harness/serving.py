@@ -14,7 +14,7 @@ import uvicorn
 from strongroom.cluster.api.listener import Listener
 from strongroom.cluster.api.peer import ConnectionRegistry, peer_protocols
 from strongroom.cluster.api.refused import Refused
-from strongroom.cluster.system import Clock
+from strongroom.cluster.host.system import Clock
 from tests.harness.authority import TRUST_DOMAIN
 
 T = TypeVar("T")

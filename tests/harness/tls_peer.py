@@ -17,12 +17,12 @@ from websockets.asyncio.server import Server, ServerConnection, serve
 from websockets.exceptions import ConnectionClosed
 
 from strongroom.agent.identity import AgentIdentity
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.ca import issue_leaf
 from strongroom.cluster.pki.tls import server_context
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
-from strongroom.cluster.system import Clock
 from tests.harness.authority import ClusterAuthority, Credential
 from tests.harness.scripted_peer import ScriptedPeer
 

@@ -20,8 +20,8 @@ from pathlib import Path
 
 import pytest
 
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.https_client import request
-from strongroom.cluster.system import Clock, Entropy
 from tests.harness.attacker import RawSession, join_node
 from tests.harness.issuing import issue
 from tests.harness.running import (

@@ -27,10 +27,9 @@ CERTIFICATE_TYPES = (
 KEY_TYPES = {"EllipticCurvePrivateKey", "EllipticCurvePublicKey"}
 
 SHARED_WITH_THE_AGENT = (
-    "strongroom.cluster.durable",
+    "strongroom.cluster.host",
     "strongroom.cluster.pki",
     "strongroom.cluster.protocol",
-    "strongroom.cluster.system",
 )
 
 
@@ -121,12 +120,12 @@ def test_only_system_reads_time_and_randomness(modules: Modules) -> None:
     strays = [
         f"{path}: {name}"
         for path, module in modules.items()
-        if path != "cluster/system.py"
+        if path != "cluster/host/system.py"
         for name in imported_modules(module)
         if any(is_within(name, source) for source in ("random", "secrets", "uuid"))
         and name != "uuid.UUID"  # only reads and writes them
     ]
-    assert strays == [], "take a Clock and an Entropy from strongroom.cluster.system"
+    assert strays == [], "take a Clock and an Entropy from strongroom.cluster.host.system"
 
 
 @pytest.mark.parametrize("package", ["agent", "cluster"])

@@ -50,8 +50,8 @@ def test_row_is_read_with_its_places() -> None:
 
 
 def test_missing_file_and_missing_symbol_are_seen(root: Path) -> None:
-    assert Place("cluster/system.py", "Clock").exists(root)
-    assert not Place("cluster/system.py", "NoSuchClock").exists(root)
+    assert Place("cluster/host/system.py", "Clock").exists(root)
+    assert not Place("cluster/host/system.py", "NoSuchClock").exists(root)
     assert not Place("cluster/nowhere.py", None).exists(root)
 
 

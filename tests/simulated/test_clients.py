@@ -7,12 +7,12 @@ import pytest
 from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.client.context_files import ContextFiles, read_settings
 from strongroom.cluster.client.enrolment import enrol
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.api import operators, restrictions, secrets, services
 from strongroom.cluster.protocol.api.service_specs import ServiceDraft
 from strongroom.cluster.protocol.api.status import read_status
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.system import Clock, Entropy
 from tests.harness.simulation.cluster import simulate
 
 

@@ -14,13 +14,13 @@ from pathlib import Path
 from strongroom.cluster.backup.creating import Base, RecoveryKeys
 from strongroom.cluster.backup.keys import RecoveryKey
 from strongroom.cluster.backup.reading import digest_of, read_cover
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.manager.lifecycle import Lifecycle
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.api.admin import InitRequest
 from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyDraft
 from strongroom.cluster.protocol.ids import Revision
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.system import Entropy
 from tests.vectors.make_data_dir import DOMAIN, HERE, VALUES, Maker, PastClock, config_of
 
 

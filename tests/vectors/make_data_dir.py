@@ -21,6 +21,7 @@ from strongroom.cluster.config import Config
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
 from strongroom.cluster.engine.sqlite import SqliteEngine
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.engine_start import SQLITE_FILE
 from strongroom.cluster.manager.lifecycle import Lifecycle
 from strongroom.cluster.manager.serving import UnlockedManager
@@ -56,7 +57,6 @@ from strongroom.cluster.store.records.services import (
 )
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Write
-from strongroom.cluster.system import Clock, Entropy
 from tests.harness.ports import free_ports
 from tests.harness.running import TRUST_DOMAIN
 

@@ -21,12 +21,12 @@ from strongroom.agent.joining import join
 from strongroom.agent.main import Agent
 from strongroom.agent.mounts.mounts import ServiceMount
 from strongroom.agent.output import USAGE, fail, log_to_stderr, note, print_result
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol import dev_paths
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.service_ids import IdRange
-from strongroom.cluster.system import Clock, Entropy
 
 
 def find_isolation(secrets: Path) -> str:

@@ -15,7 +15,7 @@ from typing import Final
 from strongroom.agent import linux
 from strongroom.agent.programs.launch import FAILED_BEFORE_EXEC, Watch, complain
 from strongroom.agent.programs.supervision import GRACE_S, WAITED, reap, supervise
-from strongroom.cluster.protocol.tracebacks import report_uncaught
+from strongroom.cluster.host.tracebacks import report_uncaught
 
 _POLL_S: Final = 0.05
 

@@ -19,8 +19,8 @@ from strongroom.agent.output import FAILED, print_result
 from strongroom.agent.programs import seccomp
 from strongroom.agent.programs.id_owners import owners_within
 from strongroom.agent.workload.call import Refused, call
-from strongroom.cluster.protocol import memory
-from strongroom.cluster.protocol.checks import Check, Strength, check_if, weakest
+from strongroom.cluster.host import memory
+from strongroom.cluster.host.checks import Check, Strength, check_if, weakest
 from strongroom.cluster.protocol.dev_paths import get_default_path
 from strongroom.cluster.protocol.parsing import flag, path_flag
 from strongroom.cluster.protocol.printable import printable

@@ -21,10 +21,10 @@ from strongroom.agent.feature_interfaces import SendLogs
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.programs.log_keeper import Line, Redactor, redacted
 from strongroom.agent.workload.call import Refused, TruncatedAnswer, ask
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.ids import is_id
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.protocol.wire import LOG_BYTES, LOG_LINES, LogChunk, LogLine, LogRequest
-from strongroom.cluster.system import Clock
 
 log = structlog.get_logger(__name__)
 

@@ -11,7 +11,7 @@ from strongroom.agent import linux
 from strongroom.agent.output import OK, USAGE, code_of, fail, log_to_stderr
 from strongroom.agent.workload.call import Refused, call
 from strongroom.agent.workload.demands import add_label_argument, check_description
-from strongroom.cluster.protocol import memory
+from strongroom.cluster.host import memory
 from strongroom.cluster.protocol.dev_paths import get_default_path
 from strongroom.cluster.protocol.parsing import path_flag
 
@@ -143,7 +143,7 @@ async def _until_signalled(place: _Place) -> bool:
     import structlog
 
     from strongroom.agent.features.spiffe.server import serve
-    from strongroom.cluster.protocol.daemon import handle_signals
+    from strongroom.cluster.host.daemon import handle_signals
 
     stop = handle_signals(structlog.get_logger(__name__).warning)
     looking = asyncio.create_task(_until_replaced(place, stop))

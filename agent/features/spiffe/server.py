@@ -24,10 +24,10 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from strongroom.agent.bounded_log import BoundedLog
 from strongroom.agent.features.spiffe import spiffe_workload_pb2 as pb
+from strongroom.cluster.host.tracebacks import describe_failure
 from strongroom.cluster.pki.csr import UNREADABLE
 from strongroom.cluster.protocol.errors import AlreadyExists, InvalidRequest, Unavailable
 from strongroom.cluster.protocol.identity import SpiffeId
-from strongroom.cluster.protocol.tracebacks import describe_failure
 from strongroom.cluster.protocol.wire import CERTIFICATE_TARGETS
 
 log = structlog.get_logger(__name__)

@@ -29,7 +29,7 @@ from strongroom.agent.mounts.mounts import File, ServiceMount, attached_services
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.programs.processes import Container, containers_with
 from strongroom.agent.workload.demands import explain_unmet, split_labels
-from strongroom.cluster import durable
+from strongroom.cluster.host import durable
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     ClusterError,

@@ -15,6 +15,7 @@ import structlog
 
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
 from strongroom.cluster.engine.interface import Compare
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     ClusterError,
@@ -26,7 +27,6 @@ from strongroom.cluster.store.audit_trim import AuditTrim, Growth
 from strongroom.cluster.store.key_epochs import drop_epoch, record_epochs
 from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.view import AUDIT
-from strongroom.cluster.system import Clock
 
 log = structlog.get_logger(__name__)
 

@@ -9,11 +9,11 @@ import structlog
 
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
 from strongroom.cluster.control.requests import Requests
+from strongroom.cluster.host.tracebacks import describe_failure
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     IntegrityError,
 )
-from strongroom.cluster.protocol.tracebacks import describe_failure
 from strongroom.cluster.store.audit_export import (
     archive_paths,
 )

@@ -35,13 +35,13 @@ from strongroom.cluster.control.rules.placement.task_history import (
     nodes_with_claims,
 )
 from strongroom.cluster.control.rules.services.constraints import NodePool, parse_constraint, unfit
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.ids import ManagerId, NodeId, ServiceId
 from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.records.members import NodeRecord, NodeState
 from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.records.services import ServiceRecord, TaskRecord
 from strongroom.cluster.store.view import View, ViewChange
-from strongroom.cluster.system import Clock
 
 log = structlog.get_logger(__name__)
 

@@ -18,13 +18,13 @@ from typing import Final, NamedTuple
 import msgspec
 
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Step, Write
 from strongroom.cluster.store.suspensions import RETRY_S
 from strongroom.cluster.store.view import View, ViewChange
-from strongroom.cluster.system import Clock
 
 
 class Pause(NamedTuple):

@@ -20,6 +20,7 @@ from strongroom.cluster.control.rules.rollouts.progress import due_s, newest_s, 
 from strongroom.cluster.control.rules.rollouts.rollouts import Facts, facts_of
 from strongroom.cluster.control.rules.rollouts.windows import Changed, RolloutWindow
 from strongroom.cluster.control.rules.services.attachments import describe_attachments
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.errors import Conflict, InvalidReference, StaleVersion
 from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutState
@@ -28,7 +29,6 @@ from strongroom.cluster.store.rollout_journal import has_journal
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Replace, Step
 from strongroom.cluster.store.view import Stored, View, ViewChange
-from strongroom.cluster.system import Clock
 
 log = structlog.get_logger(__name__)
 

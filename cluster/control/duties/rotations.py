@@ -74,6 +74,7 @@ from strongroom.cluster.control.rules.secrets.generators import recipe
 from strongroom.cluster.control.rules.secrets.versions import made_primary
 from strongroom.cluster.hook.contract import CredentialRefused, HookAction
 from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     Conflict,
@@ -96,7 +97,6 @@ from strongroom.cluster.store.records.secrets import (
 )
 from strongroom.cluster.store.steps import Create, Replace, Step, Write
 from strongroom.cluster.store.view import Stored, View
-from strongroom.cluster.system import Entropy
 
 log = structlog.get_logger(__name__)
 

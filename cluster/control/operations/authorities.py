@@ -31,6 +31,7 @@ from strongroom.cluster.control.rules.identity.authorities import (
     step_ends_at_s,
     tasks_to_renew,
 )
+from strongroom.cluster.host.system import Entropy, iso_time
 from strongroom.cluster.pki.ca import Authority, new_intermediate, trust_anchor
 from strongroom.cluster.protocol.api import authorities as api
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
@@ -39,7 +40,6 @@ from strongroom.cluster.store.records.cluster import AuthorityRecord, AuthorityS
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import OperatorRecord
 from strongroom.cluster.store.view import View
-from strongroom.cluster.system import Entropy, iso_time
 
 _ROLES = ("root", CONTROL, WORKLOAD)
 _ROTATED = (CONTROL, WORKLOAD)

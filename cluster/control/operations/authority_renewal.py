@@ -12,6 +12,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from strongroom.cluster.control.callers import serial_text
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
 from strongroom.cluster.control.rules.identity.authorities import CONTROL, WORKLOAD, authorities_of
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.pki.ca import (
     Authority,
     is_due_for_renewal,
@@ -23,7 +24,6 @@ from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Remove, Step, Write
 from strongroom.cluster.store.view import Stored, View
-from strongroom.cluster.system import Clock, Entropy
 
 
 async def renew_authorities(

@@ -21,6 +21,7 @@ from strongroom.cluster.control.requests import Decision, RequestContext, Result
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.secrets.references import referring_services
 from strongroom.cluster.control.rules.secrets.versions import first_version
+from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api import configs as api
 from strongroom.cluster.protocol.api.service_specs import MAX_REFERENCES
 from strongroom.cluster.protocol.errors import (
@@ -37,7 +38,6 @@ from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.secrets import ConfigRecord
 from strongroom.cluster.store.view import Stored, View
-from strongroom.cluster.system import iso_time
 
 _NEW_FORMATS: Final = "a template with systemd, dotenv, properties, xml, toml or a filter"
 

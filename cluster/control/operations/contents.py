@@ -28,6 +28,7 @@ from strongroom.cluster.control.rules.secrets.references import (
     removal_obstacle,
     rollback_only_services,
 )
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.api.labels import LabelChange, LabelsChanged
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
@@ -48,7 +49,6 @@ from strongroom.cluster.store.records.members import NameRecord, name_id
 from strongroom.cluster.store.records.secrets import SecretValueRecord, VersionedRecord, value_id
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 from strongroom.cluster.store.view import Stored, Table, View
-from strongroom.cluster.system import Entropy
 
 MAX_VALUE_BYTES: Final = 511_999
 

@@ -44,13 +44,13 @@ from strongroom.cluster.control.rules.exposure.lost_exposure import (
     unstored_receipts,
 )
 from strongroom.cluster.control.rules.recovery.restored import may_lack_receipts
+from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api import exposure as api
 from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
 from strongroom.cluster.store.records.deliveries import ReceiptRecord
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.view import View
-from strongroom.cluster.system import iso_time
 
 ROWS: Final = 10_000
 """Most rows of one secret in a response; the counts are of all."""

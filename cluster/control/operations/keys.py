@@ -32,6 +32,7 @@ from strongroom.cluster.control.rules.rights.waiting_rights_format2 import (
     drop_parked_unlock_keys,
     without_superseded,
 )
+from strongroom.cluster.host.system import Entropy, iso_time
 from strongroom.cluster.protocol.api import keys as api
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
@@ -55,7 +56,6 @@ from strongroom.cluster.store.records.cluster import (
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.steps import Replace
 from strongroom.cluster.store.view import Stored, View
-from strongroom.cluster.system import Entropy, iso_time
 
 _KEYRING = Resource("keyring")
 RESOURCE: Final = Resource(Kind.ROOT_KEY.value)

@@ -44,6 +44,7 @@ from strongroom.cluster.control.requests import (
 )
 from strongroom.cluster.control.rules.identity.root_key import expose_root_key
 from strongroom.cluster.control.rules.rights.leftovers import choose_creator
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.api import managers as api
 from strongroom.cluster.protocol.api.enrolment import ManagerEnrolment
@@ -65,7 +66,6 @@ from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import JoinTokenRecord, NameRecord, TokenRole, name_id
 from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Step
 from strongroom.cluster.store.view import Stored, View
-from strongroom.cluster.system import Entropy
 
 MAX_SHOWN_NAME: Final = 64
 

@@ -53,6 +53,7 @@ from strongroom.cluster.control.rules.placement.task_history import Ending, hist
 from strongroom.cluster.control.rules.recovery.nodes_ahead import drop_claim
 from strongroom.cluster.control.rules.recovery.restored import may_lack_receipts
 from strongroom.cluster.control.rules.secrets.versions import find_version, with_overlaps_ended
+from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api import nodes as api
 from strongroom.cluster.protocol.api.exposure import Eviction, EvictionReport, SecretOutcome
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError, NodeNotFound
@@ -71,7 +72,6 @@ from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.records.services import EndedState
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step, Write
 from strongroom.cluster.store.view import Stored, View
-from strongroom.cluster.system import iso_time
 
 TASKS_PER_WRITE: Final = 30
 """Tasks removed in the same transaction as their node; placement removes the rest, which get no

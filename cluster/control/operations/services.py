@@ -51,6 +51,7 @@ from strongroom.cluster.control.rules.services.user_ids import (
     restored_spec,
 )
 from strongroom.cluster.control.rules.signing.signatures import signed_by_field
+from strongroom.cluster.host.system import Entropy, iso_time
 from strongroom.cluster.protocol.api import services as api
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
 from strongroom.cluster.protocol.errors import (
@@ -76,7 +77,6 @@ from strongroom.cluster.store.records.secrets import VersionedRecord
 from strongroom.cluster.store.records.services import ServiceRecord, ServiceSpec
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 from strongroom.cluster.store.view import Stored, View
-from strongroom.cluster.system import Entropy, iso_time
 
 MAX_NAMES: Final = 5_000
 """The most names that one operator can have, reserved ones included."""

@@ -13,6 +13,7 @@ from strongroom.cluster.control.policy import Action, Principal, Resource, sees_
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.signing.signatures import derive_id, operator_name
+from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.pki.signing_keys import parse_signing_key
 from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, NotFound
@@ -21,7 +22,6 @@ from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.signing import ImageSignatureRecord, SigningKeyRecord
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 from strongroom.cluster.store.view import Stored, View
-from strongroom.cluster.system import iso_time
 
 MAX_KEYS: Final = 8
 """Registered keys of one operator."""

@@ -25,6 +25,7 @@ from strongroom.cluster.control.rules.rights.waiting_rights_format2 import (
 )
 from strongroom.cluster.control.rules.rights.write_checks import sees_project
 from strongroom.cluster.control.rules.secrets.references import check_team_change
+from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api import projects as project_api
 from strongroom.cluster.protocol.api import teams as api
 from strongroom.cluster.protocol.api.declaration import UNSET
@@ -37,7 +38,6 @@ from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import Level, ProjectRecord, TeamRecord
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 from strongroom.cluster.store.view import Stored, View
-from strongroom.cluster.system import iso_time
 
 MOST_MEMBERS: Final = 1_000
 MOST_GRANTS: Final = 32

@@ -8,7 +8,6 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from strongroom.cluster import durable
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import ExitCode, complain, warn
 from strongroom.cluster.features.adopt.compose import await_files
@@ -87,6 +86,7 @@ from strongroom.cluster.features.adopt.storing import (
     fetch_own_secrets,
 )
 from strongroom.cluster.features.adopt.suspects import find_suspects
+from strongroom.cluster.host import durable
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, NotFound
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.lockouts import EXEC_FILE

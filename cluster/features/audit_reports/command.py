@@ -42,6 +42,7 @@ from strongroom.cluster.client.output import (
     warn,
 )
 from strongroom.cluster.client.summaries import with_delivery_names
+from strongroom.cluster.host.written_files import decoded
 from strongroom.cluster.protocol.api import audit as api
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
@@ -50,7 +51,6 @@ from strongroom.cluster.protocol.errors import (
     PermissionDenied,
 )
 from strongroom.cluster.protocol.parsing import duration_s, looks_like_date, moment
-from strongroom.cluster.protocol.written_files import decoded
 
 if TYPE_CHECKING:
     from strongroom.cluster.pki.audit_statement import AuditStatement

@@ -30,6 +30,7 @@ from strongroom.cluster.features.audit_reports.former_authorities import (
     find_forged_export,
     verify_former_statement,
 )
+from strongroom.cluster.host.system import Clock, iso_time
 from strongroom.cluster.pki.audit_statement import AuditStatement, StatedHead, verify_statement
 from strongroom.cluster.protocol.api import audit as api
 from strongroom.cluster.protocol.api.audit import MAX_ENTRIES
@@ -58,7 +59,6 @@ from strongroom.cluster.store.start_check import (
 )
 from strongroom.cluster.store.steps import Write
 from strongroom.cluster.store.view import AUDIT
-from strongroom.cluster.system import Clock, iso_time
 
 RESOURCE: Final = Resource("audit")
 SCAN_LINKS: Final = 2_000

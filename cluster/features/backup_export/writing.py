@@ -23,10 +23,10 @@ from strongroom.cluster.features.backup_export.export_format import (
     encode_batches,
 )
 from strongroom.cluster.features.backup_export.reading import SecretExport
+from strongroom.cluster.host.memory import is_tmpfs
+from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.errors import AlreadyExists, InvalidRequest, StorageFull
 from strongroom.cluster.protocol.ids import check_name
-from strongroom.cluster.protocol.memory import is_tmpfs
-from strongroom.cluster.system import iso_time
 
 _EXAMPLE: Final = "--output /dev/shm/exported"
 _DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC

@@ -32,7 +32,6 @@ from strongroom.cluster.control.duties.reconcile_loop import Pause, ReconcileLoo
 from strongroom.cluster.control.policy import Action, Principal
 from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.control.rules.formats import require_format
-from strongroom.cluster.durable import PART
 from strongroom.cluster.features.backup_schedule.retention import (
     StoredBackup,
     load_bases,
@@ -40,6 +39,7 @@ from strongroom.cluster.features.backup_schedule.retention import (
 )
 from strongroom.cluster.hook import launch
 from strongroom.cluster.hook.program import check_directory, check_owned, run_on_file
+from strongroom.cluster.host.durable import PART
 from strongroom.cluster.protocol.errors import ClusterError, HookFailed, Unavailable
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.keyring import FORMAT_2

@@ -14,10 +14,10 @@ from strongroom.cluster.cli.main import command_module
 from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.client.context_files import ContextFiles, Seen, read_settings
 from strongroom.cluster.client.output import say
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.api import configs, nodes, secrets, services
 from strongroom.cluster.protocol.errors import InvalidName
 from strongroom.cluster.protocol.ids import check_name
-from strongroom.cluster.system import Clock, Entropy
 
 _KINDS: Final = ("secret", "config", "service", "node")
 _EQUALS: Final = re.compile(r"\0?([=:])\0?")

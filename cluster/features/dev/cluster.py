@@ -27,13 +27,13 @@ from strongroom.cluster.features.dev.processes import (
     python_command,
     reserve_port,
 )
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import dev_paths
 from strongroom.cluster.protocol.api import admin, tokens
 from strongroom.cluster.protocol.api.checked import present
 from strongroom.cluster.protocol.api.nodes import list_nodes
 from strongroom.cluster.protocol.errors import ClusterError, Unavailable
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.system import Clock
 
 MANAGER: Final = "dev-manager"
 NODE: Final = "dev-node"

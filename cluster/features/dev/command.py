@@ -84,7 +84,7 @@ def _run(args: Namespace) -> int:
 
 def _announce(cluster: "DevCluster", args: Namespace) -> None:
     """Print what runs, on standard error: standard output belongs to the command."""
-    from strongroom.cluster.protocol.memory import active_swaps
+    from strongroom.cluster.host.memory import active_swaps
 
     lines = []
     if not args.quiet:

@@ -20,7 +20,8 @@ from pathlib import Path
 from typing import Final
 
 from strongroom.cluster.features.dev import kernel
-from strongroom.cluster.protocol import dev_paths, memory
+from strongroom.cluster.host import memory
+from strongroom.cluster.protocol import dev_paths
 from strongroom.cluster.protocol.errors import Conflict
 
 PREFIX: Final = "strongroom-dev-"

@@ -7,10 +7,10 @@ from typing import Final
 from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.client.context_files import ContextFiles, Settings
 from strongroom.cluster.client.output import warn
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol import dev_paths
 from strongroom.cluster.protocol.api.secrets import Secret, list_secrets
 from strongroom.cluster.protocol.errors import ClusterError
-from strongroom.cluster.system import Clock, Entropy
 
 _TIMEOUT_S: Final = 3.0
 

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Final
 
 from strongroom.cluster.features.dev import kernel
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.errors import NotFound
-from strongroom.cluster.system import Clock
 
 HOST: Final = "127.0.0.1"
 COMMANDS: Final = ("strongroom", "strongroom-agent")

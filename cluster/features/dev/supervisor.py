@@ -26,7 +26,7 @@ from strongroom.cluster.features.dev.directory import create_directory, remove_d
 from strongroom.cluster.features.dev.hook_passwords import warn_of_hook_passwords
 from strongroom.cluster.features.dev.processes import STOP_TIMEOUT_S, end_descendants, prepare_child
 from strongroom.cluster.features.dev.shell import build_environment, link_programs, prepare_shell
-from strongroom.cluster.protocol import job_control
+from strongroom.cluster.host import job_control
 
 CANNOT_EXECUTE: Final = 126
 NOT_FOUND: Final = 127

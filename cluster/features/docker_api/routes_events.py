@@ -27,12 +27,12 @@ from strongroom.cluster.features.docker_api.router import (
 )
 from strongroom.cluster.features.events.operations import EventFilter, Events
 from strongroom.cluster.features.events.routes import stream_end
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.api import docker as api
 from strongroom.cluster.protocol.api.events import EventLine
 from strongroom.cluster.protocol.errors import (
     InvalidRequest,
 )
-from strongroom.cluster.system import Clock
 
 _OBJECTS: Final = ("secret", "config", "service", "node")
 

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING
 from strongroom.cluster.cli.arguments import Parser, add_admin_socket, add_format
 from strongroom.cluster.client.context_files import read_settings
 from strongroom.cluster.client.output import ExitCode, cell, is_for_people, print_json, say
+from strongroom.cluster.host.checks import Check, Strength, weakest
 from strongroom.cluster.protocol.api import admin as api
 from strongroom.cluster.protocol.api.status import Engine
-from strongroom.cluster.protocol.checks import Check, Strength, weakest
 from strongroom.cluster.protocol.dev_paths import get_dev_directory
 from strongroom.cluster.protocol.errors import ClusterError
 
@@ -57,7 +57,7 @@ def _doctor(args: Namespace) -> int:
         left_behind_checks,
         machine_checks,
     )
-    from strongroom.cluster.system import Clock
+    from strongroom.cluster.host.system import Clock
 
     clock = Clock()
     config = _config(args)

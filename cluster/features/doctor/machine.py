@@ -16,9 +16,9 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
-from strongroom.cluster.protocol import memory
-from strongroom.cluster.protocol.checks import Check, Strength, check_if
-from strongroom.cluster.system import Clock
+from strongroom.cluster.host import memory
+from strongroom.cluster.host.checks import Check, Strength, check_if
+from strongroom.cluster.host.system import Clock
 
 _TIME_ERROR: Final = 5
 _CORE: Final = "Max core file size"

@@ -19,6 +19,7 @@ from strongroom.cluster.features.events.record_history import (
     RecordHistory,
     RevisionChanges,
 )
+from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api.events import Attributes, EventLine
 from strongroom.cluster.protocol.errors import HistoryGone, InvalidRequest
 from strongroom.cluster.protocol.ids import Revision, ServiceId
@@ -29,7 +30,6 @@ from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.records.members import NodeRecord, NodeStatusRecord, OperatorRecord
 from strongroom.cluster.store.records.secrets import SecretRecord, VersionedRecord
 from strongroom.cluster.store.records.services import ServiceRecord, TaskStatusRecord
-from strongroom.cluster.system import iso_time
 
 RESOURCE: Final = Resource("event")
 KEEPALIVE_S: Final = 10.0

@@ -3,11 +3,11 @@
 import sys
 from pathlib import Path
 
+from strongroom.cluster.host.written_files import decoded
 from strongroom.cluster.pki.image_signatures import MAX_SIGNATURE_BYTES, check_document
 from strongroom.cluster.pki.signing_keys import SigningKey, parse_signing_key
 from strongroom.cluster.pki.ssh_signature import BEGIN
 from strongroom.cluster.protocol.errors import InvalidRequest, MalformedSignature
-from strongroom.cluster.protocol.written_files import decoded
 
 
 def read_public_key(file: str) -> SigningKey:

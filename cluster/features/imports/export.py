@@ -16,10 +16,10 @@ from strongroom.cluster.features.backup_export.export_format import (
     decode_batches,
 )
 from strongroom.cluster.features.imports.entries import Entry, is_chosen
+from strongroom.cluster.host.written_files import open_secret_file, read_secret_file
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.protocol.written_files import open_secret_file, read_secret_file
 
 
 def read_export_stream(start: bytes, rest: BinaryIO, keys: Collection[str] = ()) -> list[Entry]:

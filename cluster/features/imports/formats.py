@@ -28,9 +28,9 @@ from strongroom.cluster.features.imports.entries import (
 from strongroom.cluster.features.imports.export import read_export_folder, read_export_stream
 from strongroom.cluster.features.imports.kubernetes import read_kubernetes
 from strongroom.cluster.features.imports.vault import read_vault
+from strongroom.cluster.host.written_files import decoded, open_secret_file, read_secret_file
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.protocol.written_files import decoded, open_secret_file, read_secret_file
 
 FILE_LIMIT: Final = 4 * 1024 * 1024
 """The most bytes of a file. Its values may have 511,999 each."""

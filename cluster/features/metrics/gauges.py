@@ -20,6 +20,7 @@ from strongroom.cluster.control.rules.responses import failing_rotations, not_no
 from strongroom.cluster.dispatcher.presence import Presence
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.features.metrics.counters import Gauge, Metrics
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.manager.duties import DUTY, Writability
 from strongroom.cluster.protocol.admin import State
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
@@ -31,7 +32,6 @@ from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import checkpoint_of
 from strongroom.cluster.store.view import ViewChange
-from strongroom.cluster.system import Clock
 
 ENGINE_S: Final = 2.0
 """How long a scrape waits for the engine; after that, the engine's gauges are omitted."""

@@ -13,7 +13,7 @@ from strongroom.cluster.engine.interface import (
     OutcomeUnknown,
 )
 from strongroom.cluster.features.metrics.counters import Metrics
-from strongroom.cluster.system import Clock
+from strongroom.cluster.host.system import Clock
 
 
 def measured(engine: Engine, metrics: Metrics, clock: Clock) -> Engine:

@@ -15,6 +15,7 @@ from strongroom.cluster.control.operations.services import get_service, service_
 from strongroom.cluster.control.policy import Action, Principal
 from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.dispatcher.log_calls import NodeLogs
+from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api.services import LOG_NODES, LogLine, Logs, NodeElsewhere
 from strongroom.cluster.protocol.errors import (
     ClusterError,
@@ -25,7 +26,6 @@ from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.protocol.wire import LOG_LINES, LogChunk
 from strongroom.cluster.store.records.cluster import ManagerState
 from strongroom.cluster.store.records.services import ServiceRecord, TaskState
-from strongroom.cluster.system import iso_time
 
 MAX_CONCURRENT: Final = 8
 """Requests that one manager answers at the same time."""

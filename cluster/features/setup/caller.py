@@ -15,10 +15,10 @@ from strongroom.cluster.client.enrolment import DEFAULT_NAME, context_of
 from strongroom.cluster.client.output import warn
 from strongroom.cluster.features.setup.local_manager import FIRST_OPERATOR
 from strongroom.cluster.features.setup.record import Record
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
 from strongroom.cluster.protocol.api import admin
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.system import Entropy
 
 
 def save_context(user: pwd.struct_passwd, files: ContextFiles, context: Context) -> None:

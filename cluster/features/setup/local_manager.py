@@ -7,7 +7,6 @@ from functools import cached_property
 from pathlib import Path
 from typing import Final
 
-from strongroom.cluster import durable
 from strongroom.cluster.client import admin_socket
 from strongroom.cluster.client.checkouts import warn_if_in_checkout
 from strongroom.cluster.client.credentials import credential_text, pinned_root, read_unlock_key
@@ -17,6 +16,7 @@ from strongroom.cluster.features.setup.choices import Choices
 from strongroom.cluster.features.setup.record import SETTINGS_DIRECTORY, Record, write_public_file
 from strongroom.cluster.features.setup.restore import Restore
 from strongroom.cluster.features.setup.settings_file import SETTINGS
+from strongroom.cluster.host import durable
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.pki.trust_bundle import ProvenCluster
 from strongroom.cluster.protocol.addresses import is_own_host

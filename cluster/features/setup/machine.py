@@ -16,10 +16,10 @@ from pathlib import Path
 from typing import Final
 
 from strongroom.cluster.client.output import warn
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.dev_paths import get_dev_directory
 from strongroom.cluster.protocol.errors import ClusterError, Conflict, PermissionDenied, Unavailable
-from strongroom.cluster.system import Clock
 
 _WAIT_S: Final = 90.0
 _SILENT_S: Final = 10.0

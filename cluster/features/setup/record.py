@@ -10,7 +10,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from strongroom.cluster import durable
+from strongroom.cluster.host import durable
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 SETTINGS_DIRECTORY: Final = Path("/etc/strongroom")

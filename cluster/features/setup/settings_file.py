@@ -8,8 +8,8 @@ from contextlib import suppress
 from typing import Final
 
 from strongroom.cluster.features.setup.record import SETTINGS_DIRECTORY, write_public_file
+from strongroom.cluster.host.written_files import read_settings_file
 from strongroom.cluster.protocol.errors import Conflict
-from strongroom.cluster.protocol.written_files import read_settings_file
 
 SETTINGS: Final = SETTINGS_DIRECTORY / "manager.toml"
 

@@ -6,10 +6,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from strongroom.cluster import durable
 from strongroom.cluster.client.output import warn
 from strongroom.cluster.features.setup import machine
 from strongroom.cluster.features.setup.record import Record, write_public_file
+from strongroom.cluster.host import durable
 from strongroom.cluster.protocol.errors import Conflict
 
 DIRECTORY: Final = Path("/etc/systemd/system")

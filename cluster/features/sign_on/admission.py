@@ -19,6 +19,7 @@ from strongroom.cluster.control.policy import Action, Resource
 from strongroom.cluster.control.requests import Decision, Requests
 from strongroom.cluster.control.rules.rights.leftovers import choose_creator
 from strongroom.cluster.features.sign_on.identity import SignedOn, choose_name, find_operator
+from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api import sign_on as api
 from strongroom.cluster.protocol.errors import Conflict, NotFound, PermissionDenied
 from strongroom.cluster.protocol.ids import TokenId
@@ -39,7 +40,6 @@ from strongroom.cluster.store.records.members import (
 )
 from strongroom.cluster.store.steps import Create, Replace, Require, Step
 from strongroom.cluster.store.view import Stored, View
-from strongroom.cluster.system import iso_time
 
 MACHINES: Final = 8
 """On how many machines a person may be signed on; each has a key and a certificate."""

@@ -24,11 +24,11 @@ from strongroom.cluster.features.sign_on.client import (
     device_grant,
     refusal,
 )
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.api.sign_on import DeviceCode
 from strongroom.cluster.protocol.errors import (
     Conflict,
 )
-from strongroom.cluster.system import Clock, Entropy
 
 T = TypeVar("T")
 

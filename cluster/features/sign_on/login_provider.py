@@ -16,12 +16,12 @@ from strongroom.cluster.client.output import say, warn
 from strongroom.cluster.features.sign_on.client import Client, check_tokens, refusal
 from strongroom.cluster.features.sign_on.flows import by_browser, by_device_code
 from strongroom.cluster.features.sign_on.provider import Web
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.pki.csr import check_csr, public_key_digest
 from strongroom.cluster.pki.trust_bundle import ProvenCluster
 from strongroom.cluster.protocol.api import sign_on as api
 from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.errors import InvalidRequest, OutcomeUnknown, PayloadTooLarge
-from strongroom.cluster.system import Clock, Entropy
 
 TRIES: Final = 3
 """How often a request is sent if the response is lost; the manager repeats it."""

@@ -13,6 +13,7 @@ from urllib.parse import urlencode, urlsplit
 
 import msgspec
 
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.pki.ca_files import tls_context
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, Unavailable
 from strongroom.cluster.protocol.https_client import (
@@ -24,7 +25,6 @@ from strongroom.cluster.protocol.https_client import (
     exchange_over,
 )
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
-from strongroom.cluster.system import Clock
 
 ANSWER_BYTES: Final = 256 * 1024
 TIMEOUT_S: Final = 10.0

@@ -12,9 +12,9 @@ import msgspec
 
 from strongroom.cluster.features.sign_on.claims import IdToken
 from strongroom.cluster.features.sign_on.provider import Provider, Web
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.errors import ClusterError, PermissionDenied, Unavailable
 from strongroom.cluster.store.records.cluster import SignOnRecord
-from strongroom.cluster.system import Clock
 
 if TYPE_CHECKING:
     from joserfc.jwk import KeySet

@@ -19,7 +19,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, PlainTextResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from strongroom.cluster.system import Entropy
+from strongroom.cluster.host.system import Entropy
 
 TOKEN_BYTES: Final = 32
 COOKIE: Final = "strongroom"

@@ -37,6 +37,7 @@ from strongroom.cluster.features.ui.views import (
     services,
     teams,
 )
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.api.checked import is_undeclared
 from strongroom.cluster.protocol.api.usage import is_in_use
 from strongroom.cluster.protocol.errors import (
@@ -47,7 +48,6 @@ from strongroom.cluster.protocol.errors import (
     PermissionDenied,
 )
 from strongroom.cluster.protocol.printable import printable
-from strongroom.cluster.system import Clock
 
 PAUSE_S: Final = 2.0
 PICTURE_PAUSE_S: Final = 0.5

@@ -24,9 +24,9 @@ from strongroom.cluster.client.connection import connect
 from strongroom.cluster.features.ui.forms.routes import Forms
 from strongroom.cluster.features.ui.guard import FORMS, Guard
 from strongroom.cluster.features.ui.pages import Pages, application
+from strongroom.cluster.host.library_logs import configure_library_logs
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.errors import Conflict
-from strongroom.cluster.protocol.library_logs import configure_library_logs
-from strongroom.cluster.system import Clock, Entropy
 
 _FAMILIES: Final = ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1"))
 _NO_FAMILY: Final = {errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT}

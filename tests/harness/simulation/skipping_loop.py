@@ -19,7 +19,7 @@ from pathlib import Path
 from time import monotonic
 from typing import Any
 
-from strongroom.cluster.system import Clock
+from strongroom.cluster.host.system import Clock
 from tests.harness.simulation.network import Network
 
 PATIENCE_S = 60.0

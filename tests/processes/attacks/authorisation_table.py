@@ -6,11 +6,11 @@ from dataclasses import dataclass
 from typing import Any
 
 from strongroom.cluster.backup.keys import RecoveryKey
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.aead import hpke_keypair
 from strongroom.cluster.seal.unlock import UnlockKey, unlock_verifier
-from strongroom.cluster.system import Entropy
 from tests.harness.attacker import stranger_call
 from tests.harness.issuing import IssueCaller
 from tests.harness.running import Credential, RunningCluster, credential_of

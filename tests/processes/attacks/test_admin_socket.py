@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
-from strongroom.cluster.system import Entropy
 from tests.harness.running import ManagerProcess, RunningCluster, running_cluster, wait_until
 
 CALL = """

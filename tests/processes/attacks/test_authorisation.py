@@ -14,12 +14,12 @@ from starlette.routing import WebSocketRoute
 
 from strongroom.cluster.api.router import operation_of
 from strongroom.cluster.features.docker_api import routes as docker
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import ClusterError, Unauthenticated
 from strongroom.cluster.protocol.identity import Kind as IdentityKind
 from strongroom.cluster.protocol.ids import format_id
 from strongroom.cluster.store.records.kinds import Kind
-from strongroom.cluster.system import Clock, Entropy
 from tests.harness.applications import unconnected_applications
 from tests.harness.attacker import (
     Insider,

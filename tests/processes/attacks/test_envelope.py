@@ -10,11 +10,11 @@ import msgspec
 import pytest
 
 from strongroom.agent.config import AgentConfig
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.node_envelope import Recipient
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import EnvelopeKey, ServiceAssignment, VersionKey
-from strongroom.cluster.system import Entropy
 from tests.harness.attacker import RawSession, hello
 from tests.harness.mounts import mounts_taken_away, reachable_directory
 from tests.harness.running import Credential, RunningCluster, running_cluster

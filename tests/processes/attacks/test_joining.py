@@ -9,6 +9,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.manager.admission import JOIN_PURPOSE, JoinSecrets
 from strongroom.cluster.pki.ca import Authority
 from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
@@ -19,7 +20,6 @@ from strongroom.cluster.protocol.identity import Kind as IdentityKind
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.aead import HpkeKeyPair, hpke_keypair, hpke_open
 from strongroom.cluster.seal.unlock import UnlockKey, unlock_verifier
-from strongroom.cluster.system import Entropy
 from tests.harness.attacker import Insider, stranger_call
 from tests.harness.authority import ClusterAuthority
 from tests.harness.running import (

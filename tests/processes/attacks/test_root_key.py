@@ -7,13 +7,13 @@ import pytest
 
 from strongroom.cluster.control.operations.keys import RootKey
 from strongroom.cluster.engine.interface import Engine
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import OpenFailed
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.envelope import open_record, peek
 from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
 from strongroom.cluster.store.records.kinds import Kind
-from strongroom.cluster.system import Entropy
 from tests.harness.clock import ManualClock
 from tests.servers.manager.founded import founded_cluster
 from tests.servers.manager.root_keys import Manager, settle

@@ -15,6 +15,7 @@ import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from strongroom.cluster.api.peer import ConnectionRegistry
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.pki import tls
 from strongroom.cluster.pki.ca import Authority
 from strongroom.cluster.pki.csr import key_from_pem
@@ -22,7 +23,6 @@ from strongroom.cluster.pki.trust_bundle import TrustBundle
 from strongroom.cluster.protocol.errors import PermissionDenied, Unauthenticated, Unavailable
 from strongroom.cluster.protocol.https_client import Response, request
 from strongroom.cluster.protocol.identity import Kind
-from strongroom.cluster.system import Clock
 from tests.harness.authority import (
     CLIENT,
     SERVER,

@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from strongroom.cluster.control.operations.keys import unlock_key_entry
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.manager import admission as admission_module
 from strongroom.cluster.protocol.errors import IntegrityError, OpenFailed, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -23,7 +24,6 @@ from strongroom.cluster.seal.unlock import (
 )
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.steps import Replace, Write
-from strongroom.cluster.system import Entropy
 from tests.harness.clock import ManualClock
 from tests.harness.entropy import SeededEntropy
 from tests.servers.manager.admitting import admission, request_of

@@ -21,6 +21,7 @@ from strongroom.cluster.config import Config
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.requests import RequestContext
 from strongroom.cluster.engine.interface import REQUEST_ID_SIZE, Committed, Put
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.manager.lifecycle import Lifecycle, State
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.api.admin import UnlockRequest
@@ -31,7 +32,6 @@ from strongroom.cluster.store.records.codec import encode
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.secrets import value_id
 from strongroom.cluster.store.sealed_store import SealedStore
-from strongroom.cluster.system import Entropy
 from tests.harness.clock import ManualClock
 from tests.harness.command_line import CommandLine
 from tests.harness.driven_loop import PATIENCE_S, DrivenLoop

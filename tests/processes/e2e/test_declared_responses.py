@@ -17,6 +17,7 @@ from strongroom.cluster.api.openapi import declared_operations
 from strongroom.cluster.backup.keys import RecoveryKey
 from strongroom.cluster.control.issuing import Request
 from strongroom.cluster.features.docker_api.shapes import index
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.csr import (
     key_from_pem,
     key_to_pem,
@@ -26,7 +27,6 @@ from strongroom.cluster.pki.csr import (
 )
 from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.seal.unlock import UnlockKey
-from strongroom.cluster.system import Entropy
 from tests.harness.api_schema import SEEN, validate_response
 from tests.harness.attacker import Insider, enrol_operator, join_node, stranger_call
 from tests.harness.directory import password_of, running_slapd

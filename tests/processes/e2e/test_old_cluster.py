@@ -23,9 +23,9 @@ import pytest
 from strongroom.cluster.cli.main import main
 from strongroom.cluster.features.ui.forms.routes import Forms
 from strongroom.cluster.features.ui.pages import VIEWS, application
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol import https_client
 from strongroom.cluster.store.records.deliveries import ReceiptRecord
-from strongroom.cluster.system import Clock, Entropy
 from tests.harness.ageing import age_cluster, dropped_receipt
 from tests.harness.command_line import Done
 from tests.harness.running import RunningCluster, running_cluster, wait_until

@@ -12,7 +12,7 @@ import pytest
 from strongroom.cluster.cli.arguments import Parser
 from strongroom.cluster.cli.main import command_module
 from strongroom.cluster.features.ui.pages import application
-from strongroom.cluster.system import Clock
+from strongroom.cluster.host.system import Clock
 from tests.harness.command_line import CommandLine
 from tests.harness.running import RunningCluster, running_cluster, wait_until
 from tests.processes.e2e.opened_page import MAIN, opened_page

@@ -18,6 +18,7 @@ from typing import Final
 
 from strongroom.cluster.engine.etcd import EtcdEngine
 from strongroom.cluster.engine.interface import Entry
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.errors import OpenFailed, Unavailable
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.envelope import open_record
@@ -33,7 +34,6 @@ from strongroom.cluster.store.records.deliveries import (
 )
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.rollout_journal import with_step
-from strongroom.cluster.system import Clock, Entropy
 from tests.search.faults.duties import DUTY, DUTY_ACTIONS, DUTY_KEY, LINK
 from tests.search.faults.entitlements import KINDS, Body, Event
 from tests.search.faults.plain_records import plain

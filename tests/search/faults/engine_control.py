@@ -21,7 +21,7 @@ from strongroom.cluster.engine.etcd_channel import (
     STATUS,
     EtcdChannel,
 )
-from strongroom.cluster.system import Clock, Entropy
+from strongroom.cluster.host.system import Clock, Entropy
 from tests.search.faults.duties import DUTY_KEY
 
 PATIENCE_S = 5.0

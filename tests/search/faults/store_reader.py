@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from strongroom.cluster.engine.etcd import EtcdEngine
 from strongroom.cluster.engine.interface import Engine
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.logs import configure_logs
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
 from strongroom.cluster.protocol.ids import ManagerId, NodeId, SecretId, ServiceId
@@ -27,7 +28,6 @@ from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.secrets import SecretRecord, VersionState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import check_against_chains
-from strongroom.cluster.system import Clock, Entropy
 from tests.search.faults.entitlements import KINDS, Records
 from tests.search.faults.plain_records import plain
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from strongroom.cluster.engine.etcd import EtcdEngine
 from strongroom.cluster.engine.interface import Committed, Put
-from strongroom.cluster.system import Clock, Entropy
+from strongroom.cluster.host.system import Clock, Entropy
 from tests.search.faults.log_disk import LogDisk
 from tests.harness.etcd_cluster import (
     PeerCa, free_address, member_settings, need_etcd, start_member, wait_until_serving

@@ -20,7 +20,9 @@ TESTS: Final = {
     "cluster/seal/unlock.py": ("unit/seal/test_unlock*.py", _SEAL),
     "cluster/control/policy.py": ("unit/control/test_policy*.py", "property/test_policy.py"),
     "cluster/control/callers.py": ("unit/control/test_callers*.py",),
-    "cluster/control/rules/delivery/delivery.py": ("unit/control/rules/delivery/test_delivery*.py",),
+    "cluster/control/rules/delivery/delivery.py": (
+        "unit/control/rules/delivery/test_delivery*.py",
+    ),
     "cluster/dispatcher/assignments.py": (
         "unit/dispatcher/test_assignments.py",
         "unit/dispatcher/test_assignments_*.py property/test_assignments.py",

@@ -21,6 +21,7 @@ from strongroom.cluster.control.rules.secrets.versions import first_version
 from strongroom.cluster.engine.etcd import EtcdEngine
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.engine.sqlite import SqliteEngine
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.engine_start import SQLITE_FILE
 from strongroom.cluster.protocol.ids import ManagerId, SecretId, VersionNumber, format_id
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -33,7 +34,6 @@ from strongroom.cluster.store.records.members import NameRecord, name_id
 from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Step, Write
-from strongroom.cluster.system import Clock, Entropy
 from tests.harness.running import ManagerProcess
 
 _SECRETS_PER_WRITE: Final = 40

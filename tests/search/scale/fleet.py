@@ -31,7 +31,7 @@ from typing import Any, Final, Self, TypeVar
 import structlog
 
 from strongroom.agent.mounts.proof import MountProof
-from strongroom.cluster.system import Clock
+from strongroom.cluster.host.system import Clock
 from tests.harness.entropy import SeededEntropy
 from tests.harness.running import Credential, RunningCluster
 from tests.search.scale.directories import MOUNT, PREFIX, mounted_tmpfs, remove_abandoned

@@ -15,7 +15,7 @@ from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.main import Agent
 from strongroom.agent.mounts.proof import MountProof
 from strongroom.agent.session import effects
-from strongroom.cluster.system import Clock, Entropy
+from strongroom.cluster.host.system import Clock, Entropy
 from tests.search.scale.directories import DirectoryTable
 
 TICK_S: Final = 1.0

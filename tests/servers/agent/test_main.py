@@ -12,9 +12,9 @@ from strongroom.agent.config import AgentConfig
 from strongroom.agent.identity import DataDirectory
 from strongroom.agent.main import TICK_S, Agent
 from strongroom.agent.workload import call
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import AlreadyExists, NotFound
-from strongroom.cluster.system import Clock, Entropy
 from tests.harness.clock import ManualClock
 from tests.harness.mounts import mounts_taken_away, reachable_directory
 from tests.harness.running_agent import enrol, running, until

@@ -13,8 +13,8 @@ from strongroom.agent.identity import DataDirectory
 from strongroom.agent.session.pending_writes import RETRY_S
 from strongroom.agent.trust import TrustHandover
 from strongroom.agent.workload.call import call
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import wire
-from strongroom.cluster.system import Clock
 from tests.harness.clock import ManualClock
 from tests.harness.mounts import mount_filesystem, mounts_taken_away, reachable_directory
 from tests.harness.running_agent import enrol, running, until

@@ -9,7 +9,7 @@ import pytest
 
 from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.output import TIMED_OUT
-from strongroom.cluster.system import Clock
+from strongroom.cluster.host.system import Clock
 from tests.harness.clock import ManualClock
 from tests.harness.mounts import mount_filesystem, mounts_taken_away, reachable_directory
 from tests.harness.node import finished, start_agent_command

@@ -28,8 +28,8 @@ from strongroom.cluster.engine.interface import (
     OutcomeUnknown,
     Put,
 )
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.errors import NoQuorum, Unavailable
-from strongroom.cluster.system import Clock, Entropy
 from tests.harness.etcd_cluster import RunningMember, etcd_cluster
 from tests.servers.engine.conformance import (
     SMALL_QUOTA_BYTES,

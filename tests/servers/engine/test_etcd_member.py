@@ -31,8 +31,8 @@ from strongroom.cluster.engine.etcd_member import (
 )
 from strongroom.cluster.engine.etcd_peer import fetch_view
 from strongroom.cluster.engine.interface import Put
+from strongroom.cluster.host.system_calls import create_memory_file
 from strongroom.cluster.protocol.errors import Unavailable
-from strongroom.cluster.protocol.system_calls import create_memory_file
 from tests.harness.etcd_cluster import (
     PeerCa,
     RunningMember,

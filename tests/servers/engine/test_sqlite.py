@@ -40,7 +40,7 @@ import asyncio, sys
 from pathlib import Path
 from strongroom.cluster.engine.interface import Put
 from strongroom.cluster.engine.sqlite import SqliteEngine
-from strongroom.cluster.system import Clock
+from strongroom.cluster.host.system import Clock
 
 async def main():
     engine = await SqliteEngine.open(Path(sys.argv[1]), Clock())

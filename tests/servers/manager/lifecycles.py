@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.config import Config
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.lifecycle import Lifecycle, State
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.api.admin import InitRequest
-from strongroom.cluster.system import Clock, Entropy
 from tests.harness.ports import free_ports
 
 

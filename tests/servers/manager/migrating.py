@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.config import Config
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.lifecycle import Lifecycle
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.addresses import Address
@@ -16,7 +17,6 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.steps import Create, Write
-from strongroom.cluster.system import Clock, Entropy
 from tests.harness.etcd_cluster import need_etcd
 from tests.harness.ports import free_ports
 from tests.harness.stores import secret, value

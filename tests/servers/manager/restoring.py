@@ -11,12 +11,12 @@ import pytest
 
 from strongroom.cluster.config import Config
 from strongroom.cluster.control.callers import LOCAL_ROOT
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.lifecycle import Lifecycle
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.api.admin import Restored, RestoreRequest
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
-from strongroom.cluster.system import Clock, Entropy
 from tests.harness.ports import free_ports
 
 PATIENCE_S = 60.0

@@ -6,9 +6,9 @@ import pytest
 
 from strongroom.cluster.engine.interface import REQUEST_ID_SIZE, Committed, Delete, Put
 from strongroom.cluster.engine.sqlite import SqliteEngine
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.compaction import Compaction
 from strongroom.cluster.protocol.errors import Compacted
-from strongroom.cluster.system import Clock, Entropy
 
 PERIODS = 3
 CIPHERTEXT = b"of a value that was destroyed"

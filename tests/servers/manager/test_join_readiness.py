@@ -7,9 +7,9 @@ import pytest
 
 from strongroom.cluster.control.operations.upgrade import ALIVE_PREFIX
 from strongroom.cluster.engine.sqlite import SqliteEngine
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.manager.join_readiness import wait_until_listed_ready
 from strongroom.cluster.protocol.errors import Unavailable
-from strongroom.cluster.system import Clock
 
 
 async def test_only_its_own_liveness_record_ends_the_wait(tmp_path: Path) -> None:

@@ -12,6 +12,7 @@ from dataclasses import replace
 import pytest
 
 from strongroom.cluster.config import Config
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.lifecycle import Lifecycle, State, loggable
 from strongroom.cluster.manager.new_cluster import FOUNDING_MARK
 from strongroom.cluster.pki.csr import make_csr, new_key
@@ -33,7 +34,6 @@ from strongroom.cluster.protocol.errors import (
     Unavailable,
 )
 from strongroom.cluster.store.records.kinds import Kind
-from strongroom.cluster.system import Clock, Entropy
 from tests.harness.etcd_cluster import need_etcd
 from tests.servers.manager.lifecycles import config, founded, founding, lifecycle, stands
 

@@ -29,6 +29,7 @@ from strongroom.cluster.features.audit_reports.operations import (
     AuditQuery,
     AuditStatements,
 )
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.lifecycle import Lifecycle
 from strongroom.cluster.manager.use_cases import UseCases
 from strongroom.cluster.pki import audit_statement
@@ -61,7 +62,6 @@ from strongroom.cluster.store.records.secrets import (
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import summarize_chains
 from strongroom.cluster.store.steps import Create, Write
-from strongroom.cluster.system import Clock, Entropy
 from tests.harness.clock import ManualClock
 from tests.harness.ports import free_ports
 from tests.servers.manager.founded import TRUST_DOMAIN, config_in, founded_cluster

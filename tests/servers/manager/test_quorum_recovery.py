@@ -11,6 +11,7 @@ import pytest
 
 from strongroom.cluster.config import Config
 from strongroom.cluster.control.rules.rights.waiting_rights import list_waiting_rights
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.engine_start import (
     SQLITE_FILE,
     StartedEngine,
@@ -41,7 +42,6 @@ from strongroom.cluster.store.records.members import (
     name_id,
 )
 from strongroom.cluster.store.steps import Create, Write
-from strongroom.cluster.system import Clock, Entropy
 from tests.harness.ports import free_ports
 from tests.harness.stores import sqlite_lab
 from tests.servers.manager.two_managers import YES, Two, _config, lifecycle, two

@@ -16,10 +16,10 @@ from strongroom.cluster.config import Config
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.features.audit_reports.manager import create_archives
 from strongroom.cluster.features.audit_reports.operations import AuditQuery
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.manager.lifecycle import Lifecycle, State
 from strongroom.cluster.manager.received_backup import ReceivedBackup, RestoreSize
 from strongroom.cluster.protocol.errors import IntegrityError, StorageFull
-from strongroom.cluster.system import Clock
 from tests.harness.clock import ManualClock
 from tests.harness.etcd_cluster import need_etcd
 from tests.harness.mounts import mount_filesystem, mounts_taken_away

@@ -15,6 +15,7 @@ from strongroom.cluster.config import Config
 from strongroom.cluster.control.callers import principal_of
 from strongroom.cluster.control.policy import Role
 from strongroom.cluster.control.rules.recovery.restored import after_lost
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager import received_backup, restoring
 from strongroom.cluster.manager.lifecycle import Lifecycle, State
 from strongroom.cluster.protocol.api.admin import Restored, Step, UnlockRequest
@@ -34,7 +35,6 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey
 from strongroom.cluster.store.records.cluster import ManagerState
 from strongroom.cluster.store.records.members import NodeRecord
-from strongroom.cluster.system import Clock, Entropy
 from tests.harness.etcd_cluster import need_etcd
 from tests.harness.killed import killed_before
 from tests.servers.manager.restoring import (

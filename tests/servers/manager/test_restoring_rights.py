@@ -11,6 +11,7 @@ from strongroom.cluster.control.operations.keys import UnlockKeys
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
 from strongroom.cluster.control.rules.rights.waiting_rights_format2 import PARKED_KEYS_ID
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.manager import suspending
 from strongroom.cluster.protocol.api.admin import RestoreRequest, UnlockRequest
 from strongroom.cluster.protocol.errors import InvalidRequest, OpenFailed, PermissionDenied
@@ -18,7 +19,6 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
 from strongroom.cluster.store.records.kinds import Kind
-from strongroom.cluster.system import Entropy
 from tests.servers.manager.restoring import (
     KNOWN,
     VECTORS,

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.config import Config
+from strongroom.cluster.host.disk_space import MIB
 from strongroom.cluster.manager.lifecycle import State
-from strongroom.cluster.protocol.disk_space import MIB
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey

@@ -11,6 +11,7 @@ from strongroom.cluster.config import Config
 from strongroom.cluster.control.operations.keys import UnlockKeys
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.engine_start import StartedEngine, start_engine
 from strongroom.cluster.manager.lifecycle import Lifecycle
 from strongroom.cluster.pki.csr import make_csr, new_key
@@ -29,7 +30,6 @@ from strongroom.cluster.store.records.members import (
     name_id,
 )
 from strongroom.cluster.store.steps import Create, Write
-from strongroom.cluster.system import Clock, Entropy
 from tests.harness.etcd_cluster import need_etcd
 from tests.harness.id_tokens import sign_on_record
 from tests.harness.ports import free_ports

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.cluster.durable import PART
 from strongroom.cluster.engine.interface import Delete, Engine, Operation, Outcome, Page
+from strongroom.cluster.host.durable import PART
 from strongroom.cluster.protocol.errors import AuditChainBroken, Conflict, Unavailable
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.store import audit_trim

@@ -205,7 +205,7 @@ def test_choice_outlives_an_upgrade_from_a_new_clone_and_a_stop(stick: Stick) ->
 
     before = read_images()
     (CLONE / EXAMPLE / "strongroom.unlock").unlink()
-    maintain(f"echo '# newer' >>../../cluster/durable.py; {START}")
+    maintain(f"echo '# newer' >>../../cluster/host/durable.py; {START}")
     assert len(read_images() - before) == 2
     maintain(f"./small-cluster stop; {START}")
     Machine().power_cut()

@@ -131,10 +131,10 @@ def test_demo_works_after_a_failed_start_and_runs_what_was_pulled(tmp_path: Path
     assert enter_at_terminal(tmp_path, f"{ANY_ENGINE} && {DEMO}", "The lab is running") == 0
     assert (read_digests()["red"], read_digests()["blue"]) == (rotated["red"], rotated["blue"])
 
-    word = pull("cluster/system.py", "lab/apps/red.py")
+    word = pull("cluster/host/system.py", "lab/apps/red.py")
     ok(DEMO)
     for service in ("m1", "m2", "m3", "operator", "node1", "node2"):
-        assert word in inside(service, "cat /opt/strongroom/lib/strongroom/cluster/system.py")
+        assert word in inside(service, "cat /opt/strongroom/lib/strongroom/cluster/host/system.py")
     assert word in inside("red", "cat /app/red.py")
     assert read_digests()["red"] == rotated["red"]
 
@@ -146,9 +146,9 @@ def test_class_needs_no_setting() -> None:
         " strongroom service create web --secret db; cat $STRONGROOM_DEV/secrets/web/db'"
     )
     ok(f"{LAB} true")
-    word = pull("cluster/system.py")
+    word = pull("cluster/host/system.py")
     assert word in ok(
-        f"{LAB} sh -c 'cat /opt/lab/lib/*/site-packages/strongroom/cluster/system.py'"
+        f"{LAB} sh -c 'cat /opt/lab/lib/*/site-packages/strongroom/cluster/host/system.py'"
     )
     assert "hunter2" in ok(f"{LAB} {secret}")
     assert "hunter2" in ok(f"{LESSON} {secret}")

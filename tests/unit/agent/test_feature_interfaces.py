@@ -8,9 +8,9 @@ import pytest
 from strongroom.agent.config import AgentConfig
 from strongroom.agent.feature_interfaces import Features
 from strongroom.agent.main import Agent
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.wire import LogChunk, LogRequest
-from strongroom.cluster.system import Clock, Entropy
 from tests.harness.running_agent import running, until
 from tests.harness.scripted_peer import service
 from tests.servers.agent.features.volume_plugin.mounted_volumes import (

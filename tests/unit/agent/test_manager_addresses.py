@@ -9,11 +9,11 @@ from strongroom.agent.identity import DataDirectory
 from strongroom.agent.joining import join, renew_expired, update_address
 from strongroom.agent.manager_addresses import ReachedAddresses
 from strongroom.agent.session.client import Connected, Links
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol import fallback_addresses
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.identity import Kind
-from strongroom.cluster.system import Clock, Entropy
 from tests.harness.authority import ClusterAuthority
 from tests.harness.tls_peer import TlsPeer, served
 

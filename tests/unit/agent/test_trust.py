@@ -13,10 +13,10 @@ from strongroom.agent.config import AgentConfig
 from strongroom.agent.identity import DataDirectory
 from strongroom.agent.joining import return_addresses
 from strongroom.agent.trust import TrustHandover
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.wire import RevisionPair
-from strongroom.cluster.system import Entropy
 from tests.harness.authority import ClusterAuthority
 from tests.harness.clock import ManualClock
 from tests.harness.mounts import mounts_taken_away, reachable_directory

@@ -13,10 +13,10 @@ from strongroom.cluster.api.limits import Limits, Rate, RateLimiter
 from strongroom.cluster.api.peer import ConnectionRegistry
 from strongroom.cluster.api.refused import LimitedLog
 from strongroom.cluster.control.fair_slots import FairSlots
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.pki import tls
 from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.protocol.identity import Kind
-from strongroom.cluster.system import Clock
 from tests.harness.attacker import tls_connection
 from tests.harness.authority import TRUST_DOMAIN, ClusterAuthority, Credential
 from tests.harness.serving import Receive, Scope, Send, Serving, serving

@@ -24,12 +24,12 @@ from strongroom.cluster.api.peer import (
     caller_of,
 )
 from strongroom.cluster.api.refused import Refused
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.pki import tls
 from strongroom.cluster.pki.tls import key_id_of
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.protocol.identity import Kind
-from strongroom.cluster.system import Clock
 from tests.harness.authority import TRUST_DOMAIN, ClusterAuthority, Credential
 from tests.harness.clock import ManualClock
 from tests.harness.serving import LoopFactory, Receive, Scope, Send, Serving, serving

@@ -11,6 +11,7 @@ import pytest
 from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.client.context_files import Context, ContextFiles
 from strongroom.cluster.client.failures import explain, explanation
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.pki.tls import server_context
 from strongroom.cluster.protocol import fallback_addresses
 from strongroom.cluster.protocol.api.secrets import create_secret
@@ -19,7 +20,6 @@ from strongroom.cluster.protocol.errors import OutcomeUnknown, Unavailable
 from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.system import Clock, Entropy
 from tests.harness.authority import ClusterAuthority
 from tests.harness.screen import on_screen
 from tests.unit.cli.canned import Asked, Canned, tls_manager

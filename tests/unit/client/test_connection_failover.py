@@ -6,11 +6,11 @@ import threading
 import pytest
 
 from strongroom.cluster.client.connection import Connection
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.pki.tls import server_context
 from strongroom.cluster.protocol import fallback_addresses, https_client
 from strongroom.cluster.protocol.api.secrets import list_secrets
 from strongroom.cluster.protocol.identity import Kind
-from strongroom.cluster.system import Clock, Entropy
 from tests.unit.cli.canned import tls_manager
 from tests.unit.cli.conftest import context_for, reply_to
 

@@ -4,8 +4,8 @@ import pytest
 from jinja2.filters import do_filesizeformat
 
 from strongroom.cluster.client.readable import duration, relative_time, size
+from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.parsing import duration_s
-from strongroom.cluster.system import iso_time
 
 NOW_S = 1_800_000_000.0
 

@@ -1,11 +1,11 @@
 """Values on their way from the store to a node: portions of one message, and nothing left open."""
 
 from strongroom.cluster.dispatcher.manifests import sealed_values
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.node_envelope import EnvelopeSuite, NodeKeys, Recipient, staged
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import VersionKey
-from strongroom.cluster.system import Entropy
 
 SUITE = EnvelopeSuite.X25519
 NODE_KEYS = NodeKeys.generate("node1", (SUITE,))

@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.pki.audit_statement import (
     MAX_BYTES,
     AuditStatement,
@@ -17,7 +18,6 @@ from strongroom.cluster.pki.audit_statement import (
 )
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied
 from strongroom.cluster.protocol.identity import Kind
-from strongroom.cluster.system import Clock
 from tests.harness.authority import TRUST_DOMAIN, ClusterAuthority, Credential
 from tests.harness.clock import ManualClock
 

@@ -9,6 +9,7 @@ from cryptography.hazmat.primitives import hpke
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki import node_envelope
 from strongroom.cluster.pki.node_envelope import (
     EnvelopeSuite,
@@ -21,7 +22,6 @@ from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import InvalidRequest, OpenFailed
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import EnvelopeKey, Values, VersionKey
-from strongroom.cluster.system import Entropy
 
 NODE, SESSION = "node1", "session1"
 FIRST, SECOND = VersionKey("first", 1), VersionKey("second", 7)

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from strongroom.cluster.host.system import Clock
+from strongroom.cluster.host.system_calls import create_memory_file
 from strongroom.cluster.pki import tls
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied, Unauthenticated
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
-from strongroom.cluster.protocol.system_calls import create_memory_file
-from strongroom.cluster.system import Clock
 from tests.harness.authority import CLIENT, SERVER, TRUST_DOMAIN, ClusterAuthority, Credential
 from tests.harness.clock import ManualClock
 

@@ -10,6 +10,7 @@ import pytest
 import uvloop
 
 from strongroom.cluster.api.peer import ConnectionRegistry
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.pki import tls
 from strongroom.cluster.protocol import https_client
 from strongroom.cluster.protocol.errors import (
@@ -23,7 +24,6 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.https_client import request, stream_lines
 from strongroom.cluster.protocol.identity import Kind
-from strongroom.cluster.system import Clock
 from tests.harness.authority import TRUST_DOMAIN, ClusterAuthority
 from tests.harness.serving import Receive, Scope, Send, Serving, serving
 

@@ -11,6 +11,7 @@ from typing import Final
 from strongroom.cluster.control.policy import Principal, in_reach
 from strongroom.cluster.control.rules.recovery.restored import REPORTED
 from strongroom.cluster.control.rules.secrets.versions import find_version
+from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api.exposure import Receipt
 from strongroom.cluster.protocol.api.services import Volume
 from strongroom.cluster.protocol.errors import IntegrityError, NodeNotFound, SecretNotFound
@@ -33,7 +34,6 @@ from strongroom.cluster.store.records.secrets import (
 )
 from strongroom.cluster.store.records.services import task_id
 from strongroom.cluster.store.view import View
-from strongroom.cluster.system import iso_time
 
 # Receipts show who may have had a secret, so they outlive nodes and services. They are removed some
 # time after their version left the secret's record (the secret was removed, or the value destroyed

@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api.services import Task
 from strongroom.cluster.protocol.ids import ServiceId
 from strongroom.cluster.store.records.members import NodeState
@@ -23,7 +24,6 @@ from strongroom.cluster.store.records.services import (
 )
 from strongroom.cluster.store.steps import Create, Replace, Require, Step
 from strongroom.cluster.store.view import View
-from strongroom.cluster.system import iso_time
 
 KEPT_TASKS: Final = 20
 """The most ended tasks kept for each service."""

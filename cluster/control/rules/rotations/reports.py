@@ -20,6 +20,7 @@ from strongroom.cluster.control.rules.rotations.revocations import (
 from strongroom.cluster.control.rules.rotations.rotation import facts_for, open_rotation
 from strongroom.cluster.control.rules.rotations.schedules import waits_for_node
 from strongroom.cluster.control.rules.secrets.versions import find_version, repair_command
+from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api import rotations as api
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.errors import IntegrityError
@@ -32,7 +33,6 @@ from strongroom.cluster.store.records.secrets import (
     SecretRecord,
 )
 from strongroom.cluster.store.view import View
-from strongroom.cluster.system import iso_time
 
 REPORTED_OVERDUE_S: Final = 30.0
 """How long after its time a rotation that has not started is reported."""

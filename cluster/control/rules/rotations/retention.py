@@ -23,6 +23,7 @@ from strongroom.cluster.control.rules.secrets.versions import (
     previous_primary,
     retire_due,
 )
+from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api.status import ExpiringVersion, Finding
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.finding_codes import Code
@@ -30,7 +31,6 @@ from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.store.records.secrets import SecretRecord, SecretVersion, VersionState
 from strongroom.cluster.store.steps import Remove, Replace, Step
 from strongroom.cluster.store.view import Stored, View
-from strongroom.cluster.system import iso_time
 
 MAX_ACTIVE: Final = 40
 CROWDED: Final = 10

@@ -41,6 +41,7 @@ from strongroom.cluster.control.rules.secrets.versions import (
     previous_primary,
 )
 from strongroom.cluster.hook.contract import HookAction
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import FORMER_MANAGER, SecretId, ServiceId
 from strongroom.cluster.seal.keyring import FORMAT_3
@@ -56,7 +57,6 @@ from strongroom.cluster.store.records.secrets import (
 from strongroom.cluster.store.records.services import ServiceSpec, TaskRecord, TaskState
 from strongroom.cluster.store.steps import Remove
 from strongroom.cluster.store.view import Stored, View
-from strongroom.cluster.system import Entropy
 
 _NEEDING_BOTH = frozenset({RotationStep.CONFIRM, RotationStep.REVERT})
 

@@ -14,12 +14,12 @@ import msgspec
 from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.rotations.revocations import count_failing
 from strongroom.cluster.control.rules.rotations.rotation import affected_tasks, next_time
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.records.secrets import RotationRecord, SecretRecord
 from strongroom.cluster.store.records.services import TaskState
 from strongroom.cluster.store.view import View
-from strongroom.cluster.system import Entropy
 
 BY_SCHEDULE: Final = "schedule"
 """Stands for the operator in a rotation that the schedule started."""

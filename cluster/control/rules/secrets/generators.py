@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, assert_never
 
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.csr import ed25519_key, rsa_key
 from strongroom.cluster.pki.generated_keys import (
     derive_pem_public_key,
@@ -22,7 +23,6 @@ from strongroom.cluster.pki.generated_keys import (
 )
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.system import Entropy
 
 PASSWORD: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 """64 characters that need no quoting in a shell, a URL or a connection string."""

@@ -18,6 +18,7 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.control.policy import hook_of
+from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, VersionNotFound
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
@@ -28,7 +29,6 @@ from strongroom.cluster.store.records.secrets import (
     VersionState,
 )
 from strongroom.cluster.store.records.services import ServiceRecord, ServiceSpec
-from strongroom.cluster.system import iso_time
 
 MAX_OVERLAP_S: Final = 366 * 86_400.0
 MAX_EXPIRY_S: Final = 100 * 366 * 86_400.0

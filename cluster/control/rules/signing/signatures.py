@@ -10,6 +10,7 @@ from hashlib import sha256
 
 from strongroom.cluster.control.callers import TEAM_ROLES, teams_of
 from strongroom.cluster.control.policy import Principal, in_reach, sees_all
+from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.api.labels import SignedBy
 from strongroom.cluster.protocol.errors import IntegrityError
@@ -21,7 +22,6 @@ from strongroom.cluster.store.records.services import ServiceRecord
 from strongroom.cluster.store.records.signing import ImageSignatureRecord, SigningPolicyRecord
 from strongroom.cluster.store.signing import required_teams, services_under
 from strongroom.cluster.store.view import View
-from strongroom.cluster.system import iso_time
 
 
 def derive_id(*parts: str) -> str:

@@ -16,16 +16,16 @@ from typing import Final
 from cryptography import x509
 
 from strongroom.cluster.control.issuing import authority_ends, trust_bundle
+from strongroom.cluster.host.checks import Check, Strength
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.protocol.addresses import JOIN_PORT, Address, is_own_host
-from strongroom.cluster.protocol.checks import Check, Strength
 from strongroom.cluster.protocol.errors import ClusterError, Unavailable
 from strongroom.cluster.protocol.https_client import Deadline, cause_of, connect_any, request
 from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
 from strongroom.cluster.store.records.members import OperatorRole
 from strongroom.cluster.store.view import View
-from strongroom.cluster.system import Clock
 
 ASK_S: Final = 5.0
 DATE_STEP_S: Final = 2.0

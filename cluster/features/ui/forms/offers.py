@@ -8,8 +8,8 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from strongroom.cluster.client.connection import connect
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.api import teams
-from strongroom.cluster.system import Clock
 
 CACHED_S: Final = 5.0
 _LEVELS: Final = ("none", "view", "use", "control")

@@ -42,6 +42,7 @@ from strongroom.cluster.features.ui.forms.multipart import VALUE_FIELDS, Parts, 
 from strongroom.cluster.features.ui.forms.progress import Line, progress_of
 from strongroom.cluster.features.ui.guard import FORMS, TOKEN_BYTES
 from strongroom.cluster.features.ui.pages import Pages, Shown
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     InvalidRequest,
@@ -51,7 +52,6 @@ from strongroom.cluster.protocol.errors import (
     Unavailable,
 )
 from strongroom.cluster.protocol.ids import is_id
-from strongroom.cluster.system import Entropy
 
 RETAINED: Final = 200
 """Submissions whose outcome or error can be shown again."""

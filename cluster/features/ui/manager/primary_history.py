@@ -21,10 +21,10 @@ from strongroom.cluster.control.policy import Action, Principal
 from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.control.rules.recovery.restored import may_lack_receipts
 from strongroom.cluster.control.rules.secrets.versions import DESTROYED_KEPT
+from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api.timeline import PrimaryHistory
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.secrets import SecretRecord, SecretVersion
-from strongroom.cluster.system import iso_time
 
 
 class Change(NamedTuple):

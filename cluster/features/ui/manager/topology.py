@@ -18,6 +18,7 @@ from strongroom.cluster.control.rules.placement.placement import short_of_tasks
 from strongroom.cluster.control.rules.responses import failure_of, notification_failure_of
 from strongroom.cluster.control.rules.secrets.references import holding_services
 from strongroom.cluster.features.ui.manager.not_given import find_given, find_not_given
+from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api.topology import (
     FailingTask,
     NewestChange,
@@ -33,7 +34,6 @@ from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import NodeRecord, NodeState
 from strongroom.cluster.store.records.services import TaskStatusRecord, task_id
 from strongroom.cluster.store.view import View
-from strongroom.cluster.system import iso_time
 
 DETAILED: Final = 12
 """The most nodes that are described one by one."""

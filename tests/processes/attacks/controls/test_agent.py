@@ -35,15 +35,15 @@ from strongroom.agent.session.session import Session
 from strongroom.agent.workload.local_api import LocalApi
 from strongroom.agent.workload.socket import ServiceSockets, WorkloadServer
 from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.host.checks import Check, Strength
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki import node_envelope
 from strongroom.cluster.pki.node_envelope import NodeKeys, Recipient, staged
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.addresses import LoopbackUrl
-from strongroom.cluster.protocol.checks import Check, Strength
 from strongroom.cluster.protocol.errors import HookFailed, InvalidName, MountRefused, OpenFailed
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import HealthCheck, RevisionPair, VersionKey
-from strongroom.cluster.system import Entropy
 from tests.harness.mounts import (
     MEMORY_ONLY,
     mount_filesystem,
@@ -109,7 +109,7 @@ def test_swappable_memory_is_refused(root: Path, monkeypatch: pytest.MonkeyPatch
     path = mount_filesystem(
         root / "red", "tmpfs", "size=256k,nosuid,nodev,noexec,mode=2750,gid=61002"
     )
-    monkeypatch.setattr("strongroom.cluster.protocol.memory.active_swaps", lambda: ("/dev/sda2",))
+    monkeypatch.setattr("strongroom.cluster.host.memory.active_swaps", lambda: ("/dev/sda2",))
     with pytest.raises(MountRefused, match="swapped out"):
         ServiceMount.given(path, "red")
     allowed = ServiceMount.given(path, "red", allow_swap=True)

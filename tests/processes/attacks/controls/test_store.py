@@ -10,6 +10,7 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from strongroom.cluster.control.requests import ENTRIES_PER_MINUTE, Refusals
 from strongroom.cluster.engine.interface import Put
 from strongroom.cluster.engine.sqlite import SqliteEngine
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import IntegrityError, OpenFailed
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal import aead, envelope
@@ -23,7 +24,6 @@ from strongroom.cluster.store.records.members import NodeRecord
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Replace, Write
 from strongroom.cluster.store.view import Stored
-from strongroom.cluster.system import Entropy
 from tests.harness.clock import ManualClock
 from tests.harness.stores import StoreLab
 

@@ -16,7 +16,7 @@ CHECKOUT = Path(__file__).resolve().parents[4]
 def keys_in_wheel(tree: Path) -> list[str]:
     (built,) = WheelBuilder(str(tree)).build(directory=str(tree.parent), versions=["standard"])
     with zipfile.ZipFile(built) as wheel:
-        assert "strongroom/cluster/system.py" in wheel.namelist()
+        assert "strongroom/cluster/host/system.py" in wheel.namelist()
         return [name for name in wheel.namelist() if CANARY in wheel.read(name)]
 
 
@@ -26,7 +26,7 @@ def test_wheel_takes_no_key_from_the_checkout(tmp_path):
     tree = tmp_path / "tree"
     for name in (
         "pyproject.toml", "README.md", "CHANGELOG.md", "LICENSE", "strongroom/__init__.py",
-        "cluster/system.py",
+        "cluster/host/system.py",
     ):  # fmt: skip
         (tree / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(CHECKOUT / name, tree / name)

@@ -14,11 +14,11 @@ from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.mounts.certificate_installer import CertificateInstaller
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.workload import call
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.pki.ca import issue_leaf, trust_anchor
 from strongroom.cluster.pki.csr import check_csr
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
-from strongroom.cluster.system import Clock
 from tests.harness.clock import ManualClock
 from tests.harness.mounts import (
     MEMORY_ONLY,

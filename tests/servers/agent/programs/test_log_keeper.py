@@ -23,8 +23,8 @@ from strongroom.agent.programs.log_keeper import (
     redacted,
 )
 from strongroom.agent.workload.call import ask
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import wire
-from strongroom.cluster.system import Clock
 from tests.harness.command_line import Done
 from tests.harness.node import Node, finished, running_node, start_agent_command
 

@@ -12,7 +12,7 @@ import pytest
 from strongroom.agent.programs import processes
 from strongroom.agent.programs.processes import find_running, programs_of
 from strongroom.agent.programs.service_command import ServiceCommands
-from strongroom.cluster.protocol.system_calls import send_pidfd_signal
+from strongroom.cluster.host.system_calls import send_pidfd_signal
 from tests.harness.mounts import reachable_directory
 from tests.harness.node import PYTHON, Node, finished, running_node, start_agent_command
 from tests.harness.running import PATIENCE_S

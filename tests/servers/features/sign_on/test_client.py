@@ -16,6 +16,7 @@ import pytest
 from strongroom.cluster.features.sign_on.client import Client, TokenAnswer, check_tokens
 from strongroom.cluster.features.sign_on.flows import by_browser, by_device_code
 from strongroom.cluster.features.sign_on.provider import ANSWER_BYTES, Web
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     Conflict,
@@ -23,7 +24,6 @@ from strongroom.cluster.protocol.errors import (
     PermissionDenied,
     Unavailable,
 )
-from strongroom.cluster.system import Clock, Entropy
 from tests.harness.id_tokens import SigningProvider, signing_provider
 
 CLAIMS = ("email", "groups")

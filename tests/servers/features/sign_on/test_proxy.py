@@ -5,8 +5,8 @@ from base64 import b64encode
 import pytest
 
 from strongroom.cluster.features.sign_on.provider import Web
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.errors import Unavailable
-from strongroom.cluster.system import Clock
 from tests.harness.id_tokens import signing_provider
 from tests.harness.ports import free_ports
 from tests.harness.proxy import tunnel_proxy

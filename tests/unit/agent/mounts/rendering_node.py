@@ -6,10 +6,10 @@ from msgspec.structs import replace
 
 from strongroom.agent.config import AgentConfig
 from strongroom.agent.mounts.table import MountTable
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.node_envelope import EnvelopeSuite, NodeKeys, Recipient, staged
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import FileSpec, Inserted, ServiceAssignment, VersionKey
-from strongroom.cluster.system import Entropy
 
 KEYS = NodeKeys.generate("node1", (EnvelopeSuite.X25519,))
 

@@ -4,10 +4,10 @@ import os
 
 from strongroom.agent.config import AgentConfig
 from strongroom.agent.mounts.table import MountTable, Outcome
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.node_envelope import EnvelopeSuite, Recipient, staged
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import FileSpec, ServiceAssignment, VersionKey
-from strongroom.cluster.system import Entropy
 from tests.unit.agent.mounts.rendering_node import KEYS
 
 KIB = 1024

@@ -11,7 +11,7 @@ import pytest
 
 from strongroom.agent.mounts.mounts import File, ServiceMount
 from strongroom.agent.mounts.proof import prove
-from strongroom.cluster.protocol.checks import Strength
+from strongroom.cluster.host.checks import Strength
 from strongroom.cluster.protocol.errors import InvalidReference, MountRefused
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.mounts import (

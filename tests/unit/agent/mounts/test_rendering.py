@@ -12,6 +12,7 @@ from strongroom.agent.programs.log_keeper import REDACTED, Redactor, redacted
 from strongroom.agent.session.effects import WipeLapsed
 from strongroom.agent.session.lease import Grant, Lease
 from strongroom.agent.session.session import Session
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.node_envelope import EnvelopeSuite, Recipient, staged
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import (
@@ -21,7 +22,6 @@ from strongroom.cluster.protocol.wire import (
     RevisionPair,
     VersionKey,
 )
-from strongroom.cluster.system import Entropy
 from tests.harness.mounts import mounts_taken_away
 from tests.harness.session_driver import FACTS
 from tests.unit.agent.mounts.rendering_node import KEYS, Node, db, red, template

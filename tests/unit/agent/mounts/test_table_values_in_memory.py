@@ -3,6 +3,7 @@
 import pytest
 
 from strongroom.agent.mounts.table import AvailableValues
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.node_envelope import (
     EnvelopeSuite,
     NodeKeys,
@@ -13,7 +14,6 @@ from strongroom.cluster.pki.node_envelope import (
 from strongroom.cluster.protocol.errors import MountRefused
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import FileSpec, VersionKey
-from strongroom.cluster.system import Entropy
 
 KEYS = NodeKeys.generate("node1", (EnvelopeSuite.X25519,))
 FIRST, SECOND = VersionKey("first", 1), VersionKey("second", 1)

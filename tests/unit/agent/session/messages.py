@@ -2,6 +2,7 @@
 
 from strongroom.agent.session import effects
 from strongroom.agent.session.session import Session
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.node_envelope import EnvelopeSuite, Recipient
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -12,7 +13,6 @@ from strongroom.cluster.protocol.wire import (
     ServiceAssignment,
     VersionKey,
 )
-from strongroom.cluster.system import Entropy
 from tests.harness.scripted_peer import NODE_ID, value_of
 from tests.harness.session_driver import FACTS, KEYS
 

@@ -15,10 +15,10 @@ from structlog.testing import capture_logs
 
 from strongroom.agent.identity import DataDirectory
 from strongroom.agent.session.client import Closed, Connected, Links, failure_of
+from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.protocol.identity import Kind
-from strongroom.cluster.system import Clock, Entropy
 from tests.harness.authority import ClusterAuthority
 from tests.harness.entropy import SeededEntropy
 from tests.harness.ports import free_ports

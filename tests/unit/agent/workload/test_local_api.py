@@ -8,11 +8,11 @@ import pytest
 from strongroom.agent.config import AgentConfig
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.workload.local_api import LocalApi
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.node_envelope import EnvelopeSuite, NodeKeys, Recipient, staged
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import FileSpec, ServiceAssignment, VersionKey
-from strongroom.cluster.system import Entropy
 from tests.harness.mounts import mounts_taken_away
 
 pytestmark = pytest.mark.needs_root

@@ -2,12 +2,12 @@
 
 import pytest
 
+from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import InvalidRequest, NodeNotFound, PermissionDenied
 from strongroom.cluster.protocol.ids import ManagerId, NodeId, SecretId, ServiceId, VersionNumber
 from strongroom.cluster.store.records.deliveries import ReceiptRecord, receipt_id
 from strongroom.cluster.store.records.members import NodeState
-from strongroom.cluster.system import iso_time
 from tests.unit.control.lab import AUDITOR, DEPLOYER, MANAGER, ControlLab
 
 

@@ -8,6 +8,7 @@ from strongroom.cluster.control.operations.teams import Projects, Teams
 from strongroom.cluster.control.rules.rights import write_checks
 from strongroom.cluster.control.rules.secrets.generators import recipe
 from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.projects import ProjectDraft, ProjectLimits
 from strongroom.cluster.protocol.api.rotations import RotationDraft
@@ -21,7 +22,6 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
-from strongroom.cluster.system import Entropy
 from tests.unit.control.lab import ControlLab, drafted
 
 BLUE, SHOP, PROD = {"team": "blue"}, {"app": "shop"}, {"env": "prod"}

@@ -25,8 +25,8 @@ from strongroom.cluster.features.backup_export.export_format import (
     encode_batches,
 )
 from strongroom.cluster.features.imports.formats import read_entries
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.system import Entropy
 from tests.harness.clock import ManualClock
 from tests.servers.manager.founded import founded_cluster
 from tests.unit.backup.lab import BackupLab

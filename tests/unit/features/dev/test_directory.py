@@ -29,12 +29,12 @@ def make_cluster(place, name):
     return made
 
 
-@pytest.mark.control("T-128", without="cluster/protocol/memory.py::is_tmpfs")
+@pytest.mark.control("T-128", without="cluster/host/memory.py::is_tmpfs")
 def test_runtime_directory_on_a_disk_is_not_used(monkeypatch):
     on_disk = Path("/var/tmp").resolve()
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(on_disk))
     assert on_disk not in find_memory_directories()
-    monkeypatch.setattr("strongroom.cluster.protocol.memory.is_tmpfs", lambda _path: True)
+    monkeypatch.setattr("strongroom.cluster.host.memory.is_tmpfs", lambda _path: True)
     assert find_memory_directories()[0] == on_disk
 
 

@@ -20,9 +20,9 @@ from strongroom.cluster.features.doctor.machine import (
     space_check,
     swap_check,
 )
+from strongroom.cluster.host.checks import Strength
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.pki.csr import key_to_pem, new_key
-from strongroom.cluster.protocol.checks import Strength
-from strongroom.cluster.system import Clock
 
 LIMITS = (
     "Limit                     Soft Limit           Hard Limit           Units     \n"

@@ -20,6 +20,7 @@ from strongroom.cluster.features.metrics.gauges import (
     state_gauges,
 )
 from strongroom.cluster.features.metrics.measured_engine import measured
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.manager.duties import DUTY, Writability
 from strongroom.cluster.pki.ca import INTERMEDIATE_LIFE, ROOT_LIFE
 from strongroom.cluster.protocol.admin import State
@@ -27,7 +28,6 @@ from strongroom.cluster.protocol.errors import NoQuorum
 from strongroom.cluster.protocol.ids import ManagerId, SecretId, ServiceId, VersionNumber, is_id
 from strongroom.cluster.store.records.deliveries import ReceiptRecord, receipt_id
 from strongroom.cluster.store.records.members import NodeState, OperatorRecord, OperatorRole, Person
-from strongroom.cluster.system import Clock
 from tests.harness.stores import StoreLab, sqlite_lab
 from tests.unit.control.lab import MANAGER, ControlLab
 

@@ -9,7 +9,7 @@ from jinja2 import FileSystemBytecodeCache
 from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.features.ui import pages
 from strongroom.cluster.features.ui.pages import application
-from strongroom.cluster.system import Clock
+from strongroom.cluster.host.system import Clock
 from tests.unit.cli.conftest import authority, context, files, home, manager, run
 from tests.unit.features.ui.browser import Browser
 

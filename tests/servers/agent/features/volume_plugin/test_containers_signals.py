@@ -10,7 +10,7 @@ from strongroom.agent import linux
 from strongroom.agent.features.volume_plugin import containers
 from strongroom.agent.features.volume_plugin.volumes import Volume
 from strongroom.agent.programs.processes import Container
-from strongroom.cluster.protocol.system_calls import open_pidfd
+from strongroom.cluster.host.system_calls import open_pidfd
 
 
 async def test_next_agent_signals_a_container_that_was_still_starting(tmp_path, monkeypatch):

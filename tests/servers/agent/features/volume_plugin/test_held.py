@@ -11,7 +11,7 @@ import pytest
 from strongroom.agent.config import AgentConfig
 from strongroom.agent.features.volume_plugin import held, plugin
 from strongroom.agent.features.volume_plugin.admission import Admission
-from strongroom.cluster.system import Clock
+from strongroom.cluster.host.system import Clock
 from tests.harness.clock import ManualClock
 from tests.harness.mounts import mounts_taken_away, reachable_directory
 from tests.harness.running_agent import enrol, running, until

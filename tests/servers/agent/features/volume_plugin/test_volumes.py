@@ -12,8 +12,8 @@ from strongroom.agent.config import AgentConfig
 from strongroom.agent.features.volume_plugin import volumes
 from strongroom.agent.features.volume_plugin.server import listen
 from strongroom.agent.features.volume_plugin.volumes import Volumes
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import wire
-from strongroom.cluster.system import Clock
 from tests.harness.clock import ManualClock
 from tests.harness.running_agent import enrol, running, until
 from tests.harness.scripted_peer import service

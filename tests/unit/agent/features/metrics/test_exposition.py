@@ -17,8 +17,8 @@ from strongroom.agent.counters import APPLY_S, AgentState, Counters
 from strongroom.agent.features.metrics import listener as metrics_listener
 from strongroom.agent.features.metrics.exposition import CONTENT_TYPE, render
 from strongroom.agent.features.metrics.listener import MetricsListener
+from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.errors import InvalidRequest, Unavailable
-from strongroom.cluster.system import Clock
 from tests.harness.clock import ManualClock
 from tests.harness.mounts import mounts_taken_away, reachable_directory
 from tests.harness.ports import free_ports

@@ -21,9 +21,9 @@ from strongroom.cluster.control.rules.secrets.generators import (
     Recipe,
     recipe,
 )
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.system import Entropy
 from tests.harness.entropy import SeededEntropy
 from tests.harness.running import wait_until
 from tests.harness.signing import need_ssh_keygen

@@ -16,7 +16,7 @@ from strongroom.cluster.features.doctor.manager.members import (
     clock_check,
     expiry_check,
 )
-from strongroom.cluster.protocol.checks import Check, Strength
+from strongroom.cluster.host.checks import Check, Strength
 from strongroom.cluster.store.steps import Create, Replace, Write
 from tests.harness.clock import ManualClock
 from tests.harness.stores import node

@@ -19,7 +19,7 @@ from strongroom.cluster.features.ui.forms.multipart import BODY_LIMIT
 from strongroom.cluster.features.ui.forms.routes import Forms
 from strongroom.cluster.features.ui.guard import FORMS, Guard
 from strongroom.cluster.features.ui.pages import application
-from strongroom.cluster.system import Clock, Entropy
+from strongroom.cluster.host.system import Clock, Entropy
 from tests.harness.web_forms import MULTIPART, error_of, hidden_fields, multipart
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run

@@ -11,9 +11,9 @@ from strongroom.cluster.features.ui.manager.primary_history import (
     HistoryReader,
     derive_history,
 )
+from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api.secrets import Rollback
 from strongroom.cluster.store.records.secrets import SecretRecord, VersionState
-from strongroom.cluster.system import iso_time
 from tests.unit.control.lab import AUDITOR
 from tests.unit.control.operations.deliveries import lab
 from tests.unit.features.ui.manager.views import mark_restored

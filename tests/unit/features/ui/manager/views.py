@@ -5,8 +5,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from strongroom.cluster.features.ui.manager import topology
+from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
-from strongroom.cluster.system import iso_time
 from tests.unit.control.lab import AUDITOR
 from tests.unit.dispatcher.lab import DispatchLab
 

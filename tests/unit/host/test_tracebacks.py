@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from strongroom.cluster.protocol.tracebacks import describe_failure
+from strongroom.cluster.host.tracebacks import describe_failure
 
 CANARY = "canary-90c4"
 PRELUDE = f"""\

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.cluster.protocol.system_calls import (
+from strongroom.cluster.host.system_calls import (
     create_memory_file,
     open_pidfd,
     send_pidfd_signal,

@@ -9,7 +9,7 @@ from asyncio import CancelledError
 from datetime import UTC, datetime
 from typing import Final, TextIO
 
-from strongroom.cluster.protocol.tracebacks import describe_failure
+from strongroom.cluster.host.tracebacks import describe_failure
 
 _DETAILS: Final = re.compile(r"[\n(<:].*", re.DOTALL)
 

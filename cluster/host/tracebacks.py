@@ -14,7 +14,7 @@ MAX_ERRORS: Final = 4
 def describe_failure(error: BaseException) -> str:
     """Return one line on an error, its causes and the members of its group, innermost call first.
 
-    For example: `OSError (ENOSPC) at cluster/durable.py:31 < seal/unlock.py:210`.
+    For example: `OSError (ENOSPC) at host/durable.py:31 < seal/unlock.py:210`.
     """
     described: list[str] = []
     seen: set[int] = set()

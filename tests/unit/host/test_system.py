@@ -4,7 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from strongroom.cluster.system import Clock, Entropy
+from strongroom.cluster.host.system import Clock, Entropy
 from tests.harness.clock import ManualClock
 from tests.harness.entropy import SeededEntropy
 

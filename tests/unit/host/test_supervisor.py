@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.cluster.protocol import supervisor
-from strongroom.cluster.protocol.supervisor import Supervisor
+from strongroom.cluster.host import supervisor
+from strongroom.cluster.host.supervisor import Supervisor
 from tests.harness.notified import Notified, notify_socket
 
 
@@ -95,7 +95,7 @@ def test_socket_of_the_supervisor_is_taken_once_and_by_the_process_it_is_for() -
     """systemd passes it as descriptor 3, and names the process."""
     script = (
         "import os, socket, sys\n"
-        "from strongroom.cluster.protocol.supervisor import take_passed_socket\n"
+        "from strongroom.cluster.host.supervisor import take_passed_socket\n"
         "made = socket.socket(socket.AF_UNIX); made.bind('\\0' + sys.argv[1]); made.listen()\n"
         "made.fileno() == 3 or os.dup2(made.fileno(), 3)\n"
         "other = {'LISTEN_FDS': '1', 'LISTEN_PID': '1'}\n"

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.cluster import durable
+from strongroom.cluster.host import durable
 from strongroom.cluster.protocol.errors import AlreadyExists
 
 

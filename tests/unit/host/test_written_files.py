@@ -4,16 +4,16 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.cluster.pki.join_token import JoinToken
-from strongroom.cluster.protocol.errors import InvalidRequest
-from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.protocol.written_files import (
+from strongroom.cluster.host.written_files import (
     CREDENTIAL_LIMIT,
     SETTINGS_LIMIT,
     credential,
     read_credential_file,
     read_settings_file,
 )
+from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey
 from tests.harness.entropy import SeededEntropy
 

@@ -1,0 +1,5 @@
+"""The machine and the process, as the manager and the agent both need them.
+
+This is the clock and randomness, durable files, memory and disk space, signals, and systemd.
+Nothing here knows about a cluster. What the two programs say to each other is in `protocol`.
+"""
