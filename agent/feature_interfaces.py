@@ -14,14 +14,8 @@ from strongroom.agent.session.session import Session
 from strongroom.agent.signing_policies import SigningPolicies
 from strongroom.agent.workload.local_api import AnswerHttp, LocalApi, MayServe
 from strongroom.cluster.host.system import Clock
+from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import InvalidRequest
-from strongroom.cluster.protocol.wire import (
-    EngineReport,
-    LogChunk,
-    LogRequest,
-    ServiceResult,
-    VolumeReport,
-)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,7 +45,7 @@ class VolumeDriver:
     async def close(self) -> None:
         """Stop; the volumes stay for their containers."""
 
-    def record_results(self, results: Iterable[ServiceResult]) -> None:
+    def record_results(self, results: Iterable[wire.ServiceResult]) -> None:
         """Remember why services failed when the assignments were last applied."""
 
     def follow(self) -> None:
@@ -63,11 +57,11 @@ class VolumeDriver:
     def sweep(self, now_s: float) -> None:
         """Do the work that is due. `now_s`: seconds of a monotonic clock."""
 
-    def reports(self, _link: int, _kept: Collection[str], /) -> tuple[VolumeReport, ...]:
+    def reports(self, _link: int, _kept: Collection[str], /) -> tuple[wire.VolumeReport, ...]:
         """Return the volumes and containers that were not reported over a link yet."""
         return ()
 
-    def report_engine(self, _link: int, /) -> EngineReport | None:
+    def report_engine(self, _link: int, /) -> wire.EngineReport | None:
         """Return the held containers, unless that was reported over a link already."""
         return None
 
@@ -93,14 +87,14 @@ class Listener(Protocol):
 class LogReader(Protocol):
     """Answers the managers' requests for the output of services."""
 
-    def answer(self, link: int, request: LogRequest) -> None:
+    def answer(self, link: int, request: wire.LogRequest) -> None:
         """Start to answer a request over the same link."""
 
     def cancel(self) -> None:
         """Cancel all requests in progress."""
 
 
-SendLogs = Callable[[int, LogChunk], Awaitable[None]]
+SendLogs = Callable[[int, wire.LogChunk], Awaitable[None]]
 BuildLogReader = Callable[[Path, MountTable, Clock, asyncio.TaskGroup, SendLogs], LogReader]
 BuildMetricsListener = Callable[[str, Counters, Callable[[], AgentState]], Listener]
 

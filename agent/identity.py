@@ -25,13 +25,7 @@ from strongroom.cluster.host import durable
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.csr import UNREADABLE, is_signed
 from strongroom.cluster.pki.trust_bundle import TrustBundle
-from strongroom.cluster.protocol.errors import (
-    AlreadyExists,
-    IntegrityError,
-    InvalidRequest,
-    NotFound,
-    PermissionDenied,
-)
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.protocol.wire import RevisionPair
@@ -81,7 +75,7 @@ class AgentIdentity:
         """
         bundle.verify(self.bundle.root_digest())
         if check_leaf(chain, key, bundle) != self.id:
-            raise PermissionDenied("the new certificate names another node; join again")
+            raise errors.PermissionDenied("the new certificate names another node; join again")
         return replace(self, key=key, chain=chain, bundle=bundle)
 
 
@@ -99,17 +93,19 @@ def check_leaf(
         leaf = x509.load_der_x509_certificate(chain[0])
         public_key = leaf.public_key()
     if leaf is None or public_key != key.public_key():
-        raise PermissionDenied("the certificate received is not for this node's key; ask again")
+        raise errors.PermissionDenied(
+            "the certificate received is not for this node's key; ask again"
+        )
     if not any(is_signed(leaf, authority) for authority in bundle.control):
-        raise PermissionDenied("the certificate received is not from this cluster")
+        raise errors.PermissionDenied("the certificate received is not from this cluster")
     try:
         names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         uris = names.get_values_for_type(x509.UniformResourceIdentifier)
     except UNREADABLE:
-        raise PermissionDenied("the certificate received contains no name") from None
+        raise errors.PermissionDenied("the certificate received contains no name") from None
     identity = SpiffeId.parse(uris[0] if len(uris) == 1 else "")
     if identity.kind is not Kind.NODE:
-        raise PermissionDenied("the certificate received is not a node's")
+        raise errors.PermissionDenied("the certificate received is not a node's")
     return identity
 
 
@@ -157,7 +153,7 @@ class DataDirectory:
         self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
         found = self.path.stat()
         if found.st_uid != os.geteuid() or stat.S_IMODE(found.st_mode) & 0o077:
-            raise InvalidRequest(
+            raise errors.InvalidRequest(
                 f"{self.path} must belong to uid {os.geteuid()} with mode 0700; "
                 "fix it or name another"
             )
@@ -172,7 +168,7 @@ class DataDirectory:
             descriptor = durable.lock(self.path / "lock")
         except BlockingIOError:
             message = refusal or f"another agent uses {self.path}; stop it first"
-            raise AlreadyExists(message) from None
+            raise errors.AlreadyExists(message) from None
         with linux.closing(descriptor):
             yield
 
@@ -207,7 +203,7 @@ class DataDirectory:
         """Return the stored identity. Raises NotFound before a join."""
         identity = self.load_identity()
         if identity is None:
-            raise NotFound(
+            raise errors.NotFound(
                 "this node has not joined; run `strongroom-agent join --manager HOST` with a token "
                 "from `strongroom token create --role worker`"
             )
@@ -267,6 +263,6 @@ def _decode(content: bytes, kind: type[_Stored], path: Path) -> _Stored:
     try:
         return msgspec.json.decode(content, type=kind)
     except UNDECODABLE:
-        raise IntegrityError(
+        raise errors.IntegrityError(
             f"{path} is damaged; remove the data directory and join again"
         ) from None

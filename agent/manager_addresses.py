@@ -10,12 +10,9 @@ from pathlib import Path
 
 from strongroom.agent.identity import AgentIdentity, DataDirectory
 from strongroom.cluster.host import durable
+from strongroom.cluster.protocol import fallback_addresses
 from strongroom.cluster.protocol.addresses import api_address
 from strongroom.cluster.protocol.errors import InvalidRequest
-from strongroom.cluster.protocol.fallback_addresses import (
-    guess_api_address,
-    list_loopback_addresses,
-)
 
 
 class ReachedAddresses:
@@ -41,10 +38,16 @@ class ReachedAddresses:
     def load_fallbacks(self, identity: AgentIdentity) -> tuple[str, ...]:
         """Return the API addresses to try besides the advertised ones."""
         joined = (
-            guess_api_address(address, identity.managers, identity.join_addresses)
+            fallback_addresses.guess_api_address(
+                address, identity.managers, identity.join_addresses
+            )
             for address in self.load_joined()
         )
-        found = (*_load(self._served), *joined, *list_loopback_addresses(identity.managers))
+        found = (
+            *_load(self._served),
+            *joined,
+            *fallback_addresses.list_loopback_addresses(identity.managers),
+        )
         return tuple(at for at in dict.fromkeys(found) if at not in identity.managers)
 
 

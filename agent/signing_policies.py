@@ -14,13 +14,7 @@ from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.programs.service_ids import WITHHELD
 from strongroom.agent.state_files import load_state, save_state
-from strongroom.cluster.protocol.wire import (
-    HealthCheck,
-    HeldPolicy,
-    ServiceAssignment,
-    SigningPolicy,
-    TeamSignatures,
-)
+from strongroom.cluster.protocol import wire
 
 
 class SigningPolicies:
@@ -35,12 +29,12 @@ class SigningPolicies:
         )
         self._table = table
         self._file = config.data_dir / "signing-policies.json"
-        saved = load_state(self._file, dict[str, SigningPolicy], "signing")
+        saved = load_state(self._file, dict[str, wire.SigningPolicy], "signing")
         self._is_lost = saved is None
         self._known = saved or {}
         """Also of removed services, without digests: a policy outlasts its service."""
 
-    def find(self, name: str) -> SigningPolicy | None:
+    def find(self, name: str) -> wire.SigningPolicy | None:
         """Return the policy for the files that a service has on this node now, if there is one.
 
         It includes the teams of those files, also if a newer assignment, which could not be
@@ -54,7 +48,7 @@ class SigningPolicies:
             return policy
         if policy is None:
             fault = "the agent waits for a manager" if self._is_lost else "its files are outdated"
-            return SigningPolicy((), f"{fault}; see `strongroom service ps {name}`")
+            return wire.SigningPolicy((), f"{fault}; see `strongroom service ps {name}`")
         named = {team.team for team in policy.teams}
         earlier = tuple(team for team in mounted.signing.teams if team.team not in named)
         if not earlier:
@@ -73,15 +67,17 @@ class SigningPolicies:
         """Return whether a service had a policy when it was last on this node."""
         return self._is_lost or name in self._known or self.applies(name)
 
-    def list_assigned(self) -> list[HeldPolicy]:
+    def list_assigned(self) -> list[wire.HeldPolicy]:
         """Return the policies of the last assignments, which a restored store may lack."""
         return [
-            HeldPolicy(name, tuple(team.team for team in policy.teams), policy.incarnation)
+            wire.HeldPolicy(name, tuple(team.team for team in policy.teams), policy.incarnation)
             for name, policy in sorted(self._known.items())
             if policy.incarnation
         ]
 
-    def record(self, services: Iterable[ServiceAssignment]) -> tuple[ServiceAssignment, ...]:
+    def record(
+        self, services: Iterable[wire.ServiceAssignment]
+    ) -> tuple[wire.ServiceAssignment, ...]:
         """Take the policies from all of the node's assignments; return those for the mounts."""
         assigned = tuple(services)
         names = {service.name for service in assigned}
@@ -95,14 +91,14 @@ class SigningPolicies:
         return tuple(map(_prepare_for_mount, allowed))
 
 
-def _prepare_for_mount(service: ServiceAssignment) -> ServiceAssignment:
+def _prepare_for_mount(service: wire.ServiceAssignment) -> wire.ServiceAssignment:
     """Return an assignment without digests, and without a health command under a policy."""
     if service.signing is None:
         return service
     health = service.health
     if health is not None and health.kind == "exec":
         reason = "a command would read the files outside a signed image; use a url"
-        health = HealthCheck(kind=WITHHELD, url=reason, interval_s=health.interval_s)
+        health = wire.HealthCheck(kind=WITHHELD, url=reason, interval_s=health.interval_s)
     return msgspec.structs.replace(
         service,
         signing=_without_digests(service.signing),
@@ -111,5 +107,5 @@ def _prepare_for_mount(service: ServiceAssignment) -> ServiceAssignment:
     )
 
 
-def _without_digests(policy: SigningPolicy) -> SigningPolicy:
-    return SigningPolicy(tuple(TeamSignatures(team.team, ()) for team in policy.teams))
+def _without_digests(policy: wire.SigningPolicy) -> wire.SigningPolicy:
+    return wire.SigningPolicy(tuple(wire.TeamSignatures(team.team, ()) for team in policy.teams))

@@ -22,13 +22,8 @@ from strongroom.agent.joining import load_join_addresses, read_reply
 from strongroom.agent.manager_addresses import ReachedAddresses
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.pki.trust_bundle import ProvenCluster
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import enrolment as api
-from strongroom.cluster.protocol.errors import (
-    AlreadyExists,
-    MalformedMessage,
-    NotFound,
-    PermissionDenied,
-)
 from strongroom.cluster.protocol.ids import Incarnation
 from strongroom.cluster.protocol.wire import RevisionPair
 
@@ -58,19 +53,19 @@ class TrustHandover:
         """
         old = self._data.load_identity()
         if old is None and not (name and addresses):
-            raise NotFound(
+            raise errors.NotFound(
                 "this node has not joined; run `strongroom-agent join`, or to take the place of a "
                 "node whose machine is lost, add --name NAME and --manager HOST"
             )
         if old is not None and name not in {"", old.name}:
-            raise AlreadyExists(f"this machine is already node {old.name}; leave out --name")
+            raise errors.AlreadyExists(f"this machine is already node {old.name}; leave out --name")
         self._data.prepare()
         self._next.prepare()
         if old is not None and not addresses:
             addresses = load_join_addresses(old, self._data)
         cluster = ProvenCluster.prove(addresses, token.root_digest)
         if old is not None and cluster.trust_domain != old.id.trust_domain:
-            raise PermissionDenied(
+            raise errors.PermissionDenied(
                 f"the token is of {cluster.trust_domain}, but this node belongs to "
                 f"{old.id.trust_domain}; use `strongroom-agent join` with another data directory"
             )
@@ -90,8 +85,8 @@ class TrustHandover:
         body = api.TrustRequest(token=token.format(), csr=pending.csr, node_id=claimed)
         try:
             response = cluster.send(api.spend_trust_token(body=body))
-        except PermissionDenied as error:
-            if type(error) is PermissionDenied:  # the token is good, but not with this key
+        except errors.PermissionDenied as error:
+            if type(error) is errors.PermissionDenied:  # the token is good, but not with this key
                 self._next.settle_request()
             raise
         reply, bundle = read_reply(response)
@@ -100,12 +95,12 @@ class TrustHandover:
             case [int(counter), str(unique)] if bundle.root_digest() == token.root_digest:
                 incarnation = counter, unique
             case _:
-                raise MalformedMessage(
+                raise errors.MalformedMessage(
                     "the response is not one to a trust token; check the address"
                 )
         certified = check_leaf(reply.certificate_chain, pending.key, bundle)
         if old is not None and certified != old.id:
-            raise PermissionDenied("the new certificate names another node; check the token")
+            raise errors.PermissionDenied("the new certificate names another node; check the token")
         identity = AgentIdentity(
             name=name if old is None else old.name,
             id=certified,
@@ -127,7 +122,7 @@ class TrustHandover:
         try:
             with self._next.locked():
                 return self._install()
-        except AlreadyExists:
+        except errors.AlreadyExists:
             return None  # the command is still writing
 
     def _install(self) -> AgentIdentity | None:

@@ -22,15 +22,10 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from strongroom.cluster.pki.csr import check_received, key_to_pem, make_csr, new_key
 from strongroom.cluster.pki.renewal import EARLIEST, LATEST
+from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.protocol.wire import (
-    CERTIFICATE_TARGETS,
-    ServiceAssignment,
-    ServiceCertificate,
-    ServiceSigningRequest,
-)
 
 CertificateFiles = Mapping[str, SecretBytes]
 """One service's certificate files by target: chain, private key and trust anchors, all PEM."""
@@ -75,7 +70,7 @@ class Certificates:
         self._draw = draw
         self._renewals: dict[str, _Renewal] = {}
 
-    def follow(self, services: Iterable[ServiceAssignment], now_s: float) -> None:
+    def follow(self, services: Iterable[wire.ServiceAssignment], now_s: float) -> None:
         """Manage the certificates of exactly these services; a new one is due at once."""
         wanted = {service.service_id: service.name for service in services if service.certificate}
         for gone in self._renewals.keys() - wanted.keys():
@@ -83,7 +78,7 @@ class Certificates:
         for service_id, name in wanted.items():
             self._renewals.setdefault(service_id, _Renewal(name, now_s))
 
-    def resume(self, service: ServiceAssignment, begins: datetime, due_s: float) -> None:
+    def resume(self, service: wire.ServiceAssignment, begins: datetime, due_s: float) -> None:
         """Manage a certificate that an earlier agent installed, instead of replacing it at once."""
         self._renewals[service.service_id] = _Renewal(service.name, due_s, begins=begins)
 
@@ -104,7 +99,7 @@ class Certificates:
             if renewal is not None and renewal.asked_s is None:
                 renewal.due_s = min(renewal.due_s, now_s + self._draw() * SPREAD_S)
 
-    def due(self, now_s: float) -> list[ServiceSigningRequest]:
+    def due(self, now_s: float) -> list[wire.ServiceSigningRequest]:
         """Return the requests to send now. The caller must send them.
 
         An earlier request without an answer counts as a failure.
@@ -119,10 +114,10 @@ class Certificates:
             renewal.key = renewal.key or new_key()
             renewal.asked_s = now_s
             renewal.due_s = now_s + ANSWER_LIMIT_S + self._pause_s(renewal.failures)
-            requests.append(ServiceSigningRequest(service_id, make_csr(renewal.key)))
+            requests.append(wire.ServiceSigningRequest(service_id, make_csr(renewal.key)))
         return requests
 
-    def accept(self, message: ServiceCertificate, now_s: float) -> CertificateFiles | None:
+    def accept(self, message: wire.ServiceCertificate, now_s: float) -> CertificateFiles | None:
         """Return a service's new certificate files, or None if there was no request.
 
         Raises PermissionDenied or MalformedMessage unless the certificate is for the requested key,
@@ -140,7 +135,7 @@ class Certificates:
         renewal.begins = leaf.not_before
         renewal.key, renewal.asked_s, renewal.failures, renewal.reason = None, None, 0, ""
         contents = (_pem(message.chain), key_pem, _pem(message.anchors))
-        return dict(zip(CERTIFICATE_TARGETS, map(SecretBytes, contents), strict=True))
+        return dict(zip(wire.CERTIFICATE_TARGETS, map(SecretBytes, contents), strict=True))
 
     def failed(self, service_id: str, reason: str, now_s: float) -> None:
         """Record that a request was refused, or that its certificate could not be installed."""
@@ -205,7 +200,8 @@ class StagedCertificates:
 def read_certificate(mount_path: Path) -> CertificateFiles:
     """Return the certificate files in a mount. Raises OSError if one is missing."""
     return {
-        target: SecretBytes((mount_path / target).read_bytes()) for target in CERTIFICATE_TARGETS
+        target: SecretBytes((mount_path / target).read_bytes())
+        for target in wire.CERTIFICATE_TARGETS
     }
 
 

@@ -23,12 +23,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from strongroom.agent.session.assignments import version_key
-from strongroom.cluster.protocol.wire import (
-    HealthCheck,
-    HealthReport,
-    ServiceAssignment,
-    VersionKey,
-)
+from strongroom.cluster.protocol import wire
 
 MIN_INTERVAL_S: Final = 0.5
 MAX_INTERVAL_S: Final = 3600.0
@@ -42,8 +37,8 @@ class Basis:
     name: str
     uid: int
     spec_number: int
-    mounted: tuple[VersionKey, ...]
-    check: HealthCheck
+    mounted: tuple[wire.VersionKey, ...]
+    check: wire.HealthCheck
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +59,7 @@ class _Watch:
     """The last report: the link, and whether the service was healthy."""
 
 
-def basis_of(service: ServiceAssignment) -> Basis | None:
+def basis_of(service: wire.ServiceAssignment) -> Basis | None:
     """Return the basis for a mounted service; None if it has no check."""
     if service.health is None:
         return None
@@ -85,7 +80,7 @@ class HealthWatch:
         self._watches: dict[str, _Watch] = {}
         self._in_flight: set[str] = set()
 
-    def follow(self, services: Iterable[ServiceAssignment], now_s: float) -> tuple[str, ...]:
+    def follow(self, services: Iterable[wire.ServiceAssignment], now_s: float) -> tuple[str, ...]:
         """Update the watches for the mounted services; return the ids of services whose running
         check is obsolete.
         """
@@ -123,9 +118,9 @@ class HealthWatch:
         if finding.healthy or watch.failures >= max(basis.check.retries, 1):
             watch.verdict = finding
 
-    def reports(self, link: int) -> tuple[HealthReport, ...]:
+    def reports(self, link: int) -> tuple[wire.HealthReport, ...]:
         """Return the verdicts not reported over `link` yet, and mark them as reported."""
-        news: list[HealthReport] = []
+        news: list[wire.HealthReport] = []
         for watch in self._watches.values():
             verdict = watch.verdict
             if verdict is not None and watch.reported != (link, verdict.healthy):
@@ -134,8 +129,8 @@ class HealthWatch:
         return tuple(news)
 
 
-def _report(basis: Basis, verdict: Finding) -> HealthReport:
-    return HealthReport(
+def _report(basis: Basis, verdict: Finding) -> wire.HealthReport:
+    return wire.HealthReport(
         basis.service_id, basis.spec_number, basis.mounted, verdict.healthy, verdict.detail
     )
 
@@ -144,5 +139,5 @@ def _interval_s(basis: Basis) -> float:
     return min(max(basis.check.interval_s, MIN_INTERVAL_S), MAX_INTERVAL_S)
 
 
-def _order(key: VersionKey) -> tuple[str, int]:
+def _order(key: wire.VersionKey) -> tuple[str, int]:
     return (key.secret_id, key.version)

@@ -12,9 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from strongroom.agent.programs.launch import (
-    complain,
-)
+from strongroom.agent.programs.launch import complain
 
 REPLACED: Final = 75
 """The exit code: EX_TEMPFAIL of sysexits.h, "try again". Not 0, for `Restart=on-failure`."""

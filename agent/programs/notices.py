@@ -17,18 +17,8 @@ from strongroom.agent.programs.failed_restarts import FailedRestarts
 from strongroom.agent.programs.on_change import OnChange
 from strongroom.agent.programs.starts import Start, load_stamps, load_starts
 from strongroom.agent.session.assignments import describe_versions, version_key
+from strongroom.cluster.protocol import notices
 from strongroom.cluster.protocol.lockouts import limit_programs
-from strongroom.cluster.protocol.notices import (
-    OLD_ENVIRONMENT,
-    RESTART_ADVICE,
-    RESTART_FAILED,
-    RESTARTING,
-    UNDER_WAY,
-    UNPROVEN,
-    failure_in,
-    join_notices,
-    parts_of,
-)
 from strongroom.cluster.protocol.wire import OnChangeResult, ServiceAssignment, ServiceResult
 
 _PERIOD_S: Final = 0.25
@@ -72,7 +62,7 @@ class Notices:
     def restarting(self) -> set[str]:
         """The ids of the services with a program that is being restarted."""
         known = {*self._of_starts, *self._of_containers}
-        return {i for i in known if RESTARTING in parts_of(self._get_notice(i))}
+        return {i for i in known if notices.RESTARTING in notices.parts_of(self._get_notice(i))}
 
     def look(self) -> None:
         """Compare the files that programs started with to the present ones."""
@@ -90,7 +80,7 @@ class Notices:
                         self._failed.add_crash(service, self._table.mounted)
                     self._fixed[service_id] = _list_fixed(found, stamps)
                     versions = describe_versions(service)
-                    self._of_starts[service_id] = join_notices(
+                    self._of_starts[service_id] = notices.join_notices(
                         _describe_restarts(found, stamps),
                         _describe_environments(found, stamps, versions),
                     )
@@ -101,19 +91,25 @@ class Notices:
     def _follow_failure(self, service: ServiceAssignment, starts: list[Start]) -> None:
         """Keep a notice after a failed program has ended, until another one runs."""
         service_id = service.service_id
-        parts = parts_of(self._get_notice(service_id))
-        if RESTART_FAILED in parts:
+        parts = notices.parts_of(self._get_notice(service_id))
+        if notices.RESTART_FAILED in parts:
             self._failed.add(service, self._table.mounted)
         if service_id not in self._failed.service_ids:
             return
         containers = self._containers.find_containers(lambda name: name == service.name)
         running = (start.program for start in starts if start.state != "crashed")
         programs = frozenset((*running, *(i for _, i in containers)))
-        notice = UNPROVEN
+        notice = notices.UNPROVEN
         if self._table.mount_of(service_id).is_complete:
-            notice = self._failed.follow(service, programs, fails=RESTART_FAILED in parts)
-        if notice and not {RESTARTING, RESTART_FAILED, UNPROVEN}.intersection(parts):
-            self._of_starts[service_id] = join_notices(notice, self._of_starts.get(service_id, ""))
+            notice = self._failed.follow(service, programs, fails=notices.RESTART_FAILED in parts)
+        if notice and not {
+            notices.RESTARTING,
+            notices.RESTART_FAILED,
+            notices.UNPROVEN,
+        }.intersection(parts):
+            self._of_starts[service_id] = notices.join_notices(
+                notice, self._of_starts.get(service_id, "")
+            )
 
     def look_if_due(self, now_s: float) -> bool:
         """Look at a bounded rate; return whether `restarting` has changed."""
@@ -155,20 +151,24 @@ class Notices:
                 continue
             mounted = tuple(sorted({version_key(file) for file in service.files}, key=str))
             notice = self._get_notice(service_id)
-            if failures_only and notice not in UNDER_WAY:  # which is no success either
-                notice = failure_in(notice)
+            if failures_only and notice not in notices.UNDER_WAY:  # which is no success either
+                notice = notices.failure_in(notice)
             result = OnChangeResult(service_id, mounted, notice, self._fixed.get(service_id, {}))
             report = (link, service.spec_number, result)
             # What is only under way has come with the ack.
-            if self._reported.get(service_id) != report and result.error not in UNDER_WAY:
+            if self._reported.get(service_id) != report and result.error not in notices.UNDER_WAY:
                 news.append(result)
             self._reported[service_id] = report
         return tuple(news)
 
     def _get_notice(self, service_id: str) -> str:
         of_starts = self._of_starts.get(service_id, "")
-        of_containers = sorted(self._of_containers.get(service_id, set()) - {*parts_of(of_starts)})
-        return join_notices(of_starts, *of_containers, self._on_change.get_notice(service_id))
+        of_containers = sorted(
+            self._of_containers.get(service_id, set()) - {*notices.parts_of(of_starts)}
+        )
+        return notices.join_notices(
+            of_starts, *of_containers, self._on_change.get_notice(service_id)
+        )
 
 
 def _list_fixed(starts: list[Start], stamps: Mapping[str, str]) -> dict[str, tuple[str, ...]]:
@@ -181,10 +181,10 @@ def _list_fixed(starts: list[Start], stamps: Mapping[str, str]) -> dict[str, tup
 def _describe_restarts(starts: list[Start], stamps: Mapping[str, str]) -> str:
     restarted = [start for start in starts if start.state not in {"fixed", "crashed"}]
     if any(start.stamps != stamps or start.state == "starting" for start in restarted):
-        return RESTARTING
+        return notices.RESTARTING
     if any(start.state == "failed" for start in restarted):
-        return RESTART_FAILED
-    return UNPROVEN if any(start.state == "unproven" for start in restarted) else ""
+        return notices.RESTART_FAILED
+    return notices.UNPROVEN if any(start.state == "unproven" for start in restarted) else ""
 
 
 def _describe_environments(
@@ -194,7 +194,9 @@ def _describe_environments(
     stale = [start.program for start in fixed if _has_old_value(start, stamps, versions)]
     if not stale:
         return ""
-    return join_notices(f"{OLD_ENVIRONMENT} {', '.join(stale)}", RESTART_ADVICE)
+    return notices.join_notices(
+        f"{notices.OLD_ENVIRONMENT} {', '.join(stale)}", notices.RESTART_ADVICE
+    )
 
 
 def _has_old_value(start: Start, stamps: Mapping[str, str], versions: Mapping[str, str]) -> bool:

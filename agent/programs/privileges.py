@@ -13,9 +13,7 @@ from typing import Final
 
 from strongroom.agent import linux
 from strongroom.agent.programs import seccomp
-from strongroom.agent.programs.launch import (
-    complain,
-)
+from strongroom.agent.programs.launch import complain
 
 # Limits for health checks and `on-change` commands, see
 # docs/how-to/services.md#limits-of-commands. They run in the agent's systemd unit, so they must not

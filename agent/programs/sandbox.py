@@ -29,29 +29,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
 from strongroom.agent import linux
+from strongroom.agent.programs import mount_namespace, supervision
 from strongroom.agent.programs.account import AccountEntries
 from strongroom.agent.programs.final_program import run_program
-from strongroom.agent.programs.launch import (
-    FAILED_BEFORE_EXEC,
-    PRIVATE_DIRECTORY,
-    Launch,
-    complain,
-)
-from strongroom.agent.programs.mount_namespace import (
-    arrange_mounts,
-    mount_private_directory,
-    mount_proc,
-)
+from strongroom.agent.programs.launch import FAILED_BEFORE_EXEC, PRIVATE_DIRECTORY, Launch, complain
 from strongroom.agent.programs.mount_watch import REPLACED, MountWatch
 from strongroom.agent.programs.privileges import drop_rights
 from strongroom.agent.programs.standard_streams import capture_output, opened_by_name, share_pipes
-from strongroom.agent.programs.supervision import (
-    WAITED,
-    exit_code,
-    reap,
-    supervise,
-    supervise_as_init,
-)
 from strongroom.cluster.host.job_control import INTERRUPTED, StopReports
 from strongroom.cluster.host.tracebacks import report_uncaught
 
@@ -92,7 +76,7 @@ def _run(launch: Launch, cwd: str) -> int:
     is_beside = launch.beside is not None and _entered(launch.beside)
     if not is_beside:
         linux.unshare(linux.CLONE_NEWPID)
-    arrange_mounts(launch)
+    mount_namespace.arrange_mounts(launch)
     entries, relay = _fill_private_directory(launch)
     watches = (watch, *launch.watches, *entries)
     stops = StopReports()
@@ -101,7 +85,7 @@ def _run(launch: Launch, cwd: str) -> int:
         launch = launch._replace(environment={**relay.variables, **(launch.environment or {})})
         readers[relay.socket.fileno()] = relay.relay
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if the caller ignores it, no child has a status
-    mask = signal.pthread_sigmask(signal.SIG_BLOCK, WAITED)
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, supervision.WAITED)
     init = os.fork()
     if init == 0:
         os.close(alive_write)
@@ -113,7 +97,7 @@ def _run(launch: Launch, cwd: str) -> int:
     os.close(alive_read)
     os.close(stops.writer)
     try:
-        code = supervise(init, watches, readers)
+        code = supervision.supervise(init, watches, readers)
         return REPLACED if watch.has_terminated_program else code
     finally:
         watch.close()
@@ -131,7 +115,7 @@ def _fill_private_directory(launch: Launch) -> tuple[list[AccountEntries], "Noti
     relay = None
     try:
         if launch.user_name or is_relayed:
-            mount_private_directory()
+            mount_namespace.mount_private_directory()
         if is_relayed:
             from strongroom.agent.programs.notify_relay import NotifyRelay  # noqa: PLC0415  # on use only
 
@@ -167,7 +151,7 @@ def _guarded(body: Callable[[], int]) -> NoReturn:
 def _run_init(
     launch: Launch, cwd: str, mask: set[int | signal.Signals], alive: int, stops: StopReports
 ) -> int:
-    mount_proc()
+    mount_namespace.mount_proc()
     launch.restrict()
     share_pipes(launch)  # again: an `exec` at a pipe's other end may have set the mode at once
     drop_rights(launch.uid, launch.gid, launch.groups)
@@ -176,7 +160,7 @@ def _run_init(
     service = os.fork()
     if service == 0:
         _guarded(lambda: run_program(launch, cwd, mask))
-    code = supervise_as_init(service, stops.send)
+    code = supervision.supervise_as_init(service, stops.send)
     if code == 0 and _has_company():
         complain(
             f"{launch.argv[0]} went to the background, and its processes end now; run it in the "
@@ -207,7 +191,7 @@ def _run_warden(launch: Launch, cwd: str, mask: set[int | signal.Signals], alive
     the program's pid 1. SIGTERM, also from the kernel when the supervisor dies, ends the command.
     """
     # All processes here are the service's; `forbid_tracing` would hide them with hidepid.
-    mount_proc("")
+    mount_namespace.mount_proc("")
     linux.prctl(linux.PR_SET_CHILD_SUBREAPER, 1)
     linux.prctl(linux.PR_SET_PDEATHSIG, signal.SIGTERM)
     if _is_orphan(alive):
@@ -217,9 +201,9 @@ def _run_warden(launch: Launch, cwd: str, mask: set[int | signal.Signals], alive
         _guarded(lambda: _run_beside(launch, cwd, mask))
     try:
         while signal.sigwait({signal.SIGCHLD, signal.SIGTERM}) == signal.SIGCHLD:
-            status = reap(command)
+            status = supervision.reap(command)
             if status is not None:
-                return exit_code(status)
+                return supervision.exit_code(status)
         return 128 + signal.SIGKILL
     finally:
         _end_children()

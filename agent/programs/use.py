@@ -13,25 +13,19 @@ from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.programs.launch import SECRETS_DIRECTORY
 from strongroom.agent.programs.mount_users import MountUser, MountUsers
-from strongroom.cluster.protocol.wire import (
-    MAX_HELD_CONTAINERS,
-    ProgramWithoutFiles,
-    Use,
-    UseReport,
-    UseRequest,
-)
+from strongroom.cluster.protocol import wire
 
 PERIOD_S: Final = 3.0
 
-FindUse = Callable[[str], Use]
+FindUse = Callable[[str], wire.Use]
 """Returns the use of a given volume, by its service's name."""
 FindContainers = Callable[[Callable[[str], bool]], Iterable[tuple[str, str]]]
 """Yields service name and id of the running containers with volumes of the selected services."""
 
 
-def unknown_use(_service: str) -> Use:
+def unknown_use(_service: str) -> wire.Use:
     """Return the use of a given volume: the agent cannot see the containers beside its own."""
-    return Use.UNKNOWN
+    return wire.Use.UNKNOWN
 
 
 class UseReports:
@@ -54,7 +48,7 @@ class UseReports:
         self._removed = {int(one.name) for one in self._markers.glob("*") if one.name.isdecimal()}
         """The devices of removed mounts that programs may still have."""
         self._kept: Collection[str] = ()
-        self._sent: dict[int, UseReport] = {}
+        self._sent: dict[int, wire.UseReport] = {}
         """The last report by link, which also shows what that manager asked."""
         self._is_due = True
         self._look_at_s = 0.0
@@ -69,50 +63,50 @@ class UseReports:
             self._removed = (self._removed | self._devices) - devices
             self._devices = devices
 
-    def respond(self, link: int, request: UseRequest, now_s: float) -> UseReport:
+    def respond(self, link: int, request: wire.UseRequest, now_s: float) -> wire.UseReport:
         """Return the present state; `report` returns its later changes."""
         sent = self._sent[link] = self._look(request)
         is_asked = any(report.uses for report in self._sent.values())
         self._is_due, self._look_at_s = is_asked or bool(sent.without_files), now_s + PERIOD_S
         return sent
 
-    def report(self, link: int, now_s: float) -> UseReport | None:
+    def report(self, link: int, now_s: float) -> wire.UseReport | None:
         """Return the state if it differs from what was last sent over `link`."""
         if not self._is_due or now_s < self._look_at_s:
             return None
         self._sent = {number: sent for number, sent in self._sent.items() if number >= link}
-        before = self._sent.get(link, UseReport(0, {}))
-        after = self.respond(link, UseRequest(before.number, tuple(before.uses)), now_s)
+        before = self._sent.get(link, wire.UseReport(0, {}))
+        after = self.respond(link, wire.UseRequest(before.number, tuple(before.uses)), now_s)
         return None if after == before else after
 
-    def _look(self, request: UseRequest) -> UseReport:
+    def _look(self, request: wire.UseRequest) -> wire.UseReport:
         asked = request.service_ids
         mounted = self._table.mounted
         present = {i: mounted[i].name for i in asked if i in mounted}
-        uses = dict.fromkeys(asked, Use.IDLE)
-        deprived: list[ProgramWithoutFiles] = []
+        uses = dict.fromkeys(asked, wire.Use.IDLE)
+        deprived: list[wire.ProgramWithoutFiles] = []
         if self._sees_processes:
             users = MountUsers()
             contained = dict(self._find_containers(set(present.values()).__contains__))
             for i, name in present.items():
-                uses[i] = Use.RUNNING if name in contained else self._find_use(i, users)
-            deprived = sorted(set(self._find_without_files(users)))[:MAX_HELD_CONTAINERS]
+                uses[i] = wire.Use.RUNNING if name in contained else self._find_use(i, users)
+            deprived = sorted(set(self._find_without_files(users)))[: wire.MAX_HELD_CONTAINERS]
         else:
             uses |= {i: self._find_given_use(name) for i, name in present.items()}
-        return UseReport(request.number, uses, tuple(deprived))
+        return wire.UseReport(request.number, uses, tuple(deprived))
 
-    def _find_use(self, service_id: str, users: MountUsers) -> Use:
+    def _find_use(self, service_id: str, users: MountUsers) -> wire.Use:
         mount, service = self._table.mount_of(service_id), self._table.get_mounted(service_id)
         places = {user.mount.mount_point for user in users.of(mount.device)}
         if SECRETS_DIRECTORY in places:
-            return Use.RUNNING
+            return wire.Use.RUNNING
         own_place = str(mount.path.resolve())
         is_bound = any(not place.endswith(own_place) for place in places)
         # A packaged daemon may read the files at their own path, also as root.
         may_read = service is not None and (service.account or service.uid in users.uids)
-        return Use.UNKNOWN if is_bound or may_read else Use.IDLE
+        return wire.Use.UNKNOWN if is_bound or may_read else wire.Use.IDLE
 
-    def _find_without_files(self, users: MountUsers) -> Iterator[ProgramWithoutFiles]:
+    def _find_without_files(self, users: MountUsers) -> Iterator[wire.ProgramWithoutFiles]:
         mounted = self._table.mounted
         kept = (self._table.mount_of(i) for i in self._kept if i in mounted)
         reduced = [mount for mount in kept if not mount.is_complete]
@@ -121,10 +115,10 @@ class UseReports:
         self._remember({user.mount.device for user in emptied})
         for user in (*emptied, *_select_programs(users, (mount.device for mount in reduced))):
             name = user.mount.source.split(":")[1]
-            yield ProgramWithoutFiles(name, f"process {user.process.name}")
+            yield wire.ProgramWithoutFiles(name, f"process {user.process.name}")
         served = {one.name for one in mounted.values()} - {mount.service for mount in reduced}
         for name, container in self._find_containers(lambda name: name not in served):
-            yield ProgramWithoutFiles(name, f"container {container}")
+            yield wire.ProgramWithoutFiles(name, f"container {container}")
 
     def _remember(self, devices: set[int]) -> None:
         with suppress(OSError):  # then only this process reports them

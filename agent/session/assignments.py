@@ -10,15 +10,9 @@ from dataclasses import dataclass
 
 import msgspec
 
+from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import InvalidName
 from strongroom.cluster.protocol.ids import check_service_name, check_target
-from strongroom.cluster.protocol.wire import (
-    CERTIFICATE_TARGETS,
-    FileSpec,
-    Inserted,
-    ServiceAssignment,
-    VersionKey,
-)
 
 _PERMISSIONS = 0o777
 _HIGHEST_ID = 2**32 - 2
@@ -28,14 +22,14 @@ _HIGHEST_ID = 2**32 - 2
 class Remove:
     """Wipe a service's files and unmount."""
 
-    service: ServiceAssignment
+    service: wire.ServiceAssignment
 
 
 @dataclass(frozen=True, slots=True)
 class Publish:
     """Replace the files of a mounted service."""
 
-    service: ServiceAssignment
+    service: wire.ServiceAssignment
     changed: bool
     """Whether the files differ. If not, only the manifest does, and the service is not notified."""
 
@@ -44,7 +38,7 @@ class Publish:
 class Mount:
     """Create the mount of a service and publish its files."""
 
-    service: ServiceAssignment
+    service: wire.ServiceAssignment
 
 
 Action = Remove | Publish | Mount
@@ -58,12 +52,12 @@ class Plan:
     refused: Mapping[str, str]
 
 
-def version_key(file: FileSpec) -> VersionKey:
+def version_key(file: wire.FileSpec) -> wire.VersionKey:
     """Return the secret version that a file holds."""
-    return VersionKey(file.secret_id, file.version)
+    return wire.VersionKey(file.secret_id, file.version)
 
 
-def describe_versions(service: ServiceAssignment) -> dict[str, str]:
+def describe_versions(service: wire.ServiceAssignment) -> dict[str, str]:
     """Return a text for each target that stays the same only if its content does."""
     versions = {file.target: f"{file.secret_id}:{file.version}" for file in service.files}
     # A template can insert any other file.
@@ -71,11 +65,11 @@ def describe_versions(service: ServiceAssignment) -> dict[str, str]:
     return versions | {file.target: of_all for file in service.files if file.template}
 
 
-def share_inserts(service: ServiceAssignment) -> ServiceAssignment:
+def share_inserts(service: wire.ServiceAssignment) -> wire.ServiceAssignment:
     """Return an equal assignment whose templates share their equal inserts, to save memory."""
     if not any(file.template for file in service.files):
         return service
-    shared: dict[Inserted, Inserted] = {}
+    shared: dict[wire.Inserted, wire.Inserted] = {}
     files = tuple(
         msgspec.structs.replace(
             file, template=tuple(shared.setdefault(one, one) for one in file.template)
@@ -88,8 +82,8 @@ def share_inserts(service: ServiceAssignment) -> ServiceAssignment:
 
 
 def plan(
-    desired: Iterable[ServiceAssignment],
-    mounted: Mapping[str, ServiceAssignment],
+    desired: Iterable[wire.ServiceAssignment],
+    mounted: Mapping[str, wire.ServiceAssignment],
     *,
     share_uid: bool,
 ) -> Plan:
@@ -108,7 +102,7 @@ def plan(
     return Plan(_actions(wanted, mounted, refused), refused)
 
 
-def find_fault(service: ServiceAssignment) -> str:
+def find_fault(service: wire.ServiceAssignment) -> str:
     """Return why a service is invalid by itself, regardless of other services; empty if valid."""
     if service.fault:
         return service.fault
@@ -119,7 +113,7 @@ def find_fault(service: ServiceAssignment) -> str:
     except InvalidName as error:
         return error.message
     targets = [file.target for file in service.files]
-    if service.certificate and not set(targets).isdisjoint(CERTIFICATE_TARGETS):
+    if service.certificate and not set(targets).isdisjoint(wire.CERTIFICATE_TARGETS):
         return "a file has the same target as the certificate; give the reference another"
     if len(set(targets)) != len(targets):
         return "two files share a target; give each reference its own"
@@ -133,8 +127,8 @@ def find_fault(service: ServiceAssignment) -> str:
 
 
 def _find_clashes(
-    wanted: Mapping[str, ServiceAssignment],
-    mounted: Mapping[str, ServiceAssignment],
+    wanted: Mapping[str, wire.ServiceAssignment],
+    mounted: Mapping[str, wire.ServiceAssignment],
     refused: Mapping[str, str],
     *,
     share_uid: bool,
@@ -160,8 +154,8 @@ def _find_clashes(
 
 
 def _actions(
-    wanted: Mapping[str, ServiceAssignment],
-    mounted: Mapping[str, ServiceAssignment],
+    wanted: Mapping[str, wire.ServiceAssignment],
+    mounted: Mapping[str, wire.ServiceAssignment],
     refused: Mapping[str, str],
 ) -> tuple[Action, ...]:
     removals: list[Action] = []
@@ -188,10 +182,10 @@ def _actions(
     return (*removals, *publications, *mounts)
 
 
-def _owner(service: ServiceAssignment) -> tuple[str, int, int, bool]:
+def _owner(service: wire.ServiceAssignment) -> tuple[str, int, int, bool]:
     """Under a signing policy the files are the agent's, and running programs lose them."""
     return (service.name, service.uid, service.gid, service.signing is not None)
 
 
-def _files(service: ServiceAssignment) -> tuple[frozenset[FileSpec], bool]:
+def _files(service: wire.ServiceAssignment) -> tuple[frozenset[wire.FileSpec], bool]:
     return frozenset(service.files), service.certificate

@@ -9,18 +9,8 @@ from dataclasses import dataclass
 
 from strongroom.agent.session.lease import Grant
 from strongroom.cluster.pki.node_envelope import SealedValue
+from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import ClusterError
-from strongroom.cluster.protocol.wire import (
-    Certificate,
-    FromAgent,
-    LogRequest,
-    RevisionPair,
-    ServiceAssignment,
-    ServiceCertificate,
-    ServiceCertificateRefused,
-    UseRequest,
-    VersionKey,
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,16 +18,16 @@ class Send:
     """Send a message over a link."""
 
     link: int
-    message: FromAgent
+    message: wire.FromAgent
 
 
 @dataclass(frozen=True, slots=True)
 class Apply:
     """Make the mounts match `services`, a complete list, then call `Session.on_applied`."""
 
-    revision: RevisionPair
-    services: tuple[ServiceAssignment, ...]
-    values: Mapping[VersionKey, SealedValue]
+    revision: wire.RevisionPair
+    services: tuple[wire.ServiceAssignment, ...]
+    values: Mapping[wire.VersionKey, SealedValue]
     """Sealed values that are not in a mount yet. The core drops them once they are."""
     request_ids: tuple[str, ...] = ()
     """The requests that caused this change, for the log."""
@@ -48,7 +38,7 @@ class ReadLogs:
     """Send lines of a service's output over the link. The loop does not wait for the answer."""
 
     link: int
-    request: LogRequest
+    request: wire.LogRequest
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +46,7 @@ class ReportUse:
     """Send over the link whether programs use some services."""
 
     link: int
-    request: UseRequest
+    request: wire.UseRequest
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +55,7 @@ class WipeLapsed:
     once.
     """
 
-    services: tuple[ServiceAssignment, ...]
+    services: tuple[wire.ServiceAssignment, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +69,7 @@ class WipeAll:
 class SaveHighest:
     """Save the highest accepted revision to disk, before any part of it is applied."""
 
-    revision: RevisionPair
+    revision: wire.RevisionPair
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,14 +91,14 @@ class StoreManagers:
 class StoreCertificate:
     """Check the node's renewed certificate and save it with the key of its request."""
 
-    certificate: Certificate
+    certificate: wire.Certificate
 
 
 @dataclass(frozen=True, slots=True)
 class TakeServiceCertificate:
     """Install a service's new certificate, or record the refusal."""
 
-    message: ServiceCertificate | ServiceCertificateRefused
+    message: wire.ServiceCertificate | wire.ServiceCertificateRefused
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,19 +22,10 @@ from strongroom.agent.session.lapsed import LapsedFiles, as_lapsed, has_lease
 from strongroom.agent.session.retained import list_files, with_kept_files, with_retained_files
 from strongroom.agent.session.staging import StagedValues
 from strongroom.cluster.pki.node_envelope import SealedValue
+from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.ids import Incarnation, is_id
-from strongroom.cluster.protocol.wire import (
-    KEPT,
-    REQUEST_IDS,
-    FileSpec,
-    HeldFile,
-    RevisionPair,
-    ServiceAssignment,
-    ServiceResult,
-    VersionKey,
-)
 
-Covers = Callable[[FileSpec], bool]
+Covers = Callable[[wire.FileSpec], bool]
 """Whether a file may exist now, according to its lease."""
 
 
@@ -52,29 +43,29 @@ class AssignmentState:
 
     def __init__(
         self,
-        highest: RevisionPair | None,
-        mounted: Iterable[ServiceAssignment],
+        highest: wire.RevisionPair | None,
+        mounted: Iterable[wire.ServiceAssignment],
         staged_bytes: int = 0,
         size_bytes: int = 0,
     ) -> None:
         """`staged_bytes` limits the staged values, `size_bytes` a service's; 0: no limit."""
         self.highest = highest
         """The highest revision that was ever accepted."""
-        self.desired: Mapping[str, ServiceAssignment] = {s.service_id: s for s in mounted}
+        self.desired: Mapping[str, wire.ServiceAssignment] = {s.service_id: s for s in mounted}
         self._mounted = {i: version_keys((s,)) for i, s in self.desired.items()}
         self._in_place = dict(self.desired)
         """By service id: the last assignment that was applied without a failure."""
         self._leased = _with_leases(self.desired.values())
         self._staged = StagedValues(staged_bytes)
         self._service_bytes = min(filter(None, (staged_bytes, size_bytes)), default=math.inf)
-        self._failed: dict[str, tuple[ServiceAssignment, str]] = {}
+        self._failed: dict[str, tuple[wire.ServiceAssignment, str]] = {}
         """By service id: the assignment whose failure lasts, and the reason."""
         self._retries: dict[str, int] = {}
         """By service id: how often its dropped values were requested again."""
         self._request_ids: tuple[str, ...] = ()
         """The requests that caused changes which are not in place yet."""
 
-    def judge(self, revision: RevisionPair) -> Verdict:
+    def judge(self, revision: wire.RevisionPair) -> Verdict:
         """Compare `revision` with the highest; an equal one is CURRENT, with the same manifest."""
         if self.highest is None:
             return Verdict.CURRENT
@@ -85,7 +76,7 @@ class AssignmentState:
             return Verdict.OLDER
         return Verdict.CURRENT
 
-    def stage(self, values: Mapping[VersionKey, SealedValue]) -> None:
+    def stage(self, values: Mapping[wire.VersionKey, SealedValue]) -> None:
         """Keep sealed values until the manifest that needs them is applied."""
         self._staged.add(values)
         if self._staged.dropped:
@@ -93,16 +84,16 @@ class AssignmentState:
             for mounted in self._mounted.values():
                 self._staged.want_again(self._staged.dropped.keys() & mounted)
 
-    def compact(self, service: ServiceAssignment) -> ServiceAssignment:
+    def compact(self, service: wire.ServiceAssignment) -> wire.ServiceAssignment:
         """Return an assignment that equals a received one, and takes little more memory."""
         known = self.desired.get(service.service_id)
         return known if known is not None and known == service else share_inserts(service)
 
-    def discard(self, keys: Iterable[VersionKey]) -> None:
+    def discard(self, keys: Iterable[wire.VersionKey]) -> None:
         """Drop staged values, for example those that do not open, so that they are sent again."""
         self._staged.discard(keys)
 
-    def held(self) -> tuple[VersionKey, ...]:
+    def held(self) -> tuple[wire.VersionKey, ...]:
         """Return the versions that the manager need not send: they are mounted or staged."""
         keys = set(self._staged.values).union(*self._mounted.values())
         return tuple(sorted(keys, key=lambda key: (key.secret_id, key.version)))
@@ -112,7 +103,7 @@ class AssignmentState:
         files = (file for service in self.desired.values() for file in service.files)
         return {file.secret_id: file.name for file in files if not file.config}
 
-    def inventory(self) -> list[HeldFile]:
+    def inventory(self) -> list[wire.HeldFile]:
         """Return the mounted files, and those whose lease has ended."""
         services = filter(None, map(self._find_with_lapsed, sorted(self._in_place)))
         return [file for service in services for file in list_files(service)]
@@ -130,8 +121,8 @@ class AssignmentState:
             self._in_place[service_id] = msgspec.structs.replace(service, files=files)
 
     def with_retained(
-        self, services: Mapping[str, ServiceAssignment]
-    ) -> dict[str, ServiceAssignment]:
+        self, services: Mapping[str, wire.ServiceAssignment]
+    ) -> dict[str, wire.ServiceAssignment]:
         """Return a manifest's services with the mounted files that it says to retain."""
         merged = {
             i: with_retained_files(service, self._find_with_lapsed(i))
@@ -141,15 +132,15 @@ class AssignmentState:
         }
         return {i: service for i, service in merged.items() if service is not None}
 
-    def lacks(self, services: Iterable[ServiceAssignment], covers: Covers) -> bool:
+    def lacks(self, services: Iterable[wire.ServiceAssignment], covers: Covers) -> bool:
         """Return whether a value that `services` need is missing."""
         active = (service for service in services if not self._find_suspension(service))
         return not version_keys(under_lease(active, covers)) <= set(self.held())
 
     def accept(
         self,
-        revision: RevisionPair,
-        desired: Mapping[str, ServiceAssignment],
+        revision: wire.RevisionPair,
+        desired: Mapping[str, wire.ServiceAssignment],
         request_ids: Iterable[str] = (),
     ) -> bool:
         """Make a manifest the current one; return whether it changed `highest`.
@@ -168,11 +159,11 @@ class AssignmentState:
             if i in desired and (desired[i].fault or desired[i] == failure[0])
         }
         known = dict.fromkeys((*filter(is_id, request_ids), *self._request_ids))
-        self._request_ids = tuple(islice(known, REQUEST_IDS))
+        self._request_ids = tuple(islice(known, wire.REQUEST_IDS))
         self._drop_values(keep=version_keys(self.desired.values()))
         return raised
 
-    def work(self, revision: RevisionPair, covers: Covers) -> Apply:
+    def work(self, revision: wire.RevisionPair, covers: Covers) -> Apply:
         """Return the effect that updates the mounts, without files whose lease has ended."""
         services = (
             msgspec.structs.replace(service, fault=self._find_suspension(service))
@@ -182,7 +173,11 @@ class AssignmentState:
         return Apply(revision, under_lease(services, covers), values, self._request_ids)
 
     def settle(
-        self, results: Collection[ServiceResult], lasting: Collection[str] = (), *, complete: bool
+        self,
+        results: Collection[wire.ServiceResult],
+        lasting: Collection[str] = (),
+        *,
+        complete: bool,
     ) -> None:
         """Record what is mounted now; drop the values of those files and of suspended services.
 
@@ -193,7 +188,7 @@ class AssignmentState:
             self._request_ids = ()
         self._mounted = {r.service_id: frozenset(r.mounted) for r in results if r.mounted}
         self._note_in_place(results)
-        mounted = frozenset[VersionKey]().union(*self._mounted.values())
+        mounted = frozenset[wire.VersionKey]().union(*self._mounted.values())
         self._drop_values(keep=version_keys(self.desired.values()) - mounted)
         for result in results:
             if result.service_id in lasting and result.service_id in self.desired:
@@ -233,7 +228,7 @@ class AssignmentState:
             if not covers(file)
         )
 
-    def lapse(self, covers: Covers) -> tuple[ServiceAssignment, ...]:
+    def lapse(self, covers: Covers) -> tuple[wire.ServiceAssignment, ...]:
         """Drop the files whose lease has ended; return the affected services with the files that
         remain.
         """
@@ -257,7 +252,7 @@ class AssignmentState:
         self._leased, self._failed, self._retries, self._in_place = (), {}, {}, {}
         self._drop_values(keep=frozenset())
 
-    def _note_in_place(self, results: Iterable[ServiceResult]) -> None:
+    def _note_in_place(self, results: Iterable[wire.ServiceResult]) -> None:
         before, self._in_place = self._in_place, {}
         for result in results:
             service = self.desired.get(result.service_id)
@@ -267,7 +262,7 @@ class AssignmentState:
             if service is not None:
                 self._in_place[result.service_id] = service
 
-    def _find_mounted(self, service_id: str) -> ServiceAssignment | None:
+    def _find_mounted(self, service_id: str) -> wire.ServiceAssignment | None:
         """Return a service as it is mounted, without the files whose lease has ended."""
         service, keys = self._in_place.get(service_id), self._mounted.get(service_id, frozenset())
         if service is None:
@@ -275,30 +270,30 @@ class AssignmentState:
         files = tuple(file for file in service.files if version_key(file) in keys)
         return msgspec.structs.replace(service, files=files)
 
-    def _find_with_lapsed(self, service_id: str) -> ServiceAssignment | None:
+    def _find_with_lapsed(self, service_id: str) -> wire.ServiceAssignment | None:
         if (service := self._find_mounted(service_id)) is None:
             return None
         files = (*service.files, *self._list_lapsed(service_id))
         return msgspec.structs.replace(service, files=files)
 
-    def _list_lapsed(self, service_id: str) -> tuple[FileSpec, ...]:
+    def _list_lapsed(self, service_id: str) -> tuple[wire.FileSpec, ...]:
         keys = self._mounted.get(service_id, frozenset())
         leased = filter(has_lease, self._in_place[service_id].files)
         return tuple(as_lapsed(file) for file in leased if version_key(file) not in keys)
 
-    def _drop_values(self, keep: frozenset[VersionKey]) -> None:
+    def _drop_values(self, keep: frozenset[wire.VersionKey]) -> None:
         self._staged.keep_only(keep)
 
-    def _with_known_files(self, service: ServiceAssignment) -> ServiceAssignment | None:
+    def _with_known_files(self, service: wire.ServiceAssignment) -> wire.ServiceAssignment | None:
         """Return a placeholder with the files that the service had, so that their leases apply."""
-        if service.spec_number == KEPT:
+        if service.spec_number == wire.KEPT:
             return with_kept_files(service, self._find_mounted(service.service_id))
         known = self.desired.get(service.service_id)
         if known is None or not service.fault:
             return service
         return msgspec.structs.replace(service, files=known.files)
 
-    def _find_suspension(self, service: ServiceAssignment) -> str:
+    def _find_suspension(self, service: wire.ServiceAssignment) -> str:
         """Return why a service is suspended; empty if it is not."""
         if reason := service.fault or self._find_failure(service):
             return reason
@@ -311,15 +306,15 @@ class AssignmentState:
             )
         return "the agent had no memory for the values of all services; it requests these again"
 
-    def _find_failure(self, service: ServiceAssignment) -> str:
+    def _find_failure(self, service: wire.ServiceAssignment) -> str:
         failed, reason = self._failed.get(service.service_id, (None, ""))
         return reason if failed == service else ""
 
-    def _has_dropped(self, service: ServiceAssignment) -> bool:
+    def _has_dropped(self, service: wire.ServiceAssignment) -> bool:
         dropped = self._staged.dropped
         return bool(dropped) and any(version_key(file) in dropped for file in service.files)
 
-    def _awaits_dropped(self, service: ServiceAssignment) -> bool:
+    def _awaits_dropped(self, service: wire.ServiceAssignment) -> bool:
         """Return whether a service is suspended only until its dropped values arrive again."""
         return (
             self._has_dropped(service)
@@ -327,26 +322,26 @@ class AssignmentState:
             and self._unmounted_bytes(service) <= self._service_bytes
         )
 
-    def _unmounted_bytes(self, service: ServiceAssignment) -> int:
+    def _unmounted_bytes(self, service: wire.ServiceAssignment) -> int:
         return sum(map(self._staged.size_of, version_keys((service,))))
 
 
-def _with_leases(services: Iterable[ServiceAssignment]) -> tuple[ServiceAssignment, ...]:
+def _with_leases(services: Iterable[wire.ServiceAssignment]) -> tuple[wire.ServiceAssignment, ...]:
     """Return the services that have a file that ends with a lease."""
     return tuple(service for service in services if any(map(has_lease, service.files)))
 
 
-def version_keys(services: Iterable[ServiceAssignment]) -> frozenset[VersionKey]:
+def version_keys(services: Iterable[wire.ServiceAssignment]) -> frozenset[wire.VersionKey]:
     """Return the versions that `services` refer to."""
     return frozenset(version_key(file) for service in services for file in service.files)
 
 
 def under_lease(
-    services: Iterable[ServiceAssignment], covers: Covers
-) -> tuple[ServiceAssignment, ...]:
+    services: Iterable[wire.ServiceAssignment], covers: Covers
+) -> tuple[wire.ServiceAssignment, ...]:
     """Return `services` with only the files that may exist now."""
     return tuple(msgspec.structs.replace(s, files=tuple(filter(covers, s.files))) for s in services)
 
 
-def _incarnation(revision: RevisionPair) -> Incarnation:
+def _incarnation(revision: wire.RevisionPair) -> Incarnation:
     return Incarnation(revision.counter, revision.unique)

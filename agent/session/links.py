@@ -12,20 +12,7 @@ from typing import Final
 
 from strongroom.agent.session import effects
 from strongroom.agent.session.lease import Lease
-from strongroom.cluster.protocol import templates
-from strongroom.cluster.protocol.wire import (
-    FORMAT,
-    INVENTORY,
-    MAJORITY,
-    PARTS,
-    SIGNED_IMAGES,
-    USE,
-    EnvelopeKey,
-    Held,
-    Hello,
-    RevisionPair,
-    ServiceAssignment,
-)
+from strongroom.cluster.protocol import templates, wire
 
 EVICTED_RETRY_S: Final = 60.0
 _FIRST_S: Final = 0.1
@@ -53,7 +40,7 @@ class Link:
     session_id: str = ""
     suite: str = ""
     """The cipher suite of sealed values; like the session id, it is bound into each of them."""
-    received: RevisionPair | None = None
+    received: wire.RevisionPair | None = None
     """The revision that the next Delta must build on; None before the first Snapshot."""
     resyncs: int = 0
     is_cut_off: bool = False
@@ -62,9 +49,9 @@ class Link:
     """Whether the manager accepts OnChangeResult."""
     capabilities: tuple[str, ...] = ()
     """Those of the manager's Welcome."""
-    held_parts: tuple[Held, ...] = ()
+    held_parts: tuple[wire.Held, ...] = ()
     """What did not fit into the Hello, until the Welcome."""
-    parts: list[tuple[ServiceAssignment, ...]] = field(default_factory=list)
+    parts: list[tuple[wire.ServiceAssignment, ...]] = field(default_factory=list)
     """The services in each ManifestPart since the last manifest."""
 
 
@@ -76,7 +63,7 @@ class HelloFacts:
     boot_id: str
     mounts: str
     strength: str
-    envelope_keys: tuple[EnvelopeKey, ...]
+    envelope_keys: tuple[wire.EnvelopeKey, ...]
     size_bytes: int = 0
     assignments_bytes: int = 0
     staged_bytes: int = 0
@@ -84,11 +71,13 @@ class HelloFacts:
     checks_images: bool = False
     """Whether the agent can enforce signing policies."""
 
-    def hello(self, held: Held, highest: RevisionPair | None, held_parts: int) -> Hello:
+    def hello(
+        self, held: wire.Held, highest: wire.RevisionPair | None, held_parts: int
+    ) -> wire.Hello:
         """Return the message that opens a session; `held_parts` messages may continue `held`."""
-        enforced = (SIGNED_IMAGES,) if self.checks_images else ()
-        return Hello(
-            formats=(FORMAT,),
+        enforced = (wire.SIGNED_IMAGES,) if self.checks_images else ()
+        return wire.Hello(
+            formats=(wire.FORMAT,),
             agent_version=self.agent_version,
             boot_id=self.boot_id,
             mounts=self.mounts,
@@ -101,10 +90,10 @@ class HelloFacts:
             renews_early=True,
             names=held.names,
             capabilities=(
-                PARTS,
-                INVENTORY,
-                USE,
-                MAJORITY,
+                wire.PARTS,
+                wire.INVENTORY,
+                wire.USE,
+                wire.MAJORITY,
                 *sorted(templates.CAPABILITIES),
                 *enforced,
             ),

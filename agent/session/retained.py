@@ -12,23 +12,15 @@ from typing import TypeVar
 import msgspec
 
 from strongroom.agent.session.lapsed import with_lapsed_inserts
-from strongroom.cluster.protocol.wire import (
-    KEPT,
-    RETAINED,
-    FileSpec,
-    HeldFile,
-    Inserted,
-    KeptVersion,
-    ServiceAssignment,
-)
+from strongroom.cluster.protocol import wire
 
-Leased = TypeVar("Leased", FileSpec, Inserted)
+Leased = TypeVar("Leased", wire.FileSpec, wire.Inserted)
 
 
-def list_files(service: ServiceAssignment) -> list[HeldFile]:
+def list_files(service: wire.ServiceAssignment) -> list[wire.HeldFile]:
     """Return a mounted service's files for an Inventory, those of one secret together."""
     return sorted(
-        HeldFile(
+        wire.HeldFile(
             service.service_id,
             service.name,
             f.secret_id,
@@ -43,13 +35,13 @@ def list_files(service: ServiceAssignment) -> list[HeldFile]:
 
 
 def with_retained_files(
-    assigned: ServiceAssignment, mounted: ServiceAssignment | None
-) -> ServiceAssignment | None:
+    assigned: wire.ServiceAssignment, mounted: wire.ServiceAssignment | None
+) -> wire.ServiceAssignment | None:
     """Return an assignment with the mounted files that it retains; None if nothing remains."""
-    if assigned.spec_number == KEPT:
+    if assigned.spec_number == wire.KEPT:
         return assigned  # see `with_kept_files`
-    service: ServiceAssignment | None = assigned
-    if assigned.spec_number == RETAINED:
+    service: wire.ServiceAssignment | None = assigned
+    if assigned.spec_number == wire.RETAINED:
         service = None if mounted is None else msgspec.structs.replace(mounted, files=())
     if service is None or mounted is None or assigned.fault:
         return None if service is None else msgspec.structs.replace(service, retained=())
@@ -68,8 +60,8 @@ def with_retained_files(
 
 
 def with_kept_files(
-    assigned: ServiceAssignment, mounted: ServiceAssignment | None
-) -> ServiceAssignment | None:
+    assigned: wire.ServiceAssignment, mounted: wire.ServiceAssignment | None
+) -> wire.ServiceAssignment | None:
     """Return a `KEPT` placeholder with the mounted files that stay; None if the mount must go."""
     if mounted is None or mounted.account != assigned.account:
         return None
@@ -78,7 +70,7 @@ def with_kept_files(
     kept = {(one.secret_id, one.version): one for one in assigned.kept}
     files = []
     for file in mounted.files:
-        sources: tuple[FileSpec | Inserted, ...] = (file, *(file.template or ()))
+        sources: tuple[wire.FileSpec | wire.Inserted, ...] = (file, *(file.template or ()))
         if all(
             (s.secret_id, s.version) in kept or s.secret_id in assigned.retained for s in sources
         ):
@@ -87,7 +79,7 @@ def with_kept_files(
     return msgspec.structs.replace(assigned, files=tuple(files), labels=mounted.labels)
 
 
-def _with_lease(source: Leased, kept: Mapping[tuple[str, int], KeptVersion]) -> Leased:
+def _with_lease(source: Leased, kept: Mapping[tuple[str, int], wire.KeptVersion]) -> Leased:
     now = kept.get((source.secret_id, source.version))
     if now is None:
         return source
@@ -96,7 +88,7 @@ def _with_lease(source: Leased, kept: Mapping[tuple[str, int], KeptVersion]) -> 
     )
 
 
-def _with_present_inserts(files: Sequence[FileSpec]) -> Iterable[FileSpec]:
+def _with_present_inserts(files: Sequence[wire.FileSpec]) -> Iterable[wire.FileSpec]:
     """Yield the files, with templates that insert the versions which the service has."""
     for file in files:
         if file.template:
@@ -106,7 +98,7 @@ def _with_present_inserts(files: Sequence[FileSpec]) -> Iterable[FileSpec]:
             yield file
 
 
-def _find_present(insert: Inserted, files: Sequence[FileSpec]) -> Inserted:
+def _find_present(insert: wire.Inserted, files: Sequence[wire.FileSpec]) -> wire.Inserted:
     # The backup's version may be the one before the retained one.
     targets = {f"{file.target}.previous": file.secret_id for file in files}
     current = [file for file in files if targets.get(file.target) != file.secret_id]

@@ -23,13 +23,7 @@ from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.workload.call import MOUNT_POINTS
 from strongroom.agent.workload.local_api import AnswerHttp, LocalApi, ServiceDescription
 from strongroom.agent.workload.server import Access, LocalServer
-from strongroom.cluster.protocol.errors import (
-    ClusterError,
-    MalformedMessage,
-    NotFound,
-    PermissionDenied,
-    ServiceNotFound,
-)
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.ids import check_service_name
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import ServiceAssignment
@@ -134,10 +128,10 @@ def answer_request(source: LocalApi, service: str, request: Mapping[str, object]
         case {"op": "get", "name": str(name)}:
             try:
                 return source.get(service, name)
-            except NotFound:
-                raise PermissionDenied from None
+            except errors.NotFound:
+                raise errors.PermissionDenied from None
         case _:
-            raise MalformedMessage("operations are ls, and get with a name")
+            raise errors.MalformedMessage("operations are ls, and get with a name")
 
 
 class ControlServer:
@@ -172,7 +166,7 @@ class ControlServer:
             case {"op": "service", "name": str(name)}:
                 description = self._describe(name)
                 if description is None:
-                    raise ServiceNotFound(self._explain_missing(name))
+                    raise errors.ServiceNotFound(self._explain_missing(name))
                 return _as_json(asdict(description))
             case {"op": "status"}:
                 return _as_json(dict(self._status()))
@@ -182,7 +176,7 @@ class ControlServer:
                         Path(directory).mkdir(mode=0o755)
                 return _as_json({})
             case _:
-                raise MalformedMessage(
+                raise errors.MalformedMessage(
                     "operations are status, mount-points, and service with a name"
                 )
 
@@ -289,7 +283,7 @@ class ServiceSockets:
                 await self._workloads.open_at(
                     path, service_id, os.geteuid(), group, None, keep_alive=keep_alive
                 )
-        except (ClusterError, OSError) as error:
+        except (errors.ClusterError, OSError) as error:
             log.warning("workload.no_socket", service=name, reason=str(error))
             return
         self._open[service_id] = owner

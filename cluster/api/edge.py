@@ -20,12 +20,7 @@ from fastapi import Request
 from starlette.responses import Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from strongroom.cluster.api.error_map import (
-    REVISION_HEADER,
-    add_revision_header,
-    error_response,
-    json_response,
-)
+from strongroom.cluster.api import error_map
 from strongroom.cluster.api.peer import caller_of
 from strongroom.cluster.api.request_log import MANAGERS, RENEW, REQUEST_ID, REQUEST_ID_HEADER
 from strongroom.cluster.control.callers import LOCAL_ROOT, principal_of
@@ -124,7 +119,7 @@ class Edge:
         # A refusal has the revision that it was decided at, so that the client does not read an
         # older state from another manager afterwards. Unauthenticated clients do not get it.
         if principal.identity is not None:
-            add_revision_header(request, self.revision)
+            error_map.add_revision_header(request, self.revision)
             request.scope[RENEW] = must_renew(self.store.view, principal.identity)
             if principal.identity.kind is Kind.OPERATOR:
                 request.scope[MANAGERS] = _list_managers(self.store.view)
@@ -188,7 +183,7 @@ class Edge:
     async def catch_up(self, request: Request) -> None:
         """Wait until this manager has the revision that the caller has seen: read-your-writes on
         any manager."""
-        text = request.headers.get(REVISION_HEADER)
+        text = request.headers.get(error_map.REVISION_HEADER)
         if text is None:
             return
         seen, view = Revision.parse(text), self.store.view
@@ -202,7 +197,9 @@ class Edge:
         """Return a result with the revision at which it is true."""
         revision = result.body.get("revision")
         header = revision if isinstance(revision, str) else self.revision()
-        return json_response(result.body, result.status, {REVISION_HEADER: header})
+        return error_map.json_response(
+            result.body, result.status, {error_map.REVISION_HEADER: header}
+        )
 
 
 def _list_managers(view: View) -> bytes:
@@ -230,7 +227,7 @@ class LocalEdge(Edge):
         """Wait until this manager has caught up, and return local root."""
         await self.catch_up(request)
         self.store.view.cluster.check()  # no response can be given without the incarnation
-        add_revision_header(request, self.revision)
+        error_map.add_revision_header(request, self.revision)
         return LOCAL_ROOT
 
 
@@ -247,7 +244,7 @@ def with_cluster(admin: ASGIApp, cluster: Callable[[], ASGIApp]) -> ASGIApp:
         try:
             found = cluster()
         except ClusterError as error:
-            await error_response(error)(scope, receive, send)
+            await error_map.error_response(error)(scope, receive, send)
         else:
             await found(scope, receive, send)
 

@@ -17,13 +17,7 @@ from starlette.responses import Response
 from starlette.routing import Match
 
 from strongroom.cluster.host.tracebacks import describe_failure
-from strongroom.cluster.protocol.errors import (
-    ClusterError,
-    InternalFailure,
-    InvalidRequest,
-    MethodNotAllowed,
-    NotFound,
-)
+from strongroom.cluster.protocol import errors
 
 log = structlog.get_logger(__name__)
 
@@ -34,7 +28,7 @@ _REVISION: Final = "strongroom.revision"
 authenticated."""
 
 
-def error_response(error: ClusterError, headers: dict[str, str] | None = None) -> Response:
+def error_response(error: errors.ClusterError, headers: dict[str, str] | None = None) -> Response:
     """Return an error as JSON: `code`, `message`, `retryable`."""
     return json_response(
         {"code": error.code, "message": error.message, "retryable": error.retryable},
@@ -68,7 +62,7 @@ def install(app: FastAPI) -> None:
 
 
 async def _cluster_error(request: Request, error: Exception) -> Response:
-    if not isinstance(error, ClusterError):
+    if not isinstance(error, errors.ClusterError):
         raise error
     revision = request.scope.get(_REVISION)
     return error_response(error, {REVISION_HEADER: revision()} if revision else None)
@@ -79,7 +73,7 @@ async def _validation_error(_request: Request, error: Exception) -> Response:
         raise error
     where = sorted({_describe_location(item["loc"]) for item in error.errors() if item.get("loc")})
     return error_response(
-        InvalidRequest(f"the request is not valid in its {' and '.join(where) or 'form'}")
+        errors.InvalidRequest(f"the request is not valid in its {' and '.join(where) or 'form'}")
     )
 
 
@@ -92,13 +86,15 @@ def _describe_location(location: tuple[int | str, ...]) -> str:
 
 async def _http_error(request: Request, error: Exception) -> Response:
     status = error.status_code if isinstance(error, HTTPException) else 500
-    if status == MethodNotAllowed.status:
-        return error_response(MethodNotAllowed(), {"allow": ", ".join(_methods_of_path(request))})
-    if status == NotFound.status:
-        return error_response(NotFound("there is no such path; see /openapi.json"))
+    if status == errors.MethodNotAllowed.status:
+        return error_response(
+            errors.MethodNotAllowed(), {"allow": ", ".join(_methods_of_path(request))}
+        )
+    if status == errors.NotFound.status:
+        return error_response(errors.NotFound("there is no such path; see /openapi.json"))
     message = "the request is not valid"
     return json_response(
-        {"code": InvalidRequest.code, "message": message, "retryable": False}, status
+        {"code": errors.InvalidRequest.code, "message": message, "retryable": False}, status
     )
 
 
@@ -127,11 +123,11 @@ async def _unexpected(request: Request, error: Exception) -> Response:
         trace=describe_failure(error),
         path=getattr(request.scope.get("route"), "path", ""),
     )
-    return error_response(InternalFailure())
+    return error_response(errors.InternalFailure())
 
 
 _HANDLERS: Final[dict[type[Exception], Callable[[Request, Exception], Awaitable[Response]]]] = {
-    ClusterError: _cluster_error,
+    errors.ClusterError: _cluster_error,
     RequestValidationError: _validation_error,
     HTTPException: _http_error,
     ClientDisconnect: _gone,

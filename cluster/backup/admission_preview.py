@@ -8,12 +8,7 @@ may give it once it is ready. In doubt a file is listed.
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
-from strongroom.cluster.control.rules.delivery.delivery import (
-    Path,
-    explain_unplaceable,
-    find_refusals,
-    needs_of,
-)
+from strongroom.cluster.control.rules.delivery import delivery
 from strongroom.cluster.control.rules.placement.placement import short_of_tasks
 from strongroom.cluster.control.rules.services.constraints import parse_constraint, unfit
 from strongroom.cluster.dispatcher.assignments import assignments_of, files_of
@@ -64,7 +59,7 @@ def _list_for_node(
     placeable: Sequence[ServiceRecord],
     damaged: frozenset[str],
 ) -> Iterator[NewDelivery]:
-    refused = damaged.union(find_refusals(view, Path.REPORT, NodeId(node.id)))
+    refused = damaged.union(delivery.find_refusals(view, delivery.Path.REPORT, NodeId(node.id)))
     assigned = assignments_of(view, NodeId(node.id), refused=refused)
     known = report or LostFiles(NodeId(node.id))
     held = known.issued | {
@@ -103,7 +98,10 @@ def _list_for_node(
 
 def _fits(view: View, node: NodeRecord, service: ServiceRecord) -> bool:
     constraints = map(parse_constraint, service.spec.constraints)
-    return not (unfit(node, constraints) or explain_unplaceable(needs_of(view, service), node))
+    return not (
+        unfit(node, constraints)
+        or delivery.explain_unplaceable(delivery.needs_of(view, service), node)
+    )
 
 
 def _list_files(view: View, service: ServiceRecord) -> Iterator[FileSpec]:

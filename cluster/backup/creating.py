@@ -26,28 +26,15 @@ from strongroom.cluster.backup.keys import check_public_key, seal_root_key
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.operations.keys import check_room_for_recovery_key, half_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role, authorize
-from strongroom.cluster.control.requests import (
-    Decision,
-    RequestContext,
-    Requests,
-    Result,
-)
+from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.identity.root_key import expose_root_key
 from strongroom.cluster.control.rules.rights.waiting_rights import remove_recovery_key
 from strongroom.cluster.control.rules.rights.waiting_rights_format2 import collect_recovery_keys
 from strongroom.cluster.host.system import Entropy, iso_time
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import recovery_keys as api
 from strongroom.cluster.protocol.api.backup_files import BackupsDue, StoredBackup
-from strongroom.cluster.protocol.errors import (
-    AlreadyExists,
-    Conflict,
-    InvalidRequest,
-    NoQuorum,
-    NotFound,
-    StorageFull,
-    Unavailable,
-)
 from strongroom.cluster.protocol.ids import Revision
 from strongroom.cluster.seal import aead, kept_key
 from strongroom.cluster.seal.envelope import seal_record
@@ -198,7 +185,7 @@ class Backups:
         is_confirmed = True
         try:
             await self.requests.store.commit(Write((), (entry,)))
-        except Unavailable as error:
+        except errors.Unavailable as error:
             require_local_caller(principal, error)
             is_confirmed = False
             # That queue is committed as soon as the store accepts writes again.
@@ -224,12 +211,12 @@ class Backups:
 
     def _check_base(self, base: Base) -> None:
         if base.revision.incarnation != self.requests.store.incarnation:
-            raise Conflict(
+            raise errors.Conflict(
                 "the store began a new incarnation after that backup, by a restore, a recovery "
                 "or a migration, or it is of another cluster; create a full backup"
             )
         if self._has_former_root_key(base.revision.number):
-            raise Conflict(
+            raise errors.Conflict(
                 "the root key was replaced after that backup, so nearly every record is new; "
                 "create a full backup"
             )
@@ -331,22 +318,24 @@ class Backups:
         if is_confirmed:
             await store.barrier()
         if checkpoint_of(store) != snapshot.checkpoint:
-            raise Unavailable("the audit was trimmed while it was read; create the backup again")
+            raise errors.Unavailable(
+                "the audit was trimmed while it was read; create the backup again"
+            )
         async for piece in stream_pieces(self.exports.directory, exports):
             yield writer.export(piece)
         yield writer.end()
 
 
-def require_local_caller(principal: Principal, error: Unavailable) -> None:
+def require_local_caller(principal: Principal, error: errors.Unavailable) -> None:
     """Raise Unavailable unless the caller may have a backup that cannot be audited first.
 
     The other managers may have removed an operator, and their unlock key, without this one knowing.
     Root on this machine can read the manager's memory anyway.
     """
     if principal.role not in {Role.LOCAL_ROOT, Role.MANAGER}:
-        is_full = isinstance(error, StorageFull)
+        is_full = isinstance(error, errors.StorageFull)
         cause = "the storage engine is full" if is_full else "no majority of managers responds"
-        raise (StorageFull if is_full else NoQuorum)(
+        raise (errors.StorageFull if is_full else errors.NoQuorum)(
             f"no backup was created, because {cause}; to save what one manager has, run "
             "`strongroom backup create DIRECTORY --admin-socket` as root on it"
         )
@@ -384,14 +373,14 @@ class RecoveryKeys:
         """
         check_public_key(body.public_key)
         if len(body.proof_key) != aead.KEY_SIZE:
-            raise InvalidRequest("the proof key has 32 bytes")
+            raise errors.InvalidRequest("the proof key has 32 bytes")
         key_id = kept_key.key_id(body.public_key)
 
         def decide(view: View) -> Decision[api.RecoveryKeyState]:
             require_format(view, FORMAT_2, "a recovery key")
             keys = collect_recovery_keys(view)
             if key_id in keys:
-                raise AlreadyExists("the cluster has this recovery key already")
+                raise errors.AlreadyExists("the cluster has this recovery key already")
             check_room_for_recovery_key(len(keys))
             record = RecoveryKeyRecord(
                 id=key_id,
@@ -418,7 +407,9 @@ class RecoveryKeys:
 
         def decide(view: View) -> Decision[api.RecoveryKeyId]:
             if view.recovery_keys.get(key_id) is None and key_id not in collect_recovery_keys(view):
-                raise NotFound("there is no such recovery key; see `strongroom backup key ls`")
+                raise errors.NotFound(
+                    "there is no such recovery key; see `strongroom backup key ls`"
+                )
             steps = [*remove_recovery_key(view, key_id), *expose_root_key(view)]
             return Decision(steps, {"id": key_id})
 

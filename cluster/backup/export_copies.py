@@ -31,14 +31,8 @@ from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.host.disk_space import MIB, describe_shortage, free_bytes
 from strongroom.cluster.host.durable import PART, NewFile
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import backup_files as api
-from strongroom.cluster.protocol.errors import (
-    AuditChainBroken,
-    ClusterError,
-    NotFound,
-    StorageFull,
-    Unavailable,
-)
 from strongroom.cluster.protocol.https_client import LineStream, stream_lines
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -96,7 +90,7 @@ class ExportCopies:
         """Return an export in parts, for another manager. Raises PermissionDenied, NotFound."""
         named = [one for one in await self._list_for(principal) if one.name == name]
         if not named:
-            raise NotFound("this manager has no such audit export")
+            raise errors.NotFound("this manager has no such audit export")
         return (piece.content async for piece in stream_pieces(self.directory, named))
 
     async def _list_for(self, principal: Principal) -> list[Export]:
@@ -154,8 +148,8 @@ class ExportCopies:
             for export in self._select_missing(own, offered, through):
                 if (peer.address, export) not in self._damaged:
                     await self._copy(peer, export, [store.root_key, *former])
-        except (ClusterError, OSError) as error:
-            reason = error.message if isinstance(error, ClusterError) else error.strerror
+        except (errors.ClusterError, OSError) as error:
+            reason = error.message if isinstance(error, errors.ClusterError) else error.strerror
             log.warning("audit.exports_not_copied", manager=manager.name, reason=reason)
             return False
         return True
@@ -181,7 +175,7 @@ class ExportCopies:
     async def _copy(self, peer: "_Peer", export: Export, root_keys: list[SecretBytes]) -> None:
         try:
             await asyncio.to_thread(peer.copy_export, export, self.directory, root_keys)
-        except AuditChainBroken:
+        except errors.AuditChainBroken:
             self._damaged.add((peer.address, export))
             log.warning("audit.export_damaged", archive=export.name, address=peer.address)
         else:
@@ -197,7 +191,7 @@ async def stream_pieces(
         while (piece := await asyncio.to_thread(next, pieces, None)) is not None:
             yield piece
     except OSError as error:
-        raise Unavailable(f"{error.filename or directory}: {error.strerror}") from None
+        raise errors.Unavailable(f"{error.filename or directory}: {error.strerror}") from None
 
 
 @dataclass(frozen=True, slots=True)
@@ -214,7 +208,7 @@ class _Peer:
             try:
                 listed = msgspec.json.decode(response.read(), type=_Listing).exports
             except UNDECODABLE:
-                raise Unavailable("its list of audit exports is malformed") from None
+                raise errors.Unavailable("its list of audit exports is malformed") from None
         return [export for export in listed if is_export_name(export.name)]
 
     def copy_export(self, export: Export, directory: Path, root_keys: list[SecretBytes]) -> None:
@@ -222,7 +216,7 @@ class _Peer:
         directory.mkdir(mode=0o700, exist_ok=True)
         needed = export.size + LEFT_BYTES
         if free_bytes(directory) < needed:
-            raise StorageFull(describe_shortage("the copy", needed, directory))
+            raise errors.StorageFull(describe_shortage("the copy", needed, directory))
         path = directory / export.name
         path.with_name(path.name + PART).unlink(missing_ok=True)  # a crash may have left it
         with (
@@ -232,7 +226,7 @@ class _Peer:
             for chunk in response.chunks():
                 file.content.write(chunk)
                 if file.content.tell() > export.size:
-                    raise AuditChainBroken
+                    raise errors.AuditChainBroken
             file.content.flush()
             for _link in ExportReader(file.part, root_keys[0], former=root_keys[1:]).links():
                 pass
@@ -250,5 +244,5 @@ class _Peer:
             timeout_s=TIMEOUT_S,
         ) as response:
             if response.status != _OK:
-                raise Unavailable(f"it responds with status {response.status}")
+                raise errors.Unavailable(f"it responds with status {response.status}")
             yield response

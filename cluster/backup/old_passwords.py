@@ -10,11 +10,7 @@ from typing import Final
 from strongroom.cluster.control.policy import Principal, hook_of, in_reach
 from strongroom.cluster.control.rules.findings import about, fix, unhealthy, weak
 from strongroom.cluster.control.rules.identity.trust_tokens import trusted_node_id
-from strongroom.cluster.control.rules.recovery.restored import (
-    is_inherited,
-    is_new_version,
-    may_be_drill,
-)
+from strongroom.cluster.control.rules.recovery import restored
 from strongroom.cluster.dispatcher.lost_reports import LostReports
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.finding_codes import Code
@@ -37,13 +33,13 @@ def list_old_passwords(view: View, reports: LostReports) -> list[SecretRecord]:
         return []
     reported = {report.lost.secret_id for report in reports.collect()}
     hooked = (stored.record for stored in view.secrets_scheduled() if hook_of(stored.record))
-    old = (secret for secret in hooked if not is_new_version(view, secret.primary))
+    old = (secret for secret in hooked if not restored.is_new_version(view, secret.primary))
     return sorted((secret for secret in old if secret.id not in reported), key=lambda s: s.name)
 
 
 def findings(view: View, principal: Principal, reports: LostReports) -> Iterator[Finding]:
     """Yield what `status` says of these secrets, to operators who see every secret."""
-    if not in_reach(principal, {}) or may_be_drill(view):
+    if not in_reach(principal, {}) or restored.may_be_drill(view):
         return
     if not (secrets := list_old_passwords(view, reports)):
         return
@@ -72,7 +68,7 @@ def _find_survivors(view: View) -> set[str]:
     tokens = (stored.record for stored in view.join_tokens.intact())
     replaced = {trusted_node_id(token) for token in tokens if not token.uses_left}
     nodes = (stored.record for stored in view.nodes.intact())
-    return {node.id for node in nodes if is_inherited(view, node.created_at)} - replaced
+    return {node.id for node in nodes if restored.is_inherited(view, node.created_at)} - replaced
 
 
 def _is_used_only_outside(view: View, secret: SecretRecord, node_ids: Collection[str]) -> bool:

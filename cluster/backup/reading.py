@@ -27,25 +27,14 @@ from strongroom.cluster.backup.file import (
     read_parts,
 )
 from strongroom.cluster.backup.keys import OpeningKey, open_root_key
-from strongroom.cluster.protocol.errors import (
-    AuditChainBroken,
-    IntegrityError,
-    InvalidRequest,
-    OpenFailed,
-    PermissionDenied,
-)
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal import aead
 from strongroom.cluster.seal.envelope import Opened, open_record, peek
 from strongroom.cluster.seal.keyring import PREFIX_SIZE, Keyring
 from strongroom.cluster.store.audit_chain import AUDIT_KIND, ChainHead, trimmed_head
 from strongroom.cluster.store.migration import Sealed
-from strongroom.cluster.store.records.audit import (
-    AuditCheckpointRecord,
-    AuditStreamRecord,
-    AuditSummaryRecord,
-    summary_id,
-)
+from strongroom.cluster.store.records import audit
 from strongroom.cluster.store.records.cluster import AuthorityRecord, ClusterRecord
 from strongroom.cluster.store.records.codec import decode, decode_audit
 from strongroom.cluster.store.records.kinds import Kind
@@ -93,14 +82,18 @@ def read_covers(paths: Sequence[Path]) -> tuple[Cover, ...]:
         if is_foreign or base != expected:
             check_files(paths)  # a damaged file does not fit the others either
             if is_foreign:
-                raise InvalidRequest(f"{path.name} is of another cluster than {paths[0].name}")
+                raise errors.InvalidRequest(
+                    f"{path.name} is of another cluster than {paths[0].name}"
+                )
             if not base:
-                raise InvalidRequest(f"{path.name} is a whole backup; name it alone, or first")
+                raise errors.InvalidRequest(
+                    f"{path.name} is a whole backup; name it alone, or first"
+                )
             if base in names:
-                raise InvalidRequest(
+                raise errors.InvalidRequest(
                     f"{path.name} continues {names[base]}; name it directly after that file"
                 )
-            raise InvalidRequest(
+            raise errors.InvalidRequest(
                 f"{path.name} is an increment, and the file that it continues is missing before "
                 "it; see `strongroom backup ls`"
             )
@@ -136,7 +129,7 @@ def check_files(paths: Sequence[Path]) -> None:
 def _name_file(path: Path, paths: Sequence[Path]) -> Iterator[None]:
     try:
         yield
-    except (IntegrityError, InvalidRequest) as error:
+    except (errors.IntegrityError, errors.InvalidRequest) as error:
         if len(paths) == 1:
             raise
         raise type(error)(f"{path.name}: {error.message}") from None
@@ -164,7 +157,7 @@ class OpenBackup:
         last = read_covers(paths)[-1]
         try:
             return cls.with_root_key(paths, open_root_key(key, last.slots, last.encoded_head))
-        except (PermissionDenied, OpenFailed):
+        except (errors.PermissionDenied, errors.OpenFailed):
             check_files(paths)  # the right key does not open a damaged beginning either
             raise
 
@@ -213,7 +206,7 @@ class OpenBackup:
                         pass
                 if cluster is not None and control is not None:
                     return cluster, control
-        raise IntegrityError("the backup has no cluster in it; use an earlier one")
+        raise errors.IntegrityError("the backup has no cluster in it; use an earlier one")
 
     def open_entry(self, sealed: Sealed) -> Opened:
         """Return the content of a record or link. Raises IntegrityError."""
@@ -221,8 +214,8 @@ class OpenBackup:
             return open_record(
                 self.keyring, kind=sealed.kind, engine_key=sealed.key, sealed=sealed.value
             )
-        except OpenFailed:
-            raise IntegrityError(
+        except errors.OpenFailed:
+            raise errors.IntegrityError(
                 f"a record of kind {sealed.kind} in the backup cannot be opened; use an earlier "
                 "backup"
             ) from None
@@ -253,9 +246,9 @@ class OpenBackup:
         for sealed in self._newest_records():
             if sealed.kind in {Kind.AUDIT_STREAM, Kind.AUDIT_CHECKPOINT}:
                 match decode(Kind(sealed.kind), self.open_entry(sealed).plaintext):
-                    case AuditStreamRecord() as stream:
+                    case audit.AuditStreamRecord() as stream:
                         streams.append(stream.id)
-                    case AuditCheckpointRecord() as checkpoint:
+                    case audit.AuditCheckpointRecord() as checkpoint:
                         trimmed = {head.stream: head.sequence for head in checkpoint.heads}
                     case _:
                         pass
@@ -301,7 +294,7 @@ class OpenBackup:
             return Sealed(AUDIT_KIND, key, sealed)
         kind = self.kinds.get(key[:PREFIX_SIZE])
         if kind is None:
-            raise InvalidRequest(
+            raise errors.InvalidRequest(
                 "the backup has records that this release cannot read; use the release "
                 f"that wrote it ({self.cover.head.release}), or a later one"
             )
@@ -314,7 +307,7 @@ class OpenBackup:
         with self.paths[number].open("rb") as file, _name_file(self.paths[number], self.paths):
             parts = read_parts(file.read)
             if _cover(parts) != cover:
-                raise IntegrityError("the backup was replaced while it was read; try again")
+                raise errors.IntegrityError("the backup was replaced while it was read; try again")
             for part in parts:
                 if part.type is PartType.END:
                     check_end(self.keyring, part, count[PartType.LINK])
@@ -322,11 +315,11 @@ class OpenBackup:
                 count[part.type] += 1
                 yield part
         if count[PartType.RECORD] != cover.head.records:
-            raise IntegrityError("the backup does not have as many records as it says")
+            raise errors.IntegrityError("the backup does not have as many records as it says")
 
 
-def _incomplete() -> IntegrityError:
-    return IntegrityError(
+def _incomplete() -> errors.IntegrityError:
+    return errors.IntegrityError(
         "the increments need records that the backups before them lack; use an earlier backup"
     )
 
@@ -338,7 +331,7 @@ class Verification:
         self.records: Counter[str] = Counter()
         """The number of records of each kind."""
         self.links = 0
-        self.checkpoint: AuditCheckpointRecord | None = None
+        self.checkpoint: audit.AuditCheckpointRecord | None = None
         """Where the audit was trimmed: earlier links are in export files."""
         self.exports: set[str] = set()
         """The names of the export files that the backup has."""
@@ -350,7 +343,7 @@ class Verification:
         self._keyring = backup.keyring
         self._chains = ChainSummary(0, None, {})
         self._registered: set[str] = set()
-        self._summaries: dict[str, AuditSummaryRecord] = {}
+        self._summaries: dict[str, audit.AuditSummaryRecord] = {}
 
     def run(self) -> Iterator[int]:
         """Verify everything; now and then yield the number of records and links read.
@@ -359,7 +352,7 @@ class Verification:
         """
         try:
             yield from self._verify()
-        except (IntegrityError, InvalidRequest):
+        except (errors.IntegrityError, errors.InvalidRequest):
             check_files(self._backup.paths)  # if only this copy is damaged, another one will do
             raise
 
@@ -380,15 +373,15 @@ class Verification:
         opened = self._backup.open_entry(sealed)
         record = decode(kind, opened.plaintext)
         if self._keyring.engine_key(kind.value, record.id) != sealed.key:
-            raise IntegrityError("the backup has a record under the key of another record")
+            raise errors.IntegrityError("the backup has a record under the key of another record")
         self.records[kind.value] += 1
         self._chains.present[sealed.key] = kind, opened.generation
         match record:
-            case AuditStreamRecord():
+            case audit.AuditStreamRecord():
                 self._registered.add(record.id)
-            case AuditCheckpointRecord():
+            case audit.AuditCheckpointRecord():
                 self.checkpoint = self._chains.checkpoint = record
-            case AuditSummaryRecord():
+            case audit.AuditSummaryRecord():
                 self._summaries[record.id] = record
             case NodeRecord(revoked_at=None):
                 self.nodes.append({"name": record.name, "labels": record.labels})
@@ -409,7 +402,9 @@ class Verification:
             heads.update(self._trimmed_heads())
         start = ChainHead(link.manager_id, link.boot, link.lane)
         if self._keyring.stream_key(stream, link.sequence) != sealed.key:
-            raise AuditChainBroken("the backup has an audit link under the key of another one")
+            raise errors.AuditChainBroken(
+                "the backup has an audit link under the key of another one"
+            )
         heads[stream] = heads.get(stream, start).after(link)
         self._chains.take_link(self._keyring, stream, link)
 
@@ -421,15 +416,15 @@ class Verification:
         """Compare the records with the audit chains, as a manager does when it starts."""
         heads = self._chains.heads or self._trimmed_heads()
         if self._registered - heads.keys():
-            raise AuditChainBroken("an audit chain in the backup has no links")
+            raise errors.AuditChainBroken("an audit chain in the backup has no links")
         if self.checkpoint is not None:
             for number in range(self.checkpoint.pieces):
-                piece = self._summaries.get(summary_id(self.checkpoint.summary, number))
+                piece = self._summaries.get(audit.summary_id(self.checkpoint.summary, number))
                 if piece is None:
-                    raise AuditChainBroken("a piece of the checkpoint's summary is missing")
+                    raise errors.AuditChainBroken("a piece of the checkpoint's summary is missing")
                 self._chains.take(piece.present)
         kinds = {self._keyring.kind_prefix(kind.value): kind for kind in Kind}
         self._chains.compare(lambda key: kinds.get(key[:PREFIX_SIZE]))
         if self._chains.wrong:
             kind, what = self._chains.wrong[0]
-            raise IntegrityError(f"the backup is not intact: {what} (kind {kind})")
+            raise errors.IntegrityError(f"the backup is not intact: {what} (kind {kind})")

@@ -10,36 +10,15 @@ from operator import methodcaller
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
-from strongroom.cluster.cli import lost
-from strongroom.cluster.cli.arguments import (
-    Parser,
-    Verbs,
-    add_admin_socket,
-    add_engine,
-    add_format,
-    set_api_handler,
-)
+from strongroom.cluster.cli import arguments, lost
 from strongroom.cluster.cli.backup_advice import ask_for_backup
 from strongroom.cluster.cli.backup_rights import add_rights_verbs
 from strongroom.cluster.cli.features import add_feature_verbs
+from strongroom.cluster.client import output
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import (
-    Columns,
-    ExitCode,
-    clear_progress,
-    print_object,
-    print_result,
-    print_rows,
-    say,
-    show_progress,
-    warn,
-)
 from strongroom.cluster.protocol.api import recovery_keys as api
 from strongroom.cluster.protocol.api.checked import present
-from strongroom.cluster.protocol.errors import (
-    ClusterError,
-    InvalidRequest,
-)
+from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 if TYPE_CHECKING:
@@ -55,16 +34,16 @@ _FILES: Final = (
     ("CONTINUES", "continues"),
     ("PROBLEM", "problem"),
 )
-_KEYS: Columns[api.RecoveryKeyState] = (
+_KEYS: output.Columns[api.RecoveryKeyState] = (
     ("ID", lambda key: key.get("id")),
     ("CREATED", lambda key: key.get("created_at")),
     ("BY", lambda key: key.get("created_by")),
 )
 
 
-def add_commands(parser: Parser) -> None:
+def add_commands(parser: arguments.Parser) -> None:
     """Add the verbs of `strongroom backup`."""
-    verbs = Verbs(parser)
+    verbs = arguments.Verbs(parser)
     create = verbs.add_parser(
         "create",
         help="write a backup of the whole cluster to a new file",
@@ -89,7 +68,7 @@ def add_commands(parser: Parser) -> None:
         help="write an incremental backup: only what changed since this backup or increment; a "
         "restore needs both files",
     )
-    set_api_handler(create, _create, admin_socket=True)
+    arguments.set_api_handler(create, _create, admin_socket=True)
 
     verify = verbs.add_parser(
         "verify",
@@ -139,7 +118,7 @@ def add_commands(parser: Parser) -> None:
         "mark every secret for rotation; each node then needs `strongroom-agent trust`; see "
         "docs/how-to/backup.md#restore-after-a-theft",
     )
-    add_engine(restore)
+    arguments.add_engine(restore)
     restore.add_argument(
         "--operator",
         default="admin",
@@ -152,7 +131,7 @@ def add_commands(parser: Parser) -> None:
         help="name of the context (saved address and credentials) to create (default: "
         "default, or restored if that exists)",
     )
-    add_admin_socket(restore)
+    arguments.add_admin_socket(restore)
     restore.set_defaults(run=_restore)
 
     lost.add_arguments(verbs.add_parser("lost", help=lost.HELP, description=lost.DESCRIPTION))
@@ -161,7 +140,7 @@ def add_commands(parser: Parser) -> None:
     _add_key_verbs(verbs)
 
 
-def add_opening_key(parser: Parser, *, required: bool = False) -> None:
+def add_opening_key(parser: arguments.Parser, *, required: bool = False) -> None:
     """Add the flags that name the key of a backup."""
     keys = parser.add_mutually_exclusive_group(required=required)
     keys.add_argument(
@@ -177,14 +156,14 @@ def add_opening_key(parser: Parser, *, required: bool = False) -> None:
     )
 
 
-def _add_format_without_quiet(parser: Parser) -> None:
-    add_format(parser)
+def _add_format_without_quiet(parser: arguments.Parser) -> None:
+    arguments.add_format(parser)
     parser.set_defaults(quiet=False)
 
 
-def _add_key_verbs(verbs: Verbs) -> None:
+def _add_key_verbs(verbs: arguments.Verbs) -> None:
     key = verbs.add_parser("key", help="manage recovery keys, which decrypt backups")
-    verbs = Verbs(key, "key_verb")
+    verbs = arguments.Verbs(key, "key_verb")
     create = verbs.add_parser(
         "create",
         help="create a recovery key, which decrypts all later backups",
@@ -194,10 +173,10 @@ def _add_key_verbs(verbs: Verbs) -> None:
         "from the backups.",
     )
     create.add_argument("--output", metavar="FILE", help="write the key to a new file (0600)")
-    set_api_handler(create, _create_key)
+    arguments.set_api_handler(create, _create_key)
 
     ls = verbs.add_parser("ls", help="list the recovery keys")
-    set_api_handler(ls, _list_keys)
+    arguments.set_api_handler(ls, _list_keys)
 
     rm = verbs.add_parser(
         "rm",
@@ -206,10 +185,10 @@ def _add_key_verbs(verbs: Verbs) -> None:
         "the key was stolen, delete those backups.",
     )
     rm.add_argument("id", metavar="ID", help="the recovery key's id, from `backup key ls`")
-    set_api_handler(rm, _remove_key)
+    arguments.set_api_handler(rm, _remove_key)
 
 
-def add_files(parser: Parser) -> None:
+def add_files(parser: arguments.Parser) -> None:
     """Add the files of one backup."""
     parser.add_argument(
         "files",
@@ -234,9 +213,9 @@ def _create(args: Namespace) -> None:
         what += f", {head.exports} audit export{'s' * (head.exports > 1)}"
     kind = "increment" if head.base else "backup"
     if name == "-":
-        warn(f"{kind} of {shown['as_of']} written: {what}")
+        output.warn(f"{kind} of {shown['as_of']} written: {what}")
     else:
-        print_result(
+        output.print_result(
             args, shown, f"{name}: {kind} of {shown['as_of']}, {what}", name=shown.get("file")
         )
 
@@ -282,8 +261,8 @@ def _verify_files(args: Namespace, paths: list[Path]) -> int:
         verification = Verification(OpenBackup.open(paths[0], key, *paths[1:]))
         count = cover.head.listed or cover.head.records
         for done in verification.run():
-            show_progress(f"verified {done} of {count} records and their audit")
-        clear_progress()
+            output.show_progress(f"verified {done} of {count} records and their audit")
+        output.clear_progress()
         checkpoint = verification.checkpoint
         shown["contains"] = {**verification.records, "audit-link": verification.links}
         shown["audit_trimmed_at"] = None if checkpoint is None else _time(checkpoint.at)
@@ -292,13 +271,13 @@ def _verify_files(args: Namespace, paths: list[Path]) -> int:
         if args.format == "json":
             # Whom a restore lists; too long for people.
             shown |= {"nodes": verification.nodes, "operators": verification.operators}
-    print_object(args, shown, name=None)
+    output.print_object(args, shown, name=None)
     if key is None:
-        warn(
+        output.warn(
             "the file is complete, but its records were not decrypted; to verify them, pass "
             "--unlock-key-file or --recovery-key-file"
         )
-    return ExitCode.DONE
+    return output.ExitCode.DONE
 
 
 def _list(args: Namespace) -> None:
@@ -316,7 +295,9 @@ def _list(args: Namespace) -> None:
             row["problem"] = listed.problem
         rows.append(row)
     rows.sort(key=lambda row: str(row.get("as_of", "")), reverse=True)
-    print_rows(args, rows, [(heading, methodcaller("get", field)) for heading, field in _FILES])
+    output.print_rows(
+        args, rows, [(heading, methodcaller("get", field)) for heading, field in _FILES]
+    )
 
 
 def _shown(head: "Head") -> dict[str, object]:
@@ -406,7 +387,7 @@ def _restore(args: Namespace) -> None:
         if has_new_key:
             remove_unused_key(args.admin_socket, args.new_unlock_key_file, error)
         raise
-    clear_progress()
+    output.clear_progress()
     restored = present(restored, "reply")
     print_restore_report(args, restored, _time(restored.get("as_of") or 0.0), name)
 
@@ -414,9 +395,9 @@ def _restore(args: Namespace) -> None:
 def _show_step(step: str) -> None:
     """Print a step once, and draw its progress."""
     if step.startswith("copied "):
-        show_progress(step)
+        output.show_progress(step)
     elif step:
-        say(step)
+        output.say(step)
 
 
 # --- recovery keys ---
@@ -433,24 +414,26 @@ def _create_key(args: Namespace) -> None:
     try:
         response = connection.send(api.create_recovery_key(body=key.for_cluster()))
     except ClusterError:
-        warn("run `strongroom backup key ls`; if it does not list the new key, destroy the key")
+        output.warn(
+            "run `strongroom backup key ls`; if it does not list the new key, destroy the key"
+        )
         raise
     in_file = args.output not in {None, "-"}
     if in_file:
         line = f"recovery key {response.get('id')} is in {args.output}: move it off this machine"
-        print_result(args, response, line, name=response.get("id"))
+        output.print_result(args, response, line, name=response.get("id"))
     else:
-        warn(f"this is recovery key {response.get('id')}; it opens all backups from now on")
+        output.warn(f"this is recovery key {response.get('id')}; it opens all backups from now on")
     ask_for_backup(args, connection)
 
 
 def _list_keys(args: Namespace) -> None:
     keys = connect(args).send(api.list_recovery_keys())["recovery_keys"]
-    print_rows(args, keys, _KEYS)
+    output.print_rows(args, keys, _KEYS)
 
 
 def _remove_key(args: Namespace) -> None:
     connection = connect(args)
     response = connection.send(api.remove_recovery_key(args.id))
-    print_result(args, response, f"recovery key {args.id} removed", name=response.get("id"))
+    output.print_result(args, response, f"recovery key {args.id} removed", name=response.get("id"))
     ask_for_backup(args, connection)

@@ -17,17 +17,10 @@ from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import clear_progress, show_progress, warn
 from strongroom.cluster.host.disk_space import format_needed, is_disk_full
 from strongroom.cluster.host.system import Clock
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import backup_files as api
 from strongroom.cluster.protocol.api.admin import read_local_status
 from strongroom.cluster.protocol.api.status import read_status
-from strongroom.cluster.protocol.errors import (
-    AlreadyExists,
-    ClusterError,
-    Conflict,
-    IntegrityError,
-    InvalidRequest,
-    Unavailable,
-)
 
 TIMEOUT_S: Final = 60.0
 """The longest time without any data from the manager."""
@@ -56,7 +49,7 @@ def create_backup(args: Namespace) -> CreatedBackup:
         target, timeout_s = api.create_backup_while_waiting().target, COPY_TIMEOUT_S
     if connection.endpoints[1:]:
         # Selects a manager with a majority, if there is one: any other would send older data.
-        with suppress(ClusterError):
+        with suppress(errors.ClusterError):
             connection.send(read_status())
     with (
         _new_file(args.file, args.since) as (write, name),
@@ -117,8 +110,8 @@ def _explain_damage(parts: Iterator[Part]) -> Iterator[Part]:
     """Yield the parts; the advice for a damaged file does not fit one that is being written."""
     try:
         yield from parts
-    except (IntegrityError, InvalidRequest):
-        raise Unavailable(
+    except (errors.IntegrityError, errors.InvalidRequest):
+        raise errors.Unavailable(
             "the backup was not received completely; see the manager's log, or run the command "
             "again"
         ) from None
@@ -128,7 +121,7 @@ def _report_stored(connection: Connection, head: Head) -> None:
     """Only this side knows that the file is on a disk."""
     try:
         due = connection.send(api.record_stored_backup(body=api.StoredBackup(keys=head.keys)))
-    except (ClusterError, TimeoutError):
+    except (errors.ClusterError, TimeoutError):
         warn("the backup is complete, but `strongroom status` may still ask for one")
         return
     if due["changed"]:
@@ -208,7 +201,7 @@ class _StandardOutput:
     def finish(self) -> None:
         """Raise Conflict if the backup did not fit."""
         if self._is_full:
-            raise Conflict(
+            raise errors.Conflict(
                 f"the backup needs {format_needed(self._size)} of disk space, and standard output "
                 "has less; delete the incomplete file, and free space"
             )
@@ -222,7 +215,7 @@ def _new_file(name: str, base: str | None) -> Iterator[tuple[Write, str]]:
     """
     if name == "-":
         if sys.stdout.isatty():
-            raise InvalidRequest(
+            raise errors.InvalidRequest(
                 "a backup is binary data; name a file, or redirect standard output"
             )
         stdout = _StandardOutput()
@@ -231,15 +224,15 @@ def _new_file(name: str, base: str | None) -> Iterator[tuple[Write, str]]:
         return
     path = Path(name)
     if name.endswith("/") and not path.is_dir():
-        raise InvalidRequest(f"there is no directory {name}; create or mount it first")
+        raise errors.InvalidRequest(f"there is no directory {name}; create or mount it first")
     if path.is_dir():
         path /= f"strongroom-{Clock().now():%Y-%m-%dT%H-%M-%SZ}.backup"
     if path.exists():
-        raise AlreadyExists(f"{path} exists already; name a new file")
+        raise errors.AlreadyExists(f"{path} exists already; name a new file")
     try:
         output = BackupOutput(path)
     except FileExistsError as error:
-        raise AlreadyExists(
+        raise errors.AlreadyExists(
             f"{error.filename} exists; delete it, unless another backup is being written to it"
         ) from None
     with closing(output):

@@ -7,19 +7,17 @@ from typing import Final
 from strongroom.cluster.backup.reading import check_files, read_covers
 from strongroom.cluster.client import admin_socket
 from strongroom.cluster.client.output import clear_progress, show_progress, warn
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import admin as api
-from strongroom.cluster.protocol.errors import (
-    ClusterError,
-    Conflict,
-    IntegrityError,
-    InvalidRequest,
-    MalformedMessage,
-    PermissionDenied,
-    StorageFull,
-)
 
 SENT_AT_ONCE: Final = 1024 * 1024
-_REFUSALS: Final = (Conflict, IntegrityError, InvalidRequest, PermissionDenied, StorageFull)
+_REFUSALS: Final = (
+    errors.Conflict,
+    errors.IntegrityError,
+    errors.InvalidRequest,
+    errors.PermissionDenied,
+    errors.StorageFull,
+)
 """Errors that the manager reports when it has ended the restore, unlike a lost connection."""
 
 
@@ -56,10 +54,10 @@ def send_backup(socket_path: str, paths: list[Path], engine: str) -> None:
     clear_progress()
 
 
-def remove_unused_key(socket_path: str, key_file: str, error: ClusterError) -> None:
+def remove_unused_key(socket_path: str, key_file: str, error: errors.ClusterError) -> None:
     """Delete the new unlock key of a refused restore, so that the same command can run again."""
-    with suppress(ClusterError, OSError):
-        if isinstance(error, _REFUSALS) and not isinstance(error, MalformedMessage):
+    with suppress(errors.ClusterError, OSError):
+        if isinstance(error, _REFUSALS) and not isinstance(error, errors.MalformedMessage):
             status = admin_socket.send(socket_path, api.read_local_status())
             if status.get("state") == "empty":
                 Path(key_file).unlink()

@@ -10,25 +10,12 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final, TypedDict, TypeVar
 
 from strongroom.cluster.cli.arguments import Parser, warn_of_absent
+from strongroom.cluster.client import output
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import (
-    ExitCode,
-    complain,
-    is_for_people,
-    print_json,
-    print_object,
-    print_result,
-    say,
-)
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.api.labels import LabelChange, LabelsChanged
 from strongroom.cluster.protocol.api.usage import Usage
-from strongroom.cluster.protocol.errors import (
-    ClusterError,
-    TooManyRequests,
-    Unauthenticated,
-    Unavailable,
-)
 from strongroom.cluster.protocol.labels import carries
 
 Filter = tuple[str, str]
@@ -78,7 +65,7 @@ def _filter(text: str) -> Filter:
     return kind, value
 
 
-_ENDS_ALL = (Unavailable, Unauthenticated, TooManyRequests)
+_ENDS_ALL = (errors.Unavailable, errors.Unauthenticated, errors.TooManyRequests)
 """Errors that every further name would meet too."""
 
 
@@ -89,7 +76,7 @@ def for_each(names: Sequence[str], act: Callable[[str], object]) -> int:
     """
     if len(names) == 1:
         act(names[0])
-        return ExitCode.DONE
+        return output.ExitCode.DONE
     from strongroom.cluster.client.failures import explanation
 
     codes = []
@@ -98,12 +85,12 @@ def for_each(names: Sequence[str], act: Callable[[str], object]) -> int:
             act(name)
         except _ENDS_ALL:
             raise
-        except ClusterError as error:
+        except errors.ClusterError as error:
             message, code = explanation(error)
             codes.append(
-                complain(message if f"'{name}'" in message else f"{name}: {message}", code)
+                output.complain(message if f"'{name}'" in message else f"{name}: {message}", code)
             )
-    return codes[0] if codes else ExitCode.DONE
+    return codes[0] if codes else output.ExitCode.DONE
 
 
 def inspect_each(
@@ -114,24 +101,24 @@ def inspect_each(
     found: list[_Named] = []
     code = for_each(names, lambda name: found.append(connection.send(request_for(name))))
     if args.format == "json" and len(names) > 1:
-        print_json(found)
+        output.print_json(found)
         return code
     for number, content in enumerate(found):
         if number and not args.quiet:
-            say("")
+            output.say("")
         print_inspected(args, request_for, content)
     return code
 
 
 def print_inspected(args: Namespace, operation: object, content: Mapping[str, object]) -> None:
     """Print the response of an `inspect`; on a terminal, in the view of its operation."""
-    if is_for_people(args):
+    if output.is_for_people(args):
         from strongroom.cluster.cli.inspect_views import VIEWS
 
         if operation in VIEWS:
             VIEWS[operation](content)
             return
-    print_object(args, content, name=content.get("name"), newer={"imported"})
+    output.print_object(args, content, name=content.get("name"), newer={"imported"})
 
 
 def change_labels(
@@ -145,8 +132,8 @@ def change_labels(
     response = connect(args).send(request)
     if absent := response.get("absent_labels"):
         warn_of_absent(f"{noun} {args.name}", absent, response["labels"])
-    print_result(args, response, f"{noun} {args.name} labelled", name=response.get("name"))
-    return ExitCode.DONE
+    output.print_result(args, response, f"{noun} {args.name} labelled", name=response.get("name"))
+    return output.ExitCode.DONE
 
 
 def add_removal(parser: Parser, noun: str) -> None:
@@ -174,14 +161,14 @@ def remove_each(
         if args.format == "json" and len(args.names) > 1:
             removed.append(response)
         else:
-            print_result(args, response, f"{noun} {name} removed", name=response.get("name"))
+            output.print_result(args, response, f"{noun} {name} removed", name=response.get("name"))
         after_removal(response)
 
     try:
         return for_each(args.names, remove)
     finally:
         if removed:  # also after a failure: these objects are gone
-            print_json(removed)
+            output.print_json(removed)
 
 
 def usage_cell(usage: Usage) -> str:

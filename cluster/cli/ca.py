@@ -6,19 +6,8 @@ from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, Verbs, set_api_handler
 from strongroom.cluster.cli.backup_advice import ask_for_backup
+from strongroom.cluster.client import output
 from strongroom.cluster.client.connection import Connection, connect
-from strongroom.cluster.client.output import (
-    Columns,
-    ExitCode,
-    cell,
-    clear_progress,
-    complain,
-    print_result,
-    print_rows,
-    say,
-    show_progress,
-    warn,
-)
 from strongroom.cluster.protocol.api import authorities as api
 from strongroom.cluster.protocol.errors import NotFound, Unavailable
 
@@ -70,35 +59,35 @@ def add_commands(parser: Parser) -> None:
 
 def _list(args: Namespace) -> None:
     rows = connect(args).send(api.list_authorities())["authorities"]
-    print_rows(args, rows, _COLUMNS, lambda row: row.get("id"))
+    output.print_rows(args, rows, _COLUMNS, lambda row: row.get("id"))
 
 
 def _rotate(args: Namespace) -> int:
     connection = connect(args)
     response = connection.send(api.rotate_authority(args.authority))
     if args.detach:
-        print_result(
+        output.print_result(
             args,
             response,
             "the managers are replacing the authority; see `strongroom ca ls`",
             name=response.get("id"),
         )
         ask_for_backup(args, connection, is_finished=False)
-        return ExitCode.DONE
+        return output.ExitCode.DONE
     tells = args.format == "table" and not args.quiet
     if tells and not response.get("started"):
-        say("it is being replaced already")
+        output.say("it is being replaced already")
     try:
         _follow(connection, args.authority, response["id"], tells=tells)
     except KeyboardInterrupt:
-        return complain(
+        return output.complain(
             "interrupted; the managers continue, and `strongroom ca ls` shows their progress",
-            ExitCode.INTERRUPTED,
+            output.ExitCode.INTERRUPTED,
         )
     done = f"the new {args.authority} authority alone is trusted; the old one's key is deleted"
-    print_result(args, response, done, name=response.get("id"))
+    output.print_result(args, response, done, name=response.get("id"))
     ask_for_backup(args, connection)
-    return ExitCode.DONE
+    return output.ExitCode.DONE
 
 
 def _follow(connection: Connection, role: str, authority: str, *, tells: bool) -> None:
@@ -114,18 +103,18 @@ def _follow(connection: Connection, role: str, authority: str, *, tells: bool) -
         if row is None:
             raise NotFound("another rotation has replaced this authority; see `strongroom ca ls`")
         if (current := row.get("step")) is None:
-            clear_progress()
+            output.clear_progress()
             return
         if current != step:
             step, since_s, named = current, clock.monotonic_s(), False
             if tells:
-                say(f"step {_step(row)}: {_STEPS[role][current - 1]}")
+                output.say(f"step {_step(row)}: {_STEPS[role][current - 1]}")
         waits_for = _waits_for(row)
         if waits_for and not named and clock.monotonic_s() - since_s >= NAMED_AFTER_S:
             named = True
-            warn(f"waiting for {waits_for}; {_way_on(row)}")
+            output.warn(f"waiting for {waits_for}; {_way_on(row)}")
         if tells:
-            show_progress(f"waiting for {waits_for or 'applications to load their files'}")
+            output.show_progress(f"waiting for {waits_for or 'applications to load their files'}")
         time.sleep(POLL_S)
 
 
@@ -146,7 +135,7 @@ def _way_on(row: api.AuthorityState) -> str:
             "trusted until each of them has renewed or is removed with `strongroom node rm` or "
             "`operator rm`"
         )
-    ends_at = cell(row["step_ends_at"])
+    ends_at = output.cell(row["step_ends_at"])
     return f"their old certificates expire by {ends_at}, and then it continues without them"
 
 
@@ -154,15 +143,15 @@ def _waits_for(row: api.AuthorityState) -> str:
     """Return whom a step waits for, with the services of nodes."""
     waiting = row["waiting"] if row.get("waiting") else []
     named = [
-        f"{cell(one.get('kind'))} {cell(one.get('name'))}"
-        + (f" ({cell(one['services'])})" if one.get("services") else "")
+        f"{output.cell(one.get('kind'))} {output.cell(one.get('name'))}"
+        + (f" ({output.cell(one['services'])})" if one.get("services") else "")
         for one in waiting
     ]
     more = [f"{len(named) - _NAMED} more"] if len(named) > _NAMED else []
     return ", ".join([*named[:_NAMED], *more])
 
 
-_COLUMNS: Columns[api.AuthorityState] = (
+_COLUMNS: output.Columns[api.AuthorityState] = (
     ("ROLE", lambda row: row.get("role")),
     ("SIGNS", lambda row: row.get("signs")),
     ("EXPIRES", lambda row: row.get("expires_at")),

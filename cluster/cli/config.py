@@ -6,34 +6,10 @@ from base64 import b64decode
 from binascii import Error as NotBase64
 from functools import partial
 
-from strongroom.cluster.cli.arguments import (
-    Parser,
-    Verbs,
-    add_connection,
-    add_label_change,
-    add_labels,
-)
-from strongroom.cluster.cli.bulk import (
-    add_filter,
-    add_removal,
-    change_labels,
-    for_each,
-    inspect_each,
-    label_filters,
-    list_users,
-    matches,
-    remove_each,
-    usage_cell,
-)
+from strongroom.cluster.cli import arguments, bulk
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.credentials import read_value
-from strongroom.cluster.client.output import (
-    Columns,
-    print_object,
-    print_result,
-    print_rows,
-    say,
-)
+from strongroom.cluster.client.output import Columns, print_object, print_result, print_rows, say
 from strongroom.cluster.protocol.api import configs as api
 from strongroom.cluster.protocol.errors import InvalidRequest, MalformedMessage
 from strongroom.cluster.protocol.printable import printable
@@ -41,7 +17,7 @@ from strongroom.cluster.protocol.printable import printable
 _COLUMNS: Columns[api.Config] = (
     ("NAME", lambda config: config.get("name")),
     ("SIZE", lambda config: config.get("size")),
-    ("USED BY", usage_cell),
+    ("USED BY", bulk.usage_cell),
     ("LABELS", lambda config: config.get("labels")),
     ("CREATED", lambda config: config.get("created_at")),
     ("UPDATED", lambda config: config.get("updated_at")),
@@ -50,9 +26,9 @@ _DRIVER = "golang"
 """Docker Swarm's name for its templates, of which these are a part."""
 
 
-def add_commands(parser: Parser) -> None:
+def add_commands(parser: arguments.Parser) -> None:
     """Add the verbs of `strongroom config`."""
-    verbs = Verbs(parser)
+    verbs = arguments.Verbs(parser)
 
     create = verbs.add_parser(
         "create",
@@ -68,7 +44,7 @@ def add_commands(parser: Parser) -> None:
         nargs="?",
         help="file with the content; - or omitted: standard input",
     )
-    add_labels(create)
+    arguments.add_labels(create)
     create.add_argument(
         "--template",
         dest="template_driver",
@@ -87,7 +63,7 @@ def add_commands(parser: Parser) -> None:
     create.set_defaults(run=_create)
 
     ls = verbs.add_parser("ls", help="list configs")
-    add_filter(ls, "configs")
+    bulk.add_filter(ls, "configs")
     ls.set_defaults(run=_list)
 
     looked = verbs.add_parser("inspect", help="show a config, optionally with its content")
@@ -99,14 +75,14 @@ def add_commands(parser: Parser) -> None:
 
     label = verbs.add_parser("label", help="set and remove labels")
     label.add_argument("name", metavar="NAME", help="the config's name")
-    add_label_change(label, "config")
+    arguments.add_label_change(label, "config")
     label.set_defaults(run=_label)
 
     rm = verbs.add_parser("rm", help="remove configs that no service refers to")
-    add_removal(rm, "config")
+    bulk.add_removal(rm, "config")
     rm.set_defaults(run=_remove)
     for verb in (create, ls, looked, label, rm):
-        add_connection(verb)
+        arguments.add_connection(verb)
 
 
 def _create(args: Namespace) -> None:
@@ -124,18 +100,18 @@ def _create(args: Namespace) -> None:
 def _list(args: Namespace) -> None:
     configs = [
         one
-        for page in connect(args).pages(api.list_configs(label=label_filters(args.filter)))
+        for page in connect(args).pages(api.list_configs(label=bulk.label_filters(args.filter)))
         for one in page["configs"]
-        if matches(args.filter, one.get("name"), one.get("labels"))
+        if bulk.matches(args.filter, one.get("name"), one.get("labels"))
     ]
-    print_rows(args, configs, _COLUMNS, for_people=[("USED BY", list_users)])
+    print_rows(args, configs, _COLUMNS, for_people=[("USED BY", bulk.list_users)])
 
 
 def _inspect(args: Namespace) -> int:
     if not (args.content or args.pretty):
-        return inspect_each(args, args.names, api.inspect_config)
+        return bulk.inspect_each(args, args.names, api.inspect_config)
     connection = connect(args)
-    return for_each(args.names, lambda name: _print_content(args, connection, name))
+    return bulk.for_each(args.names, lambda name: _print_content(args, connection, name))
 
 
 def _print_content(args: Namespace, connection: Connection, name: str) -> None:
@@ -156,12 +132,12 @@ def _print_content(args: Namespace, connection: Connection, name: str) -> None:
 
 
 def _label(args: Namespace) -> int:
-    return change_labels(args, "config", lambda body: api.label_config(args.name, body=body))
+    return bulk.change_labels(args, "config", lambda body: api.label_config(args.name, body=body))
 
 
 def _remove(args: Namespace) -> int:
     request_for = partial(api.remove_config, drop_rollback=args.drop_rollback)
-    return remove_each(args, "config", request_for)
+    return bulk.remove_each(args, "config", request_for)
 
 
 def _content(response: api.ConfigContent) -> bytes:

@@ -6,24 +6,10 @@ from operator import itemgetter
 
 from strongroom.cluster.cli.arguments import Parser, Verbs, add_format
 from strongroom.cluster.cli.features import add_feature_verbs
-from strongroom.cluster.client.context_files import (
-    Context,
-    ContextFiles,
-    read_settings,
-)
-from strongroom.cluster.client.output import (
-    print_object,
-    print_rows,
-    say,
-    warn,
-)
+from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
+from strongroom.cluster.client.output import print_object, print_rows, say, warn
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.addresses import api_address
-from strongroom.cluster.protocol.errors import (
-    ClusterError,
-    InvalidName,
-    InvalidRequest,
-    PermissionDenied,
-)
 from strongroom.cluster.protocol.parsing import flag
 
 _FIELDS = (
@@ -80,18 +66,18 @@ def _list(args: Namespace) -> None:
     files = ContextFiles(read_settings())
     try:
         used = files.chosen(args.context).name
-    except ClusterError:
+    except errors.ClusterError:
         used = ""
     rows = []
     for name in files.names():
         try:
             rows.append(_shown(files, files.load(name), name == used))
-        except InvalidName:
+        except errors.InvalidName:
             warn(
                 f"{files.directory}/{name}.json is not a valid file name for a context; rename or "
                 "delete it"
             )
-        except ClusterError as error:
+        except errors.ClusterError as error:
             warn(error.message)
     columns = [(heading, itemgetter(field)) for heading, field in _FIELDS]
     print_rows(args, rows, columns, itemgetter("name"))
@@ -120,7 +106,7 @@ def _remove(args: Namespace) -> None:
     files = ContextFiles(read_settings())
     try:
         operator = files.load(args.name).operator
-    except (InvalidRequest, PermissionDenied):
+    except (errors.InvalidRequest, errors.PermissionDenied):
         operator = "NAME"
     files.remove(args.name)
     say(

@@ -9,12 +9,7 @@ from argparse import Namespace
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from strongroom.cluster.cli.arguments import (
-    Verbs,
-    add_waiting,
-    positive,
-    set_api_handler,
-)
+from strongroom.cluster.cli.arguments import Verbs, add_waiting, positive, set_api_handler
 from strongroom.cluster.client import cautions
 from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
 from strongroom.cluster.client.output import (

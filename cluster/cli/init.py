@@ -11,14 +11,8 @@ from contextlib import nullcontext
 from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, add_admin_socket, add_engine, duration
-from strongroom.cluster.client import admin_socket
+from strongroom.cluster.client import admin_socket, credentials
 from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
-from strongroom.cluster.client.credentials import (
-    ReservedFile,
-    credential_text,
-    show_once,
-    signing_request,
-)
 from strongroom.cluster.client.enrolment import keep, new_name
 from strongroom.cluster.client.output import say, waiting_for, warn
 from strongroom.cluster.protocol.api import admin as api
@@ -107,7 +101,9 @@ def _init(args: Namespace) -> int:
         )
     files = ContextFiles(read_settings())
     name = new_name(files, args.context)
-    place = ReservedFile(args.unlock_key_file) if args.unlock_key_file else nullcontext()
+    place = (
+        credentials.ReservedFile(args.unlock_key_file) if args.unlock_key_file else nullcontext()
+    )
     with place as file:
         _require_empty(args.admin_socket)
         unlock_key = _new_unlock_key(args.admin_socket, args.engine)
@@ -116,7 +112,7 @@ def _init(args: Namespace) -> int:
         else:
             if not printed:
                 say("Unlock key, shown only now (keep it away from the managers' disks):")
-            show_once(unlock_key)
+            credentials.show_once(unlock_key)
     key_pem = files.pending_key(name)
     try:
         reply = _create_cluster(args, unlock_key, key_pem)
@@ -170,11 +166,11 @@ def _create_cluster(
     args: Namespace, unlock_key: SecretBytes, key_pem: SecretBytes
 ) -> api.NewCluster:
     body = api.InitRequest(
-        unlock_key=credential_text(unlock_key, "unlock key"),
+        unlock_key=credentials.credential_text(unlock_key, "unlock key"),
         engine=args.engine,
         trust_domain=args.trust_domain,
         operator=args.operator,
-        csr=signing_request(key_pem),
+        csr=credentials.signing_request(key_pem),
         node_ttl_s=args.node_ttl,
         service_ttl_s=args.service_ttl,
         service_ids=args.service_ids,

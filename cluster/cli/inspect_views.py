@@ -5,14 +5,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from strongroom.cluster.cli.bulk import list_users
-from strongroom.cluster.client import readable
-from strongroom.cluster.client.rollout_report import (
-    HIDDEN_SERVICE,
-    describe_exposed_before,
-    describe_reach,
-    is_rollback,
-    is_way_back_safe,
-)
+from strongroom.cluster.client import readable, rollout_report
 from strongroom.cluster.client.terminal import Span, Tone, tone_of, write_line, write_wrapped
 from strongroom.cluster.client.terminal_fields import print_fields
 from strongroom.cluster.client.terminal_table import SEE_ALL, describe
@@ -118,12 +111,12 @@ def show_rollout(rollout: rollouts.RolloutProgress) -> None:
     """Print a rollout's state, the ways on, and its tasks."""
     state, down = rollout["state"], rollout.get("nodes_down", ())
     noun = "version" if rollout["what"] == "rotate" else "spec"
-    change = "rollback to" if is_rollback(rollout) else "rollout of"
+    change = "rollback to" if rollout_report.is_rollback(rollout) else "rollout of"
     _lead(
         rollout["name"],
         f"the {change} {noun} {rollout['version'] or rollout['spec_number']} is",
         Span(f"{state.replace('_', ' ')},", tone_of(state)),
-        f"on {describe_reach(rollout)}",
+        f"on {rollout_report.describe_reach(rollout)}",
     )
     if reason := rollout.get("reason"):
         write_wrapped("Reason:", _said(reason))
@@ -133,15 +126,15 @@ def show_rollout(rollout: rollouts.RolloutProgress) -> None:
         write_wrapped("Cause:", Span(reason, Tone.WARN))
     if state == "paused" and rollout.get("policy"):
         write_wrapped(f"To continue: `strongroom rollout resume {rollout['id']}`")
-        if is_way_back_safe(rollout):
+        if rollout_report.is_way_back_safe(rollout):
             write_wrapped(f"To go back: `strongroom rollout rollback {rollout['id']}`")
     is_over = state in {"finished", "superseded"}
-    if not is_over and (exposed := describe_exposed_before(rollout)):
+    if not is_over and (exposed := rollout_report.describe_exposed_before(rollout)):
         write_wrapped(Span(f"Warning: {exposed}.", Tone.BAD))
     tasks = [
         {
             "node": one["node"],
-            "service": one["service"] or HIDDEN_SERVICE,
+            "service": one["service"] or rollout_report.HIDDEN_SERVICE,
             "state": one["state"],
             "node_state": "down" if one["node"] in down else "",
             "since": one.get("at") or one.get("released_at"),

@@ -8,28 +8,10 @@ from argparse import Namespace
 from collections.abc import Callable
 from typing import Final
 
-from strongroom.cluster.cli.arguments import (
-    Parser,
-    Verbs,
-    add_connection,
-    set_api_handler,
-)
+from strongroom.cluster.cli.arguments import Parser, Verbs, add_connection, set_api_handler
 from strongroom.cluster.cli.backup_advice import ask_for_backup, fetch_ready_managers
+from strongroom.cluster.client import output
 from strongroom.cluster.client.connection import Connection, connect
-from strongroom.cluster.client.output import (
-    Columns,
-    ExitCode,
-    cell,
-    clear_progress,
-    complain,
-    log_progress,
-    print_json,
-    print_result,
-    print_rows,
-    say,
-    show_progress,
-    warn,
-)
 from strongroom.cluster.protocol.api import keys as api
 from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, Unavailable
@@ -82,9 +64,9 @@ def _rotate(args: Namespace) -> int:
     connection = connect(args)
     response = _rotate_record_key(args, connection)
     line = f"key epoch {response.get('epoch')}; {response.get('resealed')} records sealed again"
-    print_result(args, response, line, name=response.get("epoch"))
+    output.print_result(args, response, line, name=response.get("epoch"))
     ask_for_backup(args, connection)
-    return ExitCode.DONE
+    return output.ExitCode.DONE
 
 
 def _rotate_record_key(args: Namespace, connection: Connection) -> api.KeyEpoch:
@@ -92,7 +74,7 @@ def _rotate_record_key(args: Namespace, connection: Connection) -> api.KeyEpoch:
     started = connection.send_if_offered(api.start_key_epoch())
     if started is not None and _reseal(args, connection, started["epoch"], started["left"]):
         return {"epoch": started["epoch"], "resealed": started["left"]}
-    show_progress("sealing every record again")
+    output.show_progress("sealing every record again")
     return connection.send(api.rotate_key(), timeout_s=WHOLE_ROTATION_S)
 
 
@@ -101,19 +83,21 @@ def _reseal(args: Namespace, connection: Connection, epoch: int, total: int) -> 
     left, logged_s = total, connection.clock.monotonic_s()
     while left:
         line = f"key epoch {epoch}: {max(0, total - left)} of {total} records sealed again"
-        show_progress(line)
+        output.show_progress(line)
         if connection.clock.monotonic_s() - logged_s >= LOG_EVERY_S and not args.quiet:
             logged_s = connection.clock.monotonic_s()
-            log_progress(line)
+            output.log_progress(line)
         try:
             response = connection.send_if_offered(api.reseal_records())
         except (ClusterError, TimeoutError, KeyboardInterrupt):
-            warn(f"key epoch {epoch} has begun, but old keys are in use; run the command again")
+            output.warn(
+                f"key epoch {epoch} has begun, but old keys are in use; run the command again"
+            )
             raise
         if response is None:
             return False
         left = response["left"]
-    clear_progress()
+    output.clear_progress()
     return True
 
 
@@ -123,57 +107,61 @@ def _rotate_root(args: Namespace) -> int:
     tells = args.format == "table" and not args.quiet
     if not response.get("started"):
         if response.get("step") is None:
-            replaced = f"the root key was replaced at {cell(response.get('replaced_at'))}"
-            print_result(
+            replaced = f"the root key was replaced at {output.cell(response.get('replaced_at'))}"
+            output.print_result(
                 args,
                 response,
                 f"{replaced}; --again replaces it once more",
                 name=response.get("replaced_at"),
             )
-            return ExitCode.DONE
+            return output.ExitCode.DONE
         if tells:
-            say("it is being replaced already")
+            output.say("it is being replaced already")
     if args.detach:
         if not response.get("started") and response.get("removals_since"):
-            warn("a key may have been removed since it began; run this command again afterwards")
+            output.warn(
+                "a key may have been removed since it began; run this command again afterwards"
+            )
         line = (
             "the managers are replacing the root key; `strongroom status` shows which managers it "
             "is waiting for"
         )
-        print_result(args, response, line, name=response.get("replaced_at"))
+        output.print_result(args, response, line, name=response.get("replaced_at"))
         ask_for_backup(args, connection, is_finished=False)
-        return ExitCode.DONE
+        return output.ExitCode.DONE
     try:
         found = _follow(connection, tells=tells)
     except KeyboardInterrupt:
-        return complain(
+        return output.complain(
             "interrupted; the managers continue, and the same command shows their progress",
-            ExitCode.INTERRUPTED,
+            output.ExitCode.INTERRUPTED,
         )
     if not response.get("started") and found.get("removals_since"):
         # That rotation began before this command, and a key that was removed meanwhile opens it.
         return _rotate_root(args)
     line = "the root key is replaced; the old one opens nothing that is written from now on"
-    print_result(args, found, line, name=found.get("replaced_at"))
+    output.print_result(args, found, line, name=found.get("replaced_at"))
     if tells:
         _print_remaining_keys(found)
     ask_for_backup(args, connection)
-    return ExitCode.DONE
+    return output.ExitCode.DONE
 
 
 def _print_remaining_keys(root_key: api.RootKeyState) -> None:
     """Name the keys that open the new root key, in seal files and in new backups."""
     if "unlock_keys" not in root_key:  # a manager of an earlier release
         return
-    say("these keys open the new root key; remove any that a person who left may have:")
+    output.say("these keys open the new root key; remove any that a person who left may have:")
     for kind, keys in (
         ("unlock", root_key["unlock_keys"]),
         ("recovery", root_key["recovery_keys"]),
     ):
         for key in keys:
             name = f"{key['name']} ({key.get('id')})" if "name" in key else key.get("id")
-            creator = cell(key.get("created_by")).rpartition("/")[2]
-            say(f"  {kind} key {name}" + ("" if creator == "-" else f", created by {creator}"))
+            creator = output.cell(key.get("created_by")).rpartition("/")[2]
+            output.say(
+                f"  {kind} key {name}" + ("" if creator == "-" else f", created by {creator}")
+            )
 
 
 def _follow(connection: Connection, *, tells: bool) -> api.RootKeyState:
@@ -186,24 +174,26 @@ def _follow(connection: Connection, *, tells: bool) -> api.RootKeyState:
             time.sleep(POLL_S)
             continue
         if (number := found.get("step")) is None:
-            clear_progress()
+            output.clear_progress()
             return found
         waiting = ", ".join(found["waiting"])
         if number != step:
             # A short step can begin and end between two polls.
             for begun in range(step + 1 if step else number, number + 1) if tells else ():
-                say(f"step {begun} of {len(_STEPS)}: {_STEPS[begun - 1]}")
+                output.say(f"step {begun} of {len(_STEPS)}: {_STEPS[begun - 1]}")
             step, since_s, named = number, clock.monotonic_s(), False
         elif waiting and not named:
             named = True  # at the second look: managers that run need less than a second
             running = {str(one.get("name")) for one in fetch_ready_managers(connection)}
             advice = advise_on_root_key(found["waiting"], running)
-            warn(f"waiting for {advice}; the old root key stays in use until then")
+            output.warn(f"waiting for {advice}; the old root key stays in use until then")
         elif step == len(_STEPS) and not named and clock.monotonic_s() - since_s > LONG_S:
             named = True
-            warn("the audit cannot be exported; `strongroom status` or a manager's log says why")
+            output.warn(
+                "the audit cannot be exported; `strongroom status` or a manager's log says why"
+            )
         if tells:
-            show_progress(f"waiting for {waiting or 'the managers'}"[:79])
+            output.show_progress(f"waiting for {waiting or 'the managers'}"[:79])
         time.sleep(POLL_S)
 
 
@@ -212,7 +202,7 @@ def _follow(connection: Connection, *, tells: bool) -> api.RootKeyState:
 WAIT_S: Final = 5
 """How long a change waits for the managers; those that are down take it when they are back."""
 MARGIN_S: Final = 10.0
-_COLUMNS: Columns[api.UnlockKeyState] = (
+_COLUMNS: output.Columns[api.UnlockKeyState] = (
     ("NAME", lambda key: key.get("name")),
     ("ID", lambda key: key.get("id")),
     ("CREATED", lambda key: key.get("created_at")),
@@ -327,7 +317,7 @@ def _create(
     try:
         return connection.send(request_for(key.for_cluster()))
     except ClusterError:
-        warn(
+        output.warn(
             f"run `strongroom key unlock ls`; if it does not list {key.half.id}, destroy the new "
             "key"
         )
@@ -343,7 +333,7 @@ def _report(
     leaver: bool = False,
 ) -> None:
     """Wait until the managers have taken over the change, and name those that have not."""
-    show_progress("waiting for the managers")
+    output.show_progress("waiting for the managers")
     found: api.UnlockKeyList | None
     waiting: list[str] | None
     try:
@@ -351,24 +341,24 @@ def _report(
         waiting = list(found["waiting"])
     except ClusterError:
         found, waiting = None, None
-    clear_progress()
-    print_result(args, {**response, "waiting": waiting}, line, name=response.get("name"))
+    output.clear_progress()
+    output.print_result(args, {**response, "waiting": waiting}, line, name=response.get("name"))
     _warn_of_self_unlocking(found, was_removed=leaver)
     if args.format == "json" or args.quiet:
         return
     if waiting is None:
-        warn(
+        output.warn(
             "no manager reported which managers have applied the change; see `strongroom key "
             "unlock ls`"
         )
     elif waiting:
-        say(
+        output.say(
             f"without this change: {', '.join(waiting)}; the previous keys still unlock such a "
             "manager, and it applies the change when it is started and unlocked with one of them"
         )
     if leaver:
         for part in LEAVER:
-            say(part)
+            output.say(part)
     ask_for_backup(args, connection)
 
 
@@ -378,9 +368,9 @@ def _warn_of_self_unlocking(keys: api.UnlockKeyList | None, *, was_removed: bool
         name, then = manager.get("manager"), "its next start stays locked; give it a valid key"
         if manager.get("valid") is False:
             key = f"key {manager.get('key_id')}, which is not valid"
-            warn(f"manager {name} unlocks itself with {key}, so {then}")
+            output.warn(f"manager {name} unlocks itself with {key}, so {then}")
         elif manager.get("valid") is None and was_removed:
-            warn(f"manager {name} unlocks itself: if it uses the old key, {then}")
+            output.warn(f"manager {name} unlocks itself: if it uses the old key, {then}")
 
 
 def _list(args: Namespace) -> None:
@@ -388,11 +378,11 @@ def _list(args: Namespace) -> None:
     keys = found["unlock_keys"]
     waiting = found["waiting"]
     if args.format == "json":
-        print_json({"unlock_keys": keys, "waiting": list(waiting)})
+        output.print_json({"unlock_keys": keys, "waiting": list(waiting)})
         return
-    print_rows(args, keys, _COLUMNS)
+    output.print_rows(args, keys, _COLUMNS)
     if waiting and not args.quiet:
-        warn(
+        output.warn(
             f"without the last change: {', '.join(waiting)}; start and unlock it with a key that "
             "opens it"
         )
@@ -405,15 +395,15 @@ def _verify(args: Namespace) -> int:
     key = UnlockKey.parse(read_unlock_key(args.unlock_key_file))
     response = connect(args).send(api.verify_unlock_key(body=key.for_cluster()))
     if response.get("valid") is True:
-        print_result(
+        output.print_result(
             args,
             response,
             f"this is the valid unlock key of {response.get('name')}",
             name=response.get("name"),
         )
-        return ExitCode.DONE
+        return output.ExitCode.DONE
     if args.format == "json":
-        print_json(response)
+        output.print_json(response)
     opens = ", ".join(response["opens"])
     still = f"; it was removed, and still opens {opens}" if opens else ""
-    return complain(f"key {response.get('id')} is not an unlock key of this cluster{still}")
+    return output.complain(f"key {response.get('id')} is not an unlock key of this cluster{still}")

@@ -3,10 +3,7 @@
 from argparse import Namespace
 from typing import TYPE_CHECKING, Final
 
-from strongroom.cluster.cli.arguments import (
-    Verbs,
-    set_api_handler,
-)
+from strongroom.cluster.cli.arguments import Verbs, set_api_handler
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import is_for_people, print_result, say, warn
 

@@ -5,23 +5,9 @@ from argparse import Namespace
 from pathlib import Path
 from typing import Final
 
-from strongroom.cluster.cli.arguments import (
-    Parser,
-    Verbs,
-    duration,
-    set_api_handler,
-)
+from strongroom.cluster.cli.arguments import Parser, Verbs, duration, set_api_handler
+from strongroom.cluster.client import output
 from strongroom.cluster.client.connection import Connection, connect
-from strongroom.cluster.client.output import (
-    Columns,
-    ExitCode,
-    clear_progress,
-    complain,
-    print_result,
-    print_rows,
-    show_progress,
-    warn,
-)
 from strongroom.cluster.protocol.api import managers as api
 from strongroom.cluster.protocol.errors import Unavailable
 
@@ -36,18 +22,22 @@ def remove(args: Namespace) -> int:
     response = connection.send(api.remove_manager(args.name))
     name = response["name"]
     if args.detach:
-        print_result(args, response, f"manager {name} is being removed", name=response.get("name"))
-        return ExitCode.DONE
+        output.print_result(
+            args, response, f"manager {name} is being removed", name=response.get("name")
+        )
+        return output.ExitCode.DONE
     if not _is_gone(connection, response["id"], args.timeout):
-        return complain(
+        return output.complain(
             f"manager {name} is not removed yet: the engine waits for the other managers to "
             "connect; the removal continues, see `strongroom manager ls`",
-            ExitCode.STILL_WAITING,
+            output.ExitCode.STILL_WAITING,
         )
-    print_result(args, {**response, "state": "removed"}, f"manager {name} removed", name=name)
+    output.print_result(
+        args, {**response, "state": "removed"}, f"manager {name} removed", name=name
+    )
     if response["managers_left"] <= _TWO:
-        warn("the remaining managers tolerate no failure; see `strongroom status`")
-    return ExitCode.DONE
+        output.warn("the remaining managers tolerate no failure; see `strongroom status`")
+    return output.ExitCode.DONE
 
 
 def _is_gone(connection: Connection, manager_id: str, timeout_s: float) -> bool:
@@ -59,19 +49,19 @@ def _is_gone(connection: Connection, manager_id: str, timeout_s: float) -> bool:
         except Unavailable:
             managers = None  # perhaps the leader was removed; the removal itself is durable
         if managers is not None and all(one.get("id") != manager_id for one in managers):
-            clear_progress()
+            output.clear_progress()
             connection.remember_managers([one["api_address"] for one in managers])
             return True
         if connection.clock.monotonic_s() >= until:
-            clear_progress()
+            output.clear_progress()
             return False
-        show_progress("waiting until its engine member is removed")
+        output.show_progress("waiting until its engine member is removed")
         time.sleep(POLL_S)
 
 
 REMOVAL_TIMEOUT_S: Final = 60.0
 
-_COLUMNS: Columns[api.Manager] = (
+_COLUMNS: output.Columns[api.Manager] = (
     ("NAME", lambda manager: manager.get("name")),
     ("STATE", lambda manager: manager.get("state")),
     ("LEADER", lambda manager: manager.get("leader")),
@@ -174,7 +164,7 @@ def _run(args: Namespace) -> int:
 
 def _list(args: Namespace) -> None:
     managers = connect(args).send(api.list_managers())["managers"]
-    print_rows(args, managers, _COLUMNS)
+    output.print_rows(args, managers, _COLUMNS)
 
 
 def _refuse_role(args: Namespace) -> int:

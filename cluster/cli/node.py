@@ -3,22 +3,8 @@
 import sys
 from argparse import Namespace
 
-from strongroom.cluster.cli.arguments import (
-    Parser,
-    Verbs,
-    add_consent,
-    add_labels,
-    add_reservation,
-    on_terminal,
-    set_api_handler,
-    warn_of_absent,
-)
-from strongroom.cluster.cli.bulk import (
-    add_filter,
-    for_each,
-    inspect_each,
-    matches,
-)
+from strongroom.cluster.cli import arguments
+from strongroom.cluster.cli.bulk import add_filter, for_each, inspect_each, matches
 from strongroom.cluster.cli.exposure import add_node_verbs
 from strongroom.cluster.cli.node_admission import add_admission_verbs
 from strongroom.cluster.client.connection import connect
@@ -40,12 +26,12 @@ _COLUMNS: Columns[api.Node] = (
 _RESERVED: Columns[api.Node] = (("RESERVED FOR", lambda node: node.get("reserved_for")),)
 
 
-def add_commands(parser: Parser) -> None:
+def add_commands(parser: arguments.Parser) -> None:
     """Add the verbs of `strongroom node`."""
-    verbs = Verbs(parser)
+    verbs = arguments.Verbs(parser)
     ls = verbs.add_parser("ls", help="list nodes")
     add_filter(ls, "nodes")
-    set_api_handler(ls, _list, admin_socket=True)
+    arguments.set_api_handler(ls, _list, admin_socket=True)
 
     for name, run, help_text in (
         ("inspect", _inspect, "show a node"),
@@ -54,7 +40,7 @@ def add_commands(parser: Parser) -> None:
     ):
         verb = verbs.add_parser(name, help=help_text)
         verb.add_argument("names", metavar="NAME", nargs="+", help="one or more node names")
-        set_api_handler(verb, run)
+        arguments.set_api_handler(verb, run)
 
     add_admission_verbs(verbs)
 
@@ -68,7 +54,7 @@ def add_commands(parser: Parser) -> None:
     )
     rm.add_argument("names", metavar="NAME", nargs="+", help="one or more node names")
     rm.add_switch("-f", "--force", help="do not ask for confirmation")
-    set_api_handler(rm, _remove, admin_socket=True)
+    arguments.set_api_handler(rm, _remove, admin_socket=True)
 
     add_node_verbs(verbs)
 
@@ -78,21 +64,21 @@ def add_commands(parser: Parser) -> None:
     ):
         verb = verbs.add_parser(name, help=help_text)
         verb.add_argument("name", metavar="NAME", help="the node's name")
-        add_labels(verb, "--label-add")
+        arguments.add_labels(verb, "--label-add")
         verb.add_repeatable("--label-rm", metavar="KEY", help="remove a label")
         verb.add_argument(
             "--availability",
             choices=("active", "drain"),
             help="the same as `node activate` or `node drain`",
         )
-        add_reservation(verb, "the node")
+        arguments.add_reservation(verb, "the node")
         verb.add_repeatable(
             "--reserve-rm",
             metavar="KEY=VALUE",
             help="remove this label from the reservation; without any, the node takes all services",
         )
-        add_consent(verb, "the change")
-        set_api_handler(verb, _update)
+        arguments.add_consent(verb, "the change")
+        arguments.set_api_handler(verb, _update)
 
 
 def _list(args: Namespace) -> None:
@@ -148,7 +134,7 @@ def _update(args: Namespace) -> None:
     for line in () if preview is None else restrictions.describe_impact(preview):
         warn(line)
     if absent := response.get("absent_labels"):
-        warn_of_absent(f"node {args.name}", absent, response["labels"])
+        arguments.warn_of_absent(f"node {args.name}", absent, response["labels"])
     print_result(args, response, f"node {args.name} updated", name=response.get("name"))
 
 
@@ -174,7 +160,7 @@ def _set_availability(args: Namespace, availability: api.AvailabilityName, line:
 
 def _remove(args: Namespace) -> int:
     connection = connect(args)
-    asks = not args.force and sys.stdin.isatty() and on_terminal()
+    asks = not args.force and sys.stdin.isatty() and arguments.on_terminal()
 
     def remove(name: str) -> None:
         if asks:

@@ -4,11 +4,7 @@ import select
 from argparse import Namespace
 from typing import Final
 
-from strongroom.cluster.cli.arguments import (
-    Verbs,
-    duration,
-    set_api_handler,
-)
+from strongroom.cluster.cli.arguments import Verbs, duration, set_api_handler
 from strongroom.cluster.cli.bulk import for_each
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import print_result, waiting_for, warn

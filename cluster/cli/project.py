@@ -3,13 +3,7 @@
 from argparse import ArgumentTypeError, Namespace
 from typing import Final
 
-from strongroom.cluster.cli.arguments import (
-    Parser,
-    Verbs,
-    count,
-    label,
-    set_api_handler,
-)
+from strongroom.cluster.cli.arguments import Parser, Verbs, count, label, set_api_handler
 from strongroom.cluster.cli.bulk import for_each
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import Columns, print_result, print_rows

@@ -13,13 +13,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from strongroom.cluster.cli.arguments import (
-    Parser,
-    Verbs,
-    add_waiting,
-    on_terminal,
-    set_api_handler,
-)
+from strongroom.cluster.cli import arguments
 from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
 from strongroom.cluster.client.output import (
     Columns,
@@ -79,12 +73,12 @@ _COLUMNS: Columns[api.Rollout] = (
 )
 
 
-def add_commands(parser: Parser) -> None:
+def add_commands(parser: arguments.Parser) -> None:
     """Add the verbs of `strongroom rollout`."""
-    verbs = Verbs(parser)
+    verbs = arguments.Verbs(parser)
 
     ls = verbs.add_parser("ls", help="list rollouts, the newest first")
-    set_api_handler(ls, _list)
+    arguments.set_api_handler(ls, _list)
 
     for name, run, help_text, waits in (
         ("inspect", _inspect, "show a rollout and its tasks", False),
@@ -101,8 +95,8 @@ def add_commands(parser: Parser) -> None:
         verb = verbs.add_parser(name, help=help_text)
         verb.add_argument("rollout", metavar="ROLLOUT", help="the rollout's id, from `rollout ls`")
         if waits:
-            add_waiting(verb)
-        set_api_handler(verb, run)
+            arguments.add_waiting(verb)
+        arguments.set_api_handler(verb, run)
 
 
 def _list(args: Namespace) -> None:
@@ -310,7 +304,7 @@ class _Watch:
         self._timeout_s: float = args.timeout
         self._ends_itself = not args.timeout_given
         self._prints = args.format == "table" and not args.quiet
-        self._draws = self._prints and on_terminal()
+        self._draws = self._prints and arguments.on_terminal()
         self._printed: dict[tuple[str, str], str] = {}
 
     def wait(self) -> api.RolloutProgress | None:

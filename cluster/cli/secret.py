@@ -5,35 +5,11 @@ from argparse import Namespace
 from collections import Counter
 from functools import partial
 
-from strongroom.cluster.cli.arguments import (
-    Parser,
-    Verbs,
-    add_label_change,
-    set_api_handler,
-)
-from strongroom.cluster.cli.bulk import (
-    add_filter,
-    add_removal,
-    change_labels,
-    for_each,
-    inspect_each,
-    label_filters,
-    list_users,
-    matches,
-    remove_each,
-    usage_cell,
-)
+from strongroom.cluster.cli import bulk
+from strongroom.cluster.cli.arguments import Parser, Verbs, add_label_change, set_api_handler
 from strongroom.cluster.cli.features import add_feature_verbs
-from strongroom.cluster.client import cautions
+from strongroom.cluster.client import cautions, output
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import (
-    Columns,
-    is_for_people,
-    print_json,
-    print_rows,
-    say,
-    warn,
-)
 from strongroom.cluster.protocol.api import secrets as api
 from strongroom.cluster.protocol.errors import NotFound
 
@@ -52,16 +28,16 @@ def _state(secret: api.Secret) -> str:
     return "failing" if rotation is not None and rotation.get("failing") else ""
 
 
-_COLUMNS: Columns[api.Secret] = (
+_COLUMNS: output.Columns[api.Secret] = (
     ("NAME", lambda secret: secret.get("name")),
     ("VERSION", lambda secret: (primary := _primary(secret)) and primary.get("number")),
     ("SIZE", lambda secret: (primary := _primary(secret)) and primary.get("size")),
-    ("USED BY", usage_cell),
+    ("USED BY", bulk.usage_cell),
     ("LABELS", lambda secret: secret.get("labels")),
     ("EXPIRES", lambda secret: secret.get("expires_at")),
     ("UPDATED", lambda secret: secret.get("updated_at")),
 )
-_CONFINED: Columns[api.Secret] = (("CONFINED TO", lambda secret: secret.get("confined_to")),)
+_CONFINED: output.Columns[api.Secret] = (("CONFINED TO", lambda secret: secret.get("confined_to")),)
 
 
 def add_commands(parser: Parser) -> None:
@@ -75,7 +51,7 @@ def add_commands(parser: Parser) -> None:
 
 def _add_list(verbs: Verbs) -> None:
     ls = verbs.add_parser("ls", help="list secrets")
-    add_filter(ls, "secrets")
+    bulk.add_filter(ls, "secrets")
     set_api_handler(ls, _list)
 
 
@@ -106,31 +82,33 @@ def _add_all(verbs: Verbs) -> None:
     set_api_handler(label, _label)
 
     rm = verbs.add_parser("rm", help="remove secrets that no service refers to")
-    add_removal(rm, "secret")
+    bulk.add_removal(rm, "secret")
     set_api_handler(rm, _remove)
 
 
 def _list(args: Namespace) -> None:
     secrets = [
         one
-        for page in connect(args).pages(api.list_secrets(label=label_filters(args.filter)))
+        for page in connect(args).pages(api.list_secrets(label=bulk.label_filters(args.filter)))
         for one in page["secrets"]
-        if matches(args.filter, one.get("name"), one.get("labels"))
+        if bulk.matches(args.filter, one.get("name"), one.get("labels"))
     ]
     has_confined = any(secret.get("confined_to") for secret in secrets)
     columns = (*_COLUMNS, *_CONFINED) if has_confined else _COLUMNS
-    print_rows(args, secrets, columns, for_people=[("USED BY", list_users), ("STATE", _state)])
-    if is_summarised := is_for_people(args):
+    output.print_rows(
+        args, secrets, columns, for_people=[("USED BY", bulk.list_users), ("STATE", _state)]
+    )
+    if is_summarised := output.is_for_people(args):
         reasons = Counter(filter(None, (row.get("must_rotate") for row in secrets)))
         for reason, count in reasons.items():
-            warn(f"{count} of these secrets {reason}")
+            output.warn(f"{count} of these secrets {reason}")
     for row in secrets if args.format == "table" and not args.quiet else ():
         if row.get("must_rotate") and not is_summarised:
-            warn(f"secret {row.get('name')} {row['must_rotate']}")
+            output.warn(f"secret {row.get('name')} {row['must_rotate']}")
         rotation = row.get("rotation")
         if rotation is not None and rotation.get("failing"):
             name = row.get("name")
-            warn(
+            output.warn(
                 f"the rotation of secret {name} fails: {rotation.get('error')}; see "
                 f"`strongroom secret rotation {name}`"
             )
@@ -139,7 +117,7 @@ def _list(args: Namespace) -> None:
 def _inspect(args: Namespace) -> int:
     if args.public_key:
         return _print_public_keys(args)
-    return inspect_each(args, args.names, api.inspect_secret)
+    return bulk.inspect_each(args, args.names, api.inspect_secret)
 
 
 def _print_public_keys(args: Namespace) -> int:
@@ -157,24 +135,24 @@ def _print_public_keys(args: Namespace) -> int:
             )
         keys.append({"name": name, "public_key": found})
 
-    code = for_each(args.names, fetch_public_key)
+    code = bulk.for_each(args.names, fetch_public_key)
     if args.format == "json":
-        print_json(keys if len(args.names) > 1 else keys[0])
+        output.print_json(keys if len(args.names) > 1 else keys[0])
     else:
         for line in (line for key in keys for line in key["public_key"].splitlines()):
-            say(line)
+            output.say(line)
     return code
 
 
 def _label(args: Namespace) -> int:
-    return change_labels(args, "secret", lambda body: api.label_secret(args.name, body=body))
+    return bulk.change_labels(args, "secret", lambda body: api.label_secret(args.name, body=body))
 
 
 def _remove(args: Namespace) -> int:
     request_for = partial(api.remove_secret, drop_rollback=args.drop_rollback)
-    return remove_each(args, "secret", request_for, _warn_of_unrevoked)
+    return bulk.remove_each(args, "secret", request_for, _warn_of_unrevoked)
 
 
 def _warn_of_unrevoked(removed: api.SecretRemoved) -> None:
     for caution in cautions.of_unrevoked(removed):
-        warn(caution)
+        output.warn(caution)

@@ -10,7 +10,7 @@ from argparse import Namespace
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from strongroom.cluster.client import cautions
+from strongroom.cluster.client import cautions, rollout_report, rotation_report
 from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
 from strongroom.cluster.client.output import (
     ExitCode,
@@ -23,22 +23,6 @@ from strongroom.cluster.client.output import (
     say,
     show_progress,
     warn,
-)
-from strongroom.cluster.client.rollout_report import (
-    describe_failed_program,
-    describe_no_tasks,
-    describe_reach,
-    list_missing,
-)
-from strongroom.cluster.client.rotation_report import (
-    QUEUED,
-    describe_queue,
-    describe_remains,
-    describe_result,
-    is_over,
-    is_still_queued,
-    own_rotation,
-    revoked_since,
 )
 from strongroom.cluster.protocol.api import rotations as api
 from strongroom.cluster.protocol.api.rollouts import RolloutProgress, inspect_rollout
@@ -66,7 +50,8 @@ def start(
     output = {**(created or {}), **started}
     is_queued = started.get("queued") is True
     if is_queued:
-        warn(f"the rotation of {args.name} is queued {describe_queue(args.name, started)}")
+        queue = rotation_report.describe_queue(args.name, started)
+        warn(f"the rotation of {args.name} is queued {queue}")
     if args.detach:
         state = "is queued" if is_queued else "has started"
         print_result(
@@ -82,7 +67,7 @@ def start(
         why = f"interrupted; the rotation continues, {_see(args)}"
         return complain(why, ExitCode.INTERRUPTED)
     clear_progress()
-    rotation = own_rotation(progress, started)
+    rotation = rotation_report.own_rotation(progress, started)
     if rotation is not None and _waits_for_rollout(args, connection, rotation):
         return _follow_rollout(args, connection, started, output, rotation)
     if args.format == "json":
@@ -145,7 +130,7 @@ def _wait(
         try:
             request = api.inspect_rotation(args.name, wait=round(wait_s, 3), operation=requested)
             progress = connection.send(request, timeout_s=wait_s + POLL_MARGIN_S)
-            if is_over(progress, started):
+            if rotation_report.is_over(progress, started):
                 return progress
             if may_extend and _is_waiting_for_tasks(connection, started, progress):
                 end_s = clock.monotonic_s() + args.timeout
@@ -153,8 +138,10 @@ def _wait(
             pass
         if clock.monotonic_s() >= end_s:
             return progress
-        own = own_rotation(progress, started)
-        step, error = (QUEUED, "") if own is None else (own.get("step"), own.get("error", ""))
+        own = rotation_report.own_rotation(progress, started)
+        step, error = (
+            (rotation_report.QUEUED, "") if own is None else (own.get("step"), own.get("error", ""))
+        )
         show_progress(f"{args.name}: {step} {error}")
         time.sleep(PAUSE_S)
 
@@ -163,7 +150,7 @@ def _is_waiting_for_tasks(
     connection: Connection, started: api.RotationStarted, progress: api.RotationStatus
 ) -> bool:
     """Return whether the open rotation waits for programs or groups, which the managers limit."""
-    own = rotation = own_rotation(progress, started)
+    own = rotation = rotation_report.own_rotation(progress, started)
     if own is None and started.get("step") != "retire":
         rotation = connection.send(api.inspect_rotation(started["name"])).get("rotation")
     if rotation is None or rotation.get("step") != "confirm":
@@ -221,7 +208,7 @@ def _complain_of_absence(
     if progress is None:
         why = f"no manager reports the state of the rotation; it continues, {_see(args)}"
         return complain(why, ExitCode.STILL_WAITING)
-    if is_still_queued(progress, started):
+    if rotation_report.is_still_queued(progress, started):
         why = (
             f"the rotation of {args.name} is still queued after {args.timeout:g} s, and the value "
             f"is not replaced; it starts after the one before it, {_see(args)}"
@@ -250,7 +237,7 @@ def _report(
 
         warn_of_old_values(args, connection, rollout)
     if rotation.get("settled") is not True:
-        if rollout is not None and describe_failed_program(rollout):
+        if rollout is not None and rollout_report.describe_failed_program(rollout):
             return _report_missing(rotation, rollout)
         why = f"; last error: {error}" if error else ""
         if rotation.get("step") == "confirm" and (missing := _describe_missing(rotation, rollout)):
@@ -262,16 +249,16 @@ def _report(
         )
     # Revocations can be done between the request and the start of its rotation.
     since = str(started.get("requested_at") or rotation.get("started_at"))
-    revoked = revoked_since(progress, since)
+    revoked = rotation_report.revoked_since(progress, since)
     if args.format != "json":
         where = _describe_delivery(connection, args.name, rollout)
-        lines = describe_result(where, progress, rotation, revoked)
+        lines = rotation_report.describe_result(where, progress, rotation, revoked)
         for line in [args.name] if args.quiet else lines:
             say(line)
-    for line in describe_remains(progress, rotation, revoked):
+    for line in rotation_report.describe_remains(progress, rotation, revoked):
         warn(line)
     code = ExitCode.DONE if rollout is None else _report_missing(rotation, rollout)
-    if started.get("urgent") and not is_over(progress, started):
+    if started.get("urgent") and not rotation_report.is_over(progress, started):
         why = f"an old version is not revoked after {args.timeout:g} s; the attempts continue"
         return complain(f"{why}, {_see(args)}", ExitCode.STILL_WAITING)
     return code
@@ -290,7 +277,7 @@ def _fetch_rollout(connection: Connection, rotation: api.Rotation) -> RolloutPro
 def _report_missing(rotation: api.Rotation, rollout: RolloutProgress) -> ExitCode:
     """Name the tasks that lack the version of a settled rotation, and return the exit code."""
     see = f"see `strongroom rollout inspect {rotation.get('rollout')}`"
-    if failure := describe_failed_program(rollout):
+    if failure := rollout_report.describe_failed_program(rollout):
         why = f"version {rotation.get('version')} is delivered, but failed"
         return complain(f"{why}: {failure}", ExitCode.STOPPED)
     if rollout.get("state") == "failed":
@@ -307,8 +294,9 @@ def _report_missing(rotation: api.Rotation, rollout: RolloutProgress) -> ExitCod
 def _describe_missing(rotation: api.Rotation, rollout: RolloutProgress | None) -> str:
     if rollout is None or rollout.get("reached") == rollout.get("total"):
         return ""
-    missing = ", ".join(list_missing(rollout))
-    return f"version {rotation.get('version')} is on {describe_reach(rollout)}; missing: {missing}"
+    missing = ", ".join(rollout_report.list_missing(rollout))
+    reach = rollout_report.describe_reach(rollout)
+    return f"version {rotation.get('version')} is on {reach}; missing: {missing}"
 
 
 def _describe_delivery(connection: Connection, name: str, rollout: RolloutProgress | None) -> str:
@@ -317,8 +305,10 @@ def _describe_delivery(connection: Connection, name: str, rollout: RolloutProgre
     if rollout is None or rollout.get("state") in {"failed", "paused"}:
         return "primary"
     if not rollout.get("total"):
-        return describe_no_tasks(rollout)
-    return f"in place on {describe_reach(rollout)}" if rollout["reached"] else "primary"
+        return rollout_report.describe_no_tasks(rollout)
+    return (
+        f"in place on {rollout_report.describe_reach(rollout)}" if rollout["reached"] else "primary"
+    )
 
 
 def _is_used(connection: Connection, name: str) -> bool:

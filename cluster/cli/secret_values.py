@@ -2,16 +2,7 @@
 
 from argparse import Namespace
 
-from strongroom.cluster.cli import secret_rotation, secret_versions
-from strongroom.cluster.cli.arguments import (
-    Verbs,
-    add_confinement,
-    add_labels,
-    add_signing_policy,
-    add_waiting,
-    refuse_flag,
-    set_api_handler,
-)
+from strongroom.cluster.cli import arguments, secret_rotation, secret_versions
 from strongroom.cluster.cli.secret_versions import (
     SCHEDULE,
     add_generation,
@@ -29,30 +20,30 @@ from strongroom.cluster.protocol.api.declaration import ApiRequest
 _VALUE_HELP = "The value is read from FILE or from standard input, never from an argument."
 
 
-def add_create(verbs: Verbs) -> None:
+def add_create(verbs: arguments.Verbs) -> None:
     """Add `secret create`."""
     create = verbs.add_parser("create", help="store a new secret", description=_VALUE_HELP)
     create.add_argument("name", metavar="NAME", help="a name for the new secret")
     create.add_argument(
         "file", metavar="FILE", nargs="?", help="file with the value; - or omitted: standard input"
     )
-    add_labels(create)
+    arguments.add_labels(create)
     add_terms(create, keep=True)
     add_generation(create, "password")
     add_schedule(create)
-    add_signing_policy(create, change=False)
-    add_confinement(create, change=False)
-    refuse_flag(
+    arguments.add_signing_policy(create, change=False)
+    arguments.add_confinement(create, change=False)
+    arguments.refuse_flag(
         create,
         "--template-driver",
         "secrets cannot be templates; use `strongroom config create --template` to insert secrets "
         "into a file",
     )
-    add_waiting(create)
-    set_api_handler(create, _create)
+    arguments.add_waiting(create)
+    arguments.set_api_handler(create, _create)
 
 
-def add_rotation_verbs(verbs: Verbs) -> None:
+def add_rotation_verbs(verbs: arguments.Verbs) -> None:
     """Add `secret rotate` and `secret rotation`."""
     rotate = verbs.add_parser(
         "rotate",
@@ -68,15 +59,15 @@ def add_rotation_verbs(verbs: Verbs) -> None:
     add_generation(rotate, SCHEDULE)
     add_give_up(rotate)
     add_policy_flags(rotate, suffix=" (default: the services' update policy)")
-    add_waiting(rotate)
-    set_api_handler(rotate, _rotate)
+    arguments.add_waiting(rotate)
+    arguments.set_api_handler(rotate, _rotate)
 
     rotation = verbs.add_parser(
         "rotation",
         help="show a secret's rotation schedule, last rotation and pending revocations",
     )
     rotation.add_argument("name", metavar="NAME", help="the secret's name")
-    set_api_handler(rotation, secret_rotation.show)
+    arguments.set_api_handler(rotation, secret_rotation.show)
 
 
 def _create(args: Namespace) -> int:

@@ -9,44 +9,15 @@ from argparse import Namespace
 from collections.abc import Sequence
 from typing import Final
 
-from strongroom.cluster.cli import secret_rotation
-from strongroom.cluster.cli.arguments import (
-    Parser,
-    Verbs,
-    add_confinement,
-    add_connection,
-    add_signing_policy,
-    add_waiting,
-    count,
-    duration,
-    positive,
-    set_api_handler,
-)
+from strongroom.cluster.cli import arguments, secret_rotation
 from strongroom.cluster.cli.bulk import names_cell, with_others
 from strongroom.cluster.cli.update_flags import has_step_flags
-from strongroom.cluster.client import cautions
+from strongroom.cluster.client import cautions, output
 from strongroom.cluster.client.connection import Connection, connect
-from strongroom.cluster.client.output import (
-    Columns,
-    ExitCode,
-    cell,
-    complain,
-    is_for_people,
-    print_json,
-    print_result,
-    print_rows,
-    say,
-    warn,
-)
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import rotations
 from strongroom.cluster.protocol.api import secrets as api
 from strongroom.cluster.protocol.api.declaration import ApiRequest
-from strongroom.cluster.protocol.errors import (
-    ClusterError,
-    Conflict,
-    InvalidRequest,
-    SecretNotFound,
-)
 
 # Generated values: flags.
 
@@ -65,7 +36,7 @@ SCHEDULE: Final = "schedule"
 """Means: the kind of value that the secret's schedule names."""
 
 
-def add_generation(parser: Parser, default: str | None = None) -> None:
+def add_generation(parser: arguments.Parser, default: str | None = None) -> None:
     """Add the flags for a generated value. `default`: the KIND if none is given."""
     by_schedule = default == SCHEDULE
     said = "as in the secret's schedule" if by_schedule else default
@@ -82,17 +53,17 @@ def add_generation(parser: Parser, default: str | None = None) -> None:
     )
     parser.add_argument(
         "--length",
-        type=positive,
+        type=arguments.positive,
         metavar="N",
         help="length of the generated value: characters for password and hex, bits for rsa",
     )
 
 
-def add_schedule(parser: Parser) -> None:
+def add_schedule(parser: arguments.Parser) -> None:
     """Add the flags of a schedule."""
     parser.add_argument(
         "--rotate-every",
-        type=duration,
+        type=arguments.duration,
         metavar="TIME",
         help="rotate the secret automatically at this interval, such as 24h or 30d; --generate "
         "sets the kind of value",
@@ -104,7 +75,7 @@ def add_schedule(parser: Parser) -> None:
     )
 
 
-def add_schedule_change(parser: Parser) -> None:
+def add_schedule_change(parser: arguments.Parser) -> None:
     """Add the flags that change or end a schedule."""
     add_generation(parser)
     add_schedule(parser)
@@ -115,7 +86,7 @@ def add_schedule_change(parser: Parser) -> None:
     parser.add_switch("--no-hook", help="remove the hook")
 
 
-def add_give_up(parser: Parser) -> None:
+def add_give_up(parser: arguments.Parser) -> None:
     """Add the flag that takes back a rotation."""
     parser.add_switch(
         "--give-up",
@@ -156,7 +127,7 @@ def generate(args: Namespace) -> api.SecretCreated:
     created = connect(args).send(api.generate_secret(args.name, body=body))
     if args.format == "table" and not args.quiet:
         for line in cautions.of_private_key(args.name, args.generate):
-            warn(line)
+            output.warn(line)
     return created
 
 
@@ -174,7 +145,9 @@ def preview_creation(args: Namespace) -> ApiRequest[object]:
     return preview_secret(args.name, body=plan)
 
 
-def schedule_new(args: Namespace, connection: Connection, created: api.SecretCreated) -> ExitCode:
+def schedule_new(
+    args: Namespace, connection: Connection, created: api.SecretCreated
+) -> output.ExitCode:
     """Set the schedule of a secret that was just created.
 
     With a hook and a generated value, also rotates it at once, because the third party does not
@@ -183,8 +156,8 @@ def schedule_new(args: Namespace, connection: Connection, created: api.SecretCre
     line = f"secret {args.name} created, version 1"
     try:
         scheduled = set_schedule(args, connection)
-    except ClusterError as error:
-        print_result(args, created, line, name=created.get("name"))
+    except errors.ClusterError as error:
+        output.print_result(args, created, line, name=created.get("name"))
         advice = f"`strongroom secret update {args.name} --generate KIND --rotate-every TIME`"
         if args.hook is not None:
             advice = f"{advice[:-1]} --hook NAME`"
@@ -193,22 +166,22 @@ def schedule_new(args: Namespace, connection: Connection, created: api.SecretCre
                     f", then tell the third party with `strongroom secret rotate {args.name} "
                     "--generate`"
                 )
-        return complain(
+        return output.complain(
             f"secret {args.name} was created, but its schedule was refused: {error.message}; "
             f"set one with {advice}"
         )
     if args.hook is None or args.file is not None:
         for caution in cautions.of_lockouts(scheduled):
-            warn(caution)
-        print_result(args, {**created, **scheduled}, line, name=created.get("name"))
-        return ExitCode.DONE
+            output.warn(caution)
+        output.print_result(args, {**created, **scheduled}, line, name=created.get("name"))
+        return output.ExitCode.DONE
     if args.format == "table" and not args.quiet:
-        say(line)
+        output.say(line)
     code = secret_rotation.start(
         args, connection, rotations.RotationDraft(), {**created, **scheduled}
     )
-    if code in {ExitCode.FAILED, ExitCode.STILL_WAITING}:
-        warn(
+    if code in {output.ExitCode.FAILED, output.ExitCode.STILL_WAITING}:
+        output.warn(
             f"secret {args.name} stays; after a failed rotation, fix the cause and run "
             f"`strongroom secret rotate {args.name} --generate`"
         )
@@ -235,7 +208,7 @@ def update_schedule(args: Namespace, connection: Connection) -> rotations.Schedu
         return None
     scheduled = set_schedule(args, connection)
     for line in cautions.of_lockouts(scheduled):
-        warn(line)
+        output.warn(line)
     return scheduled
 
 
@@ -249,30 +222,30 @@ def _describe_remaining_hook(args: Namespace, scheduled: rotations.ScheduleChang
 def warn_if_exposed(response: api.PrimarySet) -> None:
     """Warn if the version that became primary has a value that an evicted node had."""
     for line in cautions.of_exposed_value(response):
-        warn(line)
+        output.warn(line)
 
 
 def warn_of_hook(response: api.SecretRotated) -> None:
     """Warn if a version was set by hand, which no hook passes on to the third party."""
     for line in (*cautions.of_skipped_hook(response), *cautions.of_read_once(response)):
-        warn(line)
+        output.warn(line)
 
 
-def rotate(args: Namespace) -> ExitCode:
+def rotate(args: Namespace) -> output.ExitCode:
     """Rotate to a value that the manager generates."""
     if args.file is not None:
-        return complain("give a file or --generate, not both", ExitCode.USAGE)
+        return output.complain("give a file or --generate, not both", output.ExitCode.USAGE)
     if args.expires:
-        return complain(
+        return output.complain(
             "--expires cannot be combined with --generate; set it afterwards with `strongroom "
             f"secret update {args.name} --expires`",
-            ExitCode.USAGE,
+            output.ExitCode.USAGE,
         )
     if has_step_flags(args):
-        return complain(
+        return output.complain(
             "--generate cannot be combined with rollout flags such as --canary; set them for the "
             "service with `strongroom service update NAME --update-canary N`",
-            ExitCode.USAGE,
+            output.ExitCode.USAGE,
         )
     body = rotations.RotationDraft(overlap_s=args.overlap, on_failure=args.on_failure)
     if args.generate != SCHEDULE:
@@ -295,7 +268,7 @@ def _nodes_cell(version: api.VersionUse) -> list[str]:
     return [*nodes[:_NAMED], f"and {more} more"] if more > 0 else nodes
 
 
-_COLUMNS: Columns[api.VersionUse] = (
+_COLUMNS: output.Columns[api.VersionUse] = (
     ("VERSION", lambda version: version.get("number")),
     ("STATE", _state_cell),
     ("VALUE", lambda version: version.get("value")),
@@ -310,13 +283,13 @@ _COLUMNS: Columns[api.VersionUse] = (
     ("NODES", _nodes_cell),
     ("REVOCATION", lambda version: version.get("revocation")),
 )
-_WHOLE_LISTS: Columns[api.VersionUse] = (
+_WHOLE_LISTS: output.Columns[api.VersionUse] = (
     ("PINNED BY", lambda one: with_others(one.get("pinned_by", ()), one.get("pinned_by_others"))),
     ("NODES", lambda version: version["nodes"]),
 )
 
 
-def add_terms(parser: Parser, *, keep: bool, never: bool = False) -> None:
+def add_terms(parser: arguments.Parser, *, keep: bool, never: bool = False) -> None:
     """Add the flags on how long versions are kept and valid.
 
     `keep`: add --keep. `never`: let --expires take "never".
@@ -324,13 +297,13 @@ def add_terms(parser: Parser, *, keep: bool, never: bool = False) -> None:
     if keep:
         parser.add_argument(
             "--keep",
-            type=count,
+            type=arguments.count,
             metavar="N",
             help="number of retired versions whose values are retained for a rollback, 0 to 50",
         )
     parser.add_argument(
         "--overlap",
-        type=duration,
+        type=arguments.duration,
         metavar="TIME",
         help="how long the old version stays active after a rotation: 10m, 0s, ...; `rotate "
         "--overlap 0s` also ends an overlap that is in progress",
@@ -357,7 +330,7 @@ def expiry(text: str) -> api.VersionTerms:
     if text == "never":
         return api.VersionTerms(never_expires=True)
     if text[-1:].isalpha() and not text.endswith("Z"):
-        return api.VersionTerms(expires_in_s=duration(text))
+        return api.VersionTerms(expires_in_s=arguments.duration(text))
     if "-" in text:
         from strongroom.cluster.protocol.parsing import flag, moment
 
@@ -367,7 +340,7 @@ def expiry(text: str) -> api.VersionTerms:
     )
 
 
-def add_version_verbs(verbs: Verbs) -> None:
+def add_version_verbs(verbs: arguments.Verbs) -> None:
     """Add the verbs on versions."""
     versions = verbs.add_parser(
         "versions", help="list a secret's versions and the nodes that have them"
@@ -380,9 +353,11 @@ def add_version_verbs(verbs: Verbs) -> None:
         "waits until the nodes have it. The current version is retired, and its value "
         "is retained. No hook is called, so logins with a version that a hook has revoked fail.",
     )
-    rollback.add_argument("--to", type=positive, metavar="N", help="roll back to this version")
+    rollback.add_argument(
+        "--to", type=arguments.positive, metavar="N", help="roll back to this version"
+    )
     rollback.set_defaults(run=_roll_back)
-    add_waiting(rollback)
+    arguments.add_waiting(rollback)
     update = verbs.add_parser(
         "update",
         help="change a secret's schedule, overlap, expiry, retention, confinement and signing "
@@ -394,8 +369,8 @@ def add_version_verbs(verbs: Verbs) -> None:
     update.set_defaults(run=_update)
     add_terms(update, keep=True, never=True)
     add_schedule_change(update)
-    add_confinement(update, change=True)
-    add_signing_policy(update, change=True)
+    arguments.add_confinement(update, change=True)
+    arguments.add_signing_policy(update, change=True)
     update.add_argument(
         "--owner-decides",
         action=argparse.BooleanOptionalAction,
@@ -404,14 +379,14 @@ def add_version_verbs(verbs: Verbs) -> None:
     )
     update.add_argument(
         "--abandon-revocation",
-        type=positive,
+        type=arguments.positive,
         metavar="VERSION",
         help="stop trying to revoke this version, and stop reporting it; the external system "
         "still accepts it until you revoke it there yourself",
     )
     for verb in (versions, rollback, update):
         verb.add_argument("name", metavar="NAME", help="the secret's name")
-        add_connection(verb)
+        arguments.add_connection(verb)
     prune = verbs.add_parser(
         "prune",
         help="destroy the values of retired versions beyond the retention limit",
@@ -425,17 +400,19 @@ def add_version_verbs(verbs: Verbs) -> None:
     prune.add_switch("--all", help="prune every secret that you may use")
     prune.add_argument(
         "--keep",
-        type=count,
+        type=arguments.count,
         metavar="N",
         help="number of retired versions to retain (default: each secret's own --keep setting)",
     )
-    set_api_handler(prune, _prune)
+    arguments.set_api_handler(prune, _prune)
 
 
 def _versions(args: Namespace) -> None:
     versions = connect(args).send(api.list_versions(args.name))["versions"]
     has_hook = any(one.get("revocation") for one in versions)
-    print_rows(args, versions, _COLUMNS if has_hook else _COLUMNS[:-1], for_people=_WHOLE_LISTS)
+    output.print_rows(
+        args, versions, _COLUMNS if has_hook else _COLUMNS[:-1], for_people=_WHOLE_LISTS
+    )
 
 
 def _roll_back(args: Namespace) -> int:
@@ -445,7 +422,7 @@ def _roll_back(args: Namespace) -> int:
     body = api.Rollback(version=args.to).without_nulls()
     response = connection.send(api.roll_back_secret(args.name, body=body))
     for line in cautions.of_rollback(response):
-        warn(line)
+        output.warn(line)
     version, left = response["version"], response["from_version"]
     return follow(
         args, connection, change_of(response), f"version {version}, rolled back from {left},"
@@ -471,7 +448,7 @@ def _validate_settings(args: Namespace) -> bool:
     return requests > 0
 
 
-def _update_restrictions(args: Namespace, *, has_settings: bool) -> ExitCode | None:
+def _update_restrictions(args: Namespace, *, has_settings: bool) -> output.ExitCode | None:
     """Change the confinement and the signing policy; return None if other changes follow."""
     from strongroom.cluster.cli.restrictions import update_confinement
     from strongroom.cluster.cli.signing_policy import agree_to_policy, update_policy
@@ -479,11 +456,15 @@ def _update_restrictions(args: Namespace, *, has_settings: bool) -> ExitCode | N
     has_policy = bool(args.signed_by or args.signed_by_rm)
     confines = bool(args.confine or args.confine_rm)
     if args.dry_run and not (has_policy or confines):
-        raise InvalidRequest("--dry-run goes only with --confine, --signed-by and their -rm flags")
+        raise errors.InvalidRequest(
+            "--dry-run goes only with --confine, --signed-by and their -rm flags"
+        )
     if args.dry_run and confines and (has_policy or has_settings):
-        raise InvalidRequest("--dry-run shows one change; give only --confine and --confine-rm")
+        raise errors.InvalidRequest(
+            "--dry-run shows one change; give only --confine and --confine-rm"
+        )
     if has_policy and not agree_to_policy(args, "secret", has_other_changes=has_settings):
-        return ExitCode.DONE
+        return output.ExitCode.DONE
     code = None
     if confines:
         code = update_confinement(args, has_other_changes=has_settings or has_policy)
@@ -494,10 +475,12 @@ def _update(args: Namespace) -> int:
     terms = terms_of(args)
     has_terms, update = bool(terms.to_json()), api.update_secret(args.name, body=terms)
     if args.rotate_every and (terms.overlap_s or 0) >= args.rotate_every:
-        return complain("the overlap must be shorter than --rotate-every", ExitCode.USAGE)
+        return output.complain(
+            "the overlap must be shorter than --rotate-every", output.ExitCode.USAGE
+        )
     has_settings = _validate_settings(args)
     if (code := _update_restrictions(args, has_settings=has_settings)) is not None:
-        if code == ExitCode.DONE and not args.dry_run:
+        if code == output.ExitCode.DONE and not args.dry_run:
             _warn_of_unchanged_value(args, None)
         return code
     connection = connect(args)
@@ -506,7 +489,7 @@ def _update(args: Namespace) -> int:
     if has_terms:
         try:
             response = connection.send(update)
-        except Conflict:
+        except errors.Conflict:
             # The new overlap may fit only the new schedule.
             is_late = True
     abandoned = _abandon_revocation(args, connection)
@@ -514,7 +497,7 @@ def _update(args: Namespace) -> int:
     if is_late or not (has_terms or scheduled or abandoned):
         response = connection.send(update)
     line = f"secret {args.name} updated{_describe_remaining_hook(args, scheduled)}"
-    print_result(
+    output.print_result(
         args,
         {**response, **(abandoned or {}), **(scheduled or {})},
         line,
@@ -525,14 +508,14 @@ def _update(args: Namespace) -> int:
             args, scheduled.get("revocations_owed"), scheduled.get("former_hooks")
         )
     _warn_of_unchanged_value(args, scheduled.get("schedule") if scheduled is not None else None)
-    return ExitCode.DONE
+    return output.ExitCode.DONE
 
 
 def _warn_of_unchanged_value(args: Namespace, schedule: rotations.Schedule | None) -> None:
     """Say what replaces the value: in other tools, `update` stores a new one."""
     rotate = f"strongroom secret rotate {args.name}"
     if schedule is None:
-        warn(
+        output.warn(
             f"`secret update` changes no value; for a new one, use `{rotate}`, with --generate if "
             "the secret has a hook"
         )
@@ -540,7 +523,7 @@ def _warn_of_unchanged_value(args: Namespace, schedule: rotations.Schedule | Non
     when = "when a node that had it is evicted"
     if schedule["next_at"]:
         when = f"at {schedule['next_at']}, or earlier {when}"
-    warn(
+    output.warn(
         f"`secret update` changes no value; a generated one replaces it {when}; to replace it "
         f"now, run `{rotate} --generate`"
     )
@@ -553,13 +536,13 @@ def _abandon_revocation(
     if version is None:
         return None
     response = connection.send(rotations.abandon_revocation(args.name, version))
-    warn(f"version {version} will not be revoked: check that the third party refuses it")
+    output.warn(f"version {version} will not be revoked: check that the third party refuses it")
     return response
 
 
 def _prune(args: Namespace) -> int:
     if bool(args.names) is bool(args.all):
-        return complain("give either the names of secrets or --all", ExitCode.USAGE)
+        return output.complain("give either the names of secrets or --all", output.ExitCode.USAGE)
     connection = connect(args)
     pruned = [
         response
@@ -567,36 +550,36 @@ def _prune(args: Namespace) -> int:
         if (response := _prune_one(connection, name, args)) is not None
     ]
     if args.format == "json":
-        print_json(pruned)
+        output.print_json(pruned)
     elif args.all and not args.quiet and not any(one.get("destroyed") for one in pruned):
-        say("nothing to destroy")
-    return ExitCode.DONE
+        output.say("nothing to destroy")
+    return output.ExitCode.DONE
 
 
 def _prune_one(connection: Connection, name: str, args: Namespace) -> api.SecretPruned | None:
     body = api.Prune(keep=args.keep).without_nulls()
     try:
         response = connection.send(api.prune_secret(name, body=body))
-    except SecretNotFound:
+    except errors.SecretNotFound:
         if args.all:
             return None  # removed since it was listed
         raise
     destroyed = response.get("destroyed")
     if args.format == "json":
         return response
-    listed = _list_versions if is_for_people(args) else cell
+    listed = _list_versions if output.is_for_people(args) else output.cell
     if args.quiet:
-        say(name)
+        output.say(name)
     elif destroyed:
-        say(f"secret {name}: destroyed {listed(destroyed)}, kept {listed(response['kept'])}")
+        output.say(f"secret {name}: destroyed {listed(destroyed)}, kept {listed(response['kept'])}")
     elif not args.all:
-        say(f"secret {name}: nothing to destroy, kept {listed(response['kept'])}")
+        output.say(f"secret {name}: nothing to destroy, kept {listed(response['kept'])}")
     return response
 
 
 def _list_versions(numbers: Sequence[int]) -> str:
     """Return version numbers so that they do not read as counts."""
-    return f"version{'s' * (len(numbers) > 1)} {cell(numbers)}" if numbers else "none"
+    return f"version{'s' * (len(numbers) > 1)} {output.cell(numbers)}" if numbers else "none"
 
 
 def _all_names(connection: Connection) -> Sequence[str]:

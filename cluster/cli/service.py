@@ -2,38 +2,16 @@
 
 from argparse import Namespace
 
-from strongroom.cluster.cli.arguments import (
-    Parser,
-    Verbs,
-    add_connection,
-    add_signing_policy,
-    add_waiting,
-    set_api_handler,
-)
-from strongroom.cluster.cli.bulk import (
-    add_filter,
-    for_each,
-    inspect_each,
-    matches,
-)
+from strongroom.cluster.cli import arguments
+from strongroom.cluster.cli.bulk import add_filter, for_each, inspect_each, matches
 from strongroom.cluster.cli.features import add_feature_verbs
 from strongroom.cluster.cli.rollout import change_of, follow
-from strongroom.cluster.cli.service_spec import (
-    add_change_flags,
-    add_spec_flags,
-    new_service,
-)
+from strongroom.cluster.cli.service_spec import add_change_flags, add_spec_flags, new_service
 from strongroom.cluster.cli.service_tasks import show_tasks
 from strongroom.cluster.cli.signing_policy import policy_for_new
 from strongroom.cluster.cli.update_flags import add_health_flags
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import (
-    Columns,
-    ExitCode,
-    print_result,
-    print_rows,
-    say,
-)
+from strongroom.cluster.client.output import Columns, ExitCode, print_result, print_rows, say
 from strongroom.cluster.protocol.api import services as api
 from strongroom.cluster.protocol.api.previews import ServicePlan, preview_service
 from strongroom.cluster.protocol.dev_paths import SECRETS, get_dev_directory
@@ -68,9 +46,9 @@ _NAME_COLUMNS: Columns[api.ReservedName] = (
 )
 
 
-def add_commands(parser: Parser) -> None:
+def add_commands(parser: arguments.Parser) -> None:
     """Add the verbs of `strongroom service`."""
-    verbs = Verbs(parser)
+    verbs = arguments.Verbs(parser)
 
     create = verbs.add_parser(
         "create", help="create a service and wait until its files are on the nodes"
@@ -92,8 +70,8 @@ def add_commands(parser: Parser) -> None:
         "for the compose file",
     )
     add_change_flags(update)
-    add_signing_policy(create, change=False)
-    add_signing_policy(update, change=True)
+    arguments.add_signing_policy(create, change=False)
+    arguments.add_signing_policy(update, change=True)
     update.add_switch(
         "--rollback", help="restore the service's previous spec; the same as `service rollback`"
     )
@@ -103,8 +81,8 @@ def add_commands(parser: Parser) -> None:
     rollback.add_switch("--dry-run", help="only show the differences, and change nothing")
     rollback.set_defaults(run=_roll_back)
     for verb in (create, update, rollback):
-        add_waiting(verb)
-        add_connection(verb)
+        arguments.add_waiting(verb)
+        arguments.add_connection(verb)
 
     for name, run, help_text in (
         ("inspect", _inspect, "show a service's spec and the previous one"),
@@ -112,7 +90,7 @@ def add_commands(parser: Parser) -> None:
     ):
         verb = verbs.add_parser(name, help=help_text)
         verb.add_argument("names", metavar="NAME", nargs="+", help="one or more service names")
-        set_api_handler(verb, run)
+        arguments.set_api_handler(verb, run)
 
     ids = verbs.add_parser("ids", help="show or set the range for the uids and gids of services")
     ids.add_argument(
@@ -121,7 +99,7 @@ def add_commands(parser: Parser) -> None:
         metavar="FIRST-LAST",
         help="the new range; existing services keep their ids",
     )
-    set_api_handler(ids, _ids)
+    arguments.set_api_handler(ids, _ids)
 
     rm = verbs.add_parser("rm", help="remove a service and its files on every node")
     rm.add_argument("names", metavar="NAME", nargs="+", help="one or more service names")
@@ -129,7 +107,7 @@ def add_commands(parser: Parser) -> None:
         "--give-up-name",
         help="release the name for any deployer; by default it stays reserved, see `service names`",
     )
-    set_api_handler(rm, _remove)
+    arguments.set_api_handler(rm, _remove)
 
     names = verbs.add_parser(
         "names",
@@ -145,12 +123,12 @@ def add_commands(parser: Parser) -> None:
         default=[],
         help="release these names, so that any deployer can use them",
     )
-    set_api_handler(names, _names)
+    arguments.set_api_handler(names, _names)
 
     add_feature_verbs("service", verbs)
     ls = verbs.add_parser("ls", help="list services")
     add_filter(ls, "services")
-    set_api_handler(ls, _list)
+    arguments.set_api_handler(ls, _list)
 
 
 def _create(args: Namespace) -> int:

@@ -9,20 +9,13 @@ from typing import Any, Final
 
 from strongroom.cluster.cli.changes import Entries, Value
 from strongroom.cluster.client.readable import duration
+from strongroom.cluster.protocol.api import service_specs
 from strongroom.cluster.protocol.api.declaration import Body
-from strongroom.cluster.protocol.api.service_specs import (
-    HealthDraft,
-    OnChangeDraft,
-    ReferenceDraft,
-    ServiceDraft,
-    ServiceSpec,
-    UpdateDraft,
-)
 
 _PARTS: Final[Mapping[str, type[Body]]] = {
-    "on_change": OnChangeDraft,
-    "update": UpdateDraft,
-    "health": HealthDraft,
+    "on_change": service_specs.OnChangeDraft,
+    "update": service_specs.UpdateDraft,
+    "health": service_specs.HealthDraft,
 }
 _FLAGS: Final = {
     "update-on-failure": "update-failure-action",
@@ -32,10 +25,10 @@ _FLAGS: Final = {
 """The flags that are not named after their field."""
 
 
-def list_settings(spec: ServiceSpec | ServiceDraft) -> Entries:
+def list_settings(spec: service_specs.ServiceSpec | service_specs.ServiceDraft) -> Entries:
     """Return the secrets, configs, labels, constraints and other settings of a spec."""
     fields: Mapping[str, Any] = spec.to_json() if isinstance(spec, Body) else spec
-    references = [ReferenceDraft(**one) for one in fields["references"]]
+    references = [service_specs.ReferenceDraft(**one) for one in fields["references"]]
     return {
         "secret": _list_sources([one for one in references if not one.config]),
         "config": _list_sources([one for one in references if one.config]),
@@ -45,7 +38,7 @@ def list_settings(spec: ServiceSpec | ServiceDraft) -> Entries:
     }
 
 
-def restored_spec(present: Entries, former: ServiceSpec) -> ServiceSpec:
+def restored_spec(present: Entries, former: service_specs.ServiceSpec) -> service_specs.ServiceSpec:
     """Return what a rollback makes of the previous spec, by the managers' rule of the same name.
 
     A rollback gives no account back, and no further node to a service with an account.
@@ -59,7 +52,7 @@ def restored_spec(present: Entries, former: ServiceSpec) -> ServiceSpec:
     return {**former, "constraints": list(present["constraint"])}
 
 
-def _list_sources(references: list[ReferenceDraft]) -> dict[str, str]:
+def _list_sources(references: list[service_specs.ReferenceDraft]) -> dict[str, str]:
     """Return each source with the options of its references; a source may have several files."""
     options: dict[str, list[str]] = {}
     for one in references:
@@ -70,15 +63,15 @@ def _list_sources(references: list[ReferenceDraft]) -> dict[str, str]:
     }
 
 
-def _format_options(one: ReferenceDraft) -> str:
+def _format_options(one: service_specs.ReferenceDraft) -> str:
     """Return the options of a reference that differ from the defaults, as `--secret` takes them."""
     mode, version = str(one.mode).zfill(4), str(one.version).lstrip("0")
     options = {
         "target": None if one.target in {"", one.source} else one.target,
         "uid": one.uid,
         "gid": one.gid,
-        "mode": None if mode == ReferenceDraft.mode else mode,
-        "version": None if version == ReferenceDraft.version else version,
+        "mode": None if mode == service_specs.ReferenceDraft.mode else mode,
+        "version": None if version == service_specs.ReferenceDraft.version else version,
         "on-lease-loss": None if one.on_lease_loss == "keep" else one.on_lease_loss,
         "lease": one.lease_s and duration(one.lease_s),
     }
@@ -94,7 +87,7 @@ def _list_others(fields: Mapping[str, Any]) -> Iterator[tuple[str, Value]]:
     }
     for part, body in _PARTS.items():
         # Every service has an update policy, but managers of 0.1.0 may not show one.
-        if (given := fields.get(part)) is not None or body is UpdateDraft:
+        if (given := fields.get(part)) is not None or body is service_specs.UpdateDraft:
             complete = body(**given or {})
             values |= {f"{part}_{name}": getattr(complete, name) for name in body.__annotations__}
     for name, value in values.items():

@@ -8,37 +8,15 @@ from argparse import ArgumentTypeError, BooleanOptionalAction, Namespace
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from strongroom.cluster.cli.arguments import (
-    Parser,
-    add_labels,
-    count,
-    describe_absent,
-    duration,
-    user_id,
-    warn_of_absent,
-)
-from strongroom.cluster.cli.update_flags import (
-    add_health_flags,
-    add_policy_flags,
-    command_of,
-    command_word,
-    given_health,
-    given_update,
-)
+from strongroom.cluster.cli import arguments, update_flags
 from strongroom.cluster.client.output import warn
 from strongroom.cluster.client.service_changes import references_of
-from strongroom.cluster.protocol.api.service_specs import (
-    OnChange,
-    OnChangeDraft,
-    ReferenceDraft,
-    ServiceDraft,
-    ServiceSpec,
-)
+from strongroom.cluster.protocol.api import service_specs
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.labels import without_labels
 
 
-def add_spec_flags(parser: Parser) -> None:
+def add_spec_flags(parser: arguments.Parser) -> None:
     """Add the flags of `service create` and `service update`."""
     add_reference_flags(parser)
     parser.add_argument(
@@ -57,7 +35,10 @@ def add_spec_flags(parser: Parser) -> None:
     )
     how_many = parser.add_mutually_exclusive_group()
     how_many.add_argument(
-        "--replicas", type=count, metavar="N", help="number of tasks, each on its own node"
+        "--replicas",
+        type=arguments.count,
+        metavar="N",
+        help="number of tasks, each on its own node",
     )
     how_many.add_argument(
         "--global",
@@ -67,12 +48,15 @@ def add_spec_flags(parser: Parser) -> None:
     )
     parser.add_argument(
         "--uid",
-        type=user_id,
+        type=arguments.user_id,
         metavar="N",
         help="the service's uid on the nodes (default: an unused uid)",
     )
     parser.add_argument(
-        "--gid", type=user_id, metavar="N", help="the service's gid (default: the same as its uid)"
+        "--gid",
+        type=arguments.user_id,
+        metavar="N",
+        help="the service's gid (default: the same as its uid)",
     )
     parser.add_argument(
         "--account",
@@ -80,7 +64,7 @@ def add_spec_flags(parser: Parser) -> None:
         help="run as an existing account on the nodes, such as postgres, instead of a uid of its "
         "own; admins only",
     )
-    add_labels(parser, help_text="a label of the service; repeatable")
+    arguments.add_labels(parser, help_text="a label of the service; repeatable")
     parser.add_argument(
         "--certificate",
         action=BooleanOptionalAction,
@@ -101,7 +85,7 @@ def add_spec_flags(parser: Parser) -> None:
     )
     on_change.add_argument(
         "--on-change-command",
-        type=command_word,
+        type=update_flags.command_word,
         action="append",
         metavar="WORD",
         help="program to run when the service's files change, with the service's uid; repeat the "
@@ -110,14 +94,14 @@ def add_spec_flags(parser: Parser) -> None:
     )
     parser.add_argument(
         "--on-change-timeout",
-        type=duration,
+        type=arguments.duration,
         metavar="TIME",
         help="timeout for the on-change signal or command",
     )
-    add_policy_flags(parser, "update-")
+    update_flags.add_policy_flags(parser, "update-")
 
 
-def add_change_flags(parser: Parser) -> None:
+def add_change_flags(parser: arguments.Parser) -> None:
     """Add the flags that change single entries of the present spec."""
     add_reference_changes(parser)
     for noun, metavar in (("constraint", "EXPR"), ("placement-pref", "spread=node.labels.KEY")):
@@ -127,13 +111,13 @@ def add_change_flags(parser: Parser) -> None:
                 metavar=metavar,
                 help=f"{verb} a {noun.replace('-pref', ' preference')}",
             )
-    add_labels(parser, "--label-add")
+    arguments.add_labels(parser, "--label-add")
     parser.add_repeatable("--label-rm", metavar="KEY", help="remove a label")
     parser.add_switch("--on-change-rm", help="remove the on-change signal or command")
     parser.add_switch(
         "--account-rm", help="stop using --account and return to the service's own uid"
     )
-    add_health_flags(parser, change=True)
+    update_flags.add_health_flags(parser, change=True)
 
 
 _REMOVED: Final[Mapping[str, Sequence[str]]] = {
@@ -155,12 +139,12 @@ def contradiction(args: Namespace) -> str:
     return ""
 
 
-def new_service(args: Namespace) -> ServiceDraft:
+def new_service(args: Namespace) -> service_specs.ServiceDraft:
     """Return the request body for a new service."""
     return _given(args, None)
 
 
-def spec_changes(args: Namespace, spec: ServiceSpec) -> ServiceDraft:
+def spec_changes(args: Namespace, spec: service_specs.ServiceSpec) -> service_specs.ServiceDraft:
     """Return the fields of the present spec that the flags change.
 
     Flags that replace a list apply first, then those that add or remove entries.
@@ -173,23 +157,23 @@ def spec_changes(args: Namespace, spec: ServiceSpec) -> ServiceDraft:
     constraints = _without(
         args.constraint or spec["constraints"], args.constraint_rm, name, "constraint"
     )
-    changes = ServiceDraft(
+    changes = service_specs.ServiceDraft(
         references=references, constraints=[*dict.fromkeys((*constraints, *args.constraint_add))]
     ).over(given)
     if args.placement_pref_add or args.placement_pref_rm:
         present = args.placement_pref or spec.get("placement_prefs", [])
         staying = _without(present, args.placement_pref_rm, name, "placement preference")
         preferences = [*dict.fromkeys((*staying, *args.placement_pref_add))]
-        changes = ServiceDraft(placement_prefs=preferences).over(changes)
+        changes = service_specs.ServiceDraft(placement_prefs=preferences).over(changes)
     labels, absent = without_labels(given.labels or spec["labels"], args.label_rm)
-    changes = ServiceDraft(labels={**labels, **dict(args.label_add)}).over(changes)
-    warn_of_absent(f"service {name}", absent, labels)
+    changes = service_specs.ServiceDraft(labels={**labels, **dict(args.label_add)}).over(changes)
+    arguments.warn_of_absent(f"service {name}", absent, labels)
     if args.on_change_rm:
-        changes = ServiceDraft(on_change=None).over(changes)
+        changes = service_specs.ServiceDraft(on_change=None).over(changes)
     if args.health_none:
-        changes = ServiceDraft(health=None).over(changes)
+        changes = service_specs.ServiceDraft(health=None).over(changes)
     if args.account_rm:
-        changes = ServiceDraft(account="").over(changes)
+        changes = service_specs.ServiceDraft(account="").over(changes)
     return changes
 
 
@@ -198,7 +182,7 @@ def _without(present: Sequence[str], removed: Sequence[str], service: str, noun:
     wanted = {"".join(text.split()): text for text in removed}
     for bare, text in wanted.items():
         if bare not in present:
-            warn(describe_absent(f"service {service}", noun, text, present))
+            warn(arguments.describe_absent(f"service {service}", noun, text, present))
     return [text for text in present if text not in wanted]
 
 
@@ -212,7 +196,7 @@ def changes_spec(args: Namespace) -> bool:
     if args.on_change_rm or args.health_none or args.account_rm or any(entries):
         return True
     try:
-        return _given(args, None).to_json() != ServiceDraft(name=args.name).to_json()
+        return _given(args, None).to_json() != service_specs.ServiceDraft(name=args.name).to_json()
     except InvalidRequest:
         return True
 
@@ -225,9 +209,11 @@ def refuse_changes(args: Namespace) -> None:
         )
 
 
-def _given(args: Namespace, present: ServiceSpec | None) -> ServiceDraft:
+def _given(
+    args: Namespace, present: service_specs.ServiceSpec | None
+) -> service_specs.ServiceDraft:
     """Return the service's name and the parts of a spec that flags name."""
-    given = ServiceDraft(
+    given = service_specs.ServiceDraft(
         name=args.name,
         constraints=args.constraint,
         placement_prefs=args.placement_pref,
@@ -238,25 +224,31 @@ def _given(args: Namespace, present: ServiceSpec | None) -> ServiceDraft:
         certificate=args.certificate,
         logs=args.logs,
         on_change=_on_change(args, present.get("on_change") if present else None),
-        health=given_health(args, present.get("health") if present else None),
+        health=update_flags.given_health(args, present.get("health") if present else None),
     ).without_nulls()
     if args.secret is not None or args.config is not None:
-        given = ServiceDraft(references=_given_references(args, present)).over(given)
+        given = service_specs.ServiceDraft(references=_given_references(args, present)).over(given)
     if args.label:
-        given = ServiceDraft(labels=dict(args.label)).over(given)
-    if (update := given_update(args, present.get("update") if present else None)) is not None:
-        given = ServiceDraft(update=update).over(given)
+        given = service_specs.ServiceDraft(labels=dict(args.label)).over(given)
+    if (
+        update := update_flags.given_update(args, present.get("update") if present else None)
+    ) is not None:
+        given = service_specs.ServiceDraft(update=update).over(given)
     if args.is_global or args.replicas is not None:
-        given = ServiceDraft(global_=args.is_global).over(given)
+        given = service_specs.ServiceDraft(global_=args.is_global).over(given)
     return given
 
 
-def _on_change(args: Namespace, present: OnChange | None) -> OnChangeDraft | None:
-    timeout = OnChangeDraft(timeout_s=args.on_change_timeout).without_nulls()
+def _on_change(
+    args: Namespace, present: service_specs.OnChange | None
+) -> service_specs.OnChangeDraft | None:
+    timeout = service_specs.OnChangeDraft(timeout_s=args.on_change_timeout).without_nulls()
     if args.on_change_signal:
-        return timeout.over(OnChangeDraft(signal=args.on_change_signal))
+        return timeout.over(service_specs.OnChangeDraft(signal=args.on_change_signal))
     if args.on_change_command:
-        return timeout.over(OnChangeDraft(command=command_of(args.on_change_command)))
+        return timeout.over(
+            service_specs.OnChangeDraft(command=update_flags.command_of(args.on_change_command))
+        )
     if args.on_change_timeout is None:
         return None
     if present is None:
@@ -270,15 +262,15 @@ _REFERENCE_FIELDS: Final = (
     "source", "target", "uid", "gid", "mode", "version", "on-lease-loss", "lease",
 )  # fmt: skip
 _READ: Final[Mapping[str, Callable[[str], object]]] = {
-    "uid": user_id,
-    "gid": user_id,
-    "lease": duration,
+    "uid": arguments.user_id,
+    "gid": arguments.user_id,
+    "lease": arguments.duration,
 }
 _ALSO_CALLED: Final = {"src": "source", "dst": "target", "destination": "target"}
 """Names of fields that Docker takes too."""
 
 
-def reference(text: str) -> ReferenceDraft:
+def reference(text: str) -> service_specs.ReferenceDraft:
     """Return the reference in `NAME` or `source=NAME,target=FILE,uid=,gid=,mode=,version=`.
 
     A bare `previous` also mounts the version before.
@@ -286,16 +278,16 @@ def reference(text: str) -> ReferenceDraft:
     return _reference_of(_parse_reference(text))
 
 
-def config_reference(text: str) -> ReferenceDraft:
+def config_reference(text: str) -> service_specs.ReferenceDraft:
     """Return the reference to a config in `NAME` or `source=NAME,target=FILE,uid=,gid=,mode=`."""
     flags = _parse_reference(text)
     if flags.version is not None or flags.previous:
         raise ArgumentTypeError("takes no version or previous: a config has only one version")
-    return ReferenceDraft(source=flags.source, config=True).over(_reference_of(flags))
+    return service_specs.ReferenceDraft(source=flags.source, config=True).over(_reference_of(flags))
 
 
-def _reference_of(flags: Namespace) -> ReferenceDraft:
-    return ReferenceDraft(
+def _reference_of(flags: Namespace) -> service_specs.ReferenceDraft:
+    return service_specs.ReferenceDraft(
         source=flags.source,
         target=flags.target,
         uid=flags.uid,
@@ -336,7 +328,7 @@ def _split_reference(text: str) -> Mapping[str, object]:
     return fields
 
 
-def add_reference_flags(parser: Parser) -> None:
+def add_reference_flags(parser: arguments.Parser) -> None:
     """Add the flags that set the whole list of secrets, or of configs, of a service."""
     parser.add_argument(
         "--secret",
@@ -356,7 +348,7 @@ def add_reference_flags(parser: Parser) -> None:
     )
 
 
-def add_reference_changes(parser: Parser) -> None:
+def add_reference_changes(parser: arguments.Parser) -> None:
     """Add the flags that add and remove single references."""
     for kind, read in (("secret", reference), ("config", config_reference)):
         parser.add_repeatable(
@@ -373,7 +365,9 @@ def add_reference_changes(parser: Parser) -> None:
         )
 
 
-def _given_references(args: Namespace, present: ServiceSpec | None) -> list[ReferenceDraft]:
+def _given_references(
+    args: Namespace, present: service_specs.ServiceSpec | None
+) -> list[service_specs.ReferenceDraft]:
     """Return the references from `--secret` and `--config`.
 
     If only one of them is given, the references of the other kind come from the present spec.
@@ -385,8 +379,8 @@ def _given_references(args: Namespace, present: ServiceSpec | None) -> list[Refe
 
 
 def changed_references(
-    references: Sequence[ReferenceDraft], args: Namespace
-) -> list[ReferenceDraft]:
+    references: Sequence[service_specs.ReferenceDraft], args: Namespace
+) -> list[service_specs.ReferenceDraft]:
     """Return the references after the changes of the `-add` and `-rm` flags."""
     return [
         *_changed(_of_kind(references, config=False), args.secret_add, args.secret_rm, "secret"),
@@ -394,27 +388,29 @@ def changed_references(
     ]
 
 
-def _of_kind(references: Sequence[ReferenceDraft], *, config: bool) -> list[ReferenceDraft]:
+def _of_kind(
+    references: Sequence[service_specs.ReferenceDraft], *, config: bool
+) -> list[service_specs.ReferenceDraft]:
     return [one for one in references if one.config is config]
 
 
 def _changed(
-    references: Sequence[ReferenceDraft],
-    added: Sequence[ReferenceDraft],
+    references: Sequence[service_specs.ReferenceDraft],
+    added: Sequence[service_specs.ReferenceDraft],
     removed: Sequence[str],
     kind: str,
-) -> list[ReferenceDraft]:
+) -> list[service_specs.ReferenceDraft]:
     by_target = {_target(one): one for one in references}
     for name in removed:
         gone = [target for target, one in by_target.items() if name in {target, one.source}]
         if not gone:
             present = dict.fromkeys(one.source for one in by_target.values())
-            absent = describe_absent("the service", f"reference to {kind}", name, present)
+            absent = arguments.describe_absent("the service", f"reference to {kind}", name, present)
             raise InvalidRequest(f"{absent}; see `strongroom service inspect NAME`")
         for target in gone:
             del by_target[target]
     return [*({**by_target, **{_target(one): one for one in added}}).values()]
 
 
-def _target(one: ReferenceDraft) -> str:
+def _target(one: service_specs.ReferenceDraft) -> str:
     return one.target or one.source

@@ -4,15 +4,9 @@ from argparse import Namespace
 from contextlib import suppress
 from typing import Final
 
-from strongroom.cluster.cli import changes
+from strongroom.cluster.cli import changes, service_spec
 from strongroom.cluster.cli.rollout import change_of, follow
 from strongroom.cluster.cli.service_settings import list_settings, restored_spec
-from strongroom.cluster.cli.service_spec import (
-    changes_spec,
-    contradiction,
-    refuse_changes,
-    spec_changes,
-)
 from strongroom.cluster.cli.signing_policy import agree_to_policy, preview_policy, update_policy
 from strongroom.cluster.cli.signing_preview import print_preview
 from strongroom.cluster.client.connection import Connection, connect
@@ -31,12 +25,12 @@ _LIST_FLAGS: Final = ("secret", "config", "label", "constraint")
 def update(args: Namespace) -> int:
     """Run `service update`."""
     if args.rollback:
-        refuse_changes(args)
+        service_spec.refuse_changes(args)
         return roll_back(args)
-    if wrong := contradiction(args):
+    if wrong := service_spec.contradiction(args):
         return complain(wrong, ExitCode.USAGE)
     has_policy = bool(args.signed_by or args.signed_by_rm)
-    if has_policy and not changes_spec(args):
+    if has_policy and not service_spec.changes_spec(args):
         if agree_to_policy(args, "service", has_other_changes=False):
             update_policy(args, "service", has_other_changes=False)
         return ExitCode.DONE
@@ -44,7 +38,7 @@ def update(args: Namespace) -> int:
         agree_to_policy(args, "service", has_other_changes=True)
     connection = connect(args)
     service = connection.send(api.inspect_service(args.name))
-    draft = spec_changes(args, service["spec"])
+    draft = service_spec.spec_changes(args, service["spec"])
     if args.dry_run:
         return _preview(args, connection, service, draft)
     if has_policy:
@@ -93,7 +87,7 @@ def _send_update(
         except StaleVersion:
             # The spec changed after it was read: apply the change to the new spec.
             service = connection.send(api.inspect_service(args.name))
-            draft = spec_changes(args, service["spec"])
+            draft = service_spec.spec_changes(args, service["spec"])
     return service, draft, connection.send(update_request(service, draft))
 
 

@@ -8,23 +8,12 @@ from argparse import Namespace
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
-from strongroom.cluster.cli.signing_preview import (
-    NO_IMPACT,
-    confirm,
-    describe_impact,
-    name_services,
-    print_preview,
-)
+from strongroom.cluster.cli import signing_preview
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import ExitCode, print_result, warn
 from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.api.declaration import ApiRequest
-from strongroom.cluster.protocol.errors import (
-    AlreadyExists,
-    ClusterError,
-    InvalidRequest,
-    NotFound,
-)
+from strongroom.cluster.protocol.errors import AlreadyExists, ClusterError, InvalidRequest, NotFound
 
 
 @contextmanager
@@ -63,11 +52,11 @@ def agree_to_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> b
     if args.dry_run and has_other_changes:
         raise InvalidRequest("--dry-run goes only with --signed-by and --signed-by-rm")
     if args.dry_run:
-        print_preview(args, *preview_policy(args, kind))
+        signing_preview.print_preview(args, *preview_policy(args, kind))
         return False
     _preview, impact, notes = _fetch_impact(args, kind)
     if impact:
-        confirm(args, [*impact, *notes], "Change the signing policy?")
+        signing_preview.confirm(args, [*impact, *notes], "Change the signing policy?")
     elif notes:
         warn(notes[0])
     return True
@@ -76,7 +65,7 @@ def agree_to_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> b
 def preview_policy(args: Namespace, kind: str) -> tuple[Mapping[str, object], list[str]]:
     """Return what `--dry-run` prints of the policy: as JSON, and as lines."""
     preview, impact, notes = _fetch_impact(args, kind)
-    lines = [*(impact or [NO_IMPACT]), *notes]
+    lines = [*(impact or [signing_preview.NO_IMPACT]), *notes]
     return preview, [f"after this change, {_describe_policy(preview)}", *lines]
 
 
@@ -90,10 +79,10 @@ def _fetch_impact(args: Namespace, kind: str) -> tuple[api.SigningPolicy, list[s
     # A policy outlives its object, so teams can be removed from one that is gone.
     if not preview.get("exists") and (args.signed_by or not preview.get("removed")):
         raise NotFound(f"there is no {kind} {args.name}; see `strongroom {kind} ls`")
-    services = name_services(preview)
+    services = signing_preview.name_services(preview)
     # The managers do not know whether a program on the host uses the files.
     notes = [f"programs outside containers get no files of: {services}"] if services else []
-    return preview, describe_impact(preview), notes
+    return preview, signing_preview.describe_impact(preview), notes
 
 
 def update_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> ExitCode | None:

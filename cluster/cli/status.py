@@ -5,15 +5,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from strongroom.cluster.cli.arguments import Parser, set_api_handler
+from strongroom.cluster.client import output
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
-from strongroom.cluster.client.output import (
-    ExitCode,
-    cell,
-    is_for_people,
-    print_json,
-    print_table,
-    say,
-)
 from strongroom.cluster.client.summaries import list_api_addresses
 from strongroom.cluster.protocol.api import status as api
 from strongroom.cluster.protocol.api.managers import Unlocking
@@ -47,18 +40,18 @@ def _status(args: Namespace) -> int:
     status = connection.send(api.read_status())
     connection.remember_managers(list_api_addresses(status))
     if args.format == "json":
-        print_json(status)
+        output.print_json(status)
     elif args.quiet:
-        say(cell(status.get("lock")))
-    elif is_for_people(args):
+        output.say(output.cell(status.get("lock")))
+    elif output.is_for_people(args):
         from strongroom.cluster.cli.status_terminal import print_status
 
         print_status(status, getattr(args, "context", None))
     else:
         _print(status)
         for advice in status.get("advice", ()):
-            say(f"advice: {cell(advice)}")
-    return ExitCode.DONE
+            output.say(f"advice: {output.cell(advice)}")
+    return output.ExitCode.DONE
 
 
 def _show_local_status(args: Namespace) -> int:
@@ -67,33 +60,35 @@ def _show_local_status(args: Namespace) -> int:
 
     status = admin_socket.send(args.admin_socket, read_local_status())
     if args.format == "json":
-        print_json(status)
+        output.print_json(status)
     elif args.quiet:
-        say(cell(status.get("state")))
-    elif is_for_people(args):
+        output.say(output.cell(status.get("state")))
+    elif output.is_for_people(args):
         from strongroom.cluster.cli.status_terminal import print_local_status
 
         print_local_status(status, args.admin_socket)
     else:
         _print_local(status)
-    return ExitCode.DONE
+    return output.ExitCode.DONE
 
 
 def _print_local(status: "LocalStatus") -> None:
     """Print the state of one manager, then that of the cluster if the manager serves."""
-    state, reason = cell(status.get("state")), status.get("reason")
-    say(f"manager      {cell(status.get('name'))}")
-    say(f"state        {state}{f' ({reason})' if reason else ''}")
+    state, reason = output.cell(status.get("state")), status.get("reason")
+    output.say(f"manager      {output.cell(status.get('name'))}")
+    output.say(f"state        {state}{f' ({reason})' if reason else ''}")
     if status.get("step"):
-        say(f"step         {status['step']}")
+        output.say(f"step         {status['step']}")
     if status.get("not_unlocked_because"):
-        say(f"no key yet   {cell(status['not_unlocked_because'])}")
+        output.say(f"no key yet   {output.cell(status['not_unlocked_because'])}")
     if state == "locked":
-        say("run `strongroom unlock` on this machine")
+        output.say("run `strongroom unlock` on this machine")
     elif state == "starting":
-        say(f"if it waits for a quorum, unlock the other managers; {MOVED_MAJORITY_ADVICE}")
+        output.say(f"if it waits for a quorum, unlock the other managers; {MOVED_MAJORITY_ADVICE}")
     elif state == "empty":
-        say("run `strongroom init` to create a cluster, or `strongroom join` to add it to one")
+        output.say(
+            "run `strongroom init` to create a cluster, or `strongroom join` to add it to one"
+        )
     if (cluster := status.get("cluster")) is not None:
         _print(cluster)
     elif state != "empty":
@@ -104,18 +99,21 @@ def _print(status: api.ClusterSummary) -> None:
     engine = status.get("engine")
     kind = f"{engine.get('kind')} {engine.get('version')}" if engine is not None else "-"
     nodes = status.get("nodes")
-    say(f"cluster      {cell(status.get('cluster_id'))} ({cell(status.get('trust_domain'))})")
+    output.say(
+        f"cluster      {output.cell(status.get('cluster_id'))} "
+        f"({output.cell(status.get('trust_domain'))})"
+    )
     if status.get("incarnation"):
-        say(f"incarnation  {cell(status.get('incarnation'))}")
+        output.say(f"incarnation  {output.cell(status.get('incarnation'))}")
     if status.get("previous_incarnation"):
-        say(f"before it    {cell(status['previous_incarnation'])}")
-    say(f"engine       {kind}")
-    say(f"leader       {cell(status.get('leader'))}")
-    say(f"key epoch    {cell(status.get('key_epoch'))}")
-    say(f"nodes        {_counts(nodes)}")
-    say(f"secrets      {cell(status.get('secrets'))}")
-    say(f"services     {cell(status.get('services'))}")
-    say("")
+        output.say(f"before it    {output.cell(status['previous_incarnation'])}")
+    output.say(f"engine       {kind}")
+    output.say(f"leader       {output.cell(status.get('leader'))}")
+    output.say(f"key epoch    {output.cell(status.get('key_epoch'))}")
+    output.say(f"nodes        {_counts(nodes)}")
+    output.say(f"secrets      {output.cell(status.get('secrets'))}")
+    output.say(f"services     {output.cell(status.get('services'))}")
+    output.say("")
     managers = status["managers"]
     rows = (
         (
@@ -127,35 +125,35 @@ def _print(status: api.ClusterSummary) -> None:
         )
         for one in managers
     )
-    print_table(_HEADINGS, [list(map(cell, row)) for row in rows])
+    output.print_table(_HEADINGS, [list(map(output.cell, row)) for row in rows])
     _print_unlocking([(one.get("name"), one.get("unlocking")) for one in managers])
     findings = status["findings"]
-    say("")
+    output.say("")
     for finding in findings:
-        say(f"{cell(finding.get('level'))}: {cell(finding.get('why'))}")
+        output.say(f"{output.cell(finding.get('level'))}: {output.cell(finding.get('why'))}")
     if not findings:
-        say("nothing is unhealthy or weak")
+        output.say("nothing is unhealthy or weak")
 
 
 def _print_unlocking(managers: Sequence[tuple[str | None, Unlocking | None]]) -> None:
     """Print what gives each manager its key, and what its data are to thieves and to root."""
     rows = [
         [
-            cell(name),
-            cell(one.get("by")),
-            cell(one.get("stolen_disk")),
-            cell(one.get("stolen_machine")),
-            cell(one.get("root")),
+            output.cell(name),
+            output.cell(one.get("by")),
+            output.cell(one.get("stolen_disk")),
+            output.cell(one.get("stolen_machine")),
+            output.cell(one.get("root")),
         ]
         for name, one in managers
         if one is not None  # a manager of 0.1.0 does not send it
     ]
     if rows:
-        say("")
-        print_table(("NAME", "UNLOCKED BY", "STOLEN DISK", "STOLEN MACHINE", "ROOT"), rows)
+        output.say("")
+        output.print_table(("NAME", "UNLOCKED BY", "STOLEN DISK", "STOLEN MACHINE", "ROOT"), rows)
 
 
 def _counts(nodes: object) -> str:
     if not isinstance(nodes, dict):
-        return cell(nodes)
+        return output.cell(nodes)
     return ", ".join(f"{number} {state}" for state, number in nodes.items())

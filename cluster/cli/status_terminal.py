@@ -5,14 +5,8 @@ import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from strongroom.cluster.client import finding_report
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
-from strongroom.cluster.client.finding_report import (
-    add_context,
-    capitalise,
-    describe_problem,
-    is_exposure,
-    sort_findings,
-)
 from strongroom.cluster.client.output import cell
 from strongroom.cluster.client.readable import counted, exact_time
 from strongroom.cluster.client.terminal import Span, Tone, tone_of, write_line, write_wrapped
@@ -51,14 +45,14 @@ def print_status(status: Status, context: str | None) -> None:
     """Print the status of the cluster. `context`: what the printed commands must name."""
     findings, exposed = status["findings"], status.get("exposed")
     if exposed is not None:
-        findings = [finding for finding in findings if not is_exposure(finding)]
+        findings = [finding for finding in findings if not finding_report.is_exposure(finding)]
     problems = [*(_describe_exposure(exposed) if exposed else ()), *_describe_findings(findings)]
     _print_verdict(status, problems)
     _print_problems(problems, context)
     if advice := status.get("advice"):
         _print_heading("Advice", Tone.STRONG)
         for text in advice:
-            write_wrapped(_as_sentence(capitalise(text), context), first="- ")
+            write_wrapped(_as_sentence(finding_report.capitalise(text), context), first="- ")
     _print_cluster(status)
 
 
@@ -104,10 +98,10 @@ def _describe_findings(findings: Iterable[Finding]) -> list[_Problem]:
     return [
         _Problem(
             finding.get("level") == "unhealthy",
-            describe_problem(finding),
+            finding_report.describe_problem(finding),
             _Steps(finding.get("see") or "", finding.get("fixes") or (), finding.get("step") or ""),
         )
-        for finding in sort_findings(findings)
+        for finding in finding_report.sort_findings(findings)
     ]
 
 
@@ -168,16 +162,16 @@ def _print_problems(problems: Sequence[_Problem], context: str | None) -> None:
 
 def _print_steps(steps: _Steps, context: str | None) -> None:
     if steps.see:
-        write_line("  See: ", add_context(steps.see, context))
+        write_line("  See: ", finding_report.add_context(steps.see, context))
     for fix in steps.fixes:
         write_wrapped(f"{fix['when']}:", first="  ")
-        write_line("    ", add_context(fix["command"], context))
+        write_line("    ", finding_report.add_context(fix["command"], context))
     if steps.step:
-        write_wrapped(_as_sentence(capitalise(steps.step), context), first="  ")
+        write_wrapped(_as_sentence(finding_report.capitalise(steps.step), context), first="  ")
 
 
 def _as_sentence(text: str, context: str | None) -> str:
-    text = _COMMAND.sub(lambda found: f"`{add_context(found[1], context)}`", text)
+    text = _COMMAND.sub(lambda found: f"`{finding_report.add_context(found[1], context)}`", text)
     return _TIME.sub(lambda found: f"{exact_time(found[0])} UTC", text) + "."
 
 

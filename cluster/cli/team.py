@@ -9,15 +9,9 @@ from strongroom.cluster.cli.arguments import Parser, Verbs, describe_absent, set
 from strongroom.cluster.cli.bulk import for_each, inspect_each
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import Columns, cell, print_result, print_rows, warn
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import teams as api
 from strongroom.cluster.protocol.api.directory import review_directory_group
-from strongroom.cluster.protocol.errors import (
-    ClusterError,
-    IntegrityError,
-    InvalidName,
-    NotFound,
-    PermissionDenied,
-)
 
 LEVELS: Final = ("none", "view", "use", "control")
 _Levels: TypeAlias = dict[str, dict[str, str]]
@@ -100,7 +94,7 @@ def _add_changes(parser: Parser) -> None:
 def _member(text: str) -> tuple[str, str]:
     name, level = _group(text)
     if ":" in name:
-        raise InvalidName("a member has the form NAME, or NAME:view, :use or :control")
+        raise errors.InvalidName("a member has the form NAME, or NAME:view, :use or :control")
     return name, level
 
 
@@ -129,7 +123,9 @@ def _create(args: Namespace) -> None:
 def _update(args: Namespace) -> None:
     connection, present = connect(args), None
     if changes.is_wanted(args) or args.no_member or args.no_group or args.no_grant:
-        with suppress(NotFound, PermissionDenied, IntegrityError):  # the update gives the reason
+        with suppress(
+            errors.NotFound, errors.PermissionDenied, errors.IntegrityError
+        ):  # the update gives the reason
             present = _get_levels(connection.send(api.inspect_team(args.name)))
     wanted, unmatched = _read_changes(args, present)
     update = api.TeamUpdate(
@@ -178,7 +174,7 @@ def _read_changes(args: Namespace, present: _Levels | None) -> tuple[_Wanted, li
             if present is not None and text not in levels:
                 absent = describe_absent(f"team {args.name}", kind, text, with_level)
                 if kind == "member" and ":" in text:  # the manager refuses such a name
-                    raise InvalidName(absent)
+                    raise errors.InvalidName(absent)
                 unmatched.append(absent)
     return wanted, unmatched
 
@@ -209,7 +205,7 @@ def _undoing_flags(before: _Levels, after: _Levels) -> list[str]:
 def _warn_of_groups(args: Namespace, team: api.Team) -> None:
     # The change is made, so nothing here may fail the command. Without a directory, and from an
     # older manager, the response is NotFound.
-    with suppress(ClusterError):
+    with suppress(errors.ClusterError):
         for group in dict(args.group):
             if group in team["groups"]:
                 for warning in connect(args).send(review_directory_group(group=group))["warnings"]:

@@ -5,14 +5,7 @@ A new token is shown only once, on standard output or in a new file.
 
 from argparse import Namespace
 
-from strongroom.cluster.cli.arguments import (
-    Parser,
-    Verbs,
-    add_reservation,
-    duration,
-    positive,
-    set_api_handler,
-)
+from strongroom.cluster.cli import arguments
 from strongroom.cluster.cli.bulk import for_each
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.credentials import deliver_token
@@ -31,9 +24,9 @@ _COLUMNS: Columns[api.Token] = (
 _RESERVED: Columns[api.Token] = (("RESERVED FOR", lambda token: token.get("reserved_for")),)
 
 
-def add_commands(parser: Parser) -> None:
+def add_commands(parser: arguments.Parser) -> None:
     """Add the verbs of `strongroom token`."""
-    verbs = Verbs(parser)
+    verbs = arguments.Verbs(parser)
     create = verbs.add_parser(
         "create",
         help="create a join token",
@@ -50,14 +43,14 @@ def add_commands(parser: Parser) -> None:
     )
     create.add_argument(
         "--ttl",
-        type=duration,
+        type=arguments.duration,
         default=3600.0,
         metavar="TIME",
         help="how long the token is valid (default: 1h)",
     )
     create.add_argument(
         "--uses",
-        type=positive,
+        type=arguments.positive,
         default=1,
         metavar="N",
         help="how many machines may join with it (default: 1)",
@@ -73,20 +66,20 @@ def add_commands(parser: Parser) -> None:
         help="nodes that join with the token start drained: they get no tasks until `strongroom "
         "node activate NAME`",
     )
-    add_reservation(create, "the nodes that join with the token")
+    arguments.add_reservation(create, "the nodes that join with the token")
     create.add_argument(
         "--output",
         metavar="FILE",
         help="write the token to a new file (0600) instead of standard output",
     )
-    set_api_handler(create, _create, admin_socket=True)
+    arguments.set_api_handler(create, _create, admin_socket=True)
 
     ls = verbs.add_parser("ls", help="list valid tokens, without their secret part")
-    set_api_handler(ls, _list, admin_socket=True)
+    arguments.set_api_handler(ls, _list, admin_socket=True)
 
     rm = verbs.add_parser("rm", help="remove a token")
     rm.add_argument("ids", metavar="ID", nargs="+", help="the token's id, from `token ls`")
-    set_api_handler(rm, _remove, admin_socket=True)
+    arguments.set_api_handler(rm, _remove, admin_socket=True)
 
 
 def _create(args: Namespace) -> int:

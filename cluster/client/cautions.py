@@ -8,20 +8,15 @@ from collections.abc import Iterator
 from strongroom.cluster.client.output import cell
 from strongroom.cluster.client.rollout_report import describe_revoked
 from strongroom.cluster.protocol import read_once
+from strongroom.cluster.protocol.api import secrets
 from strongroom.cluster.protocol.api.exposure import EvictionReport, NodeExposure, Receipt
 from strongroom.cluster.protocol.api.lockouts import LockoutWarnings
 from strongroom.cluster.protocol.api.rotations import RotationStarted
-from strongroom.cluster.protocol.api.secrets import (
-    PrimarySet,
-    SecretRemoved,
-    SecretRolledBack,
-    SecretRotated,
-)
 from strongroom.cluster.protocol.ids import FORMER_MANAGER
 from strongroom.cluster.protocol.lockouts import describe_lockout
 
 
-def of_exposed_value(response: PrimarySet) -> Iterator[str]:
+def of_exposed_value(response: secrets.PrimarySet) -> Iterator[str]:
     """Warn if the version that became primary has a value that an evicted node had."""
     if holder := response.get("exposed_by"):
         known = f"node {holder} had when it was evicted"
@@ -33,7 +28,7 @@ def of_exposed_value(response: PrimarySet) -> Iterator[str]:
         )
 
 
-def of_skipped_hook(response: SecretRotated) -> Iterator[str]:
+def of_skipped_hook(response: secrets.SecretRotated) -> Iterator[str]:
     """Warn if a version was set by hand, which does not call the secret's hook."""
     if hook := response.get("hook_not_called"):
         yield (
@@ -51,7 +46,7 @@ def of_private_key(name: str, generator: str) -> Iterator[str]:
         )
 
 
-def of_read_once(response: SecretRotated | RotationStarted) -> Iterator[str]:
+def of_read_once(response: secrets.SecretRotated | RotationStarted) -> Iterator[str]:
     """Warn if the application will not follow the rotation by itself."""
     name = response.get("name")
     undo = f"run `strongroom secret rollback {name}`; see docs/how-to/adopt.md#change-a-credential"
@@ -86,7 +81,7 @@ def of_lockouts(response: LockoutWarnings) -> Iterator[str]:
         )
 
 
-def of_rollback(response: SecretRolledBack) -> Iterator[str]:
+def of_rollback(response: secrets.SecretRolledBack) -> Iterator[str]:
     """Warn if the third party may refuse the earlier version, or a thief may have it."""
     if response.get("was_revoked"):
         by_hook = f"strongroom secret rotate {response.get('name')} --generate"
@@ -96,7 +91,7 @@ def of_rollback(response: SecretRolledBack) -> Iterator[str]:
     yield from of_exposed_value(response)
 
 
-def of_unrevoked(removed: SecretRemoved) -> Iterator[str]:
+def of_unrevoked(removed: secrets.SecretRemoved) -> Iterator[str]:
     """Warn if the hook of a removed secret has not revoked all its versions."""
     if versions := removed.get("not_revoked"):
         yield (

@@ -11,19 +11,13 @@ from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
 from strongroom.cluster.client.output import ExitCode, complain
 from strongroom.cluster.host.platform import explain_missing_module
 from strongroom.cluster.host.tracebacks import describe_failure, request_report
-from strongroom.cluster.protocol.errors import (
-    ClusterError,
-    PermissionDenied,
-    TooManyRequests,
-    Unauthenticated,
-    Unavailable,
-)
+from strongroom.cluster.protocol import errors
 
-_EXIT_CODES: Final[tuple[tuple[type[ClusterError], ExitCode], ...]] = (
-    (Unauthenticated, ExitCode.NOT_PERMITTED),
-    (PermissionDenied, ExitCode.NOT_PERMITTED),
-    (Unavailable, ExitCode.UNAVAILABLE),
-    (TooManyRequests, ExitCode.UNAVAILABLE),
+_EXIT_CODES: Final[tuple[tuple[type[errors.ClusterError], ExitCode], ...]] = (
+    (errors.Unauthenticated, ExitCode.NOT_PERMITTED),
+    (errors.PermissionDenied, ExitCode.NOT_PERMITTED),
+    (errors.Unavailable, ExitCode.UNAVAILABLE),
+    (errors.TooManyRequests, ExitCode.UNAVAILABLE),
 )
 _OF_STREAMS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF})
 """Ordinary failures of input and output. Any other error without a file's name needs its place."""
@@ -59,13 +53,13 @@ def explanation(error: Exception, admin_socket: str = DEFAULT_ADMIN_SOCKET) -> t
         case ExceptionGroup(exceptions=[single]):
             # A TaskGroup wraps the exception that ended it.
             return explanation(single, admin_socket)
-        case Unavailable(message=message) if message.endswith(LOCKED_ADVICE):
+        case errors.Unavailable(message=message) if message.endswith(LOCKED_ADVICE):
             cause = message.removesuffix(LOCKED_ADVICE)
             usual = _PROBABLY_LOCKED if has_manager_settings() else LOCKED_ADVICE
             advice = _NOT_TRUSTED if "does not verify" in cause else usual
             message = f"{cause}{_local_advice(admin_socket) or advice}"
             return _with_notes(error, message), ExitCode.UNAVAILABLE
-        case ClusterError():
+        case errors.ClusterError():
             return _with_notes(error, error.message), exit_code(error)
         case TimeoutError():
             advice = _local_advice(admin_socket) or (
@@ -92,7 +86,7 @@ def _local_advice(admin_socket: str) -> str:
 
     try:
         status = send(admin_socket, read_local_status(), timeout_s=_LOCAL_TIMEOUT_S)
-    except (ClusterError, OSError):
+    except (errors.ClusterError, OSError):
         return ""
     name, state = status.get("name"), status.get("state")
     if state == "serving":
@@ -115,7 +109,7 @@ def _with_notes(error: Exception, message: str) -> str:
     return f"{message} ({'; '.join(notes)})" if notes else message
 
 
-def exit_code(error: ClusterError) -> ExitCode:
+def exit_code(error: errors.ClusterError) -> ExitCode:
     """Return the exit code of an error."""
     for kind, code in _EXIT_CODES:
         if isinstance(error, kind):

@@ -17,22 +17,12 @@ from enum import Enum, auto
 from itertools import groupby
 from typing import Final
 
-from strongroom.cluster.client import readable
+from strongroom.cluster.client import readable, terminal
 from strongroom.cluster.client.output import cell
-from strongroom.cluster.client.terminal import (
-    Span,
-    Tone,
-    fit_names,
-    screen_width,
-    text_width,
-    tone_of,
-    write_line,
-    write_wrapped,
-)
 from strongroom.cluster.host.system import Clock
 
 SEE_ALL: Final = "see `--format table` or `--format json`"
-NOTHING: Final = Span("(none)", Tone.FAINT)
+NOTHING: Final = terminal.Span("(none)", terminal.Tone.FAINT)
 TIME: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z")
 _PERSON: Final = re.compile(r"spiffe://[^/ ]+/(operator|manager|node)/")
 _GAP: Final = "  "
@@ -80,11 +70,14 @@ class _Column:
 
     def texts(self, width: int | None = None) -> list[str]:
         """Return each row's text; with `width`, lists are shortened to it where they can be."""
-        return [", ".join(one) if width is None else fit_names(one, width) for one in self.cells]
+        return [
+            ", ".join(one) if width is None else terminal.fit_names(one, width)
+            for one in self.cells
+        ]
 
     def measure(self, width: int | None = None) -> int:
         """Return the columns of the screen that `texts` and the heading need."""
-        return max(map(text_width, [self.heading, *self.texts(width)]))
+        return max(map(terminal.text_width, [self.heading, *self.texts(width)]))
 
 
 def describe(heading: str, value: object, *, exact: bool = False) -> list[str]:
@@ -116,11 +109,13 @@ def _describe_one(heading: str, value: object, *, exact: bool) -> str:
             return cell(value)
 
 
-def paint(heading: str, text: str) -> Span:
+def paint(heading: str, text: str) -> terminal.Span:
     """Return a field's text in its colour, if it is a state."""
     if heading == "TASKS" and "failing" in text:
-        return Span(text, Tone.BAD)
-    return Span(text, tone_of(text) if heading in _STATES else Tone.PLAIN)
+        return terminal.Span(text, terminal.Tone.BAD)
+    return terminal.Span(
+        text, terminal.tone_of(text) if heading in _STATES else terminal.Tone.PLAIN
+    )
 
 
 def print_fitted(
@@ -143,18 +138,18 @@ def print_fitted(
             column.width = column.measure(None if exact else 0)
             columns.append(column)
     if not columns:
-        write_line(indent, NOTHING)
+        terminal.write_line(indent, NOTHING)
         return
-    room = screen_width() - len(indent)
+    room = terminal.screen_width() - len(indent)
     _place_columns(columns, room, exact=exact)
     _widen_lists(_at(_Place.TABLE, columns), room)
     _print_rows(columns, indent)
     if shared := _at(_Place.BELOW_TABLE, columns):
-        write_line(indent, Span("In every row:", Tone.FAINT))
+        terminal.write_line(indent, terminal.Span("In every row:", terminal.Tone.FAINT))
         _print_notes([(one.heading, one.texts()[0]) for one in shared], indent + _GAP)
     has_times = exact and any(TIME.fullmatch(str(value)) for row in rows for value in row)
     if remarks := [*(["Times are in UTC."] if has_times else []), *_list_omissions(columns)]:
-        write_wrapped(Span(" ".join(remarks), Tone.FAINT), first=indent)
+        terminal.write_wrapped(terminal.Span(" ".join(remarks), terminal.Tone.FAINT), first=indent)
 
 
 def _at(place: _Place, columns: Sequence[_Column]) -> list[_Column]:
@@ -214,16 +209,16 @@ def _widen_lists(columns: Sequence[_Column], room: int) -> None:
 def _print_rows(columns: Sequence[_Column], indent: str) -> None:
     shown, noted = _at(_Place.TABLE, columns), _at(_Place.BELOW_ROW, columns)
 
-    def print_row(spans: Sequence[Span]) -> None:
-        parts: list[str | Span] = [indent]
+    def print_row(spans: Sequence[terminal.Span]) -> None:
+        parts: list[str | terminal.Span] = [indent]
         for column, span in zip(shown, spans, strict=True):
-            parts += [span, " " * (column.width - text_width(span.text)) + _GAP]
-        write_line(*parts)
+            parts += [span, " " * (column.width - terminal.text_width(span.text)) + _GAP]
+        terminal.write_line(*parts)
 
     def notes_of(row: int) -> list[tuple[str, str]]:
         return [(one.heading, ", ".join(one.cells[row])) for one in noted if one.cells[row]]
 
-    print_row([Span(one.heading, Tone.STRONG) for one in shown])
+    print_row([terminal.Span(one.heading, terminal.Tone.STRONG) for one in shown])
     cells = [[paint(one.heading, text or "-") for text in one.texts(one.width)] for one in shown]
     for notes, group in groupby(range(len(columns[0].cells)), notes_of):
         rows = list(group)
@@ -237,32 +232,38 @@ def _print_rows(columns: Sequence[_Column], indent: str) -> None:
 
 def _print_common_notes(notes: Sequence[tuple[str, str]], rows: int, indent: str) -> None:
     """Print the fields that several rows have in common, as a sentence."""
-    parts: list[Span] = []
+    parts: list[terminal.Span] = []
     for heading, text in notes:
         opening = "and" if parts else f"in the {rows} rows above,"
-        parts += [Span(f"{opening} {heading} is", Tone.FAINT), paint(heading, text)]
-    write_wrapped(*parts, first=indent, indent=indent + _GAP)
+        parts += [
+            terminal.Span(f"{opening} {heading} is", terminal.Tone.FAINT),
+            paint(heading, text),
+        ]
+    terminal.write_wrapped(*parts, first=indent, indent=indent + _GAP)
 
 
 def _print_notes(notes: Sequence[tuple[str, str]], indent: str) -> None:
     """Print fields with their headings, as many on a line as fit."""
-    line: list[Span] = []
+    line: list[terminal.Span] = []
     for heading, text in notes:
-        label = Span(f"{heading.lower()}:", Tone.FAINT)
-        note = [label, Span(" "), paint(heading, text), Span(_GAP)]
+        label = terminal.Span(f"{heading.lower()}:", terminal.Tone.FAINT)
+        note = [label, terminal.Span(" "), paint(heading, text), terminal.Span(_GAP)]
         if line and not _fits(indent, [*line, *note]):
-            write_line(indent, *line)
+            terminal.write_line(indent, *line)
             line = []
         if _fits(indent, note):
             line += note
         else:
-            write_wrapped(label, paint(heading, text), first=indent, indent=indent + _GAP)
+            terminal.write_wrapped(label, paint(heading, text), first=indent, indent=indent + _GAP)
     if line:
-        write_line(indent, *line)
+        terminal.write_line(indent, *line)
 
 
-def _fits(indent: str, spans: Sequence[Span]) -> bool:
-    return text_width(indent + "".join(one.text for one in spans).rstrip()) <= screen_width()
+def _fits(indent: str, spans: Sequence[terminal.Span]) -> bool:
+    return (
+        terminal.text_width(indent + "".join(one.text for one in spans).rstrip())
+        <= terminal.screen_width()
+    )
 
 
 def _list_omissions(columns: Sequence[_Column]) -> list[str]:

@@ -14,12 +14,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from strongroom.cluster.control.callers import serial_text
-from strongroom.cluster.control.rules.identity.authorities import (
-    CONTROL,
-    WORKLOAD,
-    authorities_of,
-    step_mark,
-)
+from strongroom.cluster.control.rules.identity import authorities
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.pki.ca import Authority, issue_leaf
 from strongroom.cluster.pki.csr import check_csr, public_key_digest
@@ -110,7 +105,7 @@ class Issuer:
         ttl_s: float,
         hosts: Sequence[str] = (),
     ) -> Issued:
-        role = WORKLOAD if kind is Kind.SERVICE else CONTROL
+        role = authorities.WORKLOAD if kind is Kind.SERVICE else authorities.CONTROL
         stored = _active(view, role)
         signer = self._authority(stored.record)
         leaf = issue_leaf(
@@ -125,7 +120,7 @@ class Issuer:
         chain = (_der(leaf), _der(signer.certificate))
         not_after_s = leaf.not_valid_after_utc.timestamp()
         serial = serial_text(leaf.serial_number)
-        return Issued(chain, serial, not_after_s, stored, step_mark(view, role))
+        return Issued(chain, serial, not_after_s, stored, authorities.step_mark(view, role))
 
     def _authority(self, record: AuthorityRecord) -> Authority:
         found = self._authorities.get(record.id)
@@ -154,7 +149,7 @@ def trust_bundle(view: View) -> TrustBundle:
 
 def workload_anchors(view: View) -> tuple[bytes, ...]:
     """Return the anchors with which services verify each other (DER), the active one first."""
-    anchors = (stored.record.anchor for stored in authorities_of(view, "workload"))
+    anchors = (stored.record.anchor for stored in authorities.authorities_of(view, "workload"))
     return tuple(anchor for anchor in anchors if anchor)
 
 
@@ -192,14 +187,14 @@ def newest_two(known: tuple[str, ...], new: str) -> tuple[str, ...]:
 
 
 def _active(view: View, role: str) -> Stored[AuthorityRecord]:
-    found = authorities_of(view, role)
+    found = authorities.authorities_of(view, role)
     if not found or not found[0].record.active:
         raise Conflict(f"the cluster has no active {role} authority; see `strongroom status`")
     return found[0]
 
 
 def _certificates(view: View, role: str) -> tuple[bytes, ...]:
-    return tuple(stored.record.certificate for stored in authorities_of(view, role))
+    return tuple(stored.record.certificate for stored in authorities.authorities_of(view, role))
 
 
 def _texts(ders: Sequence[bytes]) -> list[str]:

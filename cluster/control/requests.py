@@ -22,30 +22,12 @@ import msgspec
 import structlog
 
 from strongroom.cluster.control.callers import grants_of, teams_of
-from strongroom.cluster.control.policy import (
-    Action,
-    Principal,
-    Resource,
-    Role,
-    authorize,
-    refusal,
-)
+from strongroom.cluster.control.policy import Action, Principal, Resource, Role, authorize, refusal
 from strongroom.cluster.control.rules.rights.right_changes import describe_changes
 from strongroom.cluster.control.rules.rights.write_checks import check_write
 from strongroom.cluster.control.rules.services.attachments import describe_attachments
 from strongroom.cluster.host.system import Clock
-from strongroom.cluster.protocol.errors import (
-    ClusterError,
-    Conflict,
-    InvalidRequest,
-    InvariantViolation,
-    NotFound,
-    PermissionDenied,
-    RequestIdReused,
-    TokenRefused,
-    Unauthenticated,
-    Unavailable,
-)
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.identity import Kind as IdentityKind
 from strongroom.cluster.protocol.ids import is_id
 from strongroom.cluster.seal.keyring import Keyring
@@ -141,7 +123,7 @@ class Refusals:
             return
         try:
             await store.commit(Write(steps=(), audit=entries))
-        except Unavailable as error:
+        except errors.Unavailable as error:
             log.warning("refusals.delayed", entries=len(entries), code=error.code)
             self._note_again(entries)
         except asyncio.CancelledError:
@@ -156,7 +138,7 @@ class Refusals:
                 await asyncio.sleep(WINDOW.total_seconds())
                 await self.flush(store)
         finally:
-            with contextlib.suppress(TimeoutError, ClusterError):
+            with contextlib.suppress(TimeoutError, errors.ClusterError):
                 async with asyncio.timeout(LAST_FLUSH_S):
                     await self.flush(store)
 
@@ -245,7 +227,7 @@ class Requests:
         """
         try:
             return authorize(principal, action, resource, self.clock.now())
-        except PermissionDenied:
+        except errors.PermissionDenied:
             self.note_refusal(principal, action, resource)
             raise
 
@@ -275,7 +257,7 @@ class Requests:
 
         try:
             await self.store.update(write)
-        except PermissionDenied:
+        except errors.PermissionDenied:
             self.note_refusal(principal, action, resource(self.store.view))
             raise
         return found[0]
@@ -305,7 +287,9 @@ class Requests:
         RequestIdReused, PermissionDenied, and the errors of `decide` and the store.
         """
         if not is_id(context.request_id):
-            raise InvalidRequest("a request id takes 26 characters of base32; draw a fresh one")
+            raise errors.InvalidRequest(
+                "a request id takes 26 characters of base32; draw a fresh one"
+            )
         resources = resource if callable(resource) else _always(resource)
         attempt = _Attempt(self, context, action, resources, decide)
         if context.principal.role in {Role.MEMBER, Role.DEPLOYER}:
@@ -314,7 +298,7 @@ class Requests:
             await self.store.barrier()
         try:
             revision = await self._commit(attempt.write)
-        except PermissionDenied:
+        except errors.PermissionDenied:
             self.note_refusal(context.principal, action, resources(self.store.view)[0])
             raise
         return cast("Result[Response_co]", attempt.result(revision))
@@ -327,7 +311,7 @@ class Requests:
         """
         try:
             return await self.store.update(write)
-        except (NotFound, Conflict, InvalidRequest):
+        except (errors.NotFound, errors.Conflict, errors.InvalidRequest):
             refused_at = self.store.view.revision
             if await self.store.barrier() <= refused_at:
                 raise
@@ -357,15 +341,15 @@ class Requests:
 
         try:
             await self.store.update(write)
-        except PermissionDenied as error:
+        except errors.PermissionDenied as error:
             self.note_refusal(principal, action, resource, reason_of(error) if explained else "")
-            if isinstance(error, TokenRefused):
+            if isinstance(error, errors.TokenRefused):
                 self.store.majority.check()  # the majority may have created the token since
             raise
         return responses[-1]
 
 
-def reason_of(error: PermissionDenied) -> str:
+def reason_of(error: errors.PermissionDenied) -> str:
     """Return why something was refused, without the advice."""
     return error.message.partition(";")[0]
 
@@ -428,7 +412,7 @@ class _Attempt:
     def result(self, revision: int) -> Result[dict[str, object]]:
         """Return the response after the commit at `revision`, or the one of an earlier attempt."""
         if self._result is None:
-            raise InvariantViolation("a request was committed without a decision")
+            raise errors.InvariantViolation("a request was committed without a decision")
         number = revision if self._replayed_at is None else self._replayed_at
         self._result.body["revision"] = str(self._requests.store.revision(number))
         return self._result
@@ -447,7 +431,7 @@ class _Attempt:
 
 def _replay(context: RequestContext, record: RequestRecord) -> Result[dict[str, object]]:
     if (record.caller, record.digest) != (context.principal.name, context.digest):
-        raise RequestIdReused
+        raise errors.RequestIdReused
     return Result(record.status, msgspec.json.decode(record.answer, type=dict))
 
 
@@ -467,7 +451,7 @@ def _require_operator_unchanged(principal: Principal, view: View) -> list[Requir
         or stored.record.labels != principal.labels
         or grants_of(view, stored.record) != principal.grants
     ):
-        raise Unauthenticated
+        raise errors.Unauthenticated
     return [Require(stored), *map(Require, teams_of(view, stored.record))]
 
 

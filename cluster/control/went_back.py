@@ -11,10 +11,7 @@ from msgspec.structs import replace
 
 from strongroom.cluster.control.policy import Action
 from strongroom.cluster.control.rules.exposure.lost_writes import MARGIN_S, Loss, last_seen_s
-from strongroom.cluster.control.rules.recovery.nodes_ahead import (
-    Ahead,
-    write_claim,
-)
+from strongroom.cluster.control.rules.recovery.nodes_ahead import Ahead, write_claim
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.audit import AuditEntry

@@ -13,16 +13,10 @@ from strongroom.cluster.control.rules.recovery.restored import DISCARDED
 from strongroom.cluster.dispatcher.assignments import files_of
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId, VersionNumber
 from strongroom.cluster.store.indexes import RolloutHolds, nodes_moved
+from strongroom.cluster.store.records import services
 from strongroom.cluster.store.records.deliveries import ReceiptRecord, RolloutRecord
 from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.records.secrets import SecretRecord
-from strongroom.cluster.store.records.services import (
-    ClaimState,
-    ServiceRecord,
-    ServiceSpec,
-    TaskHistoryRecord,
-    TaskRecord,
-)
 from strongroom.cluster.store.view import View, ViewChange
 
 FEW_TASKS: Final = 64
@@ -75,8 +69,10 @@ def _nodes_with_claims(view: View, change: ViewChange) -> Iterator[NodeId]:
     if kept and any(one.kind in _RESTRICTING for one in change.changed):
         yield from (ended.node_id for one in kept for ended in one.record.open_claims())
     for history in histories:
-        if isinstance(history, TaskHistoryRecord):
-            claims = [one for one in history.open_claims() if one.claim is not ClaimState.ABSENT]
+        if isinstance(history, services.TaskHistoryRecord):
+            claims = [
+                one for one in history.open_claims() if one.claim is not services.ClaimState.ABSENT
+            ]
             tasks = view.tasks_of_service(ServiceId(history.id)) if claims else ()
             yield from (ended.node_id for ended in claims)
             yield from (task.record.node_id for task in tasks)
@@ -119,7 +115,9 @@ def _compared(
     return nodes
 
 
-def _files(spec: ServiceSpec, secret: SecretRecord, held: VersionNumber | None) -> list[object]:
+def _files(
+    spec: services.ServiceSpec, secret: SecretRecord, held: VersionNumber | None
+) -> list[object]:
     references = (one for one in spec.references if one.secret_id == secret.id)
     return [file for one in references for file in files_of(one, secret, one.version or held)]
 
@@ -155,11 +153,11 @@ def _nodes_released(view: View, before: Record | None, after: Record | None) -> 
 def _nodes_of(view: View, record: Record | None) -> Iterable[NodeId]:
     """Return the nodes whose assignments may depend on a record."""
     match record:
-        case TaskRecord(node_id=node_id):
+        case services.TaskRecord(node_id=node_id):
             yield node_id
         case ReceiptRecord(node_id=node_id):
             yield node_id
-        case ServiceRecord(id=service_id):
+        case services.ServiceRecord(id=service_id):
             yield from (
                 task.record.node_id for task in view.tasks_of_service(ServiceId(service_id))
             )

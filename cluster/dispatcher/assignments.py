@@ -15,28 +15,11 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.control.rules.delivery.delivery import Path, find_refusals, running_tasks
+from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.ids import NodeId, VersionNumber
-from strongroom.cluster.protocol.wire import (
-    FileSpec,
-    HealthCheck,
-    HealthReport,
-    Inserted,
-    OnChangeResult,
-    ServiceAssignment,
-    VersionKey,
-    VolumeReport,
-)
+from strongroom.cluster.store.records import services
 from strongroom.cluster.store.records.deliveries import HeldSpec
 from strongroom.cluster.store.records.secrets import ConfigRecord, VersionedRecord, VersionState
-from strongroom.cluster.store.records.services import (
-    Health,
-    LeaseLoss,
-    SecretReference,
-    ServiceRecord,
-    TaskRecord,
-    TaskStatusRecord,
-    inserted_reference,
-)
 from strongroom.cluster.store.view import View
 
 _ISSUED: Final = frozenset({VersionState.PRIMARY, VersionState.ACTIVE})
@@ -44,16 +27,16 @@ MAX_CACHED: Final = 10_000
 """Services whose latest assignment is cached."""
 
 
-Assignments = Mapping[str, ServiceAssignment]
+Assignments = Mapping[str, wire.ServiceAssignment]
 """By service id."""
 
 
-def health_assigned(health: Health | None) -> HealthCheck | None:
+def health_assigned(health: services.Health | None) -> wire.HealthCheck | None:
     """Return a service's check in the form that is sent to its nodes."""
     if health is None:
         return None
     kind = "exec" if health.command else "http" if health.url else "process"
-    return HealthCheck(
+    return wire.HealthCheck(
         kind=kind,
         command=health.command,
         url=health.url,
@@ -63,7 +46,9 @@ def health_assigned(health: Health | None) -> HealthCheck | None:
     )
 
 
-def with_health(status: TaskStatusRecord, before: TaskStatusRecord | None) -> TaskStatusRecord:
+def with_health(
+    status: services.TaskStatusRecord, before: services.TaskStatusRecord | None
+) -> services.TaskStatusRecord:
     """Return a new status with the previous results, if they still count."""
     if before is not None:
         status = msgspec.structs.replace(status, volumes=before.volumes)
@@ -81,25 +66,26 @@ def with_health(status: TaskStatusRecord, before: TaskStatusRecord | None) -> Ta
 
 
 def is_about(
-    report: HealthReport | OnChangeResult | VolumeReport, status: TaskStatusRecord
+    report: wire.HealthReport | wire.OnChangeResult | wire.VolumeReport,
+    status: services.TaskStatusRecord,
 ) -> bool:
     """Return whether a report is about the versions, and for health the spec, in `status`."""
-    if isinstance(report, VolumeReport):
+    if isinstance(report, wire.VolumeReport):
         return True  # volumes stay when versions change
-    if isinstance(report, HealthReport) and report.spec_number != status.spec_number:
+    if isinstance(report, wire.HealthReport) and report.spec_number != status.spec_number:
         return False
     return frozenset(report.mounted) == _versions(status)
 
 
-def _versions(status: TaskStatusRecord) -> frozenset[VersionKey]:
-    return frozenset(VersionKey(one.secret_id, one.version) for one in status.mounted)
+def _versions(status: services.TaskStatusRecord) -> frozenset[wire.VersionKey]:
+    return frozenset(wire.VersionKey(one.secret_id, one.version) for one in status.mounted)
 
 
 @dataclass(frozen=True, slots=True)
 class Difference:
     """What must be sent to bring a node from one set of assignments to another."""
 
-    changed: tuple[ServiceAssignment, ...]
+    changed: tuple[wire.ServiceAssignment, ...]
     removed: tuple[str, ...]
 
     def __bool__(self) -> bool:
@@ -128,13 +114,13 @@ class Assigned:
     alive, so no new object can get the address of an old one.
     """
 
-    _last: dict[str, tuple[ServiceRecord, HeldSpec | None, Sources, ServiceAssignment]] = field(
-        default_factory=dict
-    )
+    _last: dict[
+        str, tuple[services.ServiceRecord, HeldSpec | None, Sources, wire.ServiceAssignment]
+    ] = field(default_factory=dict)
 
     def find(
-        self, service: ServiceRecord, held: HeldSpec | None, sources: Sources
-    ) -> ServiceAssignment | None:
+        self, service: services.ServiceRecord, held: HeldSpec | None, sources: Sources
+    ) -> wire.ServiceAssignment | None:
         """Return the assignment computed from exactly these records, or None."""
         last = self._last.get(service.id)
         if last is None or last[0] is not service or last[1] is not held:
@@ -147,10 +133,10 @@ class Assigned:
 
     def put(
         self,
-        service: ServiceRecord,
+        service: services.ServiceRecord,
         held: HeldSpec | None,
         sources: Sources,
-        assignment: ServiceAssignment,
+        assignment: wire.ServiceAssignment,
     ) -> None:
         """Cache an assignment; a full cache is cleared first."""
         if len(self._last) >= MAX_CACHED and service.id not in self._last:
@@ -163,7 +149,7 @@ def assignments_of(
     node_id: NodeId,
     assigned_before: Assigned | None = None,
     refused: Container[str] | None = None,
-) -> dict[str, ServiceAssignment]:
+) -> dict[str, wire.ServiceAssignment]:
     """Return what the node must hold, by service id.
 
     A reference whose secret or version is gone yields no file; operations on records prevent that
@@ -171,7 +157,7 @@ def assignments_of(
     `find_refusals` for the caller's path; without it the assignments are only for a report.
     """
     known = Assigned() if assigned_before is None else assigned_before
-    assigned: dict[str, ServiceAssignment] = {}
+    assigned: dict[str, wire.ServiceAssignment] = {}
     if refused is None:
         refused = find_refusals(view, Path.REPORT, node_id)
     for task in running_tasks(view, node_id):
@@ -181,8 +167,8 @@ def assignments_of(
 
 
 def _assignment(
-    view: View, task: TaskRecord, service: ServiceRecord, known: Assigned
-) -> ServiceAssignment:
+    view: View, task: services.TaskRecord, service: services.ServiceRecord, known: Assigned
+) -> wire.ServiceAssignment:
     held = view.holds.spec(task)
     spec = held.spec if held is not None else service.spec
     sources = tuple(_source(view, task, reference) for reference in spec.references)
@@ -194,7 +180,7 @@ def _assignment(
 
 
 def _source(
-    view: View, task: TaskRecord, reference: SecretReference
+    view: View, task: services.TaskRecord, reference: services.SecretReference
 ) -> tuple[VersionedRecord | None, VersionNumber | None]:
     wanted = reference.version
     if wanted is None:
@@ -204,7 +190,9 @@ def _source(
     return stored.record if stored is not None else None, wanted
 
 
-def _computed(service: ServiceRecord, held: HeldSpec | None, sources: Sources) -> ServiceAssignment:
+def _computed(
+    service: services.ServiceRecord, held: HeldSpec | None, sources: Sources
+) -> wire.ServiceAssignment:
     spec = held.spec if held is not None else service.spec
     # Computed once for each template, however many targets it has.
     templates = {
@@ -221,7 +209,7 @@ def _computed(service: ServiceRecord, held: HeldSpec | None, sources: Sources) -
         for file in files_of(reference, secret, wanted)
     ]
     on_change = spec.on_change
-    return ServiceAssignment(
+    return wire.ServiceAssignment(
         service_id=service.id,
         name=service.name,
         uid=spec.uid,
@@ -242,8 +230,10 @@ def _computed(service: ServiceRecord, held: HeldSpec | None, sources: Sources) -
 
 
 def files_of(
-    reference: SecretReference, secret: VersionedRecord | None, wanted: VersionNumber | None
-) -> Iterable[FileSpec]:
+    reference: services.SecretReference,
+    secret: VersionedRecord | None,
+    wanted: VersionNumber | None,
+) -> Iterable[wire.FileSpec]:
     """Yield the files of a reference; `wanted`: the version it is pinned to or held at."""
     if secret is None:
         return
@@ -257,21 +247,21 @@ def files_of(
 
 
 def _inserted(
-    references: tuple[SecretReference, ...], sources: Sources, template: ConfigRecord
-) -> tuple[Inserted, ...]:
+    references: tuple[services.SecretReference, ...], sources: Sources, template: ConfigRecord
+) -> tuple[wire.Inserted, ...]:
     """Return what a template inserts, in the versions that the task gets."""
-    found: list[Inserted] = []
+    found: list[wire.Inserted] = []
     names = [(name, False) for name in template.template or ()]
     for name, config in (*names, *((name, True) for name in template.template_configs)):
-        reference = inserted_reference(references, name, config=config)
+        reference = services.inserted_reference(references, name, config=config)
         if reference is None:
             continue  # the node refuses the file, and names the secret
         secret, wanted = sources[references.index(reference)]
         version = resolve(secret, wanted) if secret is not None else None
         if version is not None:
-            wipes = reference.on_lease_loss is LeaseLoss.WIPE
+            wipes = reference.on_lease_loss is services.LeaseLoss.WIPE
             lease_s = reference.lease_s
-            found.append(Inserted(name, reference.secret_id, version, wipes, lease_s, config))
+            found.append(wire.Inserted(name, reference.secret_id, version, wipes, lease_s, config))
     return tuple(found)
 
 
@@ -283,9 +273,12 @@ def _before(secret: VersionedRecord, number: VersionNumber) -> VersionNumber | N
 
 
 def _file(
-    reference: SecretReference, secret: VersionedRecord, target: str, version: VersionNumber
-) -> FileSpec:
-    return FileSpec(
+    reference: services.SecretReference,
+    secret: VersionedRecord,
+    target: str,
+    version: VersionNumber,
+) -> wire.FileSpec:
+    return wire.FileSpec(
         target=target,
         secret_id=secret.id,
         name=secret.name,
@@ -293,7 +286,7 @@ def _file(
         uid=reference.uid,
         gid=reference.gid,
         mode=reference.mode,
-        wipe_on_lease_loss=reference.on_lease_loss is LeaseLoss.WIPE,
+        wipe_on_lease_loss=reference.on_lease_loss is services.LeaseLoss.WIPE,
         lease_s=reference.lease_s,
         config=reference.config,
     )
@@ -305,6 +298,6 @@ def difference(sent: Assignments, desired: Assignments) -> Difference:
     return Difference(changed, tuple(sorted(sent.keys() - desired.keys())))
 
 
-def versions_of(assignment: ServiceAssignment) -> frozenset[VersionKey]:
+def versions_of(assignment: wire.ServiceAssignment) -> frozenset[wire.VersionKey]:
     """Return the versions that an assignment needs."""
-    return frozenset([VersionKey(file.secret_id, file.version) for file in assignment.files])
+    return frozenset([wire.VersionKey(file.secret_id, file.version) for file in assignment.files])

@@ -12,15 +12,8 @@ from typing import Final
 
 from strongroom.cluster.dispatcher.link import Link
 from strongroom.cluster.dispatcher.lost_files import LostFiles, select_unissued
-from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol import ids, wire
 from strongroom.cluster.protocol.errors import InvalidName, SessionExpired
-from strongroom.cluster.protocol.ids import (
-    NodeId,
-    check_name,
-    check_service_name,
-    check_target,
-    is_id,
-)
 from strongroom.cluster.store.view import View
 
 TIMEOUT_S: Final = 10.0
@@ -31,7 +24,7 @@ _MAX_VERSION: Final = 2**62
 
 
 async def receive_inventory(
-    link: Link, view: View, node_id: NodeId, hello: wire.Hello, limit: int
+    link: Link, view: View, node_id: ids.NodeId, hello: wire.Hello, limit: int
 ) -> LostFiles:
     """Return up to `limit` of the node's files that lack a receipt. Raises SessionExpired."""
     if wire.INVENTORY not in hello.capabilities:
@@ -57,7 +50,7 @@ def _add_part(lost: LostFiles, view: View, reported: Iterable[wire.HeldFile], li
     files = [
         _with_valid_names(file)
         for file in reported
-        if is_id(file.secret_id) and 0 < file.version < _MAX_VERSION
+        if ids.is_id(file.secret_id) and 0 < file.version < _MAX_VERSION
     ]
     unissued = set(select_unissued(view, lost.node_id, files))
     secrets = {(file.service_id, file.secret_id) for file in unissued}
@@ -85,17 +78,17 @@ def _files_in(hello: wire.Hello) -> Iterator[wire.HeldFile]:
 
 
 def _has_service(file: wire.HeldFile) -> bool:
-    return is_id(file.service_id)
+    return ids.is_id(file.service_id)
 
 
 def _with_valid_names(file: wire.HeldFile) -> wire.HeldFile:
     return wire.HeldFile(
         file.service_id,
-        _valid_or_empty(check_service_name, file.service),
+        _valid_or_empty(ids.check_service_name, file.service),
         file.secret_id,
         file.version,
-        _valid_or_empty(check_name, file.name),
-        _valid_or_empty(check_target, file.target),
+        _valid_or_empty(ids.check_name, file.name),
+        _valid_or_empty(ids.check_target, file.target),
         file.config,
         file.is_lapsed,
     )

@@ -10,13 +10,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from strongroom.cluster.control.rules.delivery.delivery import (
-    ONLY_VOLUMES,
-    AgentFacts,
-    Path,
-    find_refusals,
-    running_tasks,
-)
+from strongroom.cluster.control.rules.delivery import delivery
 from strongroom.cluster.dispatcher.assignments import Assigned, assignments_of
 from strongroom.cluster.dispatcher.lost_reports import LostReports
 from strongroom.cluster.dispatcher.manifests import sealed_values
@@ -80,11 +74,11 @@ class Issue:
         """Return the service's assignment narrowed to the one file asked for."""
         view = self.store.view
         lost_policies = {policy.service for policy in self.lost.list_policies(node_id)}
-        caller = AgentFacts(checks_images=False, lost_policies=lost_policies)
-        refusals = find_refusals(view, Path.ISSUE, node_id, caller)
+        caller = delivery.AgentFacts(checks_images=False, lost_policies=lost_policies)
+        refusals = delivery.find_refusals(view, delivery.Path.ISSUE, node_id, caller)
         for service_id, refusal in refusals.items():
-            if refusal.reason == ONLY_VOLUMES and _has_name(view, service_id, service):
-                raise PermissionDenied(ONLY_VOLUMES)
+            if refusal.reason == delivery.ONLY_VOLUMES and _has_name(view, service_id, service):
+                raise PermissionDenied(delivery.ONLY_VOLUMES)
         skipped = {*refusals, *_other_services(view, node_id, service)} if view.faults else refusals
         for assignment in assignments_of(view, node_id, self._assigned, skipped).values():
             if assignment.name == service:
@@ -99,7 +93,7 @@ class Issue:
 
 def _other_services(view: View, node_id: NodeId, name: str) -> set[str]:
     """Return the node's services whose damage must not fail a request for the named one."""
-    service_ids: set[str] = {task.service_id for task in running_tasks(view, node_id)}
+    service_ids: set[str] = {task.service_id for task in delivery.running_tasks(view, node_id)}
     named = {service_id for service_id in service_ids if _has_name(view, service_id, name)}
     return service_ids - named if named else set()
 

@@ -12,20 +12,8 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.control.policy import Action
-from strongroom.cluster.control.rules.delivery.delivery import (
-    AgentFacts,
-    Path,
-    find_refusals,
-    needs_of,
-)
-from strongroom.cluster.control.rules.placement.returned_nodes import (
-    Claim,
-    claims_of_node,
-    decide_at_replacement,
-    find_replacements,
-    is_permitted,
-    reported_claims,
-)
+from strongroom.cluster.control.rules.delivery import delivery
+from strongroom.cluster.control.rules.placement import returned_nodes
 from strongroom.cluster.dispatcher.link import Link
 from strongroom.cluster.dispatcher.manifests import placeholder
 from strongroom.cluster.dispatcher.receipts import CHANGES_PER_WRITE
@@ -82,7 +70,7 @@ class KeptFiles:
                 await self.store.update(decide)
         if wire.USE not in self.capabilities:
             return True
-        own = claims_of_node(view, self.node_id)
+        own = returned_nodes.claims_of_node(view, self.node_id)
         claims = (*own, *self._claims_against(view))
         asked = frozenset((claim.service.id, claim.ended.node_id) for claim in claims)
         if asked != self._asked:
@@ -93,13 +81,13 @@ class KeptFiles:
             await link.send(wire.UseRequest(self._number, tuple(sorted({i for i, _ in asked}))))
         return all(claim.service.id in self._uses for claim in own)
 
-    def placeholders(self, view: View, agent: AgentFacts) -> dict[str, ServiceAssignment]:
+    def placeholders(self, view: View, agent: delivery.AgentFacts) -> dict[str, ServiceAssignment]:
         """Return assignments for the services whose files the node keeps, by service id."""
         if not view.has_claims_concerning(self.node_id):
             return {}
-        claims = claims_of_node(view, self.node_id)
+        claims = returned_nodes.claims_of_node(view, self.node_id)
         tasks = [claim.as_task() for claim in claims]
-        refusals = find_refusals(view, Path.SESSION, self.node_id, agent, tasks)
+        refusals = delivery.find_refusals(view, delivery.Path.SESSION, self.node_id, agent, tasks)
         taken = {service_id for service_id, refusal in refusals.items() if not refusal.keeps_files}
         return {
             claim.service.id: self._placeholder(view, claim)
@@ -107,15 +95,15 @@ class KeptFiles:
             if claim.service.id not in taken and self._judge(view, claim) is not ClaimState.CLOSED
         }
 
-    def _claims_against(self, view: View) -> Iterator[Claim]:
-        for claim in reported_claims(view):
+    def _claims_against(self, view: View) -> Iterator[returned_nodes.Claim]:
+        for claim in returned_nodes.reported_claims(view):
             task = view.tasks.get(task_id(ServiceId(claim.service.id), self.node_id))
-            if task is not None and task.record in find_replacements(view, claim):
+            if task is not None and task.record in returned_nodes.find_replacements(view, claim):
                 yield claim
 
-    def _judge(self, view: View, claim: Claim) -> ClaimState | None:
+    def _judge(self, view: View, claim: returned_nodes.Claim) -> ClaimState | None:
         """Return the state of one of the node's own claims; None until the agent has responded."""
-        if not is_permitted(view, claim):
+        if not returned_nodes.is_permitted(view, claim):
             return ClaimState.CLOSED
         if wire.USE in self.capabilities:
             is_asked = (claim.service.id, self.node_id) in self._asked
@@ -127,11 +115,11 @@ class KeptFiles:
             not self.held.isdisjoint(issued)
             and len(kept) == len(issued)
             and not any(version.wipe_on_lease_loss for version in kept)
-            and not needs_of(view, claim.service).has_policy
+            and not delivery.needs_of(view, claim.service).has_policy
         )
         return ClaimState.UNKNOWN if may_keep else ClaimState.CLOSED
 
-    def _placeholder(self, view: View, claim: Claim) -> ServiceAssignment:
+    def _placeholder(self, view: View, claim: returned_nodes.Claim) -> ServiceAssignment:
         service, spec = claim.service, claim.service.spec
         empty = ServiceAssignment(service.id, service.name, spec.uid, spec.gid, wire.KEPT, ())
         return msgspec.structs.replace(
@@ -146,7 +134,9 @@ class KeptFiles:
     def _record_use(self, view: View) -> Write | None:
         changes = (
             Replace(claim.history, claim.history_with(state))
-            for claim in (claims_of_node(view, self.node_id) if self._is_current(view) else ())
+            for claim in (
+                returned_nodes.claims_of_node(view, self.node_id) if self._is_current(view) else ()
+            )
             if (state := self._judge(view, claim)) is not None and state is not claim.ended.claim
         )
         steps = tuple(islice(changes, CHANGES_PER_WRITE))
@@ -157,7 +147,7 @@ class KeptFiles:
             if (claim.service.id, claim.ended.node_id) not in self._asked:
                 continue
             use, now_s = self._uses.get(claim.service.id, Use.UNKNOWN), self.clock.now_s()
-            if steps := decide_at_replacement(view, claim, self.node_id, use, now_s):
+            if steps := returned_nodes.decide_at_replacement(view, claim, self.node_id, use, now_s):
                 what = "moved back to" if use is Use.IDLE else "taken over from"
                 entry = AuditEntry(
                     at=now_s,
@@ -171,12 +161,12 @@ class KeptFiles:
         return None
 
 
-def _issued(view: View, claim: Claim) -> list[VersionKey]:
+def _issued(view: View, claim: returned_nodes.Claim) -> list[VersionKey]:
     receipts = view.receipts_of_task(ServiceId(claim.service.id), claim.ended.node_id)
     return [VersionKey(one.record.secret_id, one.record.version) for one in receipts]
 
 
-def _select_kept(view: View, claim: Claim) -> tuple[KeptVersion, ...]:
+def _select_kept(view: View, claim: returned_nodes.Claim) -> tuple[KeptVersion, ...]:
     """Return the versions with an open receipt whose secrets the service still refers to."""
     held = view.holds.spec(claim.as_task())
     references = (*claim.service.spec.references, *(held.spec.references if held else ()))

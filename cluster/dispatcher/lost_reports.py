@@ -12,22 +12,11 @@ from typing import Final, NamedTuple
 import msgspec
 
 from strongroom.cluster.control.policy import Action
-from strongroom.cluster.control.rules.recovery.restored import (
-    PAUSE_ID,
-    is_awaited,
-    is_copy,
-    is_discarded,
-    may_resume,
-)
+from strongroom.cluster.control.rules.recovery import restored
+from strongroom.cluster.dispatcher import lost_files
 from strongroom.cluster.dispatcher.assignments import assignments_of
 from strongroom.cluster.dispatcher.inventory import MAX_FILES_UNADMITTED, receive_inventory
 from strongroom.cluster.dispatcher.link import Link
-from strongroom.cluster.dispatcher.lost_files import (
-    MAX_RECORDED,
-    LostFiles,
-    needs_attention,
-    versions_to_record,
-)
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
@@ -57,7 +46,7 @@ class LostReports:
     store: SealedStore
     clock: Clock
     manager_id: ManagerId
-    _files: dict[str, LostFiles] = field(default_factory=dict)
+    _files: dict[str, lost_files.LostFiles] = field(default_factory=dict)
     """The newest report, by node id."""
     _hellos: dict[str, int] = field(default_factory=dict)
     """A hash of the Hello with which an unadmitted node reported; it calls every few seconds."""
@@ -72,10 +61,10 @@ class LostReports:
                 return
             view = self.store.view
             lost = await receive_inventory(link, view, node_id, hello, MAX_FILES_UNADMITTED)
-            if self._waits(node_id) or is_awaited(view, node_id):
+            if self._waits(node_id) or restored.is_awaited(view, node_id):
                 self._files[node_id], self._hellos[node_id] = lost, state
 
-    def note_session(self, lost: LostFiles) -> None:
+    def note_session(self, lost: lost_files.LostFiles) -> None:
         """Take the report of a session, which goes on to update it."""
         self._hellos.pop(lost.node_id, None)
         if lost.files or lost.policies.held:
@@ -87,7 +76,7 @@ class LostReports:
         """Return whether an awaited node has reported to this manager."""
         return node_id in self._files
 
-    def get_report(self, node_id: str) -> LostFiles | None:
+    def get_report(self, node_id: str) -> lost_files.LostFiles | None:
         """Return what a node that waits for admission has reported to this manager."""
         return self._files.get(node_id)
 
@@ -105,7 +94,7 @@ class LostReports:
         if (lost := self._get_current(node_id)) is not None:
             return not lost.is_complete
         status = self.store.view.node_statuses.get_intact(node_id)
-        return status is not None and len(status.record.lost) >= MAX_RECORDED
+        return status is not None and len(status.record.lost) >= lost_files.MAX_RECORDED
 
     def list_blocked_nodes(self) -> list[str]:
         """Return the names of the admitted nodes to which this manager sends no manifest."""
@@ -149,17 +138,19 @@ class LostReports:
         lost = self._get_current(node_id) if node_id in self._files else None
         return [] if lost is None else lost.policies.select_missing(self.store.view)
 
-    def with_lost_versions(self, status: NodeStatusRecord, lost: LostFiles) -> NodeStatusRecord:
+    def with_lost_versions(
+        self, status: NodeStatusRecord, lost: lost_files.LostFiles
+    ) -> NodeStatusRecord:
         """Return a node's status with its lost versions as they are now."""
         view = self.store.view
         if view.format >= FORMAT_2 and (lost.files or status.lost):
             with suppress(IntegrityError):
                 assigned = assignments_of(view, lost.node_id)
-                versions = versions_to_record(view, lost, assigned, status.lost)
+                versions = lost_files.versions_to_record(view, lost, assigned, status.lost)
                 return msgspec.structs.replace(status, lost=versions)
         return status
 
-    async def record(self, lost: LostFiles, session_id: str) -> None:
+    async def record(self, lost: lost_files.LostFiles, session_id: str) -> None:
         """Write the lost versions of a session's node, if they have changed."""
 
         def decide(view: View) -> Write | None:
@@ -169,7 +160,7 @@ class LostReports:
             after = self.with_lost_versions(stored.record, lost)
             return None if after == stored.record else Write((Replace(stored, after),))
 
-        if is_copy(self.store.view) and decide(self.store.view) is not None:
+        if restored.is_copy(self.store.view) and decide(self.store.view) is not None:
             await self.store.update(decide)
 
     async def resume_rotations(self) -> None:
@@ -177,7 +168,7 @@ class LostReports:
 
         def decide(view: View) -> Write | None:
             # In format 1 only the pause keeps schedules from replacing a lost version.
-            if not may_resume(view) or (view.format < FORMAT_2 and self.collect()):
+            if not restored.may_resume(view) or (view.format < FORMAT_2 and self.collect()):
                 return None
             entry = AuditEntry(
                 at=self.clock.now_s(),
@@ -187,7 +178,7 @@ class LostReports:
                 allowed=True,
                 detail="the nodes have returned, and rotations resume",
             )
-            return Write((Remove(view.names[PAUSE_ID]),), (entry,))
+            return Write((Remove(view.names[restored.PAUSE_ID]),), (entry,))
 
         if decide(self.store.view) is not None:
             await self.store.update(decide)
@@ -196,11 +187,13 @@ class LostReports:
         node = self.store.view.nodes.get_intact(node_id)
         return node is not None and node.record.waits
 
-    def _get_current(self, node_id: str) -> LostFiles | None:
+    def _get_current(self, node_id: str) -> lost_files.LostFiles | None:
         """Return the report in memory, unless the node has had a session elsewhere since."""
         status = self.store.view.node_statuses.get_intact(node_id)
         is_here = status is not None and status.record.manager_id == self.manager_id
-        is_current = is_here or self._waits(node_id) or is_awaited(self.store.view, node_id)
+        is_current = (
+            is_here or self._waits(node_id) or restored.is_awaited(self.store.view, node_id)
+        )
         return self._files.get(node_id) if is_current else None
 
     def _select(self, node_id: str, recorded: tuple[LostVersion, ...]) -> list[LostVersion]:
@@ -209,8 +202,8 @@ class LostReports:
             return [
                 one
                 for one in recorded
-                if not is_discarded(view, node_id, one.secret_id, one.version)
-                and (not one.is_dropped or needs_attention(view, node_id, one))
+                if not restored.is_discarded(view, node_id, one.secret_id, one.version)
+                and (not one.is_dropped or lost_files.needs_attention(view, node_id, one))
             ]
         retained = lost.describe(view, assignments_of(view, NodeId(node_id)))
         keys = {(one.secret_id, one.version) for one in retained}
@@ -218,5 +211,6 @@ class LostReports:
         return retained + [
             msgspec.structs.replace(one, is_dropped=True) if lost.is_complete else one
             for one in recorded
-            if (one.secret_id, one.version) not in keys and needs_attention(view, node_id, one)
+            if (one.secret_id, one.version) not in keys
+            and lost_files.needs_attention(view, node_id, one)
         ]

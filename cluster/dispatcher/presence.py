@@ -29,12 +29,7 @@ from strongroom.cluster.dispatcher.unacknowledged import AckWatch
 from strongroom.cluster.engine.interface import Compare
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.errors import ClusterError
-from strongroom.cluster.protocol.ids import (
-    Incarnation,
-    ManagerId,
-    NodeId,
-    is_id,
-)
+from strongroom.cluster.protocol.ids import Incarnation, ManagerId, NodeId, is_id
 from strongroom.cluster.protocol.wire import Hello, Managers
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.records.cluster import ManagerState

@@ -8,12 +8,8 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
+from strongroom.cluster.control.rules.recovery import nodes_ahead
 from strongroom.cluster.control.rules.recovery.admission import NodeCertificate, trust_advice
-from strongroom.cluster.control.rules.recovery.nodes_ahead import (
-    UNKNOWN_NODE,
-    explain_claim,
-    get_open_claim,
-)
 from strongroom.cluster.dispatcher.link import Link
 from strongroom.cluster.dispatcher.sessions import SessionParts
 from strongroom.cluster.protocol import wire
@@ -36,7 +32,7 @@ async def hear_refused(
     stored = view.nodes.get(node_id)
     if stored is None:
         await parts.store.barrier()  # it may have just joined at another manager
-        return UNKNOWN_NODE if view.nodes.get(node_id) is None else NOT_ACCEPTED
+        return nodes_ahead.UNKNOWN_NODE if view.nodes.get(node_id) is None else NOT_ACCEPTED
     parts.renewal.note_waiting(node_id, presented, address)
     if stored.record.waits or presented.not_after_s > stored.record.not_after:
         with suppress(TimeoutError, ClusterError):
@@ -46,7 +42,11 @@ async def hear_refused(
                     await parts.renewal.suspend_if_renewed(node_id, presented)
                 await parts.presence.lost.receive_unadmitted(node_id, link, hello)
     node = (view.nodes.get(node_id) or stored).record
-    return NOT_ACCEPTED if get_open_claim(view, node) is None else explain_claim(node.name)
+    return (
+        NOT_ACCEPTED
+        if nodes_ahead.get_open_claim(view, node) is None
+        else nodes_ahead.explain_claim(node.name)
+    )
 
 
 def _obeys_later_incarnation(parts: SessionParts, node_id: NodeId, hello: wire.Hello) -> bool:

@@ -14,20 +14,15 @@ from typing import Final, NamedTuple
 from strongroom.cluster.dispatcher.assignments import Assignments, difference, versions_of
 from strongroom.cluster.dispatcher.capacity import value_bytes
 from strongroom.cluster.dispatcher.manifests import deferred
+from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.protocol.message_parts import encoded_bytes
-from strongroom.cluster.protocol.wire import (
-    MAX_MESSAGE_BYTES,
-    FileSpec,
-    ServiceAssignment,
-    VersionKey,
-)
 from strongroom.cluster.store.records.services import task_id
 from strongroom.cluster.store.view import View
 
 ROUND_BYTES: Final = 4 * 1024 * 1024
 """A round ends with the service that takes its files and assignments beyond this size."""
-_MANIFEST_BYTES: Final = MAX_MESSAGE_BYTES - 16 * 1024
+_MANIFEST_BYTES: Final = wire.MAX_MESSAGE_BYTES - 16 * 1024
 """Leaves space for the revisions and request ids of a manifest."""
 _SHORTEST_INSERT: Final = len('{{secret "a"}}')
 _LARGEST_RENDERED: Final = 1024 * 1024
@@ -36,7 +31,7 @@ _LARGEST_RENDERED: Final = 1024 * 1024
 class Round(NamedTuple):
     """The next step of a delivery."""
 
-    assignments: dict[str, ServiceAssignment]
+    assignments: dict[str, wire.ServiceAssignment]
     """All assignments that the node has after it."""
     size_bytes: int
 
@@ -57,7 +52,7 @@ class Rounds:
         view: View,
         desired: Assignments,
         sent: Assignments | None,
-        held: AbstractSet[VersionKey],
+        held: AbstractSet[wire.VersionKey],
     ) -> Round:
         """Return the next round towards `desired`. `sent` None: its manifest is a Snapshot."""
         if sent is None:
@@ -86,27 +81,27 @@ class Rounds:
         return Round(assignments, total)
 
     def _is_in_place(
-        self, view: View, service: ServiceAssignment, held: AbstractSet[VersionKey]
+        self, view: View, service: wire.ServiceAssignment, held: AbstractSet[wire.VersionKey]
     ) -> bool:
         """Return whether the agent has nothing to write for a service, as after a reconnect."""
         stored = view.task_statuses.get_intact(task_id(ServiceId(service.service_id), self.node_id))
         if stored is None or stored.record.error:
             return False
-        mounted = {VersionKey(one.secret_id, one.version) for one in stored.record.mounted}
+        mounted = {wire.VersionKey(one.secret_id, one.version) for one in stored.record.mounted}
         return stored.record.spec_number == service.spec_number and (
             versions_of(service) <= mounted.intersection(held)
         )
 
 
-def _files_bytes(view: View, service: ServiceAssignment) -> int:
+def _files_bytes(view: View, service: wire.ServiceAssignment) -> int:
     distinct = {(file.secret_id, file.version): file for file in service.files}
     sizes = {key: _file_bytes(view, file) for key, file in distinct.items()}
     return sum(sizes[file.secret_id, file.version] for file in service.files)
 
 
-def _file_bytes(view: View, file: FileSpec) -> int:
+def _file_bytes(view: View, file: wire.FileSpec) -> int:
     """Return the size of a file; for a template, an estimate from its text and largest insert."""
-    size = value_bytes(view, VersionKey(file.secret_id, file.version))
-    inserted = {VersionKey(one.secret_id, one.version) for one in file.template or ()}
+    size = value_bytes(view, wire.VersionKey(file.secret_id, file.version))
+    inserted = {wire.VersionKey(one.secret_id, one.version) for one in file.template or ()}
     largest = max((value_bytes(view, key) for key in inserted), default=0)
     return size + min(size // _SHORTEST_INSERT * largest, _LARGEST_RENDERED)

@@ -19,16 +19,9 @@ from strongroom.cluster.dispatcher.manifests import placeholder
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.wire import ServiceAssignment, SigningPolicy, TeamSignatures
+from strongroom.cluster.store import signing
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.signing import SigningPolicyRecord
-from strongroom.cluster.store.signing import (
-    has_policies,
-    policies_for,
-    secrets_held,
-    secrets_referred_to,
-    team_signatures,
-    teams_designated_since_restore,
-)
 from strongroom.cluster.store.view import View
 
 MAX_SERVICE_TEAMS: Final = 16
@@ -69,15 +62,17 @@ class SigningAssignments:
 
         `may_hold`: whether the node may have files of an earlier assignment.
         """
-        if not has_policies(view):
+        if not signing.has_policies(view):
             return None
         secrets = {file.name for file in service.files if not file.config}
         if may_hold:
-            secrets.update(secrets_held(view, service.service_id, node_id))
+            secrets.update(signing.secrets_held(view, service.service_id, node_id))
         if service.fault and (stored := view.services.get_intact(service.service_id)):
-            secrets.update(secrets_referred_to(stored.record))  # a placeholder names no files
+            secrets.update(
+                signing.secrets_referred_to(stored.record)
+            )  # a placeholder names no files
         try:
-            policies = policies_for(view, service.name, secrets)
+            policies = signing.policies_for(view, service.name, secrets)
         except IntegrityError:
             return SigningPolicy((), _DAMAGED)
         return self._combine(view, policies) if policies else None
@@ -88,7 +83,9 @@ class SigningAssignments:
             return SigningPolicy((), _TOO_MANY_TEAMS)
         complete: set[str] = set()
         if not view.image_signatures.has_damage:
-            complete.update(*(teams_designated_since_restore(view, one) for one in policies))
+            complete.update(
+                *(signing.teams_designated_since_restore(view, one) for one in policies)
+            )
         return SigningPolicy(
             tuple(
                 msgspec.structs.replace(self._get_digests(view, team), is_complete=team in complete)
@@ -102,5 +99,5 @@ class SigningAssignments:
         if state != self._state:
             self._state, self._teams = state, {}
         if team not in self._teams:
-            self._teams[team] = team_signatures(team, view.signatures_of_team(team))
+            self._teams[team] = signing.team_signatures(team, view.signatures_of_team(team))
         return self._teams[team]

@@ -15,49 +15,11 @@ from typing import Final, Self
 
 import grpc.aio
 
+from strongroom.cluster.engine import etcd_calls, etcd_channel, interface
 from strongroom.cluster.engine import etcd_pb2 as pb
-from strongroom.cluster.engine.etcd_calls import (
-    EtcdCalls,
-    Refused,
-    cancellation,
-    outcome,
-    settled,
-    transaction,
-)
-from strongroom.cluster.engine.etcd_channel import (
-    ALARM,
-    COMPACT,
-    DATA,
-    DEFRAGMENT,
-    MEMBER_LIST,
-    STATUS,
-    EtcdChannel,
-    Fate,
-    entry_of,
-    fate_of,
-)
 from strongroom.cluster.engine.etcd_lease import EtcdCampaigns
 from strongroom.cluster.engine.etcd_membership import EtcdMembership, engine_members
 from strongroom.cluster.engine.etcd_watch import watch
-from strongroom.cluster.engine.interface import (
-    PAGE_SIZE,
-    Cancelled,
-    Committed,
-    Compare,
-    CompareFailed,
-    EngineStatus,
-    Entry,
-    Leadership,
-    Operation,
-    Outcome,
-    OutcomeUnknown,
-    Page,
-    WatchBatch,
-    check_key,
-    check_request_id,
-    check_transaction,
-    prefix_end,
-)
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.errors import Compacted, InvalidRequest, Unavailable
 
@@ -85,7 +47,7 @@ class EtcdEngine:
 
     def __init__(
         self,
-        channel: EtcdChannel,
+        channel: etcd_channel.EtcdChannel,
         clock: Clock,
         entropy: Entropy,
         *,
@@ -94,7 +56,7 @@ class EtcdEngine:
     ) -> None:
         self._channel = channel
         self._quota_bytes = quota_bytes
-        self._calls = EtcdCalls(channel, clock, entropy, give_up_s=give_up_s)
+        self._calls = etcd_calls.EtcdCalls(channel, clock, entropy, give_up_s=give_up_s)
         self._campaigns = EtcdCampaigns(channel, clock)
         self._reach = RangeEstimator()
         self.membership = EtcdMembership(channel)
@@ -113,40 +75,47 @@ class EtcdEngine:
 
         `give_up_s`: time after which an unanswered write is OutcomeUnknown.
         """
-        channel = EtcdChannel(socket_path)
+        channel = etcd_channel.EtcdChannel(socket_path)
         return cls(channel, clock, entropy, quota_bytes=quota_bytes, give_up_s=give_up_s)
 
     async def transact(
-        self, request_id: bytes, compares: Sequence[Compare], operations: Sequence[Operation]
-    ) -> Outcome:
+        self,
+        request_id: bytes,
+        compares: Sequence[interface.Compare],
+        operations: Sequence[interface.Operation],
+    ) -> interface.Outcome:
         """See `Engine.transact`."""
-        check_transaction(request_id, compares, operations)
+        interface.check_transaction(request_id, compares, operations)
 
         def build(lease: int) -> pb.TxnRequest:
-            return transaction(request_id, compares, operations, lease)
+            return etcd_calls.transaction(request_id, compares, operations, lease)
 
         reply = await self._calls.settle(request_id, build)
-        known = outcome(reply) if isinstance(reply, pb.TxnResponse) else reply
-        if isinstance(known, Refused):
+        known = etcd_calls.outcome(reply) if isinstance(reply, pb.TxnResponse) else reply
+        if isinstance(known, etcd_calls.Refused):
             try:
                 return await self._calls.found(compares, known.revision)
             except Compacted:  # `recover_space` came in between; the caller sends again
-                return CompareFailed(())
-        return CompareFailed(()) if isinstance(known, Cancelled) else known
+                return interface.CompareFailed(())
+        return interface.CompareFailed(()) if isinstance(known, interface.Cancelled) else known
 
-    async def cancel(self, request_id: bytes) -> Committed | Cancelled | OutcomeUnknown:
+    async def cancel(
+        self, request_id: bytes
+    ) -> interface.Committed | interface.Cancelled | interface.OutcomeUnknown:
         """See `Engine.cancel`."""
-        check_request_id(request_id)
-        reply = await self._calls.settle(request_id, lambda lease: cancellation(request_id, lease))
-        return settled(reply) if isinstance(reply, pb.TxnResponse) else reply
-
-    async def read(self, key: bytes, *, linearizable: bool = True) -> Entry | None:
-        """See `Engine.read`."""
-        check_key(key)
-        reply = await self._calls.range(
-            pb.RangeRequest(key=DATA + key, serializable=not linearizable)
+        interface.check_request_id(request_id)
+        reply = await self._calls.settle(
+            request_id, lambda lease: etcd_calls.cancellation(request_id, lease)
         )
-        return entry_of(reply.kvs[0]) if reply.kvs else None
+        return etcd_calls.settled(reply) if isinstance(reply, pb.TxnResponse) else reply
+
+    async def read(self, key: bytes, *, linearizable: bool = True) -> interface.Entry | None:
+        """See `Engine.read`."""
+        interface.check_key(key)
+        reply = await self._calls.range(
+            pb.RangeRequest(key=etcd_channel.DATA + key, serializable=not linearizable)
+        )
+        return etcd_channel.entry_of(reply.kvs[0]) if reply.kvs else None
 
     async def list_page(
         self,
@@ -154,20 +123,20 @@ class EtcdEngine:
         *,
         after: bytes | None = None,
         at_revision: int | None = None,
-        limit: int = PAGE_SIZE,
+        limit: int = interface.PAGE_SIZE,
         linearizable: bool = True,
-    ) -> Page:
+    ) -> interface.Page:
         """See `Engine.list_page`. A page ends early when its values grow large."""
-        whole = DATA + prefix
-        start = DATA + (prefix if after is None else max(prefix, after + b"\0"))
+        whole = etcd_channel.DATA + prefix
+        start = etcd_channel.DATA + (prefix if after is None else max(prefix, after + b"\0"))
         revision, more, size, chunk = at_revision or 0, True, 0, CHUNK_ENTRIES
-        entries: list[Entry] = []
+        entries: list[interface.Entry] = []
         while more and len(entries) < limit and size < CHUNK_BYTES:
             wanted = min(limit - len(entries), chunk)
             end = self._reach.end(whole, start, wanted)
             request = pb.RangeRequest(
                 key=start,
-                range_end=end or prefix_end(whole),
+                range_end=end or interface.prefix_end(whole),
                 limit=wanted,
                 revision=revision,
                 # All members agree on past revisions, so the local one can answer without a quorum.
@@ -181,7 +150,7 @@ class EtcdEngine:
             last = reply.kvs[-1].key if reply.more else None
             self._reach.learn(whole, start, end, last, found, reply.count)
             revision, more = revision or reply.header.revision, reply.more or end is not None
-            read = [entry_of(kv) for kv in reply.kvs]
+            read = [etcd_channel.entry_of(kv) for kv in reply.kvs]
             entries += read
             size += sum(len(entry.value) for entry in read)
             if last is not None:
@@ -192,7 +161,7 @@ class EtcdEngine:
             # the size of a request grows by a limited factor.
             room = (CHUNK_BYTES - size) * len(entries) // (size + 1)
             chunk = max(CHUNK_ENTRIES, min(room, chunk * CHUNK_GROWTH))
-        return Page(tuple(entries), revision, more)
+        return interface.Page(tuple(entries), revision, more)
 
     async def _past_or_present(self, request: pb.RangeRequest) -> pb.RangeResponse:
         """Read a range; ask the quorum if the local member has not reached the revision yet."""
@@ -204,22 +173,22 @@ class EtcdEngine:
             request.serializable = False
             return await self._calls.range(request)
 
-    def watch(self, prefix: bytes, from_revision: int) -> AsyncIterator[WatchBatch]:
+    def watch(self, prefix: bytes, from_revision: int) -> AsyncIterator[interface.WatchBatch]:
         """See `Engine.watch`."""
         if from_revision < 1:
             raise InvalidRequest("a watch starts at revision 1 or later")
-        return watch(self._channel, DATA + prefix, from_revision)
+        return watch(self._channel, etcd_channel.DATA + prefix, from_revision)
 
     async def barrier(self) -> int:
         """See `Engine.barrier`."""
-        reply = await self._calls.range(pb.RangeRequest(key=DATA, keys_only=True))
+        reply = await self._calls.range(pb.RangeRequest(key=etcd_channel.DATA, keys_only=True))
         return reply.header.revision
 
     async def campaign(
         self, name: str, holder: str, ttl_s: float, *, take_over: bool = False
-    ) -> Leadership:
+    ) -> interface.Leadership:
         """See `Engine.campaign`."""
-        check_key(name.encode())
+        interface.check_key(name.encode())
         return await self._campaigns.campaign(name.encode(), holder, ttl_s, take_over=take_over)
 
     async def holders(self) -> dict[str, str]:
@@ -236,7 +205,9 @@ class EtcdEngine:
             return
         request = pb.CompactionRequest(revision=revision - 1)
         try:
-            await self._calls.retry(lambda: self._channel.ask(COMPACT, request, timeout_s=STATUS_S))
+            await self._calls.retry(
+                lambda: self._channel.ask(etcd_channel.COMPACT, request, timeout_s=STATUS_S)
+            )
         except Compacted:
             return
 
@@ -245,36 +216,42 @@ class EtcdEngine:
         head = await self.barrier()
         compaction = pb.CompactionRequest(revision=head, physical=True)
         try:
-            await self._channel.ask(COMPACT, compaction, timeout_s=MAINTENANCE_S)
+            await self._channel.ask(etcd_channel.COMPACT, compaction, timeout_s=MAINTENANCE_S)
         except grpc.aio.AioRpcError as error:
-            if fate_of(error) is not Fate.COMPACTED:
+            if etcd_channel.fate_of(error) is not etcd_channel.Fate.COMPACTED:
                 raise Unavailable("history could not be compacted; retry") from None
         try:
-            await self._channel.ask(DEFRAGMENT, pb.DefragmentRequest(), timeout_s=MAINTENANCE_S)
+            await self._channel.ask(
+                etcd_channel.DEFRAGMENT, pb.DefragmentRequest(), timeout_s=MAINTENANCE_S
+            )
             await self._disarm()
         except grpc.aio.AioRpcError as error:
             raise Unavailable(f"space could not be freed ({error.code().name}); retry") from None
 
     async def _disarm(self) -> None:
         """Clear this member's alarm only: other members must be defragmented first."""
-        status = await self._channel.ask(STATUS, pb.StatusRequest(), timeout_s=STATUS_S)
+        status = await self._channel.ask(
+            etcd_channel.STATUS, pb.StatusRequest(), timeout_s=STATUS_S
+        )
         request = pb.AlarmRequest(
             action=pb.AlarmRequest.DEACTIVATE,
             memberID=status.header.member_id,
             alarm=pb.NOSPACE,
         )
-        await self._channel.ask(ALARM, request, timeout_s=MAINTENANCE_S)
+        await self._channel.ask(etcd_channel.ALARM, request, timeout_s=MAINTENANCE_S)
 
-    async def status(self) -> EngineStatus:
+    async def status(self) -> interface.EngineStatus:
         """See `Engine.status`."""
         try:
-            own = await self._channel.ask(STATUS, pb.StatusRequest(), timeout_s=STATUS_S)
+            own = await self._channel.ask(
+                etcd_channel.STATUS, pb.StatusRequest(), timeout_s=STATUS_S
+            )
             listing = pb.MemberListRequest()
-            known = await self._channel.ask(MEMBER_LIST, listing, timeout_s=STATUS_S)
+            known = await self._channel.ask(etcd_channel.MEMBER_LIST, listing, timeout_s=STATUS_S)
         except grpc.aio.AioRpcError:
             raise Unavailable("the storage engine does not answer; see the manager's log") from None
         names = {member.ID: member.name for member in known.members}
-        return EngineStatus(
+        return interface.EngineStatus(
             kind="etcd",
             version=own.version,
             members=engine_members(known.members),

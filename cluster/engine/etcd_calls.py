@@ -15,43 +15,11 @@ from typing import Final, TypeVar
 
 import grpc.aio
 
+from strongroom.cluster.engine import etcd_channel, interface
 from strongroom.cluster.engine import etcd_pb2 as pb
-from strongroom.cluster.engine.etcd_channel import (
-    CAMPAIGN,
-    DATA,
-    RANGE,
-    REQUEST,
-    TXN,
-    EtcdChannel,
-    Fate,
-    NewTerm,
-    TermWatch,
-    entry_of,
-    fate_of,
-)
 from strongroom.cluster.engine.etcd_lease import RollingLease
-from strongroom.cluster.engine.interface import (
-    Absent,
-    Cancelled,
-    Committed,
-    Compare,
-    CompareFailed,
-    Held,
-    Operation,
-    OutcomeUnknown,
-    Put,
-)
 from strongroom.cluster.host.system import Clock, Entropy
-from strongroom.cluster.protocol.errors import (
-    ClusterError,
-    Compacted,
-    InvalidRequest,
-    InvariantViolation,
-    NoQuorum,
-    StorageFull,
-    TransactionTooLarge,
-    Unavailable,
-)
+from strongroom.cluster.protocol import errors
 
 APPLIED = b"+"
 CANCELLED = b"x"
@@ -62,13 +30,16 @@ Result = TypeVar("Result")
 
 
 def transaction(
-    request_id: bytes, compares: Sequence[Compare], operations: Sequence[Operation], lease: int
+    request_id: bytes,
+    compares: Sequence[interface.Compare],
+    operations: Sequence[interface.Operation],
+    lease: int,
 ) -> pb.TxnRequest:
     """Return a guarded transaction; the record of its request id expires with `lease`."""
     return pb.TxnRequest(
         compare=[_unrecorded(request_id), *map(_compare, compares)],
         success=[_record(request_id, APPLIED, lease), *map(_operation, operations)],
-        failure=[_look(REQUEST + request_id)],
+        failure=[_look(etcd_channel.REQUEST + request_id)],
     )
 
 
@@ -77,7 +48,7 @@ def cancellation(request_id: bytes, lease: int) -> pb.TxnRequest:
     return pb.TxnRequest(
         compare=[_unrecorded(request_id)],
         success=[_record(request_id, CANCELLED, lease)],
-        failure=[_look(REQUEST + request_id)],
+        failure=[_look(etcd_channel.REQUEST + request_id)],
     )
 
 
@@ -88,34 +59,34 @@ class Refused:
     revision: int
 
 
-def outcome(reply: pb.TxnResponse) -> Committed | Cancelled | Refused:
+def outcome(reply: pb.TxnResponse) -> interface.Committed | interface.Cancelled | Refused:
     """Return the outcome in a reply to `transaction`."""
     revision = reply.header.revision
     if reply.succeeded:
-        return Committed(revision)
+        return interface.Committed(revision)
     return recorded(_looked_up(reply.responses[0])) or Refused(revision)
 
 
-def settled(reply: pb.TxnResponse) -> Committed | Cancelled:
+def settled(reply: pb.TxnResponse) -> interface.Committed | interface.Cancelled:
     """Return the outcome in a reply to `cancellation`."""
     if reply.succeeded:
-        return Cancelled()
+        return interface.Cancelled()
     known = recorded(_looked_up(reply.responses[0]))
     if known is None:
-        raise InvariantViolation("a request id was both present and absent at one revision")
+        raise errors.InvariantViolation("a request id was both present and absent at one revision")
     return known
 
 
-def recorded(kv: pb.KeyValue | None) -> Committed | Cancelled | None:
+def recorded(kv: pb.KeyValue | None) -> interface.Committed | interface.Cancelled | None:
     """Return the outcome in a request id's record, written at the revision of its transaction."""
     if kv is None:
         return None
-    return Cancelled() if kv.value == CANCELLED else Committed(kv.mod_revision)
+    return interface.Cancelled() if kv.value == CANCELLED else interface.Committed(kv.mod_revision)
 
 
 def _unrecorded(request_id: bytes) -> pb.Compare:
     return pb.Compare(
-        key=REQUEST + request_id,
+        key=etcd_channel.REQUEST + request_id,
         target=pb.Compare.CREATE,
         result=pb.Compare.EQUAL,
         create_revision=0,
@@ -123,17 +94,19 @@ def _unrecorded(request_id: bytes) -> pb.Compare:
 
 
 def _record(request_id: bytes, value: bytes, lease: int) -> pb.RequestOp:
-    put = pb.PutRequest(key=REQUEST + request_id, value=value, lease=lease)
+    put = pb.PutRequest(key=etcd_channel.REQUEST + request_id, value=value, lease=lease)
     return pb.RequestOp(request_put=put)
 
 
-def _stored(compare: Compare) -> bytes:
-    return (CAMPAIGN if isinstance(compare, Held) else DATA) + compare.key
+def _stored(compare: interface.Compare) -> bytes:
+    return (
+        etcd_channel.CAMPAIGN if isinstance(compare, interface.Held) else etcd_channel.DATA
+    ) + compare.key
 
 
-def _compare(compare: Compare) -> pb.Compare:
+def _compare(compare: interface.Compare) -> pb.Compare:
     key = _stored(compare)
-    if isinstance(compare, Absent):
+    if isinstance(compare, interface.Absent):
         return pb.Compare(
             key=key, target=pb.Compare.CREATE, result=pb.Compare.EQUAL, create_revision=0
         )
@@ -145,9 +118,9 @@ def _compare(compare: Compare) -> pb.Compare:
     )
 
 
-def _operation(operation: Operation) -> pb.RequestOp:
-    key = DATA + operation.key
-    if isinstance(operation, Put):
+def _operation(operation: interface.Operation) -> pb.RequestOp:
+    key = etcd_channel.DATA + operation.key
+    if isinstance(operation, interface.Put):
         return pb.RequestOp(request_put=pb.PutRequest(key=key, value=operation.value))
     return pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key))
 
@@ -165,16 +138,16 @@ class EtcdCalls:
     """Calls with retries to one member."""
 
     def __init__(
-        self, channel: EtcdChannel, clock: Clock, entropy: Entropy, *, give_up_s: float
+        self, channel: etcd_channel.EtcdChannel, clock: Clock, entropy: Entropy, *, give_up_s: float
     ) -> None:
         self._entropy = entropy
         self._give_up_s = give_up_s
-        self._terms = TermWatch(channel)
+        self._terms = etcd_channel.TermWatch(channel)
         self.lease = RollingLease(self._terms, clock)
 
     async def settle(
         self, request_id: bytes, build: Callable[[int], pb.TxnRequest]
-    ) -> pb.TxnResponse | Committed | Cancelled | OutcomeUnknown:
+    ) -> pb.TxnResponse | interface.Committed | interface.Cancelled | interface.OutcomeUnknown:
         """Send until there is a reply, a definite refusal or a timeout."""
         attempts = _Attempts()
         try:
@@ -187,11 +160,11 @@ class EtcdCalls:
                         return await self._settle_full(request_id, attempts)
                     await self._pause()
         except TimeoutError:
-            return OutcomeUnknown(attempts.reason)
-        except StorageFull:
+            return interface.OutcomeUnknown(attempts.reason)
+        except errors.StorageFull:
             raise
-        except Unavailable as unanswered:
-            return OutcomeUnknown(unanswered.message)
+        except errors.Unavailable as unanswered:
+            return interface.OutcomeUnknown(unanswered.message)
 
     async def _attempt(
         self, build: Callable[[int], pb.TxnRequest], attempts: "_Attempts"
@@ -200,38 +173,41 @@ class EtcdCalls:
         lease = 0
         try:
             lease = await self.lease.current()
-            return await self._terms.ask(TXN, build(lease))
-        except NewTerm:
-            attempts.note(Fate.UNKNOWN if lease else Fate.NOT_SENT, "the leader changed")
+            return await self._terms.ask(etcd_channel.TXN, build(lease))
+        except etcd_channel.NewTerm:
+            attempts.note(
+                etcd_channel.Fate.UNKNOWN if lease else etcd_channel.Fate.NOT_SENT,
+                "the leader changed",
+            )
         except grpc.aio.AioRpcError as error:
-            fate = fate_of(error)
-            if fate is Fate.REFUSED:
-                raise TransactionTooLarge(f"the engine refuses: {error.details()}") from None
-            if fate is Fate.LEASE_GONE:
+            fate = etcd_channel.fate_of(error)
+            if fate is etcd_channel.Fate.REFUSED:
+                raise errors.TransactionTooLarge(f"the engine refuses: {error.details()}") from None
+            if fate is etcd_channel.Fate.LEASE_GONE:
                 self.lease.discard(lease)
-            if fate is Fate.UNKNOWN and not lease:
-                fate = Fate.NOT_SENT  # the lease failed; the transaction was not sent
+            if fate is etcd_channel.Fate.UNKNOWN and not lease:
+                fate = etcd_channel.Fate.NOT_SENT  # the lease failed; the transaction was not sent
             attempts.note(fate, error.details() or error.code().name)
         return None
 
     async def _settle_full(
         self, request_id: bytes, attempts: "_Attempts"
-    ) -> Committed | Cancelled | OutcomeUnknown:
+    ) -> interface.Committed | interface.Cancelled | interface.OutcomeUnknown:
         """Find the outcome after "database space exceeded", which may follow an applied
         transaction.
 
         Raises StorageFull if the id has no record and no earlier attempt can still write one.
         """
-        request = pb.RangeRequest(key=REQUEST + request_id)
-        reply = await self.retry(lambda: self._terms.ask(RANGE, request))
+        request = pb.RangeRequest(key=etcd_channel.REQUEST + request_id)
+        reply = await self.retry(lambda: self._terms.ask(etcd_channel.RANGE, request))
         known = recorded(reply.kvs[0] if reply.kvs else None)
         if known is not None:
             return known
         if attempts.may_land:
-            return OutcomeUnknown(
+            return interface.OutcomeUnknown(
                 "the storage engine is full, and an earlier attempt may be applied"
             )
-        raise StorageFull
+        raise errors.StorageFull
 
     async def _pause(self) -> None:
         await asyncio.sleep(self._entropy.uniform(*RETRY_S))
@@ -247,29 +223,41 @@ class EtcdCalls:
                 while True:
                     try:
                         return await ask()
-                    except NewTerm:
+                    except etcd_channel.NewTerm:
                         continue
                     except grpc.aio.AioRpcError as error:
-                        fate = fate_of(error)
-                        if fate in {Fate.REFUSED, Fate.COMPACTED, Fate.FULL}:
+                        fate = etcd_channel.fate_of(error)
+                        if fate in {
+                            etcd_channel.Fate.REFUSED,
+                            etcd_channel.Fate.COMPACTED,
+                            etcd_channel.Fate.FULL,
+                        }:
                             raise _refusal(error, fate) from None
-                        reached = fate is not Fate.NOT_SENT
+                        reached = fate is not etcd_channel.Fate.NOT_SENT
                     await self._pause()
         except TimeoutError:
             if reached:
-                raise NoQuorum from None
-            raise Unavailable("the storage engine is not running; see the manager's log") from None
+                raise errors.NoQuorum from None
+            raise errors.Unavailable(
+                "the storage engine is not running; see the manager's log"
+            ) from None
 
-    async def found(self, compares: Sequence[Compare], revision: int) -> CompareFailed:
+    async def found(
+        self, compares: Sequence[interface.Compare], revision: int
+    ) -> interface.CompareFailed:
         """Return what the compares of a refused transaction found; raises as `retry` does."""
         looks = [_look(_stored(compare), revision) for compare in compares]
-        reply = await self.retry(lambda: self._terms.ask(TXN, pb.TxnRequest(success=looks)))
+        reply = await self.retry(
+            lambda: self._terms.ask(etcd_channel.TXN, pb.TxnRequest(success=looks))
+        )
         met = (_looked_up(response) for response in reply.responses)
-        return CompareFailed(tuple(None if kv is None else entry_of(kv) for kv in met))
+        return interface.CompareFailed(
+            tuple(None if kv is None else etcd_channel.entry_of(kv) for kv in met)
+        )
 
     async def range(self, request: pb.RangeRequest) -> pb.RangeResponse:
         """Return the reply to a read; raises as `retry` does."""
-        return await self.retry(lambda: self._terms.ask(RANGE, request))
+        return await self.retry(lambda: self._terms.ask(etcd_channel.RANGE, request))
 
     def close(self) -> None:
         """Stop asking for the term."""
@@ -284,16 +272,16 @@ class _Attempts:
         self.met_full = False
         self.reason = "the storage engine does not answer"
 
-    def note(self, fate: Fate, reason: str) -> None:
+    def note(self, fate: etcd_channel.Fate, reason: str) -> None:
         """Record an attempt without a reply."""
-        self.may_land = self.may_land or fate is Fate.UNKNOWN
-        self.met_full = fate is Fate.FULL
+        self.may_land = self.may_land or fate is etcd_channel.Fate.UNKNOWN
+        self.met_full = fate is etcd_channel.Fate.FULL
         self.reason = reason
 
 
-def _refusal(error: grpc.aio.AioRpcError, fate: Fate) -> ClusterError:
-    if fate is Fate.COMPACTED:
-        return Compacted(0)
-    if fate is Fate.FULL:
-        return StorageFull()
-    return InvalidRequest(f"the storage engine refuses: {error.details()}")
+def _refusal(error: grpc.aio.AioRpcError, fate: etcd_channel.Fate) -> errors.ClusterError:
+    if fate is etcd_channel.Fate.COMPACTED:
+        return errors.Compacted(0)
+    if fate is etcd_channel.Fate.FULL:
+        return errors.StorageFull()
+    return errors.InvalidRequest(f"the storage engine refuses: {error.details()}")

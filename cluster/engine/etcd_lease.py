@@ -16,17 +16,8 @@ from typing import Final
 import grpc.aio
 import structlog
 
+from strongroom.cluster.engine import etcd_channel
 from strongroom.cluster.engine import etcd_pb2 as pb
-from strongroom.cluster.engine.etcd_channel import (
-    CAMPAIGN,
-    LEASE_GRANT,
-    LEASE_KEEP,
-    LEASE_REVOKE,
-    RANGE,
-    TXN,
-    EtcdChannel,
-    TermWatch,
-)
 from strongroom.cluster.engine.etcd_watch import watch
 from strongroom.cluster.engine.interface import REQUEST_TTL_S, Held, prefix_end
 from strongroom.cluster.host.system import Clock
@@ -52,7 +43,7 @@ RECHECK_S: Final = 5.0
 class RollingLease:
     """The lease for the latest request ids; it is never renewed, so it expires."""
 
-    def __init__(self, terms: TermWatch, clock: Clock) -> None:
+    def __init__(self, terms: etcd_channel.TermWatch, clock: Clock) -> None:
         self._terms = terms
         self._clock = clock
         self._lease = 0
@@ -66,7 +57,9 @@ class RollingLease:
             now_s = self._clock.boottime_s()
             if now_s - self._granted_s >= (IDLE_ROLL_S if self._ids < FEW_IDS else ROLL_S):
                 ttl_s = REQUEST_TTL_S + IDLE_ROLL_S + MARGIN_S
-                reply = await self._terms.ask(LEASE_GRANT, pb.LeaseGrantRequest(TTL=ttl_s))
+                reply = await self._terms.ask(
+                    etcd_channel.LEASE_GRANT, pb.LeaseGrantRequest(TTL=ttl_s)
+                )
                 self._lease = reply.ID
                 self._granted_s = now_s
                 self._ids = 0
@@ -79,16 +72,20 @@ class RollingLease:
             self._granted_s = -math.inf
 
 
-async def grant(channel: EtcdChannel, ttl_s: int) -> int:
+async def grant(channel: etcd_channel.EtcdChannel, ttl_s: int) -> int:
     """Return a new lease's id. Raises AioRpcError."""
-    reply = await channel.ask(LEASE_GRANT, pb.LeaseGrantRequest(TTL=ttl_s), timeout_s=WRITE_S)
+    reply = await channel.ask(
+        etcd_channel.LEASE_GRANT, pb.LeaseGrantRequest(TTL=ttl_s), timeout_s=WRITE_S
+    )
     return reply.ID
 
 
-async def revoke(channel: EtcdChannel, lease: int) -> None:
+async def revoke(channel: etcd_channel.EtcdChannel, lease: int) -> None:
     """Revoke a lease, which deletes its keys; if that fails, it expires later."""
     try:
-        await channel.ask(LEASE_REVOKE, pb.LeaseRevokeRequest(ID=lease), timeout_s=CALL_S)
+        await channel.ask(
+            etcd_channel.LEASE_REVOKE, pb.LeaseRevokeRequest(ID=lease), timeout_s=CALL_S
+        )
     except grpc.aio.AioRpcError as error:
         log.warning("engine.lease_left", code=error.code().name)
 
@@ -97,7 +94,13 @@ class EtcdDuty:
     """A held duty: it counts as lost at the latest when its lease may have expired."""
 
     def __init__(
-        self, channel: EtcdChannel, clock: Clock, guard: Held, lease: int, ttl_s: int, sent_s: float
+        self,
+        channel: etcd_channel.EtcdChannel,
+        clock: Clock,
+        guard: Held,
+        lease: int,
+        ttl_s: int,
+        sent_s: float,
     ) -> None:
         self._channel = channel
         self._clock = clock
@@ -155,7 +158,7 @@ class EtcdDuty:
     async def _renew(self) -> int | None:
         """Return the lease's new TTL, 0 if it no longer exists, None without an answer."""
         left_s = max(self._until_s - self._clock.boottime_s(), 0.01)
-        call = self._channel.stream(LEASE_KEEP, needs_leader=True)
+        call = self._channel.stream(etcd_channel.LEASE_KEEP, needs_leader=True)
         try:
             async with asyncio.timeout(min(left_s, CALL_S)):
                 await call.write(pb.LeaseKeepAliveRequest(ID=self._lease))
@@ -171,7 +174,7 @@ class EtcdDuty:
 class EtcdCampaigns:
     """The duties this process holds or waits for."""
 
-    def __init__(self, channel: EtcdChannel, clock: Clock) -> None:
+    def __init__(self, channel: etcd_channel.EtcdChannel, clock: Clock) -> None:
         self._channel = channel
         self._clock = clock
         self._held: set[EtcdDuty] = set()
@@ -179,7 +182,9 @@ class EtcdCampaigns:
     @staticmethod
     def listing() -> pb.RangeRequest:
         """Return the request for all holders."""
-        return pb.RangeRequest(key=CAMPAIGN, range_end=prefix_end(CAMPAIGN))
+        return pb.RangeRequest(
+            key=etcd_channel.CAMPAIGN, range_end=prefix_end(etcd_channel.CAMPAIGN)
+        )
 
     async def campaign(
         self, name: bytes, holder: str, ttl_s: float, *, take_over: bool = False
@@ -201,8 +206,8 @@ class EtcdCampaigns:
         self, name: bytes, holder: str, ttl_s: int, *, take_over: bool
     ) -> EtcdDuty | None:
         """Try once to take the duty; the new lease is revoked unless that succeeds."""
-        look = pb.RangeRequest(key=CAMPAIGN + name)
-        holding = (await self._channel.ask(RANGE, look, timeout_s=CALL_S)).kvs
+        look = pb.RangeRequest(key=etcd_channel.CAMPAIGN + name)
+        holding = (await self._channel.ask(etcd_channel.RANGE, look, timeout_s=CALL_S)).kvs
         if holding and not take_over:
             return None
         seen = holding[0].mod_revision if holding else 0
@@ -227,7 +232,7 @@ class EtcdCampaigns:
         `seen` is the key's revision, or 0 if it was absent. Comparing it also keeps the delayed
         request of an earlier attempt from replacing a later one.
         """
-        key = CAMPAIGN + name
+        key = etcd_channel.CAMPAIGN + name
         put = pb.PutRequest(key=key, value=holder.encode(), lease=lease)
         unchanged = pb.Compare(
             key=key, target=pb.Compare.MOD, result=pb.Compare.EQUAL, mod_revision=seen
@@ -237,7 +242,7 @@ class EtcdCampaigns:
             success=[pb.RequestOp(request_put=put)],
             failure=[pb.RequestOp(request_range=pb.RangeRequest(key=key))],
         )
-        reply = await self._channel.ask(TXN, request, timeout_s=WRITE_S)
+        reply = await self._channel.ask(etcd_channel.TXN, request, timeout_s=WRITE_S)
         if reply.succeeded:
             return reply.header.revision
         holding = reply.responses[0].response_range.kvs
@@ -245,11 +250,11 @@ class EtcdCampaigns:
 
     async def _vacancy(self, name: bytes) -> None:
         """Wait until the holder may be gone."""
-        look = pb.RangeRequest(key=CAMPAIGN + name)
-        reply = await self._channel.ask(RANGE, look, timeout_s=CALL_S)
+        look = pb.RangeRequest(key=etcd_channel.CAMPAIGN + name)
+        reply = await self._channel.ask(etcd_channel.RANGE, look, timeout_s=CALL_S)
         if not reply.kvs:
             return
-        changes = watch(self._channel, CAMPAIGN + name, reply.header.revision + 1)
+        changes = watch(self._channel, etcd_channel.CAMPAIGN + name, reply.header.revision + 1)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(RECHECK_S), contextlib.aclosing(changes):
                 await anext(changes)

@@ -16,25 +16,7 @@ from typing import Self, TypeVar
 
 import structlog
 
-from strongroom.cluster.engine.interface import (
-    PAGE_SIZE,
-    Cancelled,
-    Committed,
-    Compare,
-    EngineMember,
-    EngineStatus,
-    Entry,
-    Held,
-    Leadership,
-    Operation,
-    Outcome,
-    OutcomeUnknown,
-    Page,
-    WatchBatch,
-    check_key,
-    check_request_id,
-    check_transaction,
-)
+from strongroom.cluster.engine import interface
 from strongroom.cluster.engine.sqlite_file import BUSY, PAGE_BYTES, Broken, Busy, SqliteFile
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.errors import InvalidRequest, StorageFull, Unavailable
@@ -129,10 +111,13 @@ class SqliteEngine:
             return
 
     async def transact(
-        self, request_id: bytes, compares: Sequence[Compare], operations: Sequence[Operation]
-    ) -> Outcome:
+        self,
+        request_id: bytes,
+        compares: Sequence[interface.Compare],
+        operations: Sequence[interface.Operation],
+    ) -> interface.Outcome:
         """See `Engine.transact`."""
-        check_transaction(request_id, compares, operations)
+        interface.check_transaction(request_id, compares, operations)
         now_s = self._clock.boottime_s()
         try:
             return await self._write(
@@ -144,13 +129,15 @@ class SqliteEngine:
             return self._unknown(broken)
 
     @staticmethod
-    def _unknown(broken: Broken) -> OutcomeUnknown:
+    def _unknown(broken: Broken) -> interface.OutcomeUnknown:
         log.error("engine.disk_failed", reason=str(broken))
-        return OutcomeUnknown("the disk failed; check it and restart the manager")
+        return interface.OutcomeUnknown("the disk failed; check it and restart the manager")
 
-    async def cancel(self, request_id: bytes) -> Committed | Cancelled | OutcomeUnknown:
+    async def cancel(
+        self, request_id: bytes
+    ) -> interface.Committed | interface.Cancelled | interface.OutcomeUnknown:
         """See `Engine.cancel`."""
-        check_request_id(request_id)
+        interface.check_request_id(request_id)
         now_s = self._clock.boottime_s()
         try:
             return await self._write(lambda: self._file.cancel(request_id, now_s))
@@ -159,10 +146,10 @@ class SqliteEngine:
         except Broken as broken:
             return self._unknown(broken)
 
-    async def read(self, key: bytes, *, linearizable: bool = True) -> Entry | None:
+    async def read(self, key: bytes, *, linearizable: bool = True) -> interface.Entry | None:
         """See `Engine.read`; always linearizable, as there is one process."""
         del linearizable
-        check_key(key)
+        interface.check_key(key)
         return await self._read(lambda: self._file.read(key))
 
     async def list_page(
@@ -171,20 +158,22 @@ class SqliteEngine:
         *,
         after: bytes | None = None,
         at_revision: int | None = None,
-        limit: int = PAGE_SIZE,
+        limit: int = interface.PAGE_SIZE,
         linearizable: bool = True,
-    ) -> Page:
+    ) -> interface.Page:
         """See `Engine.list_page`."""
         del linearizable
         return await self._read(lambda: self._file.list_page(prefix, after, at_revision, limit))
 
-    def watch(self, prefix: bytes, from_revision: int) -> AsyncIterator[WatchBatch]:
+    def watch(self, prefix: bytes, from_revision: int) -> AsyncIterator[interface.WatchBatch]:
         """See `Engine.watch`."""
         if from_revision < 1:
             raise InvalidRequest("a watch starts at revision 1 or later")
         return self._watch(prefix, from_revision)
 
-    async def _watch(self, prefix: bytes, from_revision: int) -> AsyncIterator[WatchBatch]:
+    async def _watch(
+        self, prefix: bytes, from_revision: int
+    ) -> AsyncIterator[interface.WatchBatch]:
         following = from_revision
         while True:
             changed = self._changed  # read before the query, so that no commit is missed
@@ -201,11 +190,11 @@ class SqliteEngine:
 
     async def campaign(
         self, name: str, holder: str, ttl_s: float, *, take_over: bool = False
-    ) -> Leadership:
+    ) -> interface.Leadership:
         """See `Engine.campaign`; a duty ends with the process, so `ttl_s` is not needed."""
         del ttl_s
         key = name.encode()
-        check_key(key)
+        interface.check_key(key)
         while True:
             changed = self._changed
             if key in self._resigned:
@@ -217,10 +206,10 @@ class SqliteEngine:
                 revision = await asyncio.shield(taking)
             except asyncio.CancelledError:
                 if (revision := await taking) is not None:
-                    await self.give_up(_Duty(self, Held(key, revision)))
+                    await self.give_up(_Duty(self, interface.Held(key, revision)))
                 raise
             if revision is not None:
-                duty = _Duty(self, Held(key, revision))
+                duty = _Duty(self, interface.Held(key, revision))
                 self._held.add(duty)
                 return duty
             await self._wait(changed)
@@ -263,14 +252,14 @@ class SqliteEngine:
         """Mark this store as moved, permanently; `text` says where to. See `tombstone_of`."""
         await self._change(lambda: self._file.retire(text))
 
-    async def status(self) -> EngineStatus:
+    async def status(self) -> interface.EngineStatus:
         """See `Engine.status`."""
         size = await self._read(self._file.size_bytes)
         quota = self._file.quota_pages * PAGE_BYTES
-        return EngineStatus(
+        return interface.EngineStatus(
             kind="sqlite",
             version=sqlite_version,
-            members=(EngineMember(1, "local", "", is_learner=False),),
+            members=(interface.EngineMember(1, "local", "", is_learner=False),),
             leader="local",
             revision=self._file.revision,
             size_bytes=size,
@@ -298,7 +287,7 @@ class SqliteEngine:
 class _Duty:
     """A duty held in this process."""
 
-    def __init__(self, engine: SqliteEngine, guard: Held) -> None:
+    def __init__(self, engine: SqliteEngine, guard: interface.Held) -> None:
         self._engine = engine
         self.guard = guard
         self._ended = asyncio.Event()

@@ -15,39 +15,15 @@ import sqlite3
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from strongroom.cluster.engine.interface import (
-    MAX_KEY_BYTES,
-    REQUEST_TTL_S,
-    Cancelled,
-    Change,
-    Committed,
-    Compare,
-    CompareFailed,
-    Entry,
-    Held,
-    Operation,
-    Page,
-    Put,
-    WatchBatch,
-    holds,
-    prefix_end,
-)
+from strongroom.cluster.engine import interface
 from strongroom.cluster.host import durable
 from strongroom.cluster.host.durable import flush_directory
-from strongroom.cluster.protocol.errors import (
-    ClusterError,
-    Compacted,
-    Conflict,
-    IntegrityError,
-    InvalidRequest,
-    StorageFull,
-    Unavailable,
-)
+from strongroom.cluster.protocol import errors
 
 PAGE_BYTES = 4096
 BUSY_S = 10
 BUSY = "another program has locked the store; end it (a backup or `sqlite3`), then try again"
-AFTER_ALL_KEYS = b"\xff" * (MAX_KEY_BYTES + 1)
+AFTER_ALL_KEYS = b"\xff" * (interface.MAX_KEY_BYTES + 1)
 
 # Each state of a key is a row, valid for the revisions [revision, superseded). Compaction removes
 # the rows that end at or before the compacted revision.
@@ -76,20 +52,20 @@ def is_busy(error: sqlite3.Error) -> bool:
     return error.sqlite_errorcode & 0xFF == sqlite3.SQLITE_BUSY
 
 
-def unreadable(error: sqlite3.Error) -> ClusterError:
+def unreadable(error: sqlite3.Error) -> errors.ClusterError:
     """Return the error to raise for a store that cannot be opened or read."""
     if is_busy(error):
-        return Unavailable(BUSY)
+        return errors.Unavailable(BUSY)
     if error.sqlite_errorcode == sqlite3.SQLITE_IOERR_SHMSIZE:  # no room for the log's index
-        return StorageFull("this manager's disk is full; free space on it, and try again")
-    return IntegrityError(
+        return errors.StorageFull("this manager's disk is full; free space on it, and try again")
+    return errors.IntegrityError(
         f"the store cannot be read ({error.sqlite_errorname}); see docs/how-to/audit.md#integrity"
     )
 
 
-def is_corrupt(error: ClusterError) -> bool:
+def is_corrupt(error: errors.ClusterError) -> bool:
     """Return whether `unreadable` made this error of a damaged file, which no restart repairs."""
-    return isinstance(error, IntegrityError) and any(
+    return isinstance(error, errors.IntegrityError) and any(
         f"({name}" in error.message for name in ("SQLITE_CORRUPT", "SQLITE_NOTADB")
     )
 
@@ -99,7 +75,9 @@ def lock(path: Path) -> int:
     try:
         return durable.lock(Path(f"{path}.lock"))
     except BlockingIOError:
-        raise Unavailable("another process has the store open; stop that manager first") from None
+        raise errors.Unavailable(
+            "another process has the store open; stop that manager first"
+        ) from None
 
 
 def create(path: Path) -> None:
@@ -132,27 +110,27 @@ def give_up(db: sqlite3.Connection) -> None:
 
 def bounds(prefix: bytes) -> tuple[bytes, bytes]:
     """Return the lowest possible key under a prefix, and one above all of them."""
-    return prefix, prefix_end(prefix) or AFTER_ALL_KEYS
+    return prefix, interface.prefix_end(prefix) or AFTER_ALL_KEYS
 
 
-def current_entry(db: sqlite3.Connection, key: bytes) -> Entry | None:
+def current_entry(db: sqlite3.Connection, key: bytes) -> interface.Entry | None:
     """Return the current entry of a key."""
     row = db.execute(
         "SELECT key, value, created, revision FROM record WHERE key = ? AND superseded IS NULL",
         (key,),
     ).fetchone()
-    return None if row is None else Entry(*row)
+    return None if row is None else interface.Entry(*row)
 
 
-def compared_entry(db: sqlite3.Connection, compare: Compare) -> Entry | None:
+def compared_entry(db: sqlite3.Connection, compare: interface.Compare) -> interface.Entry | None:
     """Return the current entry that a compare checks."""
-    if not isinstance(compare, Held):
+    if not isinstance(compare, interface.Held):
         return current_entry(db, compare.key)
     row = db.execute("SELECT holder, revision FROM duty WHERE name = ?", (compare.key,)).fetchone()
-    return None if row is None else Entry(compare.key, row[0].encode(), row[1], row[1])
+    return None if row is None else interface.Entry(compare.key, row[0].encode(), row[1], row[1])
 
 
-def apply(db: sqlite3.Connection, operation: Operation, revision: int) -> None:
+def apply(db: sqlite3.Connection, operation: interface.Operation, revision: int) -> None:
     """Write the new state of a key at a revision; removing an absent key writes nothing."""
     before = current_entry(db, operation.key)
     if before is not None:
@@ -161,7 +139,7 @@ def apply(db: sqlite3.Connection, operation: Operation, revision: int) -> None:
             (revision, operation.key),
         )
     insert = "INSERT INTO record VALUES (?, ?, ?, ?, ?, ?)"
-    if isinstance(operation, Put):
+    if isinstance(operation, interface.Put):
         created = revision if before is None else before.create_revision
         row = (revision, None, created, 0, operation.key, operation.value)
         db.execute(insert, row)
@@ -208,9 +186,9 @@ class SqliteFile:
             except sqlite3.Error as error:
                 raise unreadable(error) from None
             except Busy:
-                raise Unavailable(BUSY) from None
+                raise errors.Unavailable(BUSY) from None
             except Broken as broken:
-                raise IntegrityError(
+                raise errors.IntegrityError(
                     f"the store cannot be opened ({broken}); see docs/how-to/audit.md#integrity"
                 ) from None
             self._resources = resources.pop_all()
@@ -220,13 +198,15 @@ class SqliteFile:
         with self._writing(spare=True) as db:
             found = db.execute("SELECT format, revision, compacted, opening FROM state").fetchone()
             if found is None:
-                raise IntegrityError
+                raise errors.IntegrityError
             if found[0] != FORMAT:
-                raise IntegrityError(
+                raise errors.IntegrityError(
                     f"the store has format {found[0]}; this version reads {FORMAT}"
                 )
             if db.execute("SELECT 1 FROM tombstone").fetchone():
-                raise Conflict("this store was moved to another engine; nothing is served from it")
+                raise errors.Conflict(
+                    "this store was moved to another engine; nothing is served from it"
+                )
             self.revision, self.compacted = int(found[1]), int(found[2])
             self._opening = int(found[3]) + 1
             db.execute("UPDATE state SET opening = ?", (self._opening,))
@@ -247,7 +227,7 @@ class SqliteFile:
         except sqlite3.Error as error:
             give_up(db)
             if error.sqlite_errorcode == sqlite3.SQLITE_FULL:
-                raise StorageFull from None
+                raise errors.StorageFull from None
             if is_busy(error):
                 raise Busy from None
             self._broken = True
@@ -259,24 +239,26 @@ class SqliteFile:
     def transact(
         self,
         request_id: bytes,
-        compares: Sequence[Compare],
-        operations: Sequence[Operation],
+        compares: Sequence[interface.Compare],
+        operations: Sequence[interface.Operation],
         now_s: float,
-    ) -> Committed | CompareFailed:
+    ) -> interface.Committed | interface.CompareFailed:
         """Apply a transaction once, at the next revision. Raises StorageFull, Busy, Broken."""
-        spare = not any(isinstance(operation, Put) for operation in operations)
+        spare = not any(isinstance(operation, interface.Put) for operation in operations)
         with self._writing(spare=spare) as db:
             self._forget_requests(db, now_s)
             match self._outcome_of(db, request_id):
-                case Committed() as before:
+                case interface.Committed() as before:
                     return before
-                case Cancelled():
-                    return CompareFailed(())
+                case interface.Cancelled():
+                    return interface.CompareFailed(())
                 case None:
                     pass
             current = tuple(compared_entry(db, compare) for compare in compares)
-            if not all(holds(c, entry) for c, entry in zip(compares, current, strict=True)):
-                return CompareFailed(current)
+            if not all(
+                interface.holds(c, entry) for c, entry in zip(compares, current, strict=True)
+            ):
+                return interface.CompareFailed(current)
             revision = self.revision + 1
             for operation in operations:
                 apply(db, operation, revision)
@@ -284,23 +266,23 @@ class SqliteFile:
             self._advance(db, revision)
         self.revision = revision
         self._compact_old()
-        return Committed(revision)
+        return interface.Committed(revision)
 
-    def cancel(self, request_id: bytes, now_s: float) -> Committed | Cancelled:
+    def cancel(self, request_id: bytes, now_s: float) -> interface.Committed | interface.Cancelled:
         """See `Engine.cancel`. Raises StorageFull, Busy, Broken."""
         with self._writing(spare=True) as db:
             known = self._outcome_of(db, request_id)
             if known is None:
                 self._note(db, request_id, None, now_s)
-        return known or Cancelled()
+        return known or interface.Cancelled()
 
     def _outcome_of(
         self, db: sqlite3.Connection, request_id: bytes
-    ) -> Committed | Cancelled | None:
+    ) -> interface.Committed | interface.Cancelled | None:
         found = db.execute("SELECT revision FROM request WHERE id = ?", (request_id,)).fetchone()
         if found is None:
             return None
-        return Cancelled() if found[0] is None else Committed(int(found[0]))
+        return interface.Cancelled() if found[0] is None else interface.Committed(int(found[0]))
 
     def _note(
         self, db: sqlite3.Connection, request_id: bytes, revision: int | None, now_s: float
@@ -310,7 +292,7 @@ class SqliteFile:
 
     def _forget_requests(self, db: sqlite3.Connection, now_s: float) -> None:
         """Delete some request ids that are older than `REQUEST_TTL_S`."""
-        oldest = now_s - REQUEST_TTL_S
+        oldest = now_s - interface.REQUEST_TTL_S
         past = self._opening if self._opened_s < oldest else 0
         db.execute(
             "DELETE FROM request WHERE id IN (SELECT id FROM request WHERE opening < ?"
@@ -359,7 +341,7 @@ class SqliteFile:
     def compact(self, revision: int) -> None:
         """Remove history below `revision`. Raises InvalidRequest for a future revision."""
         if revision > self.revision:
-            raise InvalidRequest("cannot compact at a future revision")
+            raise errors.InvalidRequest("cannot compact at a future revision")
         if revision <= self.compacted:
             return
         with self._writing(spare=True) as db:
@@ -371,7 +353,7 @@ class SqliteFile:
     def _compact_old(self) -> None:
         """Compact once there are twice `RETAINED_REVISIONS`; the next write reports a failure."""
         if self.revision - self.compacted >= 2 * RETAINED_REVISIONS:
-            with contextlib.suppress(StorageFull, Busy, Broken):
+            with contextlib.suppress(errors.StorageFull, Busy, Broken):
                 self.compact(self.revision - RETAINED_REVISIONS)
 
     def empty_log(self) -> None:
@@ -403,21 +385,21 @@ class SqliteFile:
             if not isinstance(error, sqlite3.OperationalError):
                 raise Broken(error.sqlite_errorname) from None
 
-    def read(self, key: bytes) -> Entry | None:
+    def read(self, key: bytes) -> interface.Entry | None:
         """Return the current entry of a key."""
         with self._reading() as (db, _, _):
             return current_entry(db, key)
 
     def list_page(
         self, prefix: bytes, after: bytes | None, at_revision: int | None, limit: int
-    ) -> Page:
+    ) -> interface.Page:
         """Return a page of the state at a revision. Raises Compacted, InvalidRequest."""
         with self._reading() as (db, head, compacted):
             at = head if at_revision is None else at_revision
             if at < compacted:
-                raise Compacted(compacted)
+                raise errors.Compacted(compacted)
             if at > head:
-                raise InvalidRequest("cannot read at a future revision")
+                raise errors.InvalidRequest("cannot read at a future revision")
             low, high = bounds(prefix)
             # Use one lower bound: with two, SQLite seeks to the first and reads all earlier pages
             # again.
@@ -429,16 +411,18 @@ class SqliteFile:
                 " AND (superseded IS NULL OR superseded > ?) AND deleted = 0 ORDER BY key LIMIT ?",
                 (low, high, at, at, limit + 1),
             ).fetchall()
-        return Page(tuple(Entry(*row) for row in rows[:limit]), at, len(rows) > limit)
+        return interface.Page(
+            tuple(interface.Entry(*row) for row in rows[:limit]), at, len(rows) > limit
+        )
 
-    def changes(self, prefix: bytes, from_revision: int) -> tuple[list[WatchBatch], int]:
+    def changes(self, prefix: bytes, from_revision: int) -> tuple[list[interface.WatchBatch], int]:
         """Return changes under a prefix, in whole revisions, and the revision to continue from.
 
         Raises Compacted.
         """
         with self._reading() as (db, head, compacted):
             if from_revision < compacted:
-                raise Compacted(compacted)
+                raise errors.Compacted(compacted)
             # SQLite would choose the index by key, and read the whole history each time.
             rows = db.execute(
                 "SELECT revision, key, value, created, deleted FROM record INDEXED BY record_order"
@@ -447,12 +431,14 @@ class SqliteFile:
             ).fetchall()
         if len(rows) == WATCH_ROWS:  # the last revision may be incomplete: return it next time
             head = rows[-1][0] - 1
-        batches: dict[int, list[Change]] = {}
+        batches: dict[int, list[interface.Change]] = {}
         for revision, key, value, created, deleted in rows:
             if revision <= head:
-                change = Change(Entry(key, value, created, revision), bool(deleted))
+                change = interface.Change(
+                    interface.Entry(key, value, created, revision), bool(deleted)
+                )
                 batches.setdefault(revision, []).append(change)
-        return [WatchBatch(r, tuple(changes)) for r, changes in batches.items()], max(
+        return [interface.WatchBatch(r, tuple(changes)) for r, changes in batches.items()], max(
             head + 1, from_revision
         )
 

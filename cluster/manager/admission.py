@@ -40,15 +40,9 @@ from strongroom.cluster.engine.etcd_version import (
 )
 from strongroom.cluster.engine.interface import Engine, EngineMembership, ReplicatedEngine
 from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import managers as api
 from strongroom.cluster.protocol.api.enrolment import ManagerEnrolment, ManagerJoinRequest
-from strongroom.cluster.protocol.errors import (
-    ClusterError,
-    Conflict,
-    IntegrityError,
-    PermissionDenied,
-    WrongEngine,
-)
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.aead import hpke_seal
@@ -108,13 +102,13 @@ class ManagerAdmission:
         version of its etcd, if its release sends it.
         """
         if reads < self.store.keyring.format:
-            raise Conflict(
+            raise errors.Conflict(
                 "this cluster's store cannot be read by the release of the joining manager; join "
                 "with the release that the other managers run"
             )
         # Checked before the token is used up.
         if not is_unlock_key(self.store.cluster, request.unlock_verifier):
-            raise PermissionDenied(
+            raise errors.PermissionDenied(
                 "the unlock key is not this cluster's; use a key that `strongroom key unlock ls` "
                 "shows"
             )
@@ -125,7 +119,7 @@ class ManagerAdmission:
         def sealed(hpke_key: bytes) -> bytes:
             rotation = self.store.cluster.root_rotation
             if rotation is not None and rotation.step is RootKeyStep.SHARE:
-                raise Conflict(
+                raise errors.Conflict(
                     "the root key is being replaced, and managers join before or after that; join "
                     "again when `strongroom key rotate --root` says that the new key is in use"
                 )
@@ -152,14 +146,14 @@ class ManagerAdmission:
         """Raise Conflict for an etcd of an earlier minor version, or one that skips a version."""
         own = (await self.engine.status()).version
         if parse_version(version)[:2] < parse_version(own)[:2]:
-            raise Conflict(
+            raise errors.Conflict(
                 f"the etcd of the joining manager is older than this cluster's ({own}); install "
                 "that version on it, then join again with the same token"
             )
         cluster = await self.load_cluster_version() or parse_version(own)[:2]
         if parse_version(version)[:2] > next_minor(cluster):
             between = format_version(next_minor(cluster))
-            raise Conflict(
+            raise errors.Conflict(
                 f"this cluster's data are of etcd {format_version(cluster)}, and the joining "
                 f"manager's etcd must not skip version {between}; install etcd {between} on it, "
                 f"then join again with the same token; see {UPGRADE_PAGE}"
@@ -189,7 +183,7 @@ class ManagerAdmission:
             own = next((m for m in members if m.peer_address == joiner.peer_address), None)
             if own is not None and own.name and body.fresh:
                 if not own.is_learner:
-                    raise Conflict(
+                    raise errors.Conflict(
                         "this manager's member is a voter and its data are gone; remove the "
                         "member, then join with a new token"
                     )
@@ -217,14 +211,16 @@ class ManagerAdmission:
                     await self.engine.membership.promote(member.member_id)
                 await self.managers.activate(principal, ManagerId(joiner.id))
                 return {"state": "active"}
-        raise Conflict("this manager's member is not in the engine; run `strongroom join` again")
+        raise errors.Conflict(
+            "this manager's member is not in the engine; run `strongroom join` again"
+        )
 
     def _joiner(self, principal: Principal) -> ManagerRecord:
         if principal.identity is None or principal.role not in {Role.JOINING_MANAGER, Role.MANAGER}:
-            raise PermissionDenied
+            raise errors.PermissionDenied
         stored = self.store.view.managers.get(principal.identity.subject)
         if stored is None or stored.record.state not in {ManagerState.PENDING, ManagerState.ACTIVE}:
-            raise PermissionDenied
+            raise errors.PermissionDenied
         return stored.record
 
     def _names(self) -> dict[str, str]:
@@ -259,8 +255,8 @@ class NoAdmission:
         raise _sqlite_alone()
 
 
-def _sqlite_alone() -> WrongEngine:
-    return WrongEngine(
+def _sqlite_alone() -> errors.WrongEngine:
+    return errors.WrongEngine(
         "this cluster runs on SQLite, which supports one manager; move it to etcd with "
         "`strongroom store migrate --to etcd` first"
     )
@@ -290,9 +286,9 @@ class MemberRemoval:
     async def _reconcile(self) -> Pause:
         try:
             await self._remove_all()
-        except IntegrityError:
+        except errors.IntegrityError:
             raise
-        except ClusterError as error:
+        except errors.ClusterError as error:
             log.warning("manager.removal_waits", code=error.code)
             await asyncio.sleep(RETRY_S)
             return Pause(0.0)
@@ -302,7 +298,7 @@ class MemberRemoval:
         """Remove all leaving managers. If one fails, the others are still removed."""
         if self.membership is None or not self._to_remove():
             return
-        failure: ClusterError | None = None
+        failure: errors.ClusterError | None = None
         leadership = await self.engine.campaign(MEMBERSHIP_DUTY, self.manager_id, DUTY_TTL_S)
         try:
             await self.store.barrier()
@@ -311,9 +307,9 @@ class MemberRemoval:
             for record in sorted(self._to_remove(), key=lambda record: record.id in alive):
                 try:
                     await self._remove_member(self.membership, record)
-                except IntegrityError:
+                except errors.IntegrityError:
                     raise
-                except ClusterError as error:
+                except errors.ClusterError as error:
                     failure = error
         finally:
             await leadership.resign()

@@ -15,12 +15,7 @@ from typing import Final, NoReturn, TypeVar
 from strongroom.cluster.backup.creating import Backups
 from strongroom.cluster.backup.export_copies import ExportCopies
 from strongroom.cluster.control.requests import Refusals, Requests
-from strongroom.cluster.manager.engine_start import (
-    engine_answers,
-    open_keyring,
-    start_engine,
-    start_private,
-)
+from strongroom.cluster.manager import engine_start
 from strongroom.cluster.manager.pausing import PausableManager
 from strongroom.cluster.manager.quorum_recovery import OPEN_S, RecoveryDirectory, inspect_loss
 from strongroom.cluster.protocol.admin import State
@@ -114,7 +109,9 @@ class BackupWhileWaiting:
             except OSError:
                 await asyncio.to_thread(place.settle)
                 failure = Unavailable(f"the data cannot be copied in {life.config.engine_dir}")
-            started = await start_engine(life.config, "etcd", contents, life.clock, life.entropy)
+            started = await engine_start.start_engine(
+                life.config, "etcd", contents, life.clock, life.entropy
+            )
             await life.resume(contents, seal_key, started, wait=False)
         except BaseException as fatal:
             life.give_up(fatal)
@@ -128,7 +125,7 @@ class BackupWhileWaiting:
         self, place: RecoveryDirectory, contents: SealFileContents, stack: AsyncExitStack
     ) -> SealedStore:
         life = self.life
-        copy = await start_private(
+        copy = await engine_start.start_private(
             life.config,
             place.survivor.name,
             life.clock,
@@ -137,11 +134,11 @@ class BackupWhileWaiting:
             alone=True,
         )
         stack.push_async_callback(copy.stop)
-        await engine_answers(copy, OPEN_S)
+        await engine_start.engine_answers(copy, OPEN_S)
         wrapped = await load_wrapped_keyring(copy.engine)
         if wrapped is None:
             raise IntegrityError("this manager's store is empty; back up another manager")
-        keyring, contents = open_keyring(contents, wrapped)
+        keyring, contents = engine_start.open_keyring(contents, wrapped)
         store = await SealedStore.open(
             copy.engine,
             keyring,

@@ -35,24 +35,10 @@ from strongroom.cluster.control.duties.placement import PlacementDuty
 from strongroom.cluster.control.duties.reconcile_loop import DutyHolder
 from strongroom.cluster.control.duties.rotations import RotationDuty
 from strongroom.cluster.control.duties.unchecked_people import end_unchecked_access
-from strongroom.cluster.control.operations.upgrade import (
-    ALIVE_PREFIX,
-    live_managers,
-    liveness_value,
-)
+from strongroom.cluster.control.operations import upgrade
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.dispatcher.presence import mark_down
-from strongroom.cluster.engine.interface import (
-    MAX_KEY_BYTES,
-    MAX_OPERATIONS,
-    REQUEST_ID_SIZE,
-    Absent,
-    Committed,
-    Compare,
-    Engine,
-    Leadership,
-    Put,
-)
+from strongroom.cluster.engine import interface
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.root_key import RootKeyDuty, RootKeyShares
@@ -103,7 +89,7 @@ RETRY_S: Final = 1.0
 class Writability:
     """The result of the last test."""
 
-    engine: Engine
+    engine: interface.Engine
     store: SealedStore
     manager_id: ManagerId
     clock: Clock
@@ -186,11 +172,11 @@ class Writability:
                 self._write_due_s = self.clock.monotonic_s() + IDLE_WRITE_S
                 self._moment = self.store.moment()
                 outcome = await self.engine.transact(
-                    self.entropy.token(REQUEST_ID_SIZE),
+                    self.entropy.token(interface.REQUEST_ID_SIZE),
                     self._take_filler(),
-                    (Put(self._key, b"\0"),),
+                    (interface.Put(self._key, b"\0"),),
                 )
-                if not isinstance(outcome, Committed):
+                if not isinstance(outcome, interface.Committed):
                     return NO_QUORUM
                 await self.store.majority.wait_until_reached()  # its probe may end a moment later
                 reason = BEHIND
@@ -203,14 +189,16 @@ class Writability:
             return reason if error.retryable else FAULTY
         return ""
 
-    def _take_filler(self) -> list[Absent]:
+    def _take_filler(self) -> list[interface.Absent]:
         """Return compares that fill etcd's log as the test writes would have that were left out.
 
         Only newer entries push superseded ciphertext out of that log. Compares are written nowhere
         else.
         """
         count, self._left_out = math.ceil(self._left_out / TESTS_PER_FILLER), 0
-        return [Absent(self._key.ljust(MAX_KEY_BYTES, b"\0"))] * min(count, MAX_OPERATIONS - 1)
+        return [interface.Absent(self._key.ljust(interface.MAX_KEY_BYTES, b"\0"))] * min(
+            count, interface.MAX_OPERATIONS - 1
+        )
 
     async def _is_idle_and_healthy(self) -> bool:
         """Return whether a test needs no write."""
@@ -237,7 +225,7 @@ def _is_full(alarms: tuple[str, ...]) -> bool:
 class Duties:
     """Campaigns for the duties, and performs them while this manager holds them."""
 
-    engine: Engine
+    engine: interface.Engine
     store: SealedStore
     principal: Principal
     clock: Clock
@@ -262,7 +250,10 @@ class Duties:
         It takes over the record of its former process. If it waited for that to expire, it would
         count as down in between, while it serves.
         """
-        name, value = f"{ALIVE_PREFIX}{self.manager_id}", liveness_value(self.manager_id)
+        name, value = (
+            f"{upgrade.ALIVE_PREFIX}{self.manager_id}",
+            upgrade.liveness_value(self.manager_id),
+        )
         while True:
             try:
                 leadership = await self.engine.campaign(name, value, DUTY_TTL_S, take_over=True)
@@ -282,7 +273,7 @@ class Duties:
                 log.warning("duty.lost", code=error.code)
             await asyncio.sleep(RETRY_S)
 
-    async def _hold(self, leadership: Leadership) -> None:
+    async def _hold(self, leadership: interface.Leadership) -> None:
         log.info("duty.taken", duty=DUTY, manager_id=self.manager_id)
         try:
             await self._perform(leadership)
@@ -291,7 +282,7 @@ class Duties:
             with contextlib.suppress(ClusterError):
                 await leadership.resign()
 
-    async def _perform(self, leadership: Leadership) -> None:
+    async def _perform(self, leadership: interface.Leadership) -> None:
         """Perform the duties until they are lost; raises the first error of any of them."""
         self._orphaned_since.clear()
         self._alive = await self._managers_alive()
@@ -324,7 +315,9 @@ class Duties:
         for task in done:
             task.result()
 
-    def _audit_tasks(self, holder: DutyHolder, guard: Compare) -> tuple[asyncio.Task[None], ...]:
+    def _audit_tasks(
+        self, holder: DutyHolder, guard: interface.Compare
+    ) -> tuple[asyncio.Task[None], ...]:
         if self.trim is None:
             return ()
         duty = AuditDuty(self.trim, self.clock, self.principal, (guard,))
@@ -348,13 +341,13 @@ class Duties:
                 reason = "another manager has no damaged record"
             log.warning("duty.given_up", duty=DUTY, reason=reason)
 
-    async def _watch_orphans(self, guard: Compare) -> None:
+    async def _watch_orphans(self, guard: interface.Compare) -> None:
         while True:
             await asyncio.sleep(POLL_S)
             with self.store.view.suspensions.skip_if_damaged():
                 await self._look_for_orphans(guard)
 
-    async def _look_for_orphans(self, guard: Compare) -> None:
+    async def _look_for_orphans(self, guard: interface.Compare) -> None:
         """Mark nodes down whose manager died and that have not connected to another one."""
         self._alive = await self._managers_alive()
         now = self.clock.monotonic_s()
@@ -374,4 +367,4 @@ class Duties:
     async def _managers_alive(self) -> frozenset[ManagerId]:
         """Return the live managers, always including this one: it may not have won its liveness
         campaign yet."""
-        return live_managers(await self.engine.holders()) | {self.manager_id}
+        return upgrade.live_managers(await self.engine.holders()) | {self.manager_id}

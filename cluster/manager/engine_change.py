@@ -12,14 +12,9 @@ from functools import partial
 
 from strongroom.cluster.config import Config
 from strongroom.cluster.host.system import Clock, Entropy
+from strongroom.cluster.manager import quorum_recovery
 from strongroom.cluster.manager.engine_start import StartedEngine
 from strongroom.cluster.manager.pausing import PausableManager
-from strongroom.cluster.manager.quorum_recovery import (
-    Recovery,
-    RecoveryDirectory,
-    inspect_loss,
-    run_recovery,
-)
 from strongroom.cluster.protocol.admin import State
 from strongroom.cluster.protocol.api.admin import LostQuorum, MigrateRequest, RecoverRequest, Step
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
@@ -103,7 +98,7 @@ class EngineChanges:
 
         Raises Conflict if a majority answers.
         """
-        loss = await inspect_loss(self.config, self.life.engine())
+        loss = await quorum_recovery.inspect_loss(self.config, self.life.engine())
         return {
             "own": loss.own,
             "voters": list(loss.voters),
@@ -120,10 +115,10 @@ class EngineChanges:
         return self.background.run(partial(self._recover_quorum, request))
 
     async def _recover_quorum(self, request: RecoverRequest, report: ReportProgress) -> None:
-        loss = await inspect_loss(self.config, self.life.engine())
+        loss = await quorum_recovery.inspect_loss(self.config, self.life.engine())
 
         async def change(contents: SealFileContents, key: SealKey, old: StartedEngine) -> Changed:
-            recovery = Recovery(
+            recovery = quorum_recovery.Recovery(
                 self.config,
                 contents,
                 self.clock,
@@ -132,13 +127,16 @@ class EngineChanges:
                 key.opener,
                 awaits_admission=request.await_admission,
             )
-            following, failure = await run_recovery(recovery, old, report)
+            following, failure = await quorum_recovery.run_recovery(recovery, old, report)
             if failure is None and recovery.review is not None:
                 report(Step(step="rights are suspended", review=recovery.review))
             return following, failure
 
         await self.replace_engine(
-            State.RECOVERING, change, report, RecoveryDirectory(self.config).require_space
+            State.RECOVERING,
+            change,
+            report,
+            quorum_recovery.RecoveryDirectory(self.config).require_space,
         )
 
     async def replace_engine(

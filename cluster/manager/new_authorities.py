@@ -34,11 +34,7 @@ from strongroom.cluster.backup.reading import OpenBackup, Verification
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.operations.exposed_values import exposed_value_record
 from strongroom.cluster.control.operations.keys import FIRST, unlock_key_entry
-from strongroom.cluster.control.rules.rights.waiting_rights_format2 import (
-    PARKED_KEYS_ID,
-    ParkedKeys,
-    decode_parked,
-)
+from strongroom.cluster.control.rules.rights import waiting_rights_format2
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.new_cluster import new_authority_records
 from strongroom.cluster.protocol.errors import IntegrityError, InvalidRequest
@@ -50,6 +46,7 @@ from strongroom.cluster.seal.unlock import UnlockKey
 from strongroom.cluster.store.audit_chain import AUDIT_KIND, ChainHead
 from strongroom.cluster.store.audit_trim import PAIRS_PER_PIECE
 from strongroom.cluster.store.migration import Sealed
+from strongroom.cluster.store.records import secrets
 from strongroom.cluster.store.records.audit import AuditCheckpointRecord, AuditRecord
 from strongroom.cluster.store.records.cluster import (
     AuthorityRecord,
@@ -62,13 +59,6 @@ from strongroom.cluster.store.records.codec import decode, decode_audit, encode
 from strongroom.cluster.store.records.exposed_values import ExposedValueRecord
 from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.records.members import NameRecord, NodeRecord
-from strongroom.cluster.store.records.secrets import (
-    RotationRecord,
-    SecretRecord,
-    SecretValueRecord,
-    SecretVersion,
-    value_id,
-)
 
 _LEFT_OUT: Final = frozenset(
     {Kind.CLUSTER, Kind.AUTHORITY, Kind.RECOVERY_KEY, Kind.JOIN_TOKEN, Kind.REQUEST}
@@ -90,7 +80,9 @@ class _Survey:
     """Of each stored value under the new index key, by its record's id."""
     recorded: set[str] = field(default_factory=set)
     """The ids of the values that have a record as exposed values already."""
-    parked: ParkedKeys = field(default_factory=ParkedKeys)
+    parked: waiting_rights_format2.ParkedKeys = field(
+        default_factory=waiting_rights_format2.ParkedKeys
+    )
     count: int = 0
     """Records and links, for the progress."""
 
@@ -116,12 +108,14 @@ class _Survey:
                 self.last_links |= {head.stream: head.sequence for head in record.heads}
             case ManagerRecord():
                 self.manager_id = record.id
-            case SecretValueRecord():
+            case secrets.SecretValueRecord():
                 self.digests[record.id] = keyring.value_digest(SecretBytes(record.value))
             case ExposedValueRecord():
                 self.recorded.add(record.id)
-            case NameRecord() if record.id == PARKED_KEYS_ID:
-                self.parked = decode_parked(record, ParkedKeys)
+            case NameRecord() if record.id == waiting_rights_format2.PARKED_KEYS_ID:
+                self.parked = waiting_rights_format2.decode_parked(
+                    record, waiting_rights_format2.ParkedKeys
+                )
             case _:
                 pass
 
@@ -211,11 +205,11 @@ class RekeyedBackup(OpenBackup):
     def _replace_record(self, record: Record) -> Iterator[Record]:
         """Yield the records that take the place of one record of the backup."""
         match record:
-            case SecretRecord():
+            case secrets.SecretRecord():
                 secret = replace(record, versions=tuple(map(self._mark_version, record.versions)))
                 yield secret
                 yield from self._record_digests(secret)
-            case RotationRecord(finished_at=None) if record.version is not None:
+            case secrets.RotationRecord(finished_at=None) if record.version is not None:
                 # Its value is stored already, but may not be among the secret's versions yet.
                 yield replace(record, exposed_at=self.now_s)
             case ExposedValueRecord():
@@ -229,15 +223,15 @@ class RekeyedBackup(OpenBackup):
             case _:
                 yield record
 
-    def _mark_version(self, version: SecretVersion) -> SecretVersion:
+    def _mark_version(self, version: secrets.SecretVersion) -> secrets.SecretVersion:
         if version.exposed_at is not None:
             return version
         return replace(version, exposed_at=self.now_s, exposed_by=FORMER_MANAGER)
 
-    def _record_digests(self, secret: SecretRecord) -> Iterator[ExposedValueRecord]:
+    def _record_digests(self, secret: secrets.SecretRecord) -> Iterator[ExposedValueRecord]:
         """Yield the records by which the secret's values are recognised if they are set again."""
         for version in secret.versions:
-            record_id = value_id(SecretId(secret.id), version.number)
+            record_id = secrets.value_id(SecretId(secret.id), version.number)
             digest = self.survey.digests.get(record_id)
             if digest is not None and record_id not in self.survey.recorded:
                 yield exposed_value_record(secret, version, digest, inherited=False)

@@ -29,23 +29,12 @@ from strongroom.cluster.config import Config
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.issuing import Issuer, Request, enrolment_reply
 from strongroom.cluster.control.operations.authority_renewal import renew_authorities
-from strongroom.cluster.control.operations.keys import (
-    FIRST,
-    unlock_key_entry,
-)
+from strongroom.cluster.control.operations.keys import FIRST, unlock_key_entry
 from strongroom.cluster.control.policy import Action, Resource, authorize
-from strongroom.cluster.control.rules.rights.waiting_rights import (
-    choose_unlock_key_name,
-    suspend_members,
-)
+from strongroom.cluster.control.rules.rights import waiting_rights
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.host.system import Clock, Entropy
-from strongroom.cluster.manager.engine_start import (
-    EngineKind,
-    StartedEngine,
-    engine_answers,
-    start_engine,
-)
+from strongroom.cluster.manager import engine_start
 from strongroom.cluster.manager.migration import NewIncarnation
 from strongroom.cluster.manager.new_cluster import DataDirectory, Founder
 from strongroom.cluster.manager.suspending import commit_in_batches, suspend_and_list_rights
@@ -59,12 +48,7 @@ from strongroom.cluster.protocol.api.rights import Right
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_2, root_key_id
-from strongroom.cluster.seal.unlock import (
-    SealFileContents,
-    SealKey,
-    UnlockKey,
-    create_seal_file,
-)
+from strongroom.cluster.seal.unlock import SealFileContents, SealKey, UnlockKey, create_seal_file
 from strongroom.cluster.store.migration import Sealed, StoreCopy, keyring_for_copy
 from strongroom.cluster.store.records.cluster import (
     CLUSTER_ID,
@@ -93,7 +77,7 @@ class RestoredStore:
 
     contents: SealFileContents
     seal_key: SealKey
-    started: StartedEngine
+    started: engine_start.StartedEngine
     store: SealedStore
     answer: Restored
 
@@ -113,7 +97,7 @@ class Restorer:
     """Returns the engine that the open store uses."""
 
     async def run(
-        self, backup: OpenBackup, engine: EngineKind
+        self, backup: OpenBackup, engine: engine_start.EngineKind
     ) -> AsyncGenerator[str | RestoredStore, None]:
         """Restore, and yield the steps and the result. After an error the manager is empty.
 
@@ -134,11 +118,11 @@ class Restorer:
         yield "starting the engine"
         # As in a recovery, with another token, so that old members are no members of this cluster.
         token = f"{contents.cluster_id}.{self.entropy.id()}"
-        started = await start_engine(
+        started = await engine_start.start_engine(
             self.config, engine, contents, self.clock, self.entropy, cluster_token=token
         )
         try:
-            await engine_answers(started)
+            await engine_start.engine_answers(started)
             fresh = keyring_for_copy(backup.keyring, self.entropy)
             source = _source_of(backup)
             copy = StoreCopy(source, started.engine, backup.keyring, fresh, self.entropy)
@@ -229,7 +213,7 @@ class Restorer:
         for entry in view.cluster[CLUSTER_ID].record.unlock_keys:
             if entry.public_key == half.public_key:
                 return entry
-        name = choose_unlock_key_name(view, FIRST)
+        name = waiting_rights.choose_unlock_key_name(view, FIRST)
         return unlock_key_entry(name, half, self.clock.now_s(), LOCAL_ROOT.name)
 
     def _incarnation_write(self, _view: View, steps: list[Step]) -> Write:
@@ -270,7 +254,7 @@ def removals(view: View) -> Iterator[Step]:
         if manager.record.state is not ManagerState.REMOVED:
             gone = replaced(manager.record, state=ManagerState.REMOVED, serials=(), pending=None)
             yield Replace(manager, gone)
-    yield from suspend_members(view, retains_serials=False)
+    yield from waiting_rights.suspend_members(view, retains_serials=False)
     for claim in view.names.values():
         if claim.record.id.startswith(name_id(Kind.MANAGER, "")):
             yield Remove(claim)

@@ -8,12 +8,7 @@ from collections.abc import Iterator, Sequence
 
 from strongroom.cluster.control.policy import Principal, Role, sees_all
 from strongroom.cluster.control.rules.findings import about, weak
-from strongroom.cluster.control.rules.signing.signatures import (
-    sees_policy,
-    subject_labels,
-    teams_left,
-    visible_teams,
-)
+from strongroom.cluster.control.rules.signing import signatures
 from strongroom.cluster.manager.object_findings import MAX_NAMED
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.finding_codes import Code
@@ -27,13 +22,15 @@ def signers_who_left(view: View, principal: Principal) -> Iterator[Finding]:
     if not view.image_signatures.rows:
         return
     is_root = principal.role is Role.LOCAL_ROOT
-    visible = None if is_root else visible_teams(view, principal, with_designated=False)
+    visible = None if is_root else signatures.visible_teams(view, principal, with_designated=False)
     counts = Counter[str]()
     left: dict[str, set[str]] = {}
     for signature in (stored.record for stored in view.image_signatures.intact()):
         departure = view.departures.get_intact(signature.signer)
         is_accepted = departure and f"signatures/{signature.signer}" in departure.record.accepted
-        teams = teams_left(view, signature) if signature.counts and not is_accepted else []
+        teams = (
+            signatures.teams_left(view, signature) if signature.counts and not is_accepted else []
+        )
         if shown := [team for team in teams if visible is None or team in visible]:
             counts[signature.signer] += 1
             left.setdefault(signature.signer, set()).update(shown)
@@ -56,7 +53,8 @@ def policies_to_review(view: View, principal: Principal) -> Iterator[Finding]:
     in_use = [
         policy
         for policy in policies
-        if subject_labels(view, policy) is not None and sees_policy(view, principal, policy)
+        if signatures.subject_labels(view, policy) is not None
+        and signatures.sees_policy(view, principal, policy)
     ]
     teams = {team for policy in in_use for team in policy.teams}
     signing = {t for t in teams if any(s.withdrawn_at is None for s in view.signatures_of_team(t))}

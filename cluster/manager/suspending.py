@@ -8,10 +8,7 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
-from strongroom.cluster.control.rules.rights.waiting_rights import (
-    list_waiting_rights,
-    suspend_rights,
-)
+from strongroom.cluster.control.rules.rights import waiting_rights
 from strongroom.cluster.protocol.api.rights import Right
 from strongroom.cluster.store.records.cluster import UnlockKeyEntry
 from strongroom.cluster.store.sealed_store import SealedStore
@@ -31,5 +28,5 @@ async def suspend_and_list_rights(
     store: SealedStore, now_s: float, unlock_key: UnlockKeyEntry | None
 ) -> list[Right]:
     """Suspend all rights but `unlock_key`; return them with the commands that give them back."""
-    await commit_in_batches(store, suspend_rights(store.view, now_s, unlock_key))
-    return list_waiting_rights(store.view)
+    await commit_in_batches(store, waiting_rights.suspend_rights(store.view, now_s, unlock_key))
+    return waiting_rights.list_waiting_rights(store.view)

@@ -30,22 +30,12 @@ from strongroom.cluster.control.operations.keys import (
 from strongroom.cluster.hook.program import check_directory, check_owned, read_output
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.host.tracebacks import describe_failure
-from strongroom.cluster.host.written_files import (
-    CREDENTIAL_LIMIT,
-    credential,
-    read_credential_file,
-)
+from strongroom.cluster.host.written_files import CREDENTIAL_LIMIT, credential, read_credential_file
 from strongroom.cluster.protocol.api.managers import Unlocking
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.ids import ManagerId
+from strongroom.cluster.seal import unlock
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
-from strongroom.cluster.seal.unlock import (
-    SealFileContents,
-    SealKey,
-    UnlockKey,
-    UnlockKeyHalf,
-    rewrite_seal_file,
-)
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.sealed_store import SealedStore
@@ -70,7 +60,11 @@ class SealFile:
     """The contents of the seal file, and the key that seals it."""
 
     def __init__(
-        self, path: Path, contents: SealFileContents, seal_key: SealKey, entropy: Entropy
+        self,
+        path: Path,
+        contents: unlock.SealFileContents,
+        seal_key: unlock.SealKey,
+        entropy: Entropy,
     ) -> None:
         self.contents = contents
         self.seal_key = seal_key
@@ -78,18 +72,22 @@ class SealFile:
         self._entropy = entropy
         self._changing = asyncio.Lock()
 
-    async def change(self, change: Callable[[SealFileContents], SealFileContents]) -> None:
+    async def change(
+        self, change: Callable[[unlock.SealFileContents], unlock.SealFileContents]
+    ) -> None:
         """Store changed contents. Raises OSError."""
         async with self._changing:
             await self._write(change(self.contents), self.seal_key)
 
-    async def seal_to(self, halves: Iterable[UnlockKeyHalf]) -> None:
+    async def seal_to(self, halves: Iterable[unlock.UnlockKeyHalf]) -> None:
         """Let only these unlock keys open the file from now on. Raises OSError."""
         async with self._changing:
             await self._write(self.contents, self.seal_key.for_keys(halves, self._entropy))
 
-    async def _write(self, contents: SealFileContents, seal_key: SealKey) -> None:
-        await asyncio.to_thread(rewrite_seal_file, self._path, seal_key, contents, self._entropy)
+    async def _write(self, contents: unlock.SealFileContents, seal_key: unlock.SealKey) -> None:
+        await asyncio.to_thread(
+            unlock.rewrite_seal_file, self._path, seal_key, contents, self._entropy
+        )
         self.contents, self.seal_key = contents, seal_key
 
 
@@ -265,16 +263,18 @@ def protection(source: str) -> Unlocking:
     return {"by": source, "stolen_disk": disk, "stolen_machine": machine, "root": root}
 
 
-async def fetch_unlock_key(config: Config) -> UnlockKey:
+async def fetch_unlock_key(config: Config) -> unlock.UnlockKey:
     """Return the key from its source. Raises ClusterError."""
     if config.unlock_command:
         check_program(Path(config.unlock_command[0]))
         printed = await read_output(
             config.unlock_command, CREDENTIAL_LIMIT, COMMAND_TIMEOUT_S, _COMMAND
         )
-        return UnlockKey.parse(credential(printed, "unlock key"))
+        return unlock.UnlockKey.parse(credential(printed, "unlock key"))
     file = config.unlock_key_file or passed_credential(CREDENTIAL)
-    return UnlockKey.parse(await asyncio.to_thread(read_credential_file, str(file), "unlock key"))
+    return unlock.UnlockKey.parse(
+        await asyncio.to_thread(read_credential_file, str(file), "unlock key")
+    )
 
 
 def check_program(program: Path) -> None:

@@ -29,12 +29,7 @@ from cryptography.hazmat.primitives.asymmetric.types import (
 )
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from strongroom.cluster.protocol.errors import (
-    InvalidRequest,
-    MalformedMessage,
-    PayloadTooLarge,
-    PermissionDenied,
-)
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
@@ -77,9 +72,11 @@ def key_from_pem(pem: bytes) -> ec.EllipticCurvePrivateKey:
     try:
         key = serialization.load_pem_private_key(pem, password=None)
     except UNREADABLE:
-        raise InvalidRequest("the private key cannot be read; use a P-256 key in PKCS #8") from None
+        raise errors.InvalidRequest(
+            "the private key cannot be read; use a P-256 key in PKCS #8"
+        ) from None
     if not isinstance(key, ec.EllipticCurvePrivateKey) or not is_p256(key.public_key()):
-        raise InvalidRequest("the private key is of another type; use P-256")
+        raise errors.InvalidRequest("the private key is of another type; use P-256")
     return key
 
 
@@ -103,7 +100,7 @@ def check_csr(der: bytes) -> ec.EllipticCurvePublicKey:
     request.
     """
     if len(der) > CSR_LIMIT:
-        raise PayloadTooLarge(
+        raise errors.PayloadTooLarge(
             f"the certificate request is too large; use at most {CSR_LIMIT} bytes"
         )
     try:
@@ -111,9 +108,13 @@ def check_csr(der: bytes) -> ec.EllipticCurvePublicKey:
         public_key = request.public_key()
         proven = is_p256(public_key) and request.is_signature_valid
     except UNREADABLE:
-        raise InvalidRequest("the certificate request cannot be read; send PKCS #10 DER") from None
+        raise errors.InvalidRequest(
+            "the certificate request cannot be read; send PKCS #10 DER"
+        ) from None
     if not proven or not isinstance(public_key, ec.EllipticCurvePublicKey):
-        raise InvalidRequest("the certificate request is not valid; sign it with its own P-256 key")
+        raise errors.InvalidRequest(
+            "the certificate request is not valid; sign it with its own P-256 key"
+        )
     return public_key
 
 
@@ -140,7 +141,7 @@ def verify_return_request(
     try:
         old_public_key.verify(signature, _RETURN_DOMAIN + csr_der, ec.ECDSA(hashes.SHA256()))
     except InvalidSignature:
-        raise PermissionDenied from None
+        raise errors.PermissionDenied from None
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,21 +156,21 @@ class OldLeaf:
     def parse(cls, der: bytes) -> Self:
         """Return the certificate in `der`; raise InvalidRequest if it is not a node's."""
         if len(der) > MAX_BYTES:
-            raise InvalidRequest("the old certificate is too large")
+            raise errors.InvalidRequest("the old certificate is too large")
         try:
             certificate = x509.load_der_x509_certificate(der)
             public_key = certificate.public_key()
             names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName)
             uris = names.value.get_values_for_type(x509.UniformResourceIdentifier)
         except UNREADABLE:
-            raise InvalidRequest("the old certificate cannot be read; send DER") from None
+            raise errors.InvalidRequest("the old certificate cannot be read; send DER") from None
         identity = SpiffeId.parse(uris[0]) if len(uris) == 1 else None
         if (
             identity is None
             or identity.kind is not Kind.NODE
             or not isinstance(public_key, ec.EllipticCurvePublicKey)
         ):
-            raise InvalidRequest("the old certificate is not a node's")
+            raise errors.InvalidRequest("the old certificate is not a node's")
         return cls(certificate, public_key, identity)
 
     @property
@@ -213,11 +214,15 @@ def check_received(
         leaf = x509.load_der_x509_certificate(chain_der[0])
         public_key = leaf.public_key()
     except (*UNREADABLE, IndexError):
-        raise MalformedMessage("the manager's answer has no certificate; try again") from None
+        raise errors.MalformedMessage(
+            "the manager's answer has no certificate; try again"
+        ) from None
     if public_key != key_from_pem(key_pem).public_key():
-        raise PermissionDenied("the received certificate is not for the requested key; try again")
+        raise errors.PermissionDenied(
+            "the received certificate is not for the requested key; try again"
+        )
     if not any(is_signed(leaf, authority) for authority in control_der):
-        raise PermissionDenied(
+        raise errors.PermissionDenied(
             "the received certificate is not from this cluster; check the address"
         )
     return ReceivedLeaf(_identity(leaf), leaf.not_valid_before_utc, leaf.not_valid_after_utc)
@@ -237,8 +242,8 @@ def _identity(leaf: x509.Certificate) -> SpiffeId:
         names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         (uri,) = names.get_values_for_type(x509.UniformResourceIdentifier)
         return SpiffeId.parse(uri)
-    except (*UNREADABLE, InvalidRequest):
-        raise PermissionDenied(
+    except (*UNREADABLE, errors.InvalidRequest):
+        raise errors.PermissionDenied(
             "the received certificate has no SPIFFE id; check the address"
         ) from None
 

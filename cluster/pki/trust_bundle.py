@@ -21,17 +21,9 @@ from cryptography.x509.oid import NameOID
 from strongroom.cluster.host.system_calls import require_memory_files
 from strongroom.cluster.pki.csr import UNREADABLE
 from strongroom.cluster.pki.tls import client_context, unverified_context
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.api.enrolment import read_trust_bundle
-from strongroom.cluster.protocol.errors import (
-    InvalidRequest,
-    MalformedMessage,
-    NoQuorum,
-    OutcomeUnknown,
-    PermissionDenied,
-    Unauthenticated,
-    Unavailable,
-)
 from strongroom.cluster.protocol.failover import Failover
 from strongroom.cluster.protocol.https_client import request as send_request
 from strongroom.cluster.protocol.responses import checked, parse
@@ -63,12 +55,12 @@ class TrustBundle(msgspec.Struct, frozen=True, kw_only=True):
         """
         pinned = [der for der in self.roots if hashlib.sha256(der).hexdigest() == root_digest]
         if not pinned:
-            raise PermissionDenied(
+            raise errors.PermissionDenied(
                 "the cluster's root certificate is not the one in the join token; do not join, "
                 "check the address and ask for a new token"
             )
         if not self.control:
-            raise PermissionDenied("the trust bundle has no control authority")
+            raise errors.PermissionDenied("the trust bundle has no control authority")
         root = _load(pinned[0])
         _check_signed(root, root)
         for der in (*self.control, *self.workload):
@@ -78,7 +70,7 @@ class TrustBundle(msgspec.Struct, frozen=True, kw_only=True):
         """Return whether the root signed an authority (DER), which may be replaced or expired."""
         try:
             _check_signed(_load(authority), _load(self.roots[0]))
-        except PermissionDenied:
+        except errors.PermissionDenied:
             return False
         return True
 
@@ -90,7 +82,7 @@ class TrustBundle(msgspec.Struct, frozen=True, kw_only=True):
         pinned = next(der for der in self.roots if hashlib.sha256(der).hexdigest() == root_digest)
         names = _load(pinned).subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME)
         if len(names) != 1:
-            raise MalformedMessage("the cluster's root certificate has no trust domain")
+            raise errors.MalformedMessage("the cluster's root certificate has no trust domain")
         return str(names[0].value)
 
     @classmethod
@@ -99,10 +91,10 @@ class TrustBundle(msgspec.Struct, frozen=True, kw_only=True):
         try:
             bundle = msgspec.convert(data, cls)
         except msgspec.ValidationError:
-            raise MalformedMessage("the trust bundle is malformed") from None
+            raise errors.MalformedMessage("the trust bundle is malformed") from None
         lists = (bundle.roots, bundle.control, bundle.workload)
         if bundle.format != FORMAT or not bundle.roots or max(map(len, lists)) > CERTIFICATES_LIMIT:
-            raise MalformedMessage("the trust bundle is malformed or of a newer format")
+            raise errors.MalformedMessage("the trust bundle is malformed or of a newer format")
         return bundle
 
 
@@ -110,7 +102,7 @@ def _load(der: bytes) -> x509.Certificate:
     try:
         return x509.load_der_x509_certificate(der)
     except UNREADABLE:
-        raise MalformedMessage("a certificate in the trust bundle cannot be read") from None
+        raise errors.MalformedMessage("a certificate in the trust bundle cannot be read") from None
 
 
 def _check_signed(certificate: x509.Certificate, root: x509.Certificate) -> None:
@@ -119,11 +111,11 @@ def _check_signed(certificate: x509.Certificate, root: x509.Certificate) -> None
         certificate.verify_directly_issued_by(root)
         constraints = certificate.extensions.get_extension_for_class(x509.BasicConstraints).value
     except UNREADABLE:
-        raise PermissionDenied(
+        raise errors.PermissionDenied(
             "an authority in the trust bundle is not signed by its root"
         ) from None
     if not constraints.ca or not isinstance(certificate.public_key(), ec.EllipticCurvePublicKey):
-        raise PermissionDenied("a certificate in the trust bundle is not an authority")
+        raise errors.PermissionDenied("a certificate in the trust bundle is not an authority")
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,8 +146,8 @@ class ProvenCluster:
                 timeout_s=TIMEOUT_S,
                 on_connect=reached.append,
             )
-        except Unauthenticated:
-            raise InvalidRequest(
+        except errors.Unauthenticated:
+            raise errors.InvalidRequest(
                 f"{addresses[0]} demands a certificate, as a manager's API does (port 7443); give "
                 "the manager's join address, whose port is 7444 by default"
             ) from None
@@ -169,18 +161,18 @@ class ProvenCluster:
 
         Passes over managers without a majority. The key in a request identifies its repetition.
         """
-        failover, failures = Failover(self.addresses), list[Unavailable]()
+        failover, failures = Failover(self.addresses), list[errors.Unavailable]()
         while True:
             try:
                 return self._send_once(failover, request, headers)
-            except (NoQuorum, OutcomeUnknown) as error:
+            except (errors.NoQuorum, errors.OutcomeUnknown) as error:
                 failures.append(error)
-            except Unavailable:
+            except errors.Unavailable:
                 if failover.reached or not failures:
                     raise
             failover.move_on()
             if not failover.untried:
-                raise max(failures, key=lambda failure: isinstance(failure, OutcomeUnknown))
+                raise max(failures, key=lambda failure: isinstance(failure, errors.OutcomeUnknown))
 
     def _send_once(
         self, failover: Failover, request: ApiRequest[R], headers: Mapping[str, str] | None

@@ -19,16 +19,8 @@ from contextlib import closing, contextmanager
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.addresses import short_address
-from strongroom.cluster.protocol.errors import (
-    ClusterError,
-    InvalidRequest,
-    MalformedMessage,
-    OutcomeUnknown,
-    PayloadTooLarge,
-    Unauthenticated,
-    Unavailable,
-)
 from strongroom.cluster.protocol.handshakes import Handshakes
 from strongroom.cluster.protocol.identity import manager_identity
 
@@ -97,13 +89,13 @@ def connect_any(
     try:
         if trust_domain is not None:
             manager_identity(connection.getpeercert(), trust_domain)
-    except ClusterError:
+    except errors.ClusterError:
         connection.close()
         raise
     return connection, endpoint
 
 
-def cause_of(error: ClusterError) -> str:
+def cause_of(error: errors.ClusterError) -> str:
     """Return why a server that is no manager was not reached, without the advice on managers."""
     cause = error.message.removesuffix(f"); {LOCKED_ADVICE}")
     if cause.startswith(_NO_ANSWER):
@@ -120,7 +112,9 @@ def _connect_first(
                 if endpoint.startswith("unix:"):
                     return _connect_locally(endpoint.removeprefix("unix:"), wait), endpoint
                 if context is None:
-                    raise InvalidRequest("a connection to a manager needs TLS; give a TLS context")
+                    raise errors.InvalidRequest(
+                        "a connection to a manager needs TLS; give a TLS context"
+                    )
                 handshakes.start(endpoint, context, min(wait.left_s(), CONNECT_TIMEOUT_S))
             except OSError as error:
                 handshakes.failures[endpoint] = error
@@ -129,7 +123,9 @@ def _connect_first(
         if connected := handshakes.wait(float("inf")):
             return connected
     failures = [f"{endpoint}: {_reason(handshakes.failures[endpoint])}" for endpoint in endpoints]
-    raise Unavailable(f"{_NO_ANSWER}{'; '.join(failures) or 'no address given'}); {LOCKED_ADVICE}")
+    raise errors.Unavailable(
+        f"{_NO_ANSWER}{'; '.join(failures) or 'no address given'}); {LOCKED_ADVICE}"
+    )
 
 
 def _connect_locally(path: str, wait: Deadline) -> socket.socket:
@@ -167,7 +163,7 @@ def request_bytes(
     if _TARGET.fullmatch(target) is None or not all(
         _NAME.fullmatch(name) and _VALUE.fullmatch(value) for name, value in headers
     ):
-        raise InvalidRequest("the request has a malformed path or header")
+        raise errors.InvalidRequest("the request has a malformed path or header")
     lines = [f"{method} {target} HTTP/1.1", *(f"{name}: {value}" for name, value in headers)]
     return "\r\n".join([*lines, "", ""]).encode("ascii") + (body or b"")
 
@@ -278,7 +274,7 @@ class LineStream:
             *lines, rest = (rest + chunk).split(b"\n")
             yield from lines
             if len(rest) > LINE_LIMIT:
-                raise PayloadTooLarge("a line of the manager's answer is too long")
+                raise errors.PayloadTooLarge("a line of the manager's answer is too long")
         if rest:
             yield rest
 
@@ -288,7 +284,7 @@ class LineStream:
         for chunk in self._chunks:
             body += chunk
             if len(body) > RESPONSE_LIMIT:
-                raise PayloadTooLarge("the manager's answer is too large")
+                raise errors.PayloadTooLarge("the manager's answer is too large")
         return bytes(body)
 
 
@@ -356,9 +352,9 @@ def stream_lines(
         try:
             exchange.send(method, path, [*{"host": host, **(headers or {})}.items()], body)
             status, answer_headers = exchange.read_head()
-        except ClusterError:
+        except errors.ClusterError:
             if exchange.ended_unanswered and context and _is_refused(host, context, wait):
-                raise Unauthenticated(_REFUSED) from None
+                raise errors.Unauthenticated(_REFUSED) from None
             raise
         yield LineStream(status, answer_headers, exchange.chunks())
 
@@ -386,14 +382,14 @@ def _is_refused(endpoint: str, context: ssl.SSLContext, wait: Deadline) -> bool:
     """
     try:
         connection, host = connect_any([endpoint], context, None, wait)
-    except ClusterError:
+    except errors.ClusterError:
         return False
     with connection:
         probe = _Exchange(connection, wait, safe=True)
         try:
             probe.send("HEAD", "/", [("host", host)], None)
             probe.read_head()
-        except ClusterError:
+        except errors.ClusterError:
             return probe.ended_unanswered
     return False
 
@@ -460,16 +456,18 @@ class _Exchange:
         self._ended |= not data
         return data
 
-    def _broken(self) -> ClusterError:
+    def _broken(self) -> errors.ClusterError:
         if not self._safe:
-            return OutcomeUnknown()
-        return MalformedMessage("the manager's answer is not HTTP; see its log")
+            return errors.OutcomeUnknown()
+        return errors.MalformedMessage("the manager's answer is not HTTP; see its log")
 
-    def _lost(self, error: OSError | None) -> ClusterError:
+    def _lost(self, error: OSError | None) -> errors.ClusterError:
         """Return the error for a connection that failed at this point."""
         self._ended |= error is not None and not isinstance(error, TimeoutError)
         if not self._safe:
-            return OutcomeUnknown()
+            return errors.OutcomeUnknown()
         if isinstance(error, TimeoutError):
-            return Unavailable("the manager did not answer in time; try again or another manager")
-        return Unavailable("the connection to the manager was lost; try again")
+            return errors.Unavailable(
+                "the manager did not answer in time; try again or another manager"
+            )
+        return errors.Unavailable("the connection to the manager was lost; try again")

@@ -30,15 +30,8 @@ import msgspec
 
 from strongroom.cluster.host import durable
 from strongroom.cluster.host.system import Entropy
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api.keys import UnlockKeyDraft
-from strongroom.cluster.protocol.errors import (
-    IntegrityError,
-    InvalidRequest,
-    InvariantViolation,
-    NotFound,
-    OpenFailed,
-    PermissionDenied,
-)
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.seal import aead, kept_key
@@ -84,7 +77,7 @@ class UnlockKeyHalf:
         """Raise InvalidRequest for a half to which nothing could be sealed."""
         size = len(self.verifier)
         if size != aead.KEY_SIZE:
-            raise InvalidRequest("the verifier of an unlock key has 32 bytes")
+            raise errors.InvalidRequest("the verifier of an unlock key has 32 bytes")
         aead.hpke_seal(self.public_key, _SLOT_PURPOSE, b"", SecretBytes(b""))
 
     def seal(
@@ -103,7 +96,7 @@ class UnlockKey:
 
     def __post_init__(self) -> None:
         if len(self.key) != aead.KEY_SIZE:
-            raise InvariantViolation("an unlock key has 32 bytes")
+            raise errors.InvariantViolation("an unlock key has 32 bytes")
 
     @classmethod
     def generate(cls, entropy: Entropy) -> "UnlockKey":
@@ -192,7 +185,7 @@ class SealKey:
             for half in halves
         ]
         if not 0 < len(slots) <= MOST_KEYS:
-            raise InvariantViolation(f"a seal file has 1 to {MOST_KEYS} unlock keys")
+            raise errors.InvariantViolation(f"a seal file has 1 to {MOST_KEYS} unlock keys")
         return replace(self, key=key, start=_HEADER_2 + bytes([len(slots)]) + b"".join(slots))
 
 
@@ -248,15 +241,15 @@ def open_seal_file(path: Path, unlock_key: UnlockKey) -> tuple[SealFileContents,
     start = content[: _start_size(content)]
     try:
         key = _open_start(unlock_key, start)
-    except OpenFailed:
-        raise PermissionDenied(
+    except errors.OpenFailed:
+        raise errors.PermissionDenied(
             "the unlock key does not open this manager's seal file; use a key that `strongroom key "
             "unlock ls` shows for it"
         ) from None
     try:
         padded = aead.open_salted(key, _BODY_INFO, content[len(start) :], start)
         body = msgspec.msgpack.decode(aead.unpad(padded), type=_Body)
-    except (OpenFailed, *UNDECODABLE):
+    except (errors.OpenFailed, *UNDECODABLE):
         raise _damaged() from None
     return _contents(body), SealKey(key, start, unlock_key.half)
 
@@ -270,7 +263,7 @@ def seal_beside(
     requires it and `bound` too.
     """
     if not seal_key.start.startswith(_HEADER):
-        raise InvariantViolation("a cluster without a list of unlock keys has only one")
+        raise errors.InvariantViolation("a cluster without a list of unlock keys has only one")
     slot = seal_key.start.removeprefix(_HEADER)
     sealed = aead.seal_salted(seal_key.key, info, secret.reveal(), slot + bound, entropy)
     return slot + sealed
@@ -297,7 +290,7 @@ def _open_start(unlock_key: UnlockKey, start: bytes) -> SecretBytes:
         if slot.startswith(own):
             sealed = slot.removeprefix(own)
             return unlock_key.open(_SLOT_PURPOSE, _SLOT_INFO, sealed, _HEADER_2)
-    raise OpenFailed
+    raise errors.OpenFailed
 
 
 def _start_size(content: bytes) -> int:
@@ -321,9 +314,11 @@ def _read(path: Path) -> bytes:
         with path.open("rb") as file:
             content = file.read(SIZE_LIMIT + 1)
     except FileNotFoundError:
-        raise NotFound(f"there is no {path}; run `strongroom init` or `strongroom join`") from None
+        raise errors.NotFound(
+            f"there is no {path}; run `strongroom init` or `strongroom join`"
+        ) from None
     if len(content) > SIZE_LIMIT:
-        raise IntegrityError(f"{path} is larger than any file that was written there")
+        raise errors.IntegrityError(f"{path} is larger than any file that was written there")
     return content
 
 
@@ -333,14 +328,14 @@ def _pack(seal_key: SealKey, contents: SealFileContents, entropy: Entropy) -> by
     content = start + aead.seal_salted(seal_key.key, _BODY_INFO, padded, start, entropy)
     if len(content) + aead.DIGEST_SIZE > SIZE_LIMIT:
         # Such a file could never be read again.
-        raise InvariantViolation("the contents of the seal file are too large")
+        raise errors.InvariantViolation("the contents of the seal file are too large")
     return content + aead.digest(content)
 
 
 def _undamaged_part(file: bytes) -> bytes:
     """Return the file without its digest, after checking format and digest."""
     if file.startswith(_MAGIC) and not file.startswith(_HEADERS):
-        raise IntegrityError(
+        raise errors.IntegrityError(
             "this version cannot read the format of the seal file; run the version that wrote it"
         )
     content, digest = file[: -aead.DIGEST_SIZE], file[-aead.DIGEST_SIZE :]
@@ -349,8 +344,8 @@ def _undamaged_part(file: bytes) -> bytes:
     return content
 
 
-def _damaged() -> IntegrityError:
-    return IntegrityError(
+def _damaged() -> errors.IntegrityError:
+    return errors.IntegrityError(
         "the seal file is damaged; put back a copy, or remove this manager and join it again"
     )
 

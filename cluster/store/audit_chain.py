@@ -19,13 +19,7 @@ from strongroom.cluster.protocol.errors import AuditChainBroken, OpenFailed
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.envelope import open_record
 from strongroom.cluster.seal.keyring import PREFIX_SIZE, Keyring
-from strongroom.cluster.store.records.audit import (
-    AuditEntry,
-    AuditRecord,
-    AuditStreamRecord,
-    TrimmedHead,
-    audit_stream,
-)
+from strongroom.cluster.store.records import audit
 from strongroom.cluster.store.records.codec import decode_audit, encode
 
 AUDIT_KIND: Final = "audit"
@@ -48,13 +42,13 @@ class ChainHead:
     @property
     def stream(self) -> str:
         """The name of the chain's append stream."""
-        return audit_stream(self.manager_id, self.boot, self.lane)
+        return audit.audit_stream(self.manager_id, self.boot, self.lane)
 
     def link(
-        self, entries: tuple[AuditEntry, ...], writes: tuple[tuple[bytes, int], ...]
-    ) -> AuditRecord:
+        self, entries: tuple[audit.AuditEntry, ...], writes: tuple[tuple[bytes, int], ...]
+    ) -> audit.AuditRecord:
         """Return the next link; call `after` once it is committed."""
-        return AuditRecord(
+        return audit.AuditRecord(
             manager_id=self.manager_id,
             boot=self.boot,
             lane=self.lane,
@@ -64,7 +58,7 @@ class ChainHead:
             writes=writes,
         )
 
-    def after(self, record: AuditRecord) -> "ChainHead":
+    def after(self, record: audit.AuditRecord) -> "ChainHead":
         """Return the head after a committed link. Raises AuditChainBroken if it does not follow."""
         if record != self.link(record.entries, record.writes):
             raise AuditChainBroken(
@@ -74,9 +68,9 @@ class ChainHead:
             self.manager_id, self.boot, self.lane, record.sequence, sha256(encode(record)).digest()
         )
 
-    def registration(self, started_at: float) -> AuditStreamRecord:
+    def registration(self, started_at: float) -> audit.AuditStreamRecord:
         """Return the record that registers the chain."""
-        return AuditStreamRecord(
+        return audit.AuditStreamRecord(
             id=self.stream,
             manager_id=self.manager_id,
             boot=self.boot,
@@ -85,12 +79,12 @@ class ChainHead:
         )
 
 
-def trimmed_head(head: TrimmedHead) -> ChainHead:
+def trimmed_head(head: audit.TrimmedHead) -> ChainHead:
     """Return the head that the first link after a checkpoint follows."""
     return ChainHead(head.manager_id, head.boot, head.lane, head.sequence, head.digest)
 
 
-def writes_of(record: AuditRecord) -> Iterator[tuple[bytes, int]]:
+def writes_of(record: audit.AuditRecord) -> Iterator[tuple[bytes, int]]:
     """Yield (blinded key, generation) of all writes recorded in a link; 0 is a removal."""
     yield from record.writes
     for entry in record.entries:
@@ -99,7 +93,7 @@ def writes_of(record: AuditRecord) -> Iterator[tuple[bytes, int]]:
 
 async def read_chain(
     engine: Engine, keyring: Keyring, stream: str, up_to: int | None = None, behind: int = 0
-) -> AsyncIterator[AuditRecord]:
+) -> AsyncIterator[audit.AuditRecord]:
     """Yield the links of a stream in order, up to the revision `up_to`.
 
     `behind`: the sequence number to start after; earlier links are not opened.
@@ -167,7 +161,7 @@ async def _stored(
         after = page.entries[-1].key
 
 
-def open_link(keyring: Keyring, stream: str, entry: Entry) -> AuditRecord:
+def open_link(keyring: Keyring, stream: str, entry: Entry) -> audit.AuditRecord:
     """Return the link in an engine entry. Raises AuditChainBroken."""
     try:
         opened = open_record(keyring, kind=AUDIT_KIND, engine_key=entry.key, sealed=entry.value)

@@ -22,28 +22,14 @@ from typing import Final
 
 import structlog
 
-from strongroom.cluster.engine.interface import (
-    REQUEST_ID_SIZE,
-    Committed,
-    Compare,
-    CompareFailed,
-    Delete,
-    OutcomeUnknown,
-)
+from strongroom.cluster.engine import interface
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.envelope import peek
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, new_keyring
 from strongroom.cluster.store.audit_export import SUFFIX, AuditExport
-from strongroom.cluster.store.records.audit import (
-    CHECKPOINT_ID,
-    AuditCheckpointRecord,
-    AuditEntry,
-    AuditSummaryRecord,
-    TrimmedHead,
-    summary_id,
-)
+from strongroom.cluster.store.records import audit
 from strongroom.cluster.store.records.cluster import ManagerState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import ChainSummary, checkpoint_of, summarize_chains
@@ -58,8 +44,8 @@ PIECES_PER_WRITE: Final = 20
 """Pieces removed in one write."""
 LINKS_PER_DELETE: Final = 100
 
-Guards = tuple[Compare, ...]
-Describe = Callable[[str], AuditEntry]
+Guards = tuple[interface.Compare, ...]
+Describe = Callable[[str], audit.AuditEntry]
 """Returns the audit entry of a step, given its detail."""
 
 
@@ -129,7 +115,7 @@ class AuditTrim:
             if not page.more:
                 return
 
-    async def trim(self, guards: Guards, describe: Describe) -> AuditCheckpointRecord:
+    async def trim(self, guards: Guards, describe: Describe) -> audit.AuditCheckpointRecord:
         """Export all links up to now, set a checkpoint, and delete them; return the checkpoint.
 
         Raises AuditChainBroken, after reporting a fault, if the store contradicts its chains;
@@ -165,7 +151,7 @@ class AuditTrim:
             await self.store.commit(Write(tuple(Remove(piece) for piece in pieces), guards=guards))
         self._cleaned = summary
 
-    async def _export(self, guards: Guards) -> AuditCheckpointRecord:
+    async def _export(self, guards: Guards) -> audit.AuditCheckpointRecord:
         """Take steps 1 to 3."""
         # The format of export files is independent of the store's, and still the first one.
         keyring = new_keyring(self._entropy, FIRST_FORMAT)
@@ -206,8 +192,8 @@ class AuditTrim:
         present = sorted((key, generation) for key, (_, generation) in chains.present.items())
         starts = range(0, len(present), PAIRS_PER_PIECE)
         for number, start in enumerate(starts):
-            piece = AuditSummaryRecord(
-                id=summary_id(summary, number),
+            piece = audit.AuditSummaryRecord(
+                id=audit.summary_id(summary, number),
                 summary=summary,
                 present=tuple(present[start : start + PAIRS_PER_PIECE]),
             )
@@ -216,9 +202,9 @@ class AuditTrim:
 
     def _checkpoint(
         self, chains: ChainSummary, summary: str, pieces: int, name: str
-    ) -> AuditCheckpointRecord:
-        return AuditCheckpointRecord(
-            id=CHECKPOINT_ID,
+    ) -> audit.AuditCheckpointRecord:
+        return audit.AuditCheckpointRecord(
+            id=audit.CHECKPOINT_ID,
             number=1 if chains.checkpoint is None else chains.checkpoint.number + 1,
             revision=chains.revision,
             at=self._clock.now_s(),
@@ -230,12 +216,12 @@ class AuditTrim:
         )
 
     async def _commit(
-        self, checkpoint: AuditCheckpointRecord, guards: Guards, entry: AuditEntry
+        self, checkpoint: audit.AuditCheckpointRecord, guards: Guards, entry: audit.AuditEntry
     ) -> None:
         """Take step 4."""
 
         def decide(view: View) -> Write | None:
-            stored = view.audit_checkpoints.get(CHECKPOINT_ID)
+            stored = view.audit_checkpoints.get(audit.CHECKPOINT_ID)
             if stored is not None and stored.record.summary == checkpoint.summary:
                 return None
             if (0 if stored is None else stored.record.number) != checkpoint.number - 1:
@@ -245,7 +231,7 @@ class AuditTrim:
 
         await self.store.update(decide)
 
-    async def _delete_links(self, head: TrimmedHead, guards: Guards) -> None:
+    async def _delete_links(self, head: audit.TrimmedHead, guards: Guards) -> None:
         """Take step 5 for one chain."""
         prefix = self.store.keyring.stream_prefix(head.stream)
         last = self.store.keyring.stream_key(head.stream, head.sequence)
@@ -257,17 +243,19 @@ class AuditTrim:
                 return
             # Not through the batcher: it would add a new audit link for every deletion.
             outcome = await self.store.engine.transact(
-                self._entropy.token(REQUEST_ID_SIZE), guards, [Delete(key) for key in keys]
+                self._entropy.token(interface.REQUEST_ID_SIZE),
+                guards,
+                [interface.Delete(key) for key in keys],
             )
             match outcome:
-                case Committed():
+                case interface.Committed():
                     after = keys[-1]
-                case CompareFailed():
+                case interface.CompareFailed():
                     raise errors.Conflict("this manager no longer holds the duty")
-                case OutcomeUnknown():
+                case interface.OutcomeUnknown():
                     raise errors.OutcomeUnknown
 
-    async def _unregister(self, head: TrimmedHead, guards: Guards) -> None:
+    async def _unregister(self, head: audit.TrimmedHead, guards: Guards) -> None:
         """Remove the registration of a finished chain, unless it has new links after all."""
         stored = self.store.view.audit_streams.get(head.stream)
         prefix = self.store.keyring.stream_prefix(head.stream)
@@ -275,7 +263,7 @@ class AuditTrim:
             return
         await self.store.commit(Write((Remove(stored),), guards=guards))
 
-    def _unnamed_pieces(self, summary: str) -> list[Stored[AuditSummaryRecord]]:
+    def _unnamed_pieces(self, summary: str) -> list[Stored[audit.AuditSummaryRecord]]:
         """Return the pieces of other summaries."""
         pieces = self.store.view.audit_summaries.values()
         return [piece for piece in pieces if piece.record.summary != summary]
@@ -289,7 +277,7 @@ def _removed(view: View) -> frozenset[ManagerId]:
     )
 
 
-def _heads(chains: ChainSummary, removed: frozenset[ManagerId]) -> Iterator[TrimmedHead]:
+def _heads(chains: ChainSummary, removed: frozenset[ManagerId]) -> Iterator[audit.TrimmedHead]:
     """Yield the head of every chain.
 
     A chain is finished if it has no new links since the previous checkpoint, and its manager was
@@ -305,7 +293,7 @@ def _heads(chains: ChainSummary, removed: frozenset[ManagerId]) -> Iterator[Trim
     for stream, head in chains.heads.items():
         idle = stream in before and before[stream].sequence == head.sequence
         over = newest[head.manager_id] > since[stream] or head.manager_id in removed
-        yield TrimmedHead(
+        yield audit.TrimmedHead(
             stream=stream,
             manager_id=head.manager_id,
             boot=head.boot,

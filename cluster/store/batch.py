@@ -14,26 +14,9 @@ from typing import Final
 
 import msgspec
 
-from strongroom.cluster.engine.interface import (
-    MAX_OPERATIONS,
-    MAX_TRANSACTION_BYTES,
-    Absent,
-    Compare,
-    Delete,
-    Entry,
-    Operation,
-    Put,
-    Unchanged,
-    holds,
-)
+from strongroom.cluster.engine import interface
 from strongroom.cluster.host.system import Entropy
-from strongroom.cluster.protocol.errors import (
-    AlreadyExists,
-    ClusterError,
-    Conflict,
-    InvariantViolation,
-    StaleVersion,
-)
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.seal.envelope import seal_record, sealed_size
 from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store.history import History
@@ -82,12 +65,12 @@ class Pending:
 
     done: Future[int]
     """Receives the revision or an error."""
-    compares: tuple[Compare, ...]
-    guards: tuple[Compare, ...]
+    compares: tuple[interface.Compare, ...]
+    guards: tuple[interface.Compare, ...]
     creates: frozenset[bytes]
     """Keys that must be absent because the write creates them."""
     puts: tuple[PlainPut, ...]
-    ready: tuple[Operation, ...]
+    ready: tuple[interface.Operation, ...]
     """Removals, and values that are already encrypted (the wrapped keyring)."""
     audit: tuple[AuditEntry, ...]
     writes: tuple[tuple[bytes, int], ...]
@@ -97,7 +80,7 @@ class Pending:
     """Bytes in a transaction, including its part of the audit link."""
     written: frozenset[bytes] = field(init=False)
     """The keys it writes or removes."""
-    _sealed: tuple[Put, ...] = ()
+    _sealed: tuple[interface.Put, ...] = ()
     _sealed_by: Keyring | None = None
 
     def __post_init__(self) -> None:
@@ -106,7 +89,7 @@ class Pending:
         for put in self.puts:
             size += sealed_size(len(put.plaintext))
         for operation in self.ready:
-            size += len(operation.value) if isinstance(operation, Put) else 0
+            size += len(operation.value) if isinstance(operation, interface.Put) else 0
         for compare in (*self.compares, *self.guards):
             size += len(compare.key)
         self.size = size
@@ -117,12 +100,12 @@ class Pending:
             compare.key in keys for compare in self.compares
         )
 
-    def operations(self, keyring: Keyring, entropy: Entropy) -> tuple[Operation, ...]:
+    def operations(self, keyring: Keyring, entropy: Entropy) -> tuple[interface.Operation, ...]:
         """Return the operations; retries reuse the ciphertext while the keyring is the same."""
         if self._sealed_by is not keyring:
             self._sealed = tuple(
                 [
-                    Put(
+                    interface.Put(
                         put.key,
                         seal_record(
                             keyring,
@@ -148,11 +131,11 @@ class Pending:
         """Whether the write is within the limits of a transaction."""
         counts = (len(self.compares) + len(self.guards), len(self.puts) + len(self.ready))
         return (
-            max(counts) + OWN_OPERATIONS < MAX_OPERATIONS
-            and self.size + AUDIT_BYTES <= MAX_TRANSACTION_BYTES
+            max(counts) + OWN_OPERATIONS < interface.MAX_OPERATIONS
+            and self.size + AUDIT_BYTES <= interface.MAX_TRANSACTION_BYTES
         )
 
-    def fail(self, error: ClusterError) -> None:
+    def fail(self, error: errors.ClusterError) -> None:
         """Pass an error to the writer, if it still waits."""
         if not self.done.done():
             self.done.set_exception(error)
@@ -162,21 +145,25 @@ class Pending:
         if not self.done.done():
             self.done.set_result(revision)
 
-    def violated(self, met: dict[Compare, Entry | None]) -> ClusterError | None:
+    def violated(
+        self, met: dict[interface.Compare, interface.Entry | None]
+    ) -> errors.ClusterError | None:
         """Return the conflict with the current entries, or None if all compares hold.
 
         A conflict's `revision` is the highest of these entries, 0 if there are only removals.
         """
-        broken = [c for c in (*self.compares, *self.guards) if not holds(c, met[c])]
+        broken = [c for c in (*self.compares, *self.guards) if not interface.holds(c, met[c])]
         if not broken:
             return None
         if any(compare in self.guards for compare in broken):
-            return Conflict("this manager no longer holds the duty; another manager continues it")
+            return errors.Conflict(
+                "this manager no longer holds the duty; another manager continues it"
+            )
         entries = [met[compare] for compare in broken]
         revision = max((entry.mod_revision for entry in entries if entry), default=0)
         if any(compare.key in self.creates for compare in broken):
-            return AlreadyExists("it exists already; choose another name", revision=revision)
-        return StaleVersion(revision=revision)
+            return errors.AlreadyExists("it exists already; choose another name", revision=revision)
+        return errors.StaleVersion(revision=revision)
 
 
 def take(queue: deque[Pending]) -> list[Pending]:
@@ -197,7 +184,10 @@ def take(queue: deque[Pending]) -> list[Pending]:
         compares += len(write.compares) + len(write.guards)
         operations += len(write.puts) + len(write.ready)
         size += write.size
-        full = max(compares, operations) + OWN_OPERATIONS >= MAX_OPERATIONS or size > LARGE_BYTES
+        full = (
+            max(compares, operations) + OWN_OPERATIONS >= interface.MAX_OPERATIONS
+            or size > LARGE_BYTES
+        )
         if batch and (full or write.touches(written)):
             break
         batch.append(queue.popleft())
@@ -205,7 +195,7 @@ def take(queue: deque[Pending]) -> list[Pending]:
     return batch
 
 
-def distinct(compares: Sequence[Compare]) -> tuple[Compare, ...]:
+def distinct(compares: Sequence[interface.Compare]) -> tuple[interface.Compare, ...]:
     """Return each compare once, in order."""
     return tuple(dict.fromkeys(compares))
 
@@ -249,10 +239,10 @@ class _Parts:
     keyring: Keyring
     history: History
     revision: int
-    compares: list[Compare] = field(default_factory=list)
+    compares: list[interface.Compare] = field(default_factory=list)
     creates: set[bytes] = field(default_factory=set)
     puts: list[PlainPut] = field(default_factory=list)
-    deletes: list[Delete] = field(default_factory=list)
+    deletes: list[interface.Delete] = field(default_factory=list)
 
     def take_all(self, steps: Iterable[Step]) -> tuple[tuple[bytes, int], ...]:
         """Add steps; return (blinded key, generation) of the records they write."""
@@ -268,29 +258,31 @@ class _Parts:
         match step:
             case Create(record):
                 key = self.key(record.kind, record.id)
-                self.compares.append(Absent(key))
+                self.compares.append(interface.Absent(key))
                 self.creates.add(key)
                 self.put(record, key, self.first_generation(record.kind, key))
             case Replace(stored, record):
                 if (stored.record.kind, stored.record.id) != (record.kind, record.id):
-                    raise InvariantViolation("a record keeps its kind and id when it is replaced")
+                    raise errors.InvariantViolation(
+                        "a record keeps its kind and id when it is replaced"
+                    )
                 self.put(record, self.require(stored), stored.generation + 1)
             case Remove(stored):
-                self.deletes.append(Delete(self.require(stored)))
+                self.deletes.append(interface.Delete(self.require(stored)))
             case Require(stored):
                 self.require(stored)
             case RequireAbsent(kind, record_id):
-                self.compares.append(Absent(self.key(kind, record_id)))
+                self.compares.append(interface.Absent(self.key(kind, record_id)))
 
     def key(self, kind: Kind, record_id: str) -> bytes:
         return self.keyring.engine_key(kind, record_id)
 
     def require(self, stored: Stored[Record]) -> bytes:
         key = self.key(stored.record.kind, stored.record.id)
-        self.compares.append(Unchanged(key, stored.mod_revision))
+        self.compares.append(interface.Unchanged(key, stored.mod_revision))
         if (step_id := next_step_id(stored.record)) is not None:
             # A step changes a rollout without a write of its record.
-            self.compares.append(Absent(self.key(Kind.ROLLOUT_STEP, step_id)))
+            self.compares.append(interface.Absent(self.key(Kind.ROLLOUT_STEP, step_id)))
         return key
 
     def put(self, record: Record, key: bytes, generation: int) -> None:
@@ -305,7 +297,7 @@ class _Parts:
         if floor:
             # Every manager would take it for a replay, and refuse all records of its kind. Most
             # likely the write was decided before the removal.
-            raise StaleVersion
+            raise errors.StaleVersion
         return 1
 
 
@@ -323,7 +315,7 @@ def prepare(
         audit = (*audit, msgspec.structs.replace(share.audit, writes=written))
     keys = [put.key for put in parts.puts] + [delete.key for delete in parts.deletes]
     if len(set(keys)) != len(keys):
-        raise InvariantViolation("a write changes each record once")
+        raise errors.InvariantViolation("a write changes each record once")
     return Pending(
         done=done,
         compares=tuple(dict.fromkeys(parts.compares)),

@@ -28,20 +28,7 @@ from typing import Final
 
 import structlog
 
-from strongroom.cluster.engine.interface import (
-    REQUEST_ID_SIZE,
-    Absent,
-    Cancelled,
-    Committed,
-    Compare,
-    CompareFailed,
-    Engine,
-    Entry,
-    Operation,
-    OutcomeUnknown,
-    Put,
-    holds,
-)
+from strongroom.cluster.engine import interface
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.ids import ManagerId
@@ -77,7 +64,7 @@ class Batcher:
 
     def __init__(
         self,
-        engine: Engine,
+        engine: interface.Engine,
         cell: KeyringCell,
         commits: OwnCommits,
         *,
@@ -195,21 +182,21 @@ class _Lane:
         operations = own_operations + [
             operation for write in batch for operation in write.operations(keyring, entropy)
         ]
-        request_id = entropy.token(REQUEST_ID_SIZE)
+        request_id = entropy.token(interface.REQUEST_ID_SIZE)
         sending = self._batcher.commits.sending()
         match await self._engine.transact(request_id, compares, operations):
-            case Committed(revision):
+            case interface.Committed(revision):
                 self._batcher.commits.committed(sending, revision)
                 self._committed(batch, record, revision)
-            case CompareFailed(()):
+            case interface.CompareFailed(()):
                 self._batcher.merge_again(batch)
-            case CompareFailed(current):
+            case interface.CompareFailed(current):
                 met = dict(zip(compares, current, strict=True))
-                if not holds(unchanged_keyring, met[unchanged_keyring]):
+                if not interface.holds(unchanged_keyring, met[unchanged_keyring]):
                     await self._await_keyring(batch, unchanged_keyring)
                 else:
                     self._conflicted(batch, met, own_compares)
-            case OutcomeUnknown(reason):
+            case interface.OutcomeUnknown(reason):
                 log.warning("store.outcome_unknown", lane=self.head.lane, reason=reason)
                 return record, request_id
         return None
@@ -218,7 +205,9 @@ class _Lane:
         entries = tuple(entry for write in batch for entry in write.audit)
         return self.head.link(entries, tuple(pair for write in batch for pair in write.writes))
 
-    def _own(self, record: AuditRecord, keyring: Keyring) -> tuple[list[Compare], list[Operation]]:
+    def _own(
+        self, record: AuditRecord, keyring: Keyring
+    ) -> tuple[list[interface.Compare], list[interface.Operation]]:
         """Return compares and writes of the audit link and, with the first link, the
         registration."""
         key = keyring.stream_key(self.head.stream, record.sequence)
@@ -228,8 +217,8 @@ class _Lane:
             kind = registration.kind.value
             registered = keyring.engine_key(kind, registration.id)
             sealed.append((kind, registered, 1, encode(registration)))
-        puts: list[Operation] = [
-            Put(
+        puts: list[interface.Operation] = [
+            interface.Put(
                 key,
                 seal_record(
                     keyring,
@@ -242,7 +231,7 @@ class _Lane:
             )
             for kind, key, generation, plaintext in sealed
         ]
-        return [Absent(put.key) for put in puts], puts
+        return [interface.Absent(put.key) for put in puts], puts
 
     def _committed(self, batch: list[Pending], record: AuditRecord, revision: int) -> None:
         self.head = self.head.after(record)
@@ -250,10 +239,13 @@ class _Lane:
             write.succeed(revision)
 
     def _conflicted(
-        self, batch: list[Pending], met: dict[Compare, Entry | None], own: list[Compare]
+        self,
+        batch: list[Pending],
+        met: dict[interface.Compare, interface.Entry | None],
+        own: list[interface.Compare],
     ) -> None:
         """Fail the writes whose compares failed and retry the others."""
-        if not all(holds(compare, met[compare]) for compare in own):
+        if not all(interface.holds(compare, met[compare]) for compare in own):
             log.error("store.integrity", kind=AUDIT_KIND, what="another writer in our chain")
             raise errors.AuditChainBroken("another writer appended to this manager's audit chain")
         again = []
@@ -267,7 +259,7 @@ class _Lane:
             raise errors.InvariantViolation("the engine refused compares that hold")
         self._batcher.merge_again(again)
 
-    async def _await_keyring(self, batch: list[Pending], before: Compare) -> None:
+    async def _await_keyring(self, batch: list[Pending], before: interface.Compare) -> None:
         """Retry a batch with the new keyring, once the watch has delivered it."""
         await self._batcher.cell.wait_changed(before, KEYRING_S)
         self._batcher.merge_again(batch)
@@ -279,21 +271,23 @@ class _Lane:
         try:
             while True:
                 match await self._cancel(request_id):
-                    case Committed(revision):
+                    case interface.Committed(revision):
                         return self._committed(batch, record, revision)
-                    case Cancelled():
+                    case interface.Cancelled():
                         return self._batcher.merge_again(batch)
-                    case OutcomeUnknown():
+                    case interface.OutcomeUnknown():
                         _fail(batch, errors.OutcomeUnknown())
                 await asyncio.sleep(SETTLE_RETRY_S)
         finally:
             deadline.cancel()
 
-    async def _cancel(self, request_id: bytes) -> Committed | Cancelled | OutcomeUnknown:
+    async def _cancel(
+        self, request_id: bytes
+    ) -> interface.Committed | interface.Cancelled | interface.OutcomeUnknown:
         try:
             return await self._engine.cancel(request_id)
         except errors.Unavailable as error:
-            return OutcomeUnknown(error.message)
+            return interface.OutcomeUnknown(error.message)
 
 
 @contextlib.contextmanager

@@ -15,14 +15,7 @@ import msgspec
 import structlog
 
 from strongroom.cluster.engine.interface import Change, Engine, Entry, Page, WatchBatch
-from strongroom.cluster.protocol.errors import (
-    Compacted,
-    IntegrityError,
-    Locked,
-    OpenFailed,
-    StoreRolledBack,
-    Unavailable,
-)
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.seal.envelope import open_record, peek
 from strongroom.cluster.seal.keyring import PREFIX_SIZE
 from strongroom.cluster.store.batch import OwnWrites
@@ -86,9 +79,9 @@ class Ingest:
         for _ in range(LIST_ATTEMPTS):
             try:
                 return await self._list_all()
-            except Compacted as compacted:
+            except errors.Compacted as compacted:
                 log.info("store.listing_compacted", revision=compacted.revision)
-        raise Unavailable("the store changes faster than it can be listed; retry")
+        raise errors.Unavailable("the store changes faster than it can be listed; retry")
 
     async def follow(self) -> None:
         """Apply every change until cancelled; raises only errors that a retry cannot solve."""
@@ -100,10 +93,10 @@ class Ingest:
                     behind = False
                 async for batch in self._engine.watch(b"", self._view.revision + 1):
                     self.apply(batch)
-            except Compacted as compacted:
+            except errors.Compacted as compacted:
                 log.info("store.relisting", compacted=compacted.revision)
                 behind = True
-            except Unavailable as error:
+            except errors.Unavailable as error:
                 log.warning("store.watch_interrupted", code=error.code)
                 await asyncio.sleep(RETRY_S)
 
@@ -161,7 +154,7 @@ class Ingest:
         revision = page.revision
         if revision < self._view.revision:
             self._view.fault(ALL_KINDS, "the engine's revision went back")
-            raise StoreRolledBack
+            raise errors.StoreRolledBack
         self._take_keyring(page.entries[0] if page.entries else None)
         if not (self._known or self._view.revision):
             await self._fill(revision)
@@ -224,9 +217,9 @@ class Ingest:
         for _ in range(PAGE_ATTEMPTS - 1):
             try:
                 return await list_page(prefix, after=after, at_revision=revision, limit=PAGE)
-            except Compacted:
+            except errors.Compacted:
                 raise
-            except Unavailable as error:
+            except errors.Unavailable as error:
                 log.info("store.listing_delayed", code=error.code)
                 await asyncio.sleep(RETRY_S)
         return await list_page(prefix, after=after, at_revision=revision, limit=PAGE)
@@ -239,16 +232,16 @@ class Ingest:
         try:
             self._cell.take(entry)
             self._view.format = self._cell.keyring.format
-        except (IntegrityError, Locked) as error:
+        except (errors.IntegrityError, errors.Locked) as error:
             self._view.fault(KEYRING, error.message)
 
     def _open(self, kind: Kind, entry: Entry) -> _Staged | None:
         """Open an entry; None for a fault, which is reported."""
         try:
             return self._open_kind(kind, entry)
-        except OpenFailed:
+        except errors.OpenFailed:
             self._view.fault(kind, "a record cannot be opened", entry.key)
-        except IntegrityError as error:
+        except errors.IntegrityError as error:
             self._view.fault(kind, error.message, entry.key)
         return None
 
@@ -265,7 +258,7 @@ class Ingest:
         opened = open_record(keyring, kind=kind, engine_key=key, sealed=sealed)
         record = decode(kind, opened.plaintext)
         if keyring.engine_key(kind, record.id) != key:
-            raise IntegrityError("a record is stored under the key of another record")
+            raise errors.IntegrityError("a record is stored under the key of another record")
         return _Staged(kind, entry, opened.generation, opened.epoch, record)
 
     def _take(self, staged: _Staged) -> tuple[RecordChange, ...]:

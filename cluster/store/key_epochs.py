@@ -18,20 +18,7 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from strongroom.cluster.engine.interface import (
-    REQUEST_ID_SIZE,
-    Absent,
-    Committed,
-    Compare,
-    CompareFailed,
-    Engine,
-    Entry,
-    Operation,
-    OutcomeUnknown,
-    Put,
-    Unchanged,
-    list_entries,
-)
+from strongroom.cluster.engine import interface
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.errors import Locked, StoreRolledBack, Unavailable
@@ -88,13 +75,13 @@ class KeyringCell:
         return self.revision != 0
 
     @property
-    def compare(self) -> Compare:
+    def compare(self) -> interface.Compare:
         """The compare that fails once another keyring is stored."""
         if self.revision == 0:
-            return Absent(KEYRING_KEY)
-        return Unchanged(KEYRING_KEY, self.revision)
+            return interface.Absent(KEYRING_KEY)
+        return interface.Unchanged(KEYRING_KEY, self.revision)
 
-    def take(self, entry: Entry) -> None:
+    def take(self, entry: interface.Entry) -> None:
         """Make a stored keyring the current one.
 
         Raises OpenFailed, StoreRolledBack if it is older than the current one, Locked without a
@@ -115,7 +102,7 @@ class KeyringCell:
         self._changed.set()
         self._changed = asyncio.Event()
 
-    async def wait_changed(self, compare: Compare, timeout_s: float) -> None:
+    async def wait_changed(self, compare: interface.Compare, timeout_s: float) -> None:
         """Wait until the keyring differs from that of `compare`. Raises Unavailable on timeout."""
         try:
             async with asyncio.timeout(timeout_s):
@@ -125,14 +112,14 @@ class KeyringCell:
             raise Unavailable("this manager has not received the new keyring yet; retry") from None
 
 
-async def load_wrapped_keyring(engine: Engine) -> bytes | None:
+async def load_wrapped_keyring(engine: interface.Engine) -> bytes | None:
     """Return the store's wrapped keyring, or None if the store is not initialised."""
     entry = await engine.read(KEYRING_KEY)
     return None if entry is None else entry.value
 
 
 async def bootstrap_store(
-    engine: Engine,
+    engine: interface.Engine,
     keyring: Keyring,
     wrapped_keyring: bytes,
     records: Sequence[Record],
@@ -142,26 +129,26 @@ async def bootstrap_store(
 
     Raises AlreadyExists if the store has a keyring already.
     """
-    operations: list[Operation] = [Put(KEYRING_KEY, wrapped_keyring)]
+    operations: list[interface.Operation] = [interface.Put(KEYRING_KEY, wrapped_keyring)]
     operations += [_first_state(keyring, record, entropy) for record in records]
-    compares = [Absent(operation.key) for operation in operations]
-    request_id = entropy.token(REQUEST_ID_SIZE)
+    compares = [interface.Absent(operation.key) for operation in operations]
+    request_id = entropy.token(interface.REQUEST_ID_SIZE)
     outcome = await engine.transact(request_id, compares, operations)
-    if isinstance(outcome, OutcomeUnknown):
+    if isinstance(outcome, interface.OutcomeUnknown):
         settled = await engine.cancel(request_id)
-        outcome = settled if isinstance(settled, Committed) else outcome
+        outcome = settled if isinstance(settled, interface.Committed) else outcome
     match outcome:
-        case Committed(revision):
+        case interface.Committed(revision):
             return revision
-        case CompareFailed():
+        case interface.CompareFailed():
             raise errors.AlreadyExists(
                 "this store is already initialised; choose another data directory"
             )
-        case OutcomeUnknown():
+        case interface.OutcomeUnknown():
             raise errors.OutcomeUnknown
 
 
-def _first_state(keyring: Keyring, record: Record, entropy: Entropy) -> Put:
+def _first_state(keyring: Keyring, record: Record, entropy: Entropy) -> interface.Put:
     key = keyring.engine_key(record.kind.value, record.id)
     sealed = seal_record(
         keyring,
@@ -171,7 +158,7 @@ def _first_state(keyring: Keyring, record: Record, entropy: Entropy) -> Put:
         plaintext=encode(record),
         entropy=entropy,
     )
-    return Put(key, sealed)
+    return interface.Put(key, sealed)
 
 
 async def reseal(store: "SealedStore", batch: int = BATCH) -> AsyncIterator[int]:
@@ -199,7 +186,9 @@ async def epochs_in_use(store: "SealedStore") -> frozenset[int]:
     view = store.view
     epochs = {store.keyring.current, *record_epochs(view)}
     for stream in view.audit_streams:
-        async for entry in list_entries(store.engine, store.keyring.stream_prefix(stream)):
+        async for entry in interface.list_entries(
+            store.engine, store.keyring.stream_prefix(stream)
+        ):
             epochs.add(peek(entry.value).epoch)
     return frozenset(epochs)
 

@@ -13,18 +13,7 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from strongroom.cluster.engine.interface import (
-    REQUEST_ID_SIZE,
-    Absent,
-    Committed,
-    Compare,
-    CompareFailed,
-    Engine,
-    Operation,
-    OutcomeUnknown,
-    Put,
-    list_entries,
-)
+from strongroom.cluster.engine import interface
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -76,14 +65,16 @@ class _Content:
         return Fingerprint(self.count, f"{self._sum:x}")
 
 
-def engine_source(engine: Engine, keyring: Keyring) -> Source:
+def engine_source(engine: interface.Engine, keyring: Keyring) -> Source:
     """Return the source for an engine that nobody writes to."""
 
     async def entries() -> AsyncIterator[Sealed]:
         streams: list[str] = []
         head = (await engine.list_page(KEYRING_KEY, limit=1)).revision
         for kind in Kind:
-            async for entry in list_entries(engine, keyring.kind_prefix(kind.value), head):
+            async for entry in interface.list_entries(
+                engine, keyring.kind_prefix(kind.value), head
+            ):
                 found = Sealed(kind.value, entry.key, entry.value)
                 if kind is Kind.AUDIT_STREAM:
                     streams.append(_stream_in(keyring, found))
@@ -108,7 +99,7 @@ class StoreCopy:
     """Copies a store to an empty engine."""
 
     source: Source
-    target: Engine
+    target: interface.Engine
     keyring: Keyring
     """The keyring of the source."""
     successor: Keyring
@@ -150,7 +141,7 @@ class StoreCopy:
         be opened, Unavailable if writing to the target fails.
         """
         wrapped = self.successor.wrap(root_key, self.entropy)
-        await self._commit([Put(KEYRING_KEY, wrapped)], [Absent(KEYRING_KEY)])
+        await self._commit([interface.Put(KEYRING_KEY, wrapped)], [interface.Absent(KEYRING_KEY)])
         self._content = _Content()
         done, told = 0, 0
         async with aclosing(self._batches()) as batches:
@@ -168,9 +159,9 @@ class StoreCopy:
                     yield done
         yield done
 
-    async def _batches(self) -> AsyncGenerator[list[Operation], None]:
+    async def _batches(self) -> AsyncGenerator[list[interface.Operation], None]:
         """Yield the whole store, sealed again, as transactions."""
-        batch: list[Operation] = []
+        batch: list[interface.Operation] = []
         size = 0
         async for sealed in self.source():
             put = self._resealed(sealed)
@@ -183,7 +174,7 @@ class StoreCopy:
         if batch:
             yield batch
 
-    def _resealed(self, sealed: Sealed) -> Put:
+    def _resealed(self, sealed: Sealed) -> interface.Put:
         try:
             value = reseal_record(
                 self.keyring,
@@ -196,19 +187,21 @@ class StoreCopy:
         except errors.OpenFailed:
             raise _unreadable(sealed) from None
         self._content.add(sealed.key, value)
-        return Put(sealed.key, value)
+        return interface.Put(sealed.key, value)
 
-    async def _commit(self, batch: list[Operation], compares: list[Compare] | None = None) -> int:
+    async def _commit(
+        self, batch: list[interface.Operation], compares: list[interface.Compare] | None = None
+    ) -> int:
         """Write a batch and return its size."""
-        request_id = self.entropy.token(REQUEST_ID_SIZE)
+        request_id = self.entropy.token(interface.REQUEST_ID_SIZE)
         match await self.target.transact(request_id, compares or [], batch):
-            case Committed():
+            case interface.Committed():
                 return len(batch)
-            case CompareFailed():
+            case interface.CompareFailed():
                 raise errors.AlreadyExists(
                     "the new engine already contains a store; delete its data"
                 )
-            case OutcomeUnknown():
+            case interface.OutcomeUnknown():
                 raise errors.Unavailable("the new engine does not accept the copy; see its log")
 
 

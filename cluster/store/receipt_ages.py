@@ -10,11 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, TypeVar
 
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
-from strongroom.cluster.store.records.deliveries import (
-    DeliveredVersion,
-    DeliveryRecord,
-    ReceiptRecord,
-)
+from strongroom.cluster.store.records import deliveries
 from strongroom.cluster.store.records.kinds import Record
 from strongroom.cluster.store.tables import Stored
 
@@ -86,10 +82,10 @@ class ReceiptAges:
                 yield from group.values()
 
 
-def _versions(record: Record) -> Sequence[DeliveredVersion | ReceiptRecord]:
-    if isinstance(record, DeliveryRecord):
+def _versions(record: Record) -> Sequence[deliveries.DeliveredVersion | deliveries.ReceiptRecord]:
+    if isinstance(record, deliveries.DeliveryRecord):
         return record.versions
-    return (record,) if isinstance(record, ReceiptRecord) else ()
+    return (record,) if isinstance(record, deliveries.ReceiptRecord) else ()
 
 
 def _hour_of(at: float) -> float:

@@ -14,11 +14,7 @@ from typing import Final
 
 import msgspec
 
-from strongroom.cluster.store.records.deliveries import (
-    RolloutRecord,
-    RolloutStepRecord,
-    RolloutTarget,
-)
+from strongroom.cluster.store.records import deliveries
 from strongroom.cluster.store.records.kinds import Record
 from strongroom.cluster.store.steps import Create, Replace, Require, Step
 from strongroom.cluster.store.tables import Stored, Table
@@ -29,7 +25,7 @@ MAX_STEPS: Final = 1_000
 """After so many steps the rollout is written whole, so that their records can be removed."""
 
 
-def has_journal(rollout: RolloutRecord) -> bool:
+def has_journal(rollout: deliveries.RolloutRecord) -> bool:
     """Return whether the next step of a rollout may be a record of its own."""
     return rollout.finished_at is None and len(rollout.targets) > FEW_TARGETS
 
@@ -41,12 +37,14 @@ def step_id(rollout_id: str, number: int) -> str:
 
 def next_step_id(record: Record) -> str | None:
     """Return the id of the step that would make a record outdated; None if there can be none."""
-    if isinstance(record, RolloutRecord) and has_journal(record):
+    if isinstance(record, deliveries.RolloutRecord) and has_journal(record):
         return step_id(record.id, record.steps + 1)
     return None
 
 
-def changed_places(before: Sequence[RolloutTarget], after: Sequence[RolloutTarget]) -> list[int]:
+def changed_places(
+    before: Sequence[deliveries.RolloutTarget], after: Sequence[deliveries.RolloutTarget]
+) -> list[int]:
     """Return the indexes at which `after` has another object than `before`, or an additional one.
 
     Targets keep their index, and a step keeps the objects of those that it does not change.
@@ -54,7 +52,9 @@ def changed_places(before: Sequence[RolloutTarget], after: Sequence[RolloutTarge
     return [*compress(count(), map(is_not, before, after)), *range(len(before), len(after))]
 
 
-def with_step(rollout: RolloutRecord, step: RolloutStepRecord) -> RolloutRecord:
+def with_step(
+    rollout: deliveries.RolloutRecord, step: deliveries.RolloutStepRecord
+) -> deliveries.RolloutRecord:
     """Return a rollout after its next step."""
     targets = list(rollout.targets)
     for place, target in step.targets:
@@ -68,28 +68,30 @@ def with_step(rollout: RolloutRecord, step: RolloutStepRecord) -> RolloutRecord:
     )
 
 
-class RolloutJournal(Table[RolloutStepRecord]):
+class RolloutJournal(Table[deliveries.RolloutStepRecord]):
     """The steps of rollouts by id."""
 
-    def __init__(self, rollouts: Table[RolloutRecord]) -> None:
-        super().__init__(RolloutStepRecord)
+    def __init__(self, rollouts: Table[deliveries.RolloutRecord]) -> None:
+        super().__init__(deliveries.RolloutStepRecord)
         self._rollouts = rollouts
         self._included: dict[str, int] = {}
         """By rollout: the steps that its stored record includes."""
         self._behind: set[str] = set()
         """Rollouts that may have steps to apply."""
 
-    def note(self, record: RolloutRecord | RolloutStepRecord) -> None:
+    def note(self, record: deliveries.RolloutRecord | deliveries.RolloutStepRecord) -> None:
         """Note a record that the view took from the engine; a listing has them in any order."""
-        if isinstance(record, RolloutRecord):
+        if isinstance(record, deliveries.RolloutRecord):
             self._included[record.id] = record.steps
-        self._behind.add(record.id if isinstance(record, RolloutRecord) else record.rollout_id)
+        self._behind.add(
+            record.id if isinstance(record, deliveries.RolloutRecord) else record.rollout_id
+        )
 
-    def forget(self, rollout: RolloutRecord) -> None:
+    def forget(self, rollout: deliveries.RolloutRecord) -> None:
         """Note that a rollout was removed."""
         self._included.pop(rollout.id, None)
 
-    def apply(self) -> Iterator[tuple[RolloutRecord, RolloutRecord]]:
+    def apply(self) -> Iterator[tuple[deliveries.RolloutRecord, deliveries.RolloutRecord]]:
         """Apply the new steps in the table of rollouts; yield each rollout before and after."""
         while self._behind:
             stored = self._rollouts.rows.get(self._behind.pop())
@@ -103,12 +105,14 @@ class RolloutJournal(Table[RolloutStepRecord]):
                 self._rollouts.changes += 1
                 yield stored.record, rollout
 
-    def write(self, stored: Stored[RolloutRecord], after: RolloutRecord) -> list[Step]:
+    def write(
+        self, stored: Stored[deliveries.RolloutRecord], after: deliveries.RolloutRecord
+    ) -> list[Step]:
         """Return the steps that replace a rollout: by a step's record, if that can say it all."""
         before = stored.record
         if not has_journal(before) or before.steps - self._included.get(before.id, 0) >= MAX_STEPS:
             return [Replace(stored, after)]
-        step = RolloutStepRecord(
+        step = deliveries.RolloutStepRecord(
             id=step_id(before.id, before.steps + 1),
             rollout_id=before.id,
             number=before.steps + 1,
@@ -125,14 +129,14 @@ class RolloutJournal(Table[RolloutStepRecord]):
             return [Replace(stored, after)]
         return [Require(stored), Create(step)]
 
-    def places_since(self, rollout: RolloutRecord, steps: int) -> list[int] | None:
+    def places_since(self, rollout: deliveries.RolloutRecord, steps: int) -> list[int] | None:
         """Return the indexes of the targets that changed after so many steps; None: not known."""
         if not self._included[rollout.id] <= steps <= rollout.steps:
             return None
         later = (self[step_id(rollout.id, n + 1)].record for n in range(steps, rollout.steps))
         return sorted({place for step in later for place, _ in step.targets})
 
-    def unneeded(self) -> Iterator[Stored[RolloutStepRecord]]:
+    def unneeded(self) -> Iterator[Stored[deliveries.RolloutStepRecord]]:
         """Yield the steps that their rollout's record includes, and those without a rollout."""
         self._rollouts.check()
         for stored in self.values():

@@ -13,52 +13,23 @@ from typing import Final, Self
 
 from strongroom.cluster.engine.interface import Engine, Put
 from strongroom.cluster.host.system import Clock, Entropy
-from strongroom.cluster.protocol.errors import (
-    OLDER_STORE_ADVICE,
-    AlreadyExists,
-    IntegrityError,
-    InvariantViolation,
-    Locked,
-    OpenFailed,
-    OutcomeUnknown,
-    StaleVersion,
-    Unavailable,
-    VersionNotFound,
-)
-from strongroom.cluster.protocol.ids import (
-    Incarnation,
-    ManagerId,
-    Revision,
-    SecretId,
-    VersionNumber,
-)
+from strongroom.cluster.protocol import errors, ids
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.envelope import open_record
 from strongroom.cluster.seal.keyring import Keyring
+from strongroom.cluster.store import steps
 from strongroom.cluster.store.barrier import Barrier, OwnCommits
 from strongroom.cluster.store.batch import OwnWrites, Pending, prepare
 from strongroom.cluster.store.batcher import Batcher
 from strongroom.cluster.store.history import History
 from strongroom.cluster.store.ingest import Ingest
-from strongroom.cluster.store.key_epochs import (
-    KEYRING_KEY,
-    KeyringCell,
-)
+from strongroom.cluster.store.key_epochs import KEYRING_KEY, KeyringCell
 from strongroom.cluster.store.majority import Majority
 from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord
 from strongroom.cluster.store.records.codec import decode
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.secrets import SecretValueRecord, value_id
-from strongroom.cluster.store.steps import (
-    Create,
-    Remove,
-    Replace,
-    Require,
-    RequireAbsent,
-    Step,
-    Write,
-)
 from strongroom.cluster.store.tables import SealedRow
 from strongroom.cluster.store.view import KEYRING, View
 
@@ -79,7 +50,7 @@ class SealedStore:
         engine: Engine,
         cell: KeyringCell,
         *,
-        manager_id: ManagerId,
+        manager_id: ids.ManagerId,
         boot: str,
         clock: Clock,
         entropy: Entropy,
@@ -116,7 +87,7 @@ class SealedStore:
         *,
         root_key: SecretBytes | None = None,
         next_root_key: SecretBytes | None = None,
-        manager_id: ManagerId,
+        manager_id: ids.ManagerId,
         boot: str,
         clock: Clock,
         entropy: Entropy,
@@ -166,11 +137,11 @@ class SealedStore:
         """The cluster record. Raises Unavailable if the store is not initialised."""
         stored = self.view.cluster.get(CLUSTER_ID)
         if stored is None:
-            raise Unavailable("the store is not initialised; run `strongroom init`")
+            raise errors.Unavailable("the store is not initialised; run `strongroom init`")
         return stored.record
 
     @property
-    def incarnation(self) -> Incarnation:
+    def incarnation(self) -> ids.Incarnation:
         """The store's current incarnation."""
         return self.cluster.incarnation
 
@@ -194,9 +165,9 @@ class SealedStore:
         """Open keyrings under this root key too, once one is stored."""
         self._cell.expect_root_key(root_key)
 
-    def revision(self, number: int) -> Revision:
+    def revision(self, number: int) -> ids.Revision:
         """Return an engine revision with the current incarnation, as sent to clients."""
-        return Revision(self.incarnation, number)
+        return ids.Revision(self.incarnation, number)
 
     def generations(self) -> dict[bytes, tuple[Kind, int]]:
         """Return kind and generation of every record and value in the view, by engine key."""
@@ -220,7 +191,7 @@ class SealedStore:
         self.majority.check()
         return await self._barrier.wait(since)
 
-    async def catch_up(self, seen: Revision) -> None:
+    async def catch_up(self, seen: ids.Revision) -> None:
         """Wait until the view includes the revision `seen`.
 
         Raises Unavailable for a later incarnation, or a revision that the store has not reached.
@@ -239,7 +210,7 @@ class SealedStore:
         if is_behind():
             is_same = seen.incarnation == self.incarnation
             what = "has not reached that revision" if is_same else "has an older incarnation"
-            raise Unavailable(f"this manager's store {what}; {OLDER_STORE_ADVICE}")
+            raise errors.Unavailable(f"this manager's store {what}; {errors.OLDER_STORE_ADVICE}")
 
     async def mark(self) -> int:
         """Commit an empty write, which every watch delivers, and return its revision.
@@ -251,7 +222,7 @@ class SealedStore:
         await self.view.wait_for(revision, APPLY_S)
         return revision
 
-    def open_value(self, secret_id: SecretId, version: VersionNumber) -> SecretBytes:
+    def open_value(self, secret_id: ids.SecretId, version: ids.VersionNumber) -> SecretBytes:
         """Return the plaintext of a version, for issuing.
 
         Raises VersionNotFound, or IntegrityError for a value that was tampered with.
@@ -259,7 +230,7 @@ class SealedStore:
         record_id = value_id(secret_id, version)
         row = self.view.secret_values.row(record_id)
         if row is None:
-            raise VersionNotFound
+            raise errors.VersionNotFound
         key = self._blind_value(record_id)
         record = self.open_row(key, row)
         if record.id != record_id:
@@ -273,15 +244,15 @@ class SealedStore:
                 self.keyring, kind=Kind.SECRET_VALUE.value, engine_key=key, sealed=row.sealed
             )
             record = decode(Kind.SECRET_VALUE, opened.plaintext)
-        except OpenFailed:
+        except errors.OpenFailed:
             raise self._fault_of_value("a secret value cannot be opened", key) from None
         if not isinstance(record, SecretValueRecord):
-            raise InvariantViolation("a secret value decoded to another kind of record")
+            raise errors.InvariantViolation("a secret value decoded to another kind of record")
         return record
 
-    def _fault_of_value(self, what: str, key: bytes) -> IntegrityError:
+    def _fault_of_value(self, what: str, key: bytes) -> errors.IntegrityError:
         self.view.fault(Kind.SECRET_VALUE, what, key)
-        return IntegrityError(f"{what}; see docs/how-to/audit.md#integrity")
+        return errors.IntegrityError(f"{what}; see docs/how-to/audit.md#integrity")
 
     def _blind_value(self, record_id: str) -> bytes:
         return self._engine_key(Kind.SECRET_VALUE.value, record_id)
@@ -291,7 +262,7 @@ class SealedStore:
 
     # --- writing --------------------------------------------------------------------------------
 
-    async def commit(self, write: Write) -> int:
+    async def commit(self, write: steps.Write) -> int:
         """Commit a write and return its revision; on return this manager's view shows it.
 
         Raises AlreadyExists if a record to create exists, and StaleVersion if a record changed
@@ -310,7 +281,7 @@ class SealedStore:
         return await self._submit(pending)
 
     async def update(
-        self, decide: Callable[[View], Write | None], attempts: int = UPDATE_ATTEMPTS
+        self, decide: Callable[[View], steps.Write | None], attempts: int = UPDATE_ATTEMPTS
     ) -> int:
         """Commit the write that `decide` returns for the view, and return the revision.
 
@@ -327,18 +298,18 @@ class SealedStore:
                     return self.view.revision
                 try:
                     return await self.commit(write)
-                except (StaleVersion, AlreadyExists) as conflict:
+                except (errors.StaleVersion, errors.AlreadyExists) as conflict:
                     if attempt + 1 >= attempts:
                         raise
                     await self.view.wait_for(conflict.revision, APPLY_S)
-        raise InvariantViolation("an update needs at least one attempt")
+        raise errors.InvariantViolation("an update needs at least one attempt")
 
     async def replace_keyring(
         self,
         keyring: Keyring,
         audit: tuple[AuditEntry, ...] = (),
         *,
-        write: Write | None = None,
+        write: steps.Write | None = None,
         root_key: SecretBytes | None = None,
     ) -> int:
         """Store a keyring derived from the current one, and wait until this manager uses it.
@@ -348,11 +319,11 @@ class SealedStore:
         Locked without a root key, and as `commit`.
         """
         if not self._cell.stored:
-            raise Locked("the keyring in use was not read from this store")
+            raise errors.Locked("the keyring in use was not read from this store")
         wrapped = keyring.wrap(root_key or self.root_key, self._entropy)
         done = asyncio.get_running_loop().create_future()
         pending = prepare(
-            write or Write((), audit), self.keyring, self._history, self.view.revision, done
+            write or steps.Write((), audit), self.keyring, self._history, self.view.revision, done
         )
         pending = replace(
             pending,
@@ -373,7 +344,7 @@ class SealedStore:
         self.majority.check()
         if any(fault.kind == KEYRING for fault in self.view.faults):
             # Every write compares the stored keyring, and would wait for one that opens.
-            raise IntegrityError(
+            raise errors.IntegrityError(
                 "nothing can be written: stored data of kind keyring failed its integrity check; "
                 "see docs/how-to/audit.md#integrity"
             )
@@ -387,24 +358,24 @@ class SealedStore:
         """Commit, and return the revision once the view shows it."""
         try:
             revision = await self._batcher.submit(pending)
-        except (StaleVersion, AlreadyExists) as conflict:
+        except (errors.StaleVersion, errors.AlreadyExists) as conflict:
             if conflict.revision == 0:
                 # A removed record has no revision to wait for; a barrier includes the removal.
                 conflict.revision = await self.barrier()
             raise
         try:
             await self.view.wait_for(revision, APPLY_S)
-        except Unavailable:
+        except errors.Unavailable:
             # Committed, but reads from this manager would not show it yet.
-            raise OutcomeUnknown from None
+            raise errors.OutcomeUnknown from None
         return revision
 
 
-def _target(step: Step) -> tuple[Kind, str]:
+def _target(step: steps.Step) -> tuple[Kind, str]:
     match step:
-        case Create(record):
+        case steps.Create(record):
             return record.kind, record.id
-        case RequireAbsent(kind, record_id):
+        case steps.RequireAbsent(kind, record_id):
             return kind, record_id
-        case Replace(stored) | Remove(stored) | Require(stored):
+        case steps.Replace(stored) | steps.Remove(stored) | steps.Require(stored):
             return stored.record.kind, stored.record.id

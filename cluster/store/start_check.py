@@ -24,13 +24,7 @@ from strongroom.cluster.protocol.errors import AuditChainBroken, IntegrityError,
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store.audit_chain import ChainHead, read_chain, trimmed_head, writes_of
-from strongroom.cluster.store.records.audit import (
-    CHECKPOINT_ID,
-    AuditCheckpointRecord,
-    AuditRecord,
-    AuditStreamRecord,
-    summary_id,
-)
+from strongroom.cluster.store.records import audit
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.view import AUDIT, View
@@ -58,7 +52,7 @@ class ChainSummary:
     """The records in the view at one revision, and what the chains record up to it."""
 
     revision: int
-    checkpoint: AuditCheckpointRecord | None
+    checkpoint: audit.AuditCheckpointRecord | None
     """The checkpoint after which the chains were read."""
     present: dict[bytes, tuple[Kind, int]]
     heads: dict[str, ChainHead] = field(default_factory=dict)
@@ -82,7 +76,7 @@ class ChainSummary:
                 max(before.highest, generation), before.removed or generation == 0
             )
 
-    def take_link(self, keyring: Keyring, stream: str, link: AuditRecord) -> None:
+    def take_link(self, keyring: Keyring, stream: str, link: audit.AuditRecord) -> None:
         """Add the writes of a verified link."""
         self.take(writes_of(link))
         if link.sequence == 1:
@@ -164,7 +158,7 @@ async def check_values(store: SealedStore) -> None:
 
 
 async def summarize_chains(
-    store: SealedStore, on_link: Callable[[AuditRecord], None] | None = None
+    store: SealedStore, on_link: Callable[[audit.AuditRecord], None] | None = None
 ) -> ChainSummary:
     """Verify every chain up to the current revision of the view, and compare the view with them.
 
@@ -187,9 +181,9 @@ async def summarize_chains(
     return chains
 
 
-def checkpoint_of(store: SealedStore) -> AuditCheckpointRecord | None:
+def checkpoint_of(store: SealedStore) -> audit.AuditCheckpointRecord | None:
     """Return the checkpoint in the view, None if nothing was trimmed yet."""
-    stored = store.view.audit_checkpoints.get(CHECKPOINT_ID)
+    stored = store.view.audit_checkpoints.get(audit.CHECKPOINT_ID)
     return None if stored is None else stored.record
 
 
@@ -215,15 +209,15 @@ def contradiction(
     return None
 
 
-def _start(record: AuditStreamRecord) -> ChainHead:
+def _start(record: audit.AuditStreamRecord) -> ChainHead:
     return ChainHead(ManagerId(record.manager_id), record.boot, record.lane)
 
 
 def _take_summary(
-    store: SealedStore, checkpoint: AuditCheckpointRecord, chains: ChainSummary
+    store: SealedStore, checkpoint: audit.AuditCheckpointRecord, chains: ChainSummary
 ) -> None:
     for number in range(checkpoint.pieces):
-        piece = store.view.audit_summaries.get(summary_id(checkpoint.summary, number))
+        piece = store.view.audit_summaries.get(audit.summary_id(checkpoint.summary, number))
         if piece is None:
             chains.wrong.append((AUDIT, "a piece of the checkpoint's summary is missing"))
             continue
@@ -234,7 +228,7 @@ async def _read(
     store: SealedStore,
     head: ChainHead,
     chains: ChainSummary,
-    on_link: Callable[[AuditRecord], None] | None,
+    on_link: Callable[[audit.AuditRecord], None] | None,
 ) -> None:
     """Verify one chain and add its writes to the summary."""
     links = read_chain(

@@ -13,27 +13,7 @@ import json
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, TypeVar
 
-from strongroom.cluster.engine.interface import (
-    PAGE_SIZE,
-    Absent,
-    Cancelled,
-    Committed,
-    Compare,
-    CompareFailed,
-    EngineStatus,
-    Entry,
-    Held,
-    Leadership,
-    Operation,
-    Outcome,
-    OutcomeUnknown,
-    Page,
-    Put,
-    WatchBatch,
-    check_key,
-    check_request_id,
-    check_transaction,
-)
+from strongroom.cluster.engine import interface
 from strongroom.lab.raftos.raftos_cluster import RaftosCluster
 
 GIVE_UP_S = 8.0
@@ -55,37 +35,42 @@ class RaftosEngine:
         self._lock = asyncio.Lock()
 
     async def transact(
-        self, request_id: bytes, compares: Sequence[Compare], operations: Sequence[Operation]
-    ) -> Outcome:
+        self,
+        request_id: bytes,
+        compares: Sequence[interface.Compare],
+        operations: Sequence[interface.Operation],
+    ) -> interface.Outcome:
         """See `Engine.transact`."""
-        check_transaction(request_id, compares, operations)
-        if any(isinstance(compare, Held) for compare in compares):
+        interface.check_transaction(request_id, compares, operations)
+        if any(isinstance(compare, interface.Held) for compare in compares):
             raise NotExpressible("duties")
 
-        def change(stored: Stored) -> Outcome:
+        def change(stored: Stored) -> interface.Outcome:
             settled = stored["requests"].get(request_id.hex())
             if settled is not None:
-                return Committed(settled) if settled else CompareFailed(())
+                return interface.Committed(settled) if settled else interface.CompareFailed(())
             current = [_entry(stored, compare.key) for compare in compares]
             if not all(map(_holds, compares, current)):
-                return CompareFailed(tuple(current))
+                return interface.CompareFailed(tuple(current))
             return _apply(stored, request_id, operations)
 
         return await self._settle(change)
 
-    async def cancel(self, request_id: bytes) -> Committed | Cancelled | OutcomeUnknown:
+    async def cancel(
+        self, request_id: bytes
+    ) -> interface.Committed | interface.Cancelled | interface.OutcomeUnknown:
         """See `Engine.cancel`."""
-        check_request_id(request_id)
+        interface.check_request_id(request_id)
 
-        def change(stored: Stored) -> Committed | Cancelled:
+        def change(stored: Stored) -> interface.Committed | interface.Cancelled:
             settled = stored["requests"].setdefault(request_id.hex(), 0)
-            return Committed(settled) if settled else Cancelled()
+            return interface.Committed(settled) if settled else interface.Cancelled()
 
         return await self._settle(change)
 
-    async def read(self, key: bytes, *, linearizable: bool = True) -> Entry | None:
+    async def read(self, key: bytes, *, linearizable: bool = True) -> interface.Entry | None:
         """See `Engine.read`. What leads says what it has, whether it still leads or not."""
-        check_key(key)
+        interface.check_key(key)
         return _entry(await self._load(), key)
 
     async def list_page(
@@ -94,9 +79,9 @@ class RaftosEngine:
         *,
         after: bytes | None = None,
         at_revision: int | None = None,
-        limit: int = PAGE_SIZE,
+        limit: int = interface.PAGE_SIZE,
         linearizable: bool = True,
-    ) -> Page:
+    ) -> interface.Page:
         """See `Engine.list_page`."""
         stored = await self._load()
         if at_revision not in {None, stored["revision"]}:
@@ -104,9 +89,9 @@ class RaftosEngine:
         keys = sorted(bytes.fromhex(key) for key in stored["keys"])
         wanted = [key for key in keys if key.startswith(prefix) and key > (after or b"")]
         entries = [entry for key in wanted[:limit] if (entry := _entry(stored, key))]
-        return Page(tuple(entries), stored["revision"], len(wanted) > limit)
+        return interface.Page(tuple(entries), stored["revision"], len(wanted) > limit)
 
-    def watch(self, prefix: bytes, from_revision: int) -> AsyncIterator[WatchBatch]:
+    def watch(self, prefix: bytes, from_revision: int) -> AsyncIterator[interface.WatchBatch]:
         """See `Engine.watch`."""
         raise NotExpressible("a watch")
 
@@ -117,7 +102,7 @@ class RaftosEngine:
 
     async def campaign(
         self, name: str, holder: str, ttl_s: float, *, take_over: bool = False
-    ) -> Leadership:
+    ) -> interface.Leadership:
         """See `Engine.campaign`."""
         raise NotExpressible("duties")
 
@@ -133,7 +118,7 @@ class RaftosEngine:
         """See `Engine.recover_space`."""
         raise NotExpressible("a quota")
 
-    async def status(self) -> EngineStatus:
+    async def status(self) -> interface.EngineStatus:
         """See `Engine.status`."""
         raise NotExpressible("a quota")
 
@@ -146,11 +131,15 @@ class RaftosEngine:
         stored: Stored = json.loads(text) if text else {"revision": 1, "keys": {}, "requests": {}}
         return stored
 
-    async def _settle(self, change: Callable[[Stored], Result]) -> Result | OutcomeUnknown:
+    async def _settle(
+        self, change: Callable[[Stored], Result]
+    ) -> Result | interface.OutcomeUnknown:
         """Change what is stored, one at a time even if who asked goes away meanwhile."""
         return await asyncio.shield(asyncio.create_task(self._change(change)))
 
-    async def _change(self, change: Callable[[Stored], Result]) -> Result | OutcomeUnknown:
+    async def _change(
+        self, change: Callable[[Stored], Result]
+    ) -> Result | interface.OutcomeUnknown:
         async with self._lock:
             try:
                 stored = await self._load()
@@ -162,30 +151,32 @@ class RaftosEngine:
                     async with asyncio.timeout(GIVE_UP_S):
                         await self._cluster.put(self._name, json.dumps(stored))
             except TimeoutError:
-                return OutcomeUnknown("raftos does not answer")
+                return interface.OutcomeUnknown("raftos does not answer")
         return result
 
 
-def _entry(stored: Stored, key: bytes) -> Entry | None:
+def _entry(stored: Stored, key: bytes) -> interface.Entry | None:
     found = stored["keys"].get(key.hex())
-    return Entry(key, bytes.fromhex(found[0]), found[1], found[2]) if found else None
+    return interface.Entry(key, bytes.fromhex(found[0]), found[1], found[2]) if found else None
 
 
-def _holds(compare: Compare, current: Entry | None) -> bool:
-    if isinstance(compare, Absent):
+def _holds(compare: interface.Compare, current: interface.Entry | None) -> bool:
+    if isinstance(compare, interface.Absent):
         return current is None
     return current is not None and current.mod_revision == compare.mod_revision
 
 
-def _apply(stored: Stored, request_id: bytes, operations: Sequence[Operation]) -> Committed:
+def _apply(
+    stored: Stored, request_id: bytes, operations: Sequence[interface.Operation]
+) -> interface.Committed:
     stored["revision"] += 1
     revision = stored["revision"]
     for operation in operations:
         key = operation.key.hex()
-        if isinstance(operation, Put):
+        if isinstance(operation, interface.Put):
             created = stored["keys"].get(key, (b"", revision, 0))[1]
             stored["keys"][key] = [operation.value.hex(), created, revision]
         else:
             stored["keys"].pop(key, None)
     stored["requests"][request_id.hex()] = revision
-    return Committed(revision)
+    return interface.Committed(revision)

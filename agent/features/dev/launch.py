@@ -10,12 +10,7 @@ import pwd
 from contextlib import suppress
 from pathlib import Path
 
-from strongroom.agent.features.dev.namespaces import (
-    bind,
-    can_enter_user_namespace,
-    enter_user_namespace,
-    make_run_private,
-)
+from strongroom.agent.features.dev import namespaces
 from strongroom.agent.features.dev.search_path import build_path
 from strongroom.agent.features.dev.supervised import run_supervised
 from strongroom.agent.output import note
@@ -32,7 +27,7 @@ def exec_in_dev(launch: Launch, *, is_unisolated: bool) -> int:
         environment["PATH"] = build_path(launch, is_unisolated=is_unisolated)
     installed = Path(dev_paths.get_dev_directory(), dev_paths.PROGRAMS, "strongroom-agent")
     environment["PATH"] += f":{installed.resolve().parent}"
-    launch = launch._replace(environment=environment, prepare_run=make_run_private)
+    launch = launch._replace(environment=environment, prepare_run=namespaces.make_run_private)
     if is_unisolated and launch.watches:
         return run_supervised(lambda: _exec_unisolated(launch), launch.watches)
     return _exec_unisolated(launch) if is_unisolated else exec_service(launch)
@@ -45,10 +40,10 @@ def _exec_unisolated(launch: Launch) -> int:
         if environment.get(variable) == launch.user_name:
             with suppress(KeyError):  # the program has the caller's uid, not the service's
                 environment[variable] = pwd.getpwuid(os.geteuid()).pw_name
-    if can_enter_user_namespace():
-        enter_user_namespace()
-        bind(launch.mount_path, Path(SECRETS_DIRECTORY))
-        bind(launch.workload_socket.parent, Path(RUNTIME_DIRECTORY))
+    if namespaces.can_enter_user_namespace():
+        namespaces.enter_user_namespace()
+        namespaces.bind(launch.mount_path, Path(SECRETS_DIRECTORY))
+        namespaces.bind(launch.workload_socket.parent, Path(RUNTIME_DIRECTORY))
     else:
         note(
             f"exec: this machine allows no user namespace, so the files are not in "

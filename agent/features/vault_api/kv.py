@@ -17,12 +17,7 @@ from urllib.parse import parse_qs, unquote, urlsplit
 import msgspec
 
 from strongroom.agent.workload.local_api import LocalApi
-from strongroom.cluster.protocol.errors import (
-    ClusterError,
-    InvalidRequest,
-    NotFound,
-    PermissionDenied,
-)
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 
@@ -87,11 +82,11 @@ def answer(source: LocalApi, service: str, method: str, target: str) -> Response
         if method == "LIST" or query.get("list", [""])[0] in _TRUE:
             return _list(source, service, path)
         return _read(source, service, path, query.get("version", ["0"])[0])
-    except (NotFound, PermissionDenied):
+    except (errors.NotFound, errors.PermissionDenied):
         return _errors(404)
-    except (InvalidRequest, ValueError):
+    except (errors.InvalidRequest, ValueError):
         return _errors(400, "the request's address is malformed")
-    except ClusterError as error:
+    except errors.ClusterError as error:
         return _errors(503, error.message)
 
 
@@ -110,7 +105,7 @@ def _read(source: LocalApi, service: str, path: str, version: str) -> Response:
         case [str(mount), "data", *name] if mount == MOUNT and name:
             found = _file(source, service, name)
             if int(version) not in {0, found.version}:
-                raise NotFound
+                raise errors.NotFound
             value = source.get(service, found.target)
             return _value(b'{"data":', value, b',"metadata":%b}' % _version_metadata(found))
         case [str(mount), "metadata", *name] if mount == MOUNT and name:
@@ -119,13 +114,13 @@ def _read(source: LocalApi, service: str, path: str, version: str) -> Response:
             found = _file(source, service, name)
             return _value(b"", source.get(service, found.target), b"")
         case _:
-            raise NotFound
+            raise errors.NotFound
 
 
 def _list(source: LocalApi, service: str, path: str) -> Response:
     names = sorted({str(row["name"]) for row in source.ls(service)})
     if path not in {MOUNT, f"{MOUNT}/metadata"} or not names:
-        raise NotFound
+        raise errors.NotFound
     return _data({"keys": names})
 
 

@@ -4,12 +4,7 @@ from collections.abc import Callable, Iterable
 
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.session.session import Session
-from strongroom.cluster.protocol.wire import (
-    CERTIFICATE_TARGETS,
-    FileSpec,
-    ServiceAssignment,
-    ServiceResult,
-)
+from strongroom.cluster.protocol import wire
 
 
 class Deliveries:
@@ -19,7 +14,7 @@ class Deliveries:
         self,
         table: MountTable,
         session: Session,
-        may_serve: Callable[[FileSpec], bool],
+        may_serve: Callable[[wire.FileSpec], bool],
         get_connection_failure: Callable[[], str],
     ) -> None:
         """`get_connection_failure`: why the last attempt to reach a manager failed, or ""."""
@@ -39,11 +34,11 @@ class Deliveries:
         """Whether there is no session, but no attempt to open one has failed either."""
         return not self.is_in_session and not self._get_connection_failure()
 
-    def find_assignment(self, name: str) -> ServiceAssignment | None:
+    def find_assignment(self, name: str) -> wire.ServiceAssignment | None:
         """Return the newest assignment of a service, which may not be mounted yet."""
         return next((one for one in self._session.assigned.values() if one.name == name), None)
 
-    def record_results(self, results: Iterable[ServiceResult]) -> None:
+    def record_results(self, results: Iterable[wire.ServiceResult]) -> None:
         """Remember why services failed when the assignments were last applied."""
         self._errors = {result.service_id: result.error for result in results if result.error}
 
@@ -78,18 +73,18 @@ class Deliveries:
         detail = f" ({failure})" if failure else ""
         return f"no manager is reachable{detail}; start the managers, or run `strongroom unlock`"
 
-    def _has_all_files(self, assigned: ServiceAssignment) -> bool:
+    def _has_all_files(self, assigned: wire.ServiceAssignment) -> bool:
         """Earlier versions count: after a failed update, a service runs on with them."""
         mounted = self._table.mounted.get(assigned.service_id)
         if mounted is None or self._has_lapsed(mounted):
             return False
         return _list_targets(assigned) <= _list_targets(mounted)
 
-    def _has_lapsed(self, service: ServiceAssignment) -> bool:
+    def _has_lapsed(self, service: wire.ServiceAssignment) -> bool:
         is_complete = self._table.mount_of(service.service_id).is_complete
         return not (is_complete and all(map(self.may_serve, service.files)))
 
 
-def _list_targets(service: ServiceAssignment) -> set[str]:
-    certificate = CERTIFICATE_TARGETS if service.certificate else ()
+def _list_targets(service: wire.ServiceAssignment) -> set[str]:
+    certificate = wire.CERTIFICATE_TARGETS if service.certificate else ()
     return {*certificate, *(file.target for file in service.files)}

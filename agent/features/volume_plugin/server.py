@@ -28,19 +28,9 @@ from strongroom.agent.features.volume_plugin.containers import Containers
 from strongroom.agent.features.volume_plugin.held import HeldContainers
 from strongroom.agent.features.volume_plugin.volume_sockets import VolumeSockets
 from strongroom.agent.features.volume_plugin.volumes import Volume, Volumes, demanded_labels, parse
-from strongroom.agent.local_http import (
-    REQUEST_LIMIT,
-    encoded_response,
-    read_request,
-    server_side,
-)
+from strongroom.agent.local_http import REQUEST_LIMIT, encoded_response, read_request, server_side
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.addresses import short_address
-from strongroom.cluster.protocol.errors import (
-    ClusterError,
-    InvalidRequest,
-    MountRefused,
-    Unavailable,
-)
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 REQUEST_TIMEOUT_S: Final = 10.0
@@ -152,7 +142,7 @@ class PluginServer:
     async def _answer(self, call: str, body: bytes, writer: asyncio.StreamWriter) -> _Answer:
         try:
             return await self._carry_out(call, _decoded(body), writer)
-        except ClusterError as error:
+        except errors.ClusterError as error:
             if call != "VolumeDriver.Get":  # the engine asks so whether it must create a volume
                 self._log.warning("plugin.refused", call=call, reason=error.message)
             return {"Err": f"strongroom: {error.message}"}
@@ -170,7 +160,7 @@ class PluginServer:
             name = _name(request)
             try:
                 answer = await self._mount(name, writer)
-            except (ClusterError, OSError):
+            except (errors.ClusterError, OSError):
                 self._held.note_refusal(name)
                 raise
             self._held.note_mount(name)
@@ -178,7 +168,7 @@ class PluginServer:
         if call == "VolumeDriver.Remove":
             await self._sockets.close(_name(request))
         if call not in self._calls:
-            raise InvalidRequest(f"there is no call {call!r}")
+            raise errors.InvalidRequest(f"there is no call {call!r}")
         return {"Err": "", **self._calls[call](request)}
 
     def _activate(self, _request: _Request) -> _Answer:
@@ -188,10 +178,10 @@ class PluginServer:
     def _create(self, request: _Request) -> _Answer:
         options = request.get("Opts") or {}
         if not isinstance(options, dict) or not all(isinstance(v, str) for v in options.values()):
-            raise InvalidRequest("options are names with texts")
+            raise errors.InvalidRequest("options are names with texts")
         volume = parse(_name(request), options)
         if volume.restart and not self._containers.may_restart:
-            raise InvalidRequest(
+            raise errors.InvalidRequest(
                 "on-change-restart needs an agent that may restart containers; start it with"
                 " --engine-socket /run/docker.sock"
             )
@@ -224,7 +214,7 @@ class PluginServer:
         label = labels.get(_SERVICE_LABEL)
         service, secret = label or request.get("ServiceName"), request.get("SecretName")
         if not isinstance(service, str) or not isinstance(secret, str):
-            raise InvalidRequest(f"name the service in the label {_SERVICE_LABEL}")
+            raise errors.InvalidRequest(f"name the service in the label {_SERVICE_LABEL}")
         demanded = demanded_labels(_DEMAND_LABEL, labels.get(_DEMAND_LABEL))
         return {"Value": b64encode(self._read_secret(service, secret, demanded).reveal()).decode()}
 
@@ -236,9 +226,11 @@ class PluginServer:
         await self._wait_for_files(volume)
         reason = await self._admission.find_refusal(volume)
         if not path.is_mount():
-            raise Unavailable(f"volume {name} was removed meanwhile; start the container again")
+            raise errors.Unavailable(
+                f"volume {name} was removed meanwhile; start the container again"
+            )
         if reason:
-            raise Unavailable(self._admission.describe_refusal(volume, reason))
+            raise errors.Unavailable(self._admission.describe_refusal(volume, reason))
         if self._admission.explain_missing(volume):
             self._log.warning("volume.empty", volume=name, service=volume.service)
         self._containers.look_soon()
@@ -298,7 +290,7 @@ def _decoded(body: bytes) -> Mapping[str, object]:
     except (ValueError, RecursionError):
         request = None
     if not isinstance(request, dict):
-        raise InvalidRequest("the engine's request cannot be read")
+        raise errors.InvalidRequest("the engine's request cannot be read")
     return request
 
 
@@ -306,7 +298,7 @@ def _name(request: Mapping[str, object]) -> str:
     name = request.get("Name")
     if not isinstance(name, str) or not name:
         # The engine repeats a call without its body if the agent ended while it waited.
-        raise InvalidRequest("the engine did not name the volume; start the container again")
+        raise errors.InvalidRequest("the engine did not name the volume; start the container again")
     return name
 
 
@@ -317,7 +309,7 @@ def _require_visible(run_dir: Path, writer: asyncio.StreamWriter) -> None:
     """
     if _shares_mounts(writer) or _propagates(run_dir):
         return
-    raise MountRefused(
+    raise errors.MountRefused(
         f"what the agent mounts below {run_dir} does not reach the engine; give the agent's"
         f" container that directory with propagation: {run_dir}:{run_dir}:rshared"
     )

@@ -24,20 +24,9 @@ from typing import Final
 
 import structlog
 
+from strongroom.agent.features.volume_plugin import image_rules
 from strongroom.agent.features.volume_plugin.container_images import fetch_users
 from strongroom.agent.features.volume_plugin.engine import QUERY_TIMEOUT_S, Engine
-from strongroom.agent.features.volume_plugin.image_rules import (
-    Access,
-    Clearance,
-    Image,
-    Verdict,
-    VolumeUser,
-    explain_unsigned,
-    is_cleared,
-    list_teams,
-    may_be_rejected,
-    select_users,
-)
 from strongroom.agent.features.volume_plugin.volumes import Volume
 from strongroom.agent.signing_policies import SigningPolicies
 from strongroom.agent.state_files import load_state, save_state
@@ -52,7 +41,10 @@ ENGINE_TIMEOUT_S: Final = 30.0
 SETTLE_TIMEOUT_S: Final = 2.0
 """How long the acknowledgement of a changed policy waits for the checks."""
 CHECK_TIMEOUT_S: Final = 2 * QUERY_TIMEOUT_S
-_CONSEQUENCES: Final = {Access.FROZEN: "gets no new files", Access.WIPED: "wiped"}
+_CONSEQUENCES: Final = {
+    image_rules.Access.FROZEN: "gets no new files",
+    image_rules.Access.WIPED: "wiped",
+}
 
 
 @dataclass(slots=True)
@@ -64,7 +56,7 @@ class _Restriction:
     """When the engine last responded, or the restriction began."""
     policy: SigningPolicy | None = None
     """The policy for which a check was last requested."""
-    access: Access = Access.FROZEN
+    access: image_rules.Access = image_rules.Access.FROZEN
     reason: str = ""
     """Empty until the first check has ended."""
     due_s: float = 0.0
@@ -74,7 +66,7 @@ class _Restriction:
 class _Guard:
     """The state of a volume under a policy. It is dropped when a Mount could pass unchecked."""
 
-    clearance: Clearance | None = None
+    clearance: image_rules.Clearance | None = None
     restriction: _Restriction | None = None
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Orders the checks: an older list of containers must not replace a newer one."""
@@ -99,22 +91,22 @@ class ImageGate:
         self._now_s = now_s
         self._on_change = on_change
         self._file = run_dir / "checked-images.json"
-        self._saved = load_state(self._file, dict[str, Clearance], "signing") or {}
+        self._saved = load_state(self._file, dict[str, image_rules.Clearance], "signing") or {}
         self._guards = {name: _Guard(clearance) for name, clearance in self._saved.items()}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._unsettled: set[str] = set()
         """The volumes with a new policy and without a check for it."""
 
-    def decide_access(self, volume: Volume) -> Access:
+    def decide_access(self, volume: Volume) -> image_rules.Access:
         """Return what a volume gets now; request a check if its clearance is not sufficient."""
         policy = self._policies.find(volume.service)
         if policy is None:
             self.forget(volume.name)
-            return Access.OPEN
+            return image_rules.Access.OPEN
         guard = self._guards.setdefault(volume.name, _Guard())
-        if is_cleared(policy, guard.clearance):
+        if image_rules.is_cleared(policy, guard.clearance):
             guard.restriction = None
-            return Access.OPEN
+            return image_rules.Access.OPEN
         if guard.restriction is None:
             guard.restriction = _Restriction(volume, self._now_s())
         if guard.restriction.policy != policy:
@@ -186,10 +178,10 @@ class ImageGate:
             if policy is None or guard.restriction is not restriction:
                 return
             is_overdue = self._now_s() - restriction.since_s >= ENGINE_TIMEOUT_S
-            if is_overdue and may_be_rejected(policy, guard.clearance):
-                self._restrict(guard, Access.WIPED, _explain_failure(error))
-            elif restriction.access is Access.FROZEN:
-                self._restrict(guard, Access.FROZEN, _explain_failure(error))
+            if is_overdue and image_rules.may_be_rejected(policy, guard.clearance):
+                self._restrict(guard, image_rules.Access.WIPED, _explain_failure(error))
+            elif restriction.access is image_rules.Access.FROZEN:
+                self._restrict(guard, image_rules.Access.FROZEN, _explain_failure(error))
         finally:
             del self._tasks[volume.name]
 
@@ -210,44 +202,54 @@ class ImageGate:
         if policy is None or self._guards.get(volume.name) is not guard:
             return None
         users = [_add_known_digests(user, guard.clearance) for user in users]
-        unsigned = select_users(policy, users, Verdict.UNPROVEN, Verdict.REJECTED)
+        unsigned = image_rules.select_users(
+            policy, users, image_rules.Verdict.UNPROVEN, image_rules.Verdict.REJECTED
+        )
         if policy.fault:
-            self._restrict(guard, Access.FROZEN, explain_unsigned(policy, users))
-            return explain_unsigned(policy, users)
+            self._restrict(
+                guard, image_rules.Access.FROZEN, image_rules.explain_unsigned(policy, users)
+            )
+            return image_rules.explain_unsigned(policy, users)
         if unsigned:
             self._review_access(guard, policy, users)
         else:
-            guard.clearance = Clearance(list_teams(policy), _list_images(users))
+            guard.clearance = image_rules.Clearance(
+                image_rules.list_teams(policy), _list_images(users)
+            )
         self._save_clearances()
         if guard.restriction is not None:
             guard.restriction.since_s = self._now_s()
-            if is_cleared(policy, guard.clearance):
+            if image_rules.is_cleared(policy, guard.clearance):
                 log.info("volume.images_admitted", volume=volume.name)
                 self._on_change()
-        return explain_unsigned(policy, unsigned) if unsigned else ""
+        return image_rules.explain_unsigned(policy, unsigned) if unsigned else ""
 
     def _review_access(
-        self, guard: _Guard, policy: SigningPolicy, users: Sequence[VolumeUser]
+        self, guard: _Guard, policy: SigningPolicy, users: Sequence[image_rules.VolumeUser]
     ) -> None:
         """Restrict a volume if one of its unsigned containers may have mounted it."""
         if guard.clearance is not None:
             cleared = {image.id for image in guard.clearance.images}
             users = [user for user in users if user.image.id in cleared]
-            guard.clearance = Clearance(guard.clearance.teams, _list_images(users))
-        if is_cleared(policy, guard.clearance):
+            guard.clearance = image_rules.Clearance(guard.clearance.teams, _list_images(users))
+        if image_rules.is_cleared(policy, guard.clearance):
             return
-        if rejected := select_users(policy, users, Verdict.REJECTED):
-            self._restrict(guard, Access.WIPED, explain_unsigned(policy, rejected))
+        if rejected := image_rules.select_users(policy, users, image_rules.Verdict.REJECTED):
+            self._restrict(
+                guard, image_rules.Access.WIPED, image_rules.explain_unsigned(policy, rejected)
+            )
         else:
-            unproven = select_users(policy, users, Verdict.UNPROVEN)
-            self._restrict(guard, Access.FROZEN, explain_unsigned(policy, unproven))
+            unproven = image_rules.select_users(policy, users, image_rules.Verdict.UNPROVEN)
+            self._restrict(
+                guard, image_rules.Access.FROZEN, image_rules.explain_unsigned(policy, unproven)
+            )
 
-    def _restrict(self, guard: _Guard, access: Access, reason: str) -> None:
+    def _restrict(self, guard: _Guard, access: image_rules.Access, reason: str) -> None:
         restriction = guard.restriction
         if restriction is None or (restriction.access, restriction.reason) == (access, reason):
             return
         restriction.access, restriction.reason = access, reason
-        if access is Access.WIPED:
+        if access is image_rules.Access.WIPED:
             # Else a restore that loses the withdrawal would make the image merely unproven.
             guard.clearance = None
             self._save_clearances()
@@ -267,14 +269,16 @@ def _explain_failure(error: ClusterError) -> str:
     return f"the images of its containers cannot be checked: {error.message}"
 
 
-def _list_images(users: Sequence[VolumeUser]) -> tuple[Image, ...]:
+def _list_images(users: Sequence[image_rules.VolumeUser]) -> tuple[image_rules.Image, ...]:
     return tuple(sorted({user.image for user in users}, key=lambda image: image.id))
 
 
-def _add_known_digests(user: VolumeUser, clearance: Clearance | None) -> VolumeUser:
+def _add_known_digests(
+    user: image_rules.VolumeUser, clearance: image_rules.Clearance | None
+) -> image_rules.VolumeUser:
     """Return a container with the digests that its image had, which a moved tag may have taken."""
     digests = set(user.image.repository_digests)
     for image in clearance.images if clearance is not None else ():
         if image.id == user.image.id:
             digests.update(image.repository_digests)
-    return replace(user, image=Image(user.image.id, tuple(sorted(digests))))
+    return replace(user, image=image_rules.Image(user.image.id, tuple(sorted(digests))))

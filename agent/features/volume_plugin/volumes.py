@@ -30,15 +30,7 @@ from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.programs.processes import Container, containers_with
 from strongroom.agent.workload.demands import explain_unmet, split_labels
 from strongroom.cluster.host import durable
-from strongroom.cluster.protocol.errors import (
-    AlreadyExists,
-    ClusterError,
-    IntegrityError,
-    InvalidName,
-    InvalidRequest,
-    NotFound,
-    StorageFull,
-)
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.ids import check_service_name
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
@@ -119,7 +111,9 @@ def parse(name: str, options: Mapping[str, str]) -> Volume:
     """Return the volume that `driver_opts` describe, or raise InvalidRequest."""
     unknown = sorted(set(options) - set(OPTIONS))
     if unknown:
-        raise InvalidRequest(f"unknown option {unknown[0]!r}; there are {', '.join(OPTIONS)}")
+        raise errors.InvalidRequest(
+            f"unknown option {unknown[0]!r}; there are {', '.join(OPTIONS)}"
+        )
     return Volume(
         name=name,
         service=_service(name, options.get("service", "")),
@@ -141,35 +135,39 @@ def demanded_labels(option: str, text: object) -> tuple[str, ...]:
     try:
         return () if text is None else split_labels(str(text))
     except ValueError as error:
-        raise InvalidRequest(f"{option} {error}") from None
+        raise errors.InvalidRequest(f"{option} {error}") from None
 
 
 def _service(name: str, service: str) -> str:
     try:
         return check_service_name(service or name)
-    except InvalidName:
+    except errors.InvalidName:
         pass
     if service:
-        raise InvalidRequest(f"{service!r} is not a service's name; see `strongroom service ls`")
+        raise errors.InvalidRequest(
+            f"{service!r} is not a service's name; see `strongroom service ls`"
+        )
     if _ANONYMOUS.fullmatch(name):
-        raise InvalidRequest(
+        raise errors.InvalidRequest(
             "a volume without a name has no service; name the volume and give it driver_opts with"
             " service"
         )
-    raise InvalidRequest("name the service whose secrets it holds: driver_opts: {service: NAME}")
+    raise errors.InvalidRequest(
+        "name the service whose secrets it holds: driver_opts: {service: NAME}"
+    )
 
 
 def _id(option: str, options: Mapping[str, str]) -> int:
     text = options.get(option, "0")
     if _NUMBER.fullmatch(text) is None or int(text) > _HIGHEST_ID:
-        raise InvalidRequest(f"{option} takes a number, as `id` in the image prints it")
+        raise errors.InvalidRequest(f"{option} takes a number, as `id` in the image prints it")
     return int(text)
 
 
 def _mode(text: str) -> int:
     # Compose reads 0400 without quotes as a number and sends "256".
     if _MODE.fullmatch(text) is None:
-        raise InvalidRequest(
+        raise errors.InvalidRequest(
             f'mode takes four octal digits in quotes, like mode: "0440"; it arrived as {text!r}'
         )
     return int(text, 8)
@@ -178,21 +176,23 @@ def _mode(text: str) -> int:
 def _wait(options: Mapping[str, str]) -> float:
     text = options.get("wait", f"{DEFAULT_WAIT_S:g}").removesuffix("s")
     if _NUMBER.fullmatch(text) is None or int(text) > LONGEST_WAIT_S:
-        raise InvalidRequest(f"wait takes seconds, at most {LONGEST_WAIT_S:g}")
+        raise errors.InvalidRequest(f"wait takes seconds, at most {LONGEST_WAIT_S:g}")
     return float(text)
 
 
 def _signal(text: str) -> str:
     name = text.upper().removeprefix("SIG")
     if name and f"SIG{name}" not in signal.Signals.__members__:
-        raise InvalidRequest(f"{text!r} is not a signal; HUP is what most programs reload at")
+        raise errors.InvalidRequest(
+            f"{text!r} is not a signal; HUP is what most programs reload at"
+        )
     return name
 
 
 def _boolean(option: str, options: Mapping[str, str]) -> bool:
     text = options.get(option, "false").lower()
     if text not in _BOOLEANS:
-        raise InvalidRequest(f'{option} takes "true" or "false"')
+        raise errors.InvalidRequest(f'{option} takes "true" or "false"')
     return _BOOLEANS[text]
 
 
@@ -241,7 +241,7 @@ class Volumes:
         for directory in attached_services(self._root):
             try:
                 mount = ServiceMount.adopt(self._root, directory)
-            except (ClusterError, OSError) as error:
+            except (errors.ClusterError, OSError) as error:
                 log.warning("volume.not_adopted", reason=_reason(error))
                 linux.unmount(str(self._root / directory), linux.MNT_DETACH)
                 continue
@@ -266,7 +266,7 @@ class Volumes:
     def find(self, name: str) -> Volume:
         """Return a volume, or raise NotFound."""
         if name not in self._known:
-            raise NotFound(f"there is no volume {name!r}; create it with driver strongroom")
+            raise errors.NotFound(f"there is no volume {name!r}; create it with driver strongroom")
         return self._known[name]
 
     def create(self, volume: Volume, now: datetime) -> None:
@@ -279,7 +279,7 @@ class Volumes:
         if old is None:
             self._save({**self._known, volume.name: volume})
         elif _options_of(old) != _options_of(volume):
-            raise AlreadyExists(
+            raise errors.AlreadyExists(
                 f"volume {volume.name} exists with other options; remove it first: docker volume"
                 f" rm {volume.name}"
             )
@@ -419,7 +419,7 @@ class Volumes:
                     _publish(mount, volume, new)
                 if source is None or not source.has_superseded:
                     mount.drop_superseded()
-        except (ClusterError, OSError) as error:
+        except (errors.ClusterError, OSError) as error:
             self.faults[volume.name] = reason = _reason(error)
             log.warning("volume.failed", volume=volume.name, reason=reason)
             if not keeps:
@@ -439,7 +439,7 @@ class Volumes:
                 with _read(mount) as old:
                     _publish(mount, volume, {key: old[key] for key in old.keys() & retained})
             mount.drop_superseded()
-        except (ClusterError, OSError) as error:
+        except (errors.ClusterError, OSError) as error:
             log.warning("volume.failed", volume=volume.name, reason=_reason(error))
             mount.clear()
         return changed
@@ -469,7 +469,7 @@ def _decoded(content: bytes, file: Path) -> list[Volume]:
     try:
         stored = msgspec.json.decode(content, type=list[Volume])
     except UNDECODABLE:
-        raise IntegrityError(
+        raise errors.IntegrityError(
             f"{file} is damaged; remove it, restart the agent and create the volumes again with"
             " `docker volume create`"
         ) from None
@@ -505,12 +505,12 @@ def _publish(mount: ServiceMount, volume: Volume, values: _Files) -> None:
     files = [File(target, value, uid, gid, volume.mode) for target, value in values.items()]
     try:
         mount.publish(files, directory_mode=_DIRECTORY_MODE, link_unchanged=True)
-    except StorageFull:
+    except errors.StorageFull:
         mount.drop_superseded()
         mount.publish(files, directory_mode=_DIRECTORY_MODE, link_unchanged=True)
 
 
 def _reason(error: Exception) -> str:
-    if isinstance(error, ClusterError):
+    if isinstance(error, errors.ClusterError):
         return error.message
     return (getattr(error, "strerror", None) or type(error).__name__).lower()

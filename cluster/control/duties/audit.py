@@ -16,13 +16,7 @@ import structlog
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
 from strongroom.cluster.engine.interface import Compare
 from strongroom.cluster.host.system import Clock
-from strongroom.cluster.protocol.errors import (
-    AlreadyExists,
-    ClusterError,
-    Conflict,
-    IntegrityError,
-    StaleVersion,
-)
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.store.audit_trim import AuditTrim, Growth
 from strongroom.cluster.store.key_epochs import drop_epoch, record_epochs
 from strongroom.cluster.store.records.audit import AuditEntry
@@ -91,15 +85,17 @@ class AuditDuty:
             return
         try:
             await self.look()
-        except IntegrityError as error:
+        except errors.IntegrityError as error:
             # The fault makes this manager report itself not ready. Nothing is trimmed until an
             # operator has looked, so that the evidence stays.
             self._broken = True
             log.warning("audit.not_trimmed", code=error.code, reason=error.message)
             if not self._store.view.faults:
                 self._store.view.fault(AUDIT, error.message)
-        except ClusterError as error:
-            if isinstance(error, Conflict) and not isinstance(error, StaleVersion | AlreadyExists):
+        except errors.ClusterError as error:
+            if isinstance(error, errors.Conflict) and not isinstance(
+                error, errors.StaleVersion | errors.AlreadyExists
+            ):
                 raise
             log.warning("audit.look_again", code=error.code, reason=error.message)
 
@@ -122,7 +118,7 @@ class AuditDuty:
             entry = self._entry(Action.KEY_DROP, str(epoch))
             try:
                 await drop_epoch(self._store, epoch, (entry,))
-            except Conflict as conflict:
+            except errors.Conflict as conflict:
                 log.info("keys.epoch_kept", epoch=epoch, reason=conflict.message)
             else:
                 log.info("keys.epoch_dropped", epoch=epoch)

@@ -10,13 +10,8 @@ import structlog
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
 from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.host.tracebacks import describe_failure
-from strongroom.cluster.protocol.errors import (
-    ClusterError,
-    IntegrityError,
-)
-from strongroom.cluster.store.audit_export import (
-    archive_paths,
-)
+from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
+from strongroom.cluster.store.audit_export import archive_paths
 from strongroom.cluster.store.steps import Write
 
 log = structlog.get_logger(__name__)

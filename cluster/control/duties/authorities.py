@@ -9,25 +9,9 @@ from typing import Final
 
 import structlog
 
-from strongroom.cluster.control.duties.reconcile_loop import (
-    DutyHolder,
-    Pause,
-    ReconcileLoop,
-    changes_of,
-)
+from strongroom.cluster.control.duties import reconcile_loop
 from strongroom.cluster.control.policy import Action, Resource
-from strongroom.cluster.control.rules.identity.authorities import (
-    CONTROL,
-    WORKLOAD,
-    find_rotation,
-    members_to_renew,
-    next_steps,
-    nodes_awaiting_admission,
-    settle_s,
-    step_ends_at_s,
-    step_mark,
-    tasks_to_renew,
-)
+from strongroom.cluster.control.rules.identity import authorities
 from strongroom.cluster.protocol.errors import AlreadyExists, StaleVersion, Unavailable
 from strongroom.cluster.store.records.kinds import Kind
 
@@ -44,10 +28,12 @@ _CONCERNED: Final = (
 class AuthorityDuty:
     """The rotations of authorities; create one whenever this manager takes the duties."""
 
-    def __init__(self, holder: DutyHolder) -> None:
+    def __init__(self, holder: reconcile_loop.DutyHolder) -> None:
         self._holder = holder
         self._store, self._clock = holder.store, holder.clock
-        self._loop = ReconcileLoop(holder.store.view, changes_of(*_CONCERNED), self._reconcile)
+        self._loop = reconcile_loop.ReconcileLoop(
+            holder.store.view, reconcile_loop.changes_of(*_CONCERNED), self._reconcile
+        )
         self._renewed: dict[str, float] = {}
         """The steps in which nobody is waited for any more, and the monotonic time since then."""
 
@@ -57,33 +43,37 @@ class AuthorityDuty:
 
     async def round(self) -> float:
         """End the steps that are over; return in how many seconds to look again."""
-        return min([await self._advance(role) for role in (WORKLOAD, CONTROL)])
+        return min(
+            [await self._advance(role) for role in (authorities.WORKLOAD, authorities.CONTROL)]
+        )
 
     async def _advance(self, role: str) -> float:
         view, now_s = self._store.view, self._clock.now_s()
-        new = find_rotation(view, role)
-        if new is None or nodes_awaiting_admission(view):
+        new = authorities.find_rotation(view, role)
+        if new is None or authorities.nodes_awaiting_admission(view):
             return RECHECK_S
-        if role == WORKLOAD and tasks_to_renew(view, now_s):
-            return max(min(step_ends_at_s(view, new.record) - now_s, RECHECK_S), 0.0)
-        if role == CONTROL and members_to_renew(view, now_s, self._holder.alive()):
+        if role == authorities.WORKLOAD and authorities.tasks_to_renew(view, now_s):
+            return max(min(authorities.step_ends_at_s(view, new.record) - now_s, RECHECK_S), 0.0)
+        if role == authorities.CONTROL and authorities.members_to_renew(
+            view, now_s, self._holder.alive()
+        ):
             return RECHECK_S
         monotonic_s = self._clock.monotonic_s()
-        since_s = self._renewed.setdefault(step_mark(view, role), monotonic_s)
-        left_s = since_s + settle_s(view) - monotonic_s
+        since_s = self._renewed.setdefault(authorities.step_mark(view, role), monotonic_s)
+        left_s = since_s + authorities.settle_s(view) - monotonic_s
         if left_s > 0:
             return left_s
         resource = Resource(Kind.AUTHORITY.value, new.record.id)
         detail = f"{new.record.step.value} is done"
-        steps = next_steps(view, new, now_s)
+        steps = authorities.next_steps(view, new, now_s)
         await self._store.commit(self._holder.write(steps, Action.AUTHORITY_STEP, resource, detail))
         log.info("authority.step_done", authority=new.record.id, step=new.record.step.value)
         return 0.0
 
-    async def _reconcile(self) -> Pause:
+    async def _reconcile(self) -> reconcile_loop.Pause:
         try:
-            return Pause(await self.round(), BETWEEN_S)
+            return reconcile_loop.Pause(await self.round(), BETWEEN_S)
         except (StaleVersion, AlreadyExists, Unavailable) as error:
             log.info("authority.again", code=error.code)
             await asyncio.sleep(BETWEEN_S)
-            return Pause(0.0)
+            return reconcile_loop.Pause(0.0)

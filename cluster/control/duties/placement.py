@@ -17,20 +17,13 @@ from typing import Final, TypeVar
 import msgspec
 import structlog
 
+from strongroom.cluster.control.duties import sweep
 from strongroom.cluster.control.duties.planner import Planner
 from strongroom.cluster.control.duties.reconcile_loop import DutyHolder, Pause, ReconcileLoop
 from strongroom.cluster.control.duties.rollouts import RolloutDuty
-from strongroom.cluster.control.duties.sweep import (
-    STEPS_PER_WRITE,
-    KnownRequests,
-    Retirement,
-    overdue,
-)
 from strongroom.cluster.control.policy import Action, Resource
 from strongroom.cluster.control.requests import REQUEST_TTL
-from strongroom.cluster.control.rules.placement.damage import (
-    check_sessions_possible,
-)
+from strongroom.cluster.control.rules.placement.damage import check_sessions_possible
 from strongroom.cluster.control.rules.placement.placement import Changes
 from strongroom.cluster.control.rules.placement.task_history import Ending, history_steps
 from strongroom.cluster.control.rules.recovery.admission import with_current_outage
@@ -78,9 +71,9 @@ class PlacementDuty:
         self._store, self._clock = holder.store, holder.clock
         self._planner = Planner(self._store.view, self._clock, holder.alive)
         self._loop = ReconcileLoop(self._store.view, self._concerns, self._reconcile)
-        self._requests = KnownRequests()
+        self._requests = sweep.KnownRequests()
         self._rollouts = RolloutDuty(self._store, self._clock, self._commit)
-        self._retirement = Retirement(self._store, self._clock, self._commit)
+        self._retirement = sweep.Retirement(self._store, self._clock, self._commit)
         self._place_due = True
         self._is_retirement_suspended = False
         self._place_after_s = self._advance_after_s = 0.0
@@ -245,10 +238,10 @@ class PlacementDuty:
         if (monotonic_s := self._clock.monotonic_s()) >= self._next_note_s:
             self._requests.note(view, monotonic_s, REQUEST_TTL.total_seconds())
             self._next_note_s = monotonic_s + SWEEP_PERIOD.total_seconds()
-        steps = overdue(view, self._clock.now_s(), grace_s, self._requests.expired(view))
+        steps = sweep.overdue(view, self._clock.now_s(), grace_s, self._requests.expired(view))
         if steps:
             await self._commit(steps, Action.RECORD_SWEEP)
-        if len(steps) >= STEPS_PER_WRITE:
+        if len(steps) >= sweep.STEPS_PER_WRITE:
             # More is due: begin the next round at once.
             self._loop.wake()
         else:

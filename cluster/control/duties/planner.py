@@ -22,18 +22,10 @@ import structlog
 
 from strongroom.cluster.control.duties.node_states import NodeStates
 from strongroom.cluster.control.duties.unhealthy_tasks import UnhealthyTasks
-from strongroom.cluster.control.rules.delivery.delivery import (
-    Path,
-    find_node_refusal,
-    is_service_frozen,
-    needs_of,
-)
+from strongroom.cluster.control.rules.delivery import delivery
+from strongroom.cluster.control.rules.placement import task_history
 from strongroom.cluster.control.rules.placement.damage import without_services
 from strongroom.cluster.control.rules.placement.placement import Changes, Part, Plan
-from strongroom.cluster.control.rules.placement.task_history import (
-    nodes_to_avoid,
-    nodes_with_claims,
-)
 from strongroom.cluster.control.rules.services.constraints import NodePool, parse_constraint, unfit
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.ids import ManagerId, NodeId, ServiceId
@@ -185,7 +177,9 @@ class Planner:
         self.down = sorted(i for i in scope.nodes if self._nodes.states.get(i) is NodeState.DOWN)
         self.computing_s += self._clock.monotonic_s() - started_s
         ids = {task.service_id for task in (*changes.create, *changes.remove)}
-        return without_services(changes, {i for i in ids if is_service_frozen(self._view, i)})
+        return without_services(
+            changes, {i for i in ids if delivery.is_service_frozen(self._view, i)}
+        )
 
     def _refresh(self, scope: _Changed) -> None:
         """Take in what changed, and add it to `scope`."""
@@ -222,7 +216,7 @@ class Planner:
         view, known = self._view, self._nodes.states
         judged = node_ids | self.node_states.counting()
         statuses = [one.record for i in judged if (one := view.node_statuses.get(i))]
-        refusals = {i: find_node_refusal(view, Path.PLACEMENT, i) for i in judged}
+        refusals = {i: delivery.find_node_refusal(view, delivery.Path.PLACEMENT, i) for i in judged}
         waiting = {i for i, refusal in refusals.items() if refusal and refusal.keeps_files}
         self.node_states.forget(judged.difference(status.id for status in statuses))
         states = self.node_states.judge(
@@ -258,9 +252,11 @@ class Planner:
                 competing=competing, short=self._short, load=nodes.load, pool=nodes.pool,
             )
         )  # fmt: skip
-        plan.set_health(self._to_move, nodes_to_avoid(view, self._clock.now_s(), ids))
-        plan.set_claims(nodes_with_claims(view, ids))
-        plan.set_needs({one.id: needs_of(view, one) for one in services}, nodes.checks_images)
+        plan.set_health(self._to_move, task_history.nodes_to_avoid(view, self._clock.now_s(), ids))
+        plan.set_claims(task_history.nodes_with_claims(view, ids))
+        plan.set_needs(
+            {one.id: delivery.needs_of(view, one) for one in services}, nodes.checks_images
+        )
         return plan
 
     def _generations_of(self, service_ids: Iterable[str]) -> dict[str, int | None]:

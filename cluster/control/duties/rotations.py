@@ -16,34 +16,16 @@ from typing import Final, assert_never
 import msgspec
 import structlog
 
+from strongroom.cluster.control.duties import reconcile_loop
 from strongroom.cluster.control.duties.hook_calls import CallOutcome, CallRequest, HookCaller
-from strongroom.cluster.control.duties.reconcile_loop import (
-    DutyHolder,
-    Pause,
-    ReconcileLoop,
-    RecordClocks,
-    changes_of,
-)
 from strongroom.cluster.control.duties.revocations import Revoker
 from strongroom.cluster.control.generator_pool import GeneratorPool
 from strongroom.cluster.control.policy import Action, Resource
-from strongroom.cluster.control.rules.recovery.restored import (
-    explain_automatic_wait,
-    is_inherited,
-    may_revoke,
-)
+from strongroom.cluster.control.rules.recovery import restored
 from strongroom.cluster.control.rules.rollouts.rollouts import AT_ONCE, PolicyChange, new_primary
+from strongroom.cluster.control.rules.rotations import revocations, schedules
 from strongroom.cluster.control.rules.rotations.queueing import dequeue, end_for_next
 from strongroom.cluster.control.rules.rotations.retention import retire_if_crowded, value_removals
-from strongroom.cluster.control.rules.rotations.revocations import (
-    RevocationState,
-    has_room_to_fail,
-    owed_revocations,
-    revocation_state,
-    state_steps,
-    with_revoked,
-    with_successor_confirmed,
-)
 from strongroom.cluster.control.rules.rotations.rotation import (
     LONGEST_BACK_OFF_S,
     Call,
@@ -65,36 +47,16 @@ from strongroom.cluster.control.rules.rotations.rotation import (
     with_attempt,
     with_new_version,
 )
-from strongroom.cluster.control.rules.rotations.schedules import (
-    BY_SCHEDULE,
-    waits_for_node,
-    with_retry,
-)
 from strongroom.cluster.control.rules.secrets.generators import recipe
 from strongroom.cluster.control.rules.secrets.versions import made_primary
 from strongroom.cluster.hook.contract import CredentialRefused, HookAction
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.host.system import Entropy
-from strongroom.cluster.protocol.errors import (
-    AlreadyExists,
-    Conflict,
-    HookFailed,
-    IntegrityError,
-    StaleVersion,
-    Unavailable,
-)
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.ids import RolloutId, SecretId, VersionNumber
 from strongroom.cluster.seal.keyring import FORMAT_3
+from strongroom.cluster.store.records import secrets
 from strongroom.cluster.store.records.kinds import Kind
-from strongroom.cluster.store.records.secrets import (
-    OwedRevocation,
-    RotationRecord,
-    RotationSchedule,
-    RotationStep,
-    SecretRecord,
-    SecretValueRecord,
-    value_id,
-)
 from strongroom.cluster.store.steps import Create, Replace, Step, Write
 from strongroom.cluster.store.view import Stored, View
 
@@ -109,12 +71,12 @@ class RotationMoves:
     before it is made, and the next holder of the duty repeats it with the same operation id.
     """
 
-    holder: DutyHolder
+    holder: reconcile_loop.DutyHolder
     entropy: Entropy
     caller: HookCaller
     maker: GeneratorPool
 
-    async def carry_out(self, stored: Stored[RotationRecord], move: Move) -> None:
+    async def carry_out(self, stored: Stored[secrets.RotationRecord], move: Move) -> None:
         """Make one move. Raises StaleVersion and AlreadyExists if another write came first."""
         match move:
             case Generate():
@@ -132,7 +94,7 @@ class RotationMoves:
             case _:
                 assert_never(move)
 
-    async def _generate(self, stored: Stored[RotationRecord]) -> None:
+    async def _generate(self, stored: Stored[secrets.RotationRecord]) -> None:
         """Generate and store the value; nothing refers to it yet. Its number is never reused."""
         rotation = stored.record
         secret = self._secret(rotation)
@@ -140,27 +102,29 @@ class RotationMoves:
         value = await self.maker.make(made, rotation.started_by)
         first = self.holder.store.cluster.first_version
         number = VersionNumber(max(secret.record.next_number, first))
-        record = SecretValueRecord(id=value_id(rotation.secret_id, number), value=value.reveal())
+        record = secrets.SecretValueRecord(
+            id=secrets.value_id(rotation.secret_id, number), value=value.reveal()
+        )
         stores_public_keys = self.holder.store.view.format >= FORMAT_3
         after = msgspec.structs.replace(
             rotation,
             version=number,
             size=len(value),
             public_key=made.derive_public_key(value) if stores_public_keys else "",
-            step=RotationStep.PREPARE if rotation.hook else RotationStep.PUSH,
+            step=secrets.RotationStep.PREPARE if rotation.hook else secrets.RotationStep.PUSH,
         )
         counted = msgspec.structs.replace(secret.record, next_number=number + 1)
         value.wipe()
         steps: list[Step] = [Replace(secret, counted), Create(record), Replace(stored, after)]
         await self.commit(steps, after, f"version {number} made")
 
-    async def _push(self, stored: Stored[RotationRecord]) -> None:
+    async def _push(self, stored: Stored[secrets.RotationRecord]) -> None:
         """Make the new version primary and start its rollout."""
         now_s = self.holder.clock.now_s()
         secret, view = self._secret(stored.record), self.holder.store.view
         try:
             room = retire_if_crowded(view, secret.record, now_s)
-        except Conflict as full:
+        except errors.Conflict as full:
             await self.write_state(stored, after_abort(stored.record, full.message, now_s))
             return
         grown = with_new_version(room.record, stored.record, now_s)
@@ -172,9 +136,9 @@ class RotationMoves:
             request_id=stored.record.request_id,
         )
         gone = value_removals(view, stored.record.secret_id, room.destroyed)
-        await self._change_primary(stored, secret, after, RotationStep.CONFIRM, gone)
+        await self._change_primary(stored, secret, after, secrets.RotationStep.CONFIRM, gone)
 
-    async def _revert(self, stored: Stored[RotationRecord]) -> None:
+    async def _revert(self, stored: Stored[secrets.RotationRecord]) -> None:
         """Make the previous version primary again; the new one retires without an overlap."""
         secret = self._secret(stored.record)
         after = made_primary(
@@ -185,19 +149,19 @@ class RotationMoves:
             taken_back=True,
             request_id=stored.record.request_id,
         )
-        await self._change_primary(stored, secret, after, RotationStep.ROLLBACK)
+        await self._change_primary(stored, secret, after, secrets.RotationStep.ROLLBACK)
 
     async def _change_primary(
         self,
-        stored: Stored[RotationRecord],
-        secret: Stored[SecretRecord],
-        after: SecretRecord,
-        then: RotationStep,
+        stored: Stored[secrets.RotationRecord],
+        secret: Stored[secrets.SecretRecord],
+        after: secrets.SecretRecord,
+        then: secrets.RotationStep,
         more: Sequence[Step] = (),
     ) -> None:
         # A rollback goes to all tasks at once.
         forward = PolicyChange(on_failure=stored.record.on_failure)
-        how = AT_ONCE if then is RotationStep.ROLLBACK else forward
+        how = AT_ONCE if then is secrets.RotationStep.ROLLBACK else forward
         change = new_primary(
             self.holder.store.view, secret, after, self.entropy.id(), stored.record.started_by, how
         )
@@ -211,19 +175,19 @@ class RotationMoves:
         detail = f"version {after.primary.number} is primary"
         await self.commit([*change.steps, *more, Replace(stored, rotation)], rotation, detail)
 
-    async def _call(self, stored: Stored[RotationRecord], action: HookAction) -> None:
+    async def _call(self, stored: Stored[secrets.RotationRecord], action: HookAction) -> None:
         """Record the attempt, call the hook, and record the result."""
         begun = with_attempt(stored.record, self.holder.clock.now_s())
         told = f"hook {begun.hook} is told {action.value} of version {begun.version}"
         await self.commit([Replace(stored, begun)], begun, told)
         new = begun.version or VersionNumber(0)
         request = CallRequest(begun.hook, begun.id, action, new, begun.previous)
-        outcome: CallOutcome | HookFailed
+        outcome: CallOutcome | errors.HookFailed
         try:
             outcome = await self.caller.call(self._secret(begun).record, request)
-        except HookFailed as error:
+        except errors.HookFailed as error:
             outcome = error
-        ended: list[RotationRecord] = []
+        ended: list[secrets.RotationRecord] = []
 
         def record_outcome(view: View) -> Write | None:
             current = view.rotations.get(begun.id)
@@ -234,7 +198,7 @@ class RotationMoves:
             ended[:] = [move.record]
             if move.record == current.record:
                 return None
-            steps = state_steps(view, current, move, secret)
+            steps = revocations.state_steps(view, current, move, secret)
             return self._write(steps, move.record, move.record.step.value)
 
         await self.holder.store.update(record_outcome)
@@ -242,16 +206,19 @@ class RotationMoves:
             _log_end(rotation)
 
     def _after_call(
-        self, rotation: RotationRecord, request: CallRequest, outcome: CallOutcome | HookFailed
-    ) -> tuple[WriteState, SecretRecord | None]:
+        self,
+        rotation: secrets.RotationRecord,
+        request: CallRequest,
+        outcome: CallOutcome | errors.HookFailed,
+    ) -> tuple[WriteState, secrets.SecretRecord | None]:
         """Return the rotation's next state, and the secret's record if the call changed it."""
         now_s = self.holder.clock.now_s()
-        if isinstance(outcome, HookFailed):
+        if isinstance(outcome, errors.HookFailed):
             is_final = isinstance(outcome, CredentialRefused)
             move = after_failure(rotation, outcome.message, now_s, is_final=is_final)
             has_given_up = move.record.step is not rotation.step
             if request.action is HookAction.PREPARE and has_given_up and not is_final:
-                return move, with_retry(
+                return move, schedules.with_retry(
                     self._secret(rotation).record, rotation, now_s, self.entropy
                 )
             return move, None
@@ -260,51 +227,53 @@ class RotationMoves:
             return move, None
         secret = self._secret(rotation).record
         if request.revokes is not None:
-            return move, with_revoked(
+            return move, revocations.with_revoked(
                 secret, request.revokes, request.hook, outcome.revoked, outcome.other_passwords
             )
         move = replace(move, record=msgspec.structs.replace(move.record, login=outcome.check))
-        return move, with_successor_confirmed(secret, rotation)
+        return move, revocations.with_successor_confirmed(secret, rotation)
 
-    async def write_state(self, stored: Stored[RotationRecord], move: WriteState) -> None:
+    async def write_state(self, stored: Stored[secrets.RotationRecord], move: WriteState) -> None:
         """Write a rotation's new state."""
         if move.record != stored.record:
-            steps = state_steps(self.holder.store.view, stored, move)
+            steps = revocations.state_steps(self.holder.store.view, stored, move)
             await self.commit(steps, move.record, move.record.step.value)
             _log_end(move.record)
 
-    def _secret(self, rotation: RotationRecord) -> Stored[SecretRecord]:
+    def _secret(self, rotation: secrets.RotationRecord) -> Stored[secrets.SecretRecord]:
         stored = self.holder.store.view.secrets.get(rotation.secret_id)
         if stored is None:
-            raise StaleVersion
+            raise errors.StaleVersion
         return stored
 
-    async def commit(self, steps: Sequence[Step], rotation: RotationRecord, detail: str) -> None:
+    async def commit(
+        self, steps: Sequence[Step], rotation: secrets.RotationRecord, detail: str
+    ) -> None:
         """Commit steps of a rotation with the guard and an audit entry."""
         await self.holder.store.commit(self._write(steps, rotation, detail))
 
-    def _write(self, steps: Sequence[Step], rotation: RotationRecord, detail: str) -> Write:
+    def _write(self, steps: Sequence[Step], rotation: secrets.RotationRecord, detail: str) -> Write:
         resource = Resource(Kind.SECRET.value, rotation.name)
         return self.holder.write(
             steps, Action.ROTATION_STEP, resource, f"{rotation.id}: {detail}", rotation.request_id
         )
 
 
-def _overlap_s(rotation: RotationRecord, secret: SecretRecord) -> float | None:
+def _overlap_s(rotation: secrets.RotationRecord, secret: secrets.SecretRecord) -> float | None:
     """Return the requested overlap, unless the primary was exposed after the request."""
     exposed_at = secret.primary.exposed_at
     is_exposed_since = exposed_at is not None and exposed_at > rotation.started_at
     return 0.0 if is_exposed_since else rotation.overlap_s
 
 
-def _progress(rotation: RotationRecord) -> tuple[RotationStep, int]:
+def _progress(rotation: secrets.RotationRecord) -> tuple[secrets.RotationStep, int]:
     return rotation.step, rotation.attempts
 
 
-def _log_end(rotation: RotationRecord) -> None:
-    if rotation.step is RotationStep.DONE:
+def _log_end(rotation: secrets.RotationRecord) -> None:
+    if rotation.step is secrets.RotationStep.DONE:
         log.info("rotation.done", secret=rotation.name, version=rotation.version)
-    elif rotation.step is RotationStep.FAILED:
+    elif rotation.step is secrets.RotationStep.FAILED:
         log.warning("rotation.failed", secret=rotation.name, reason=rotation.error)
 
 
@@ -321,7 +290,7 @@ SPREAD_S: Final = 30.0
 STALE_READY_S: Final = 25.0
 """How long after the duty is taken a node without a session may still be recorded as ready."""
 
-_CONCERNS: Final = changes_of(
+_CONCERNS: Final = reconcile_loop.changes_of(
     Kind.SECRET, Kind.ROTATION, Kind.ROLLOUT, Kind.SERVICE, Kind.NODE_STATUS, Kind.NAME
 )
 
@@ -337,14 +306,16 @@ class _Lane(Enum):
 class RotationDuty:
     """The rotation duty; create a new instance each time this manager takes it."""
 
-    def __init__(self, holder: DutyHolder, entropy: Entropy, hooks: HookDirectory) -> None:
+    def __init__(
+        self, holder: reconcile_loop.DutyHolder, entropy: Entropy, hooks: HookDirectory
+    ) -> None:
         self._store, self._clock = holder.store, holder.clock
-        self._times = RecordClocks(holder.clock)
+        self._times = reconcile_loop.RecordClocks(holder.clock)
         self._entropy = entropy
         caller = HookCaller(holder, hooks)
         self._moves = RotationMoves(holder, entropy, caller, GeneratorPool(entropy))
         self._revoker = Revoker(holder, caller)
-        self._loop = ReconcileLoop(holder.store.view, _CONCERNS, self._reconcile)
+        self._loop = reconcile_loop.ReconcileLoop(holder.store.view, _CONCERNS, self._reconcile)
         self._running: dict[str, asyncio.Task[None]] = {}
         """Secret id -> its move in progress."""
         self._lanes: dict[str, _Lane] = {}
@@ -374,15 +345,15 @@ class RotationDuty:
 
     # --- rounds ---------------------------------------------------------------------------------
 
-    async def _reconcile(self) -> Pause:
+    async def _reconcile(self) -> reconcile_loop.Pause:
         try:
             await self._look()
-        except (StaleVersion, AlreadyExists, Unavailable) as error:
+        except (errors.StaleVersion, errors.AlreadyExists, errors.Unavailable) as error:
             log.info("rotation.again", code=error.code)
             await asyncio.sleep(BACK_OFF_S)
-            return Pause(0.0, DEBOUNCE_S)
+            return reconcile_loop.Pause(0.0, DEBOUNCE_S)
         left_s = self._next_look_s - self._clock.now_s()
-        return Pause(min(max(left_s, 0.0), RECHECK_S), DEBOUNCE_S)
+        return reconcile_loop.Pause(min(max(left_s, 0.0), RECHECK_S), DEBOUNCE_S)
 
     async def _look(self) -> None:
         """Start the rotations that are due, and begin the next move of every unfinished one."""
@@ -404,7 +375,7 @@ class RotationDuty:
             with self._store.view.suspensions.skip_if_damaged("rotations"):
                 self._begin_next_move(stored)
 
-    def _begin_next_move(self, stored: Stored[RotationRecord]) -> None:
+    def _begin_next_move(self, stored: Stored[secrets.RotationRecord]) -> None:
         rotation = stored.record
         if rotation.secret_id in self._running or rotation.id in self._broken:
             return
@@ -416,27 +387,33 @@ class RotationDuty:
         work = partial(self._moves.carry_out, stored, move)
         self._begin_move(rotation.secret_id, rotation.id, lane, work)
 
-    def _begin_revocation(self, stored: Stored[SecretRecord], now_s: float) -> None:
-        if stored.record.id in self._running or not may_revoke(self._store.view, stored.record):
+    def _begin_revocation(self, stored: Stored[secrets.SecretRecord], now_s: float) -> None:
+        if stored.record.id in self._running or not restored.may_revoke(
+            self._store.view, stored.record
+        ):
             return
         if (owed := self._next_revocation(stored.record, now_s)) is not None:
             work = partial(self._revoker.attempt, stored, owed)
             self._begin_move(stored.record.id, owed.operation, _Lane.REVOCATION, work)
 
-    def _next_revocation(self, secret: SecretRecord, now_s: float) -> OwedRevocation | None:
+    def _next_revocation(
+        self, secret: secrets.SecretRecord, now_s: float
+    ) -> secrets.OwedRevocation | None:
         """Return a revocation that is due and not the open rotation's own, or None.
 
         A first attempt goes before that rotation's next move, a repeated one after it.
         """
         view = self._store.view
         running = open_rotation(view, SecretId(secret.id))
-        for owed in sorted(owed_revocations(view, secret), key=lambda one: one.attempts):
+        for owed in sorted(
+            revocations.owed_revocations(view, secret), key=lambda one: one.attempts
+        ):
             if running is not None and running.record.id == owed.operation:
                 continue
             if running and owed.attempts and not isinstance(self._next_move(running.record), Wait):
                 return None
-            state = revocation_state(view, secret, owed, now_s)
-            if state not in {RevocationState.DUE, RevocationState.FAILING}:
+            state = revocations.revocation_state(view, secret, owed, now_s)
+            if state not in {revocations.RevocationState.DUE, revocations.RevocationState.FAILING}:
                 continue  # the end of an overlap changes the secret's record, which begins a round
             # A later time was written by a clock that was ahead.
             if not now_s < owed.next_try_at <= now_s + LONGEST_BACK_OFF_S:
@@ -474,11 +451,11 @@ class RotationDuty:
         if at_s is not None:
             self._next_look_s = min(self._next_look_s, at_s)
 
-    def _unfinished(self) -> list[Stored[RotationRecord]]:
+    def _unfinished(self) -> list[Stored[secrets.RotationRecord]]:
         rotations = self._store.view.rotations.values()
         return [stored for stored in rotations if stored.record.finished_at is None]
 
-    def _next_move(self, rotation: RotationRecord) -> Move:
+    def _next_move(self, rotation: secrets.RotationRecord) -> Move:
         now_s = self._times.now_s(rotation.id, attempted_at_s(rotation))
         return next_move(rotation, facts_for(self._store.view, rotation), now_s)
 
@@ -502,8 +479,8 @@ class RotationDuty:
         stored = view.secrets.get(secret_id)
         if stored is None or stored.record.queued is None:
             return False
-        return is_inherited(view, stored.record.queued.requested_at) and bool(
-            explain_automatic_wait(view, stored.record)
+        return restored.is_inherited(view, stored.record.queued.requested_at) and bool(
+            restored.explain_automatic_wait(view, stored.record)
         )
 
     async def _start_due(self, now_s: float) -> None:
@@ -514,7 +491,7 @@ class RotationDuty:
                 continue
             if now_s < schedule.next_at:
                 self._look_by(schedule.next_at)
-            elif room > 0 and has_room_to_fail(found.record):
+            elif room > 0 and revocations.has_room_to_fail(found.record):
                 with self._store.view.suspensions.skip_if_damaged("rotations"):
                     if self._must_wait(found.record, now_s):
                         continue
@@ -522,7 +499,7 @@ class RotationDuty:
                     if free and free.record.schedule == schedule and free.record.queued is None:
                         room -= await self._start(free, schedule, now_s)
 
-    def _must_wait(self, secret: SecretRecord, now_s: float) -> bool:
+    def _must_wait(self, secret: secrets.SecretRecord, now_s: float) -> bool:
         """Return whether a due schedule waits, after a restore or for a node.
 
         A store that was stopped or reverted still records its nodes as ready. So until the absent
@@ -534,12 +511,12 @@ class RotationDuty:
             if (left_s := taken_monotonic_s + STALE_READY_S - self._clock.monotonic_s()) > 0:
                 ready_since_s = taken_s
                 self._look_by(now_s + left_s)
-        waits_for_restore = bool(explain_automatic_wait(view, secret))
-        return waits_for_restore or waits_for_node(view, secret, ready_since_s)
+        waits_for_restore = bool(restored.explain_automatic_wait(view, secret))
+        return waits_for_restore or schedules.waits_for_node(view, secret, ready_since_s)
 
     async def _free_secret(
         self, secret_id: str, now_s: float, *, is_scheduled: bool
-    ) -> Stored[SecretRecord] | None:
+    ) -> Stored[secrets.SecretRecord] | None:
         """Return the secret if it has no open rotation; first end one that need not be awaited."""
         view = self._store.view
         stored, running = view.secrets.get(secret_id), open_rotation(view, SecretId(secret_id))
@@ -553,14 +530,14 @@ class RotationDuty:
         return None  # that write begins the next round
 
     def _with_next_time(
-        self, secret: SecretRecord, schedule: RotationSchedule, now_s: float
-    ) -> SecretRecord:
+        self, secret: secrets.SecretRecord, schedule: secrets.RotationSchedule, now_s: float
+    ) -> secrets.SecretRecord:
         next_at = next_time(schedule.every_s, now_s, self._entropy)
         later = msgspec.structs.replace(schedule, next_at=next_at)
         return msgspec.structs.replace(secret, schedule=later, updated_at=now_s)
 
     async def _start(
-        self, stored: Stored[SecretRecord], schedule: RotationSchedule, now_s: float
+        self, stored: Stored[secrets.SecretRecord], schedule: secrets.RotationSchedule, now_s: float
     ) -> bool:
         """Start a scheduled rotation; if it is long overdue, wait a random time first."""
         secret = stored.record
@@ -570,13 +547,15 @@ class RotationDuty:
             return False
         del self._starts_at[secret.id]
         after = self._with_next_time(secret, schedule, now_s)
-        rotation = new_rotation(secret, self._entropy.id(), now_s, BY_SCHEDULE)
+        rotation = new_rotation(secret, self._entropy.id(), now_s, schedules.BY_SCHEDULE)
         await self._moves.commit(
-            [Replace(stored, after), Create(rotation)], rotation, f"begins by {BY_SCHEDULE}"
+            [Replace(stored, after), Create(rotation)],
+            rotation,
+            f"begins by {schedules.BY_SCHEDULE}",
         )
         return True
 
-    def _begin(self, schedule: RotationSchedule, now_s: float) -> float:
+    def _begin(self, schedule: secrets.RotationSchedule, now_s: float) -> float:
         if schedule.next_at is None or now_s - schedule.next_at < OVERDUE_S:
             return now_s
         return now_s + self._entropy.uniform(0.0, SPREAD_S)
@@ -587,14 +566,17 @@ class RotationDuty:
         """Make one move; if another write came first, the next round decides again."""
         try:
             await work()
-        except IntegrityError as error:
+        except errors.IntegrityError as error:
             self._broken.add(operation)
             log.error("rotation.stopped", operation=operation, code=error.code)  # noqa: TRY400  # a trace may show a value
-        except (StaleVersion, AlreadyExists, Unavailable) as error:
+        except (errors.StaleVersion, errors.AlreadyExists, errors.Unavailable) as error:
             log.info("rotation.again", operation=operation, code=error.code)
             await asyncio.sleep(BACK_OFF_S)
 
 
-def _is_working(rotation: RotationRecord, now_s: float) -> bool:
+def _is_working(rotation: secrets.RotationRecord, now_s: float) -> bool:
     """Return whether a rotation is not just waiting: for its overlap, a node or an operator."""
-    return rotation.step is not RotationStep.RETIRE and 0 <= now_s - rotation.started_at < WORKING_S
+    return (
+        rotation.step is not secrets.RotationStep.RETIRE
+        and 0 <= now_s - rotation.started_at < WORKING_S
+    )

@@ -8,32 +8,29 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from strongroom.cluster.control.duties.reconcile_loop import (
-    DutyHolder,
-    Pause,
-    ReconcileLoop,
-    changes_of,
-)
+from strongroom.cluster.control.duties import reconcile_loop
 from strongroom.cluster.control.policy import Action, Resource
 from strongroom.cluster.store.records.cluster import SIGN_ON_ID
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import View
 
-_PAUSE: Final = Pause(60.0)
+_PAUSE: Final = reconcile_loop.Pause(60.0)
 
 
-async def end_unchecked_access(holder: DutyHolder) -> None:
+async def end_unchecked_access(holder: reconcile_loop.DutyHolder) -> None:
     """Revoke the certificates of one person in each pass; the write causes the next pass."""
 
-    async def reconcile() -> Pause:
+    async def reconcile() -> reconcile_loop.Pause:
         await holder.store.update(lambda view: _revoke_next(holder, view))
         return _PAUSE
 
-    await ReconcileLoop(holder.store.view, changes_of(Kind.SIGN_ON, Kind.OPERATOR), reconcile).run()
+    await reconcile_loop.ReconcileLoop(
+        holder.store.view, reconcile_loop.changes_of(Kind.SIGN_ON, Kind.OPERATOR), reconcile
+    ).run()
 
 
-def _revoke_next(holder: DutyHolder, view: View) -> Write | None:
+def _revoke_next(holder: reconcile_loop.DutyHolder, view: View) -> Write | None:
     settings = view.sign_on.get(SIGN_ON_ID)
     if settings is None or settings.record.directory is None:
         return None

@@ -12,25 +12,9 @@ from strongroom.cluster.control.callers import serial_text
 from strongroom.cluster.control.issuing import get_cluster
 from strongroom.cluster.control.operations.upgrade import live_managers
 from strongroom.cluster.control.policy import Action, Principal, Resource
-from strongroom.cluster.control.requests import (
-    Decision,
-    RequestContext,
-    Requests,
-    Result,
-)
+from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.formats import require_format
-from strongroom.cluster.control.rules.identity.authorities import (
-    CONTROL,
-    STEPS,
-    WORKLOAD,
-    authorities_of,
-    find_rotation,
-    first_steps,
-    members_to_renew,
-    nodes_awaiting_admission,
-    step_ends_at_s,
-    tasks_to_renew,
-)
+from strongroom.cluster.control.rules.identity import authorities
 from strongroom.cluster.host.system import Entropy, iso_time
 from strongroom.cluster.pki.ca import Authority, new_intermediate, trust_anchor
 from strongroom.cluster.protocol.api import authorities as api
@@ -41,8 +25,8 @@ from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import OperatorRecord
 from strongroom.cluster.store.view import View
 
-_ROLES = ("root", CONTROL, WORKLOAD)
-_ROTATED = (CONTROL, WORKLOAD)
+_ROLES = ("root", authorities.CONTROL, authorities.WORKLOAD)
+_ROTATED = (authorities.CONTROL, authorities.WORKLOAD)
 
 
 class Authorities:
@@ -62,15 +46,17 @@ class Authorities:
         def decide(view: View) -> Decision[api.AuthorityRotation]:
             if role not in _ROTATED:
                 raise InvalidRequest("only the control and the workload authority can be replaced")
-            running = find_rotation(view, role)
+            running = authorities.find_rotation(view, role)
             if running is not None:
                 return Decision((), {"id": running.record.id, "role": role, "started": False})
             require_format(view, FORMAT_2, "the rotation of an authority")
-            signing = next((one for one in authorities_of(view, role) if one.record.active), None)
+            signing = next(
+                (one for one in authorities.authorities_of(view, role) if one.record.active), None
+            )
             if signing is None:
                 raise Conflict(f"the cluster has no active {role} authority to replace")
             record = self._new(view, role)
-            steps = first_steps(signing, record, self._requests.clock.now_s())
+            steps = authorities.first_steps(signing, record, self._requests.clock.now_s())
             return Decision(steps, {"id": record.id, "role": role, "started": True})
 
         resource = Resource(Kind.AUTHORITY.value, role[:64])
@@ -85,14 +71,14 @@ class Authorities:
             "authorities": [
                 {**_authority_response(stored.record), **self._rotation(view, stored.record, alive)}
                 for role in _ROLES
-                for stored in authorities_of(view, role)
+                for stored in authorities.authorities_of(view, role)
             ]
         }
 
     def anchors(self, principal: Principal) -> api.AnchorList:
         """Return the trusted control authorities as self-signed certificates, in PEM."""
         self._requests.check(principal, Action.STATUS_READ, Resource(Kind.AUTHORITY.value))
-        found = authorities_of(self._requests.store.view, "control")
+        found = authorities.authorities_of(self._requests.store.view, "control")
         keys = (Authority.from_der(one.record.certificate, one.record.private_key) for one in found)
         anchors = (trust_anchor(authority, self._entropy) for authority in keys)
         return {"anchors": [anchor.public_bytes(Encoding.PEM).decode() for anchor in anchors]}
@@ -103,23 +89,23 @@ class Authorities:
         if record.step is AuthorityStep.NONE:
             return {"step": None}
         now_s = self._requests.clock.now_s()
-        is_workload = record.role == WORKLOAD
-        awaited = [node.name for node in nodes_awaiting_admission(view)]
+        is_workload = record.role == authorities.WORKLOAD
+        awaited = [node.name for node in authorities.nodes_awaiting_admission(view)]
         has_end = is_workload and not awaited
         return {
-            "step": STEPS.index(record.step) + 1,
-            "steps": len(STEPS),
-            "step_ends_at": iso_time(step_ends_at_s(view, record)) if has_end else None,
+            "step": authorities.STEPS.index(record.step) + 1,
+            "steps": len(authorities.STEPS),
+            "step_ends_at": iso_time(authorities.step_ends_at_s(view, record)) if has_end else None,
             "waits_for_admission": [*sorted(awaited)],
             "waiting": _services(view, now_s) if is_workload else _members(view, now_s, alive),
         }
 
     def _new(self, view: View, role: str) -> AuthorityRecord:
         """Return a new authority under the cluster's root."""
-        (root,) = authorities_of(view, "root")
+        (root,) = authorities.authorities_of(view, "root")
         authority = new_intermediate(
             Authority.from_der(root.record.certificate, root.record.private_key),
-            "workload" if role == WORKLOAD else "control",
+            "workload" if role == authorities.WORKLOAD else "control",
             get_cluster(view).trust_domain,
             self._requests.clock,
             self._entropy,
@@ -132,7 +118,7 @@ class Authorities:
             private_key=key,
             anchor=(
                 trust_anchor(authority, self._entropy).public_bytes(Encoding.DER)
-                if role == WORKLOAD
+                if role == authorities.WORKLOAD
                 else b""
             ),
         )
@@ -141,8 +127,8 @@ class Authorities:
 def _services(view: View, now_s: float) -> list[api.AwaitedMember]:
     """Return the nodes with services that have not renewed, and those that await admission."""
     waiting = defaultdict[str, list[str]](list)
-    waiting.update({node.name: [] for node in nodes_awaiting_admission(view)})
-    for task in tasks_to_renew(view, now_s):
+    waiting.update({node.name: [] for node in authorities.nodes_awaiting_admission(view)})
+    for task in authorities.tasks_to_renew(view, now_s):
         node, service = view.nodes.get(task.node_id), view.services.get(task.service_id)
         if node is not None and service is not None:
             waiting[node.record.name].append(service.record.name)
@@ -159,7 +145,7 @@ def _members(view: View, now_s: float, alive: frozenset[str]) -> list[api.Awaite
             "kind": member.kind.value,
             "name": member.id if isinstance(member, OperatorRecord) else member.name,
         }
-        for member in members_to_renew(view, now_s, alive)
+        for member in authorities.members_to_renew(view, now_s, alive)
     ]
 
 

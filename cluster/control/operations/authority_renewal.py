@@ -13,12 +13,7 @@ from strongroom.cluster.control.callers import serial_text
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
 from strongroom.cluster.control.rules.identity.authorities import CONTROL, WORKLOAD, authorities_of
 from strongroom.cluster.host.system import Clock, Entropy
-from strongroom.cluster.pki.ca import (
-    Authority,
-    is_due_for_renewal,
-    renew_intermediate,
-    trust_anchor,
-)
+from strongroom.cluster.pki import ca
 from strongroom.cluster.store.records.cluster import AuthorityRecord
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.sealed_store import SealedStore
@@ -54,9 +49,9 @@ def renew_if_due(
     """Return an intermediate's record; if it is due, with a new certificate and id."""
     if not _is_due(record, root, clock):
         return record
-    renewed = renew_intermediate(
-        Authority.from_der(record.certificate, record.private_key),
-        Authority.from_der(root.certificate, root.private_key),
+    renewed = ca.renew_intermediate(
+        ca.Authority.from_der(record.certificate, record.private_key),
+        ca.Authority.from_der(root.certificate, root.private_key),
         clock,
         entropy,
     )
@@ -64,7 +59,7 @@ def renew_if_due(
         record,
         id=f"{record.role}-{serial_text(renewed.certificate.serial_number)}",
         certificate=renewed.certificate.public_bytes(Encoding.DER),
-        anchor=record.anchor and trust_anchor(renewed, entropy).public_bytes(Encoding.DER),
+        anchor=record.anchor and ca.trust_anchor(renewed, entropy).public_bytes(Encoding.DER),
     )
 
 
@@ -81,4 +76,4 @@ def _find_due(view: View, clock: Clock) -> list[tuple[Stored[AuthorityRecord], A
 
 def _is_due(record: AuthorityRecord, root: AuthorityRecord, clock: Clock) -> bool:
     load = x509.load_der_x509_certificate
-    return is_due_for_renewal(load(record.certificate), load(root.certificate), clock.now())
+    return ca.is_due_for_renewal(load(record.certificate), load(root.certificate), clock.now())

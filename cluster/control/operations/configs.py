@@ -9,27 +9,16 @@ from base64 import b64encode
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from strongroom.cluster.control.operations.contents import (
-    ContentKind,
-    Contents,
-    check_name_free,
-    check_size,
-    creation,
-)
+from strongroom.cluster.control.operations import contents
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Decision, RequestContext, Result
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.secrets.references import referring_services
 from strongroom.cluster.control.rules.secrets.versions import first_version
 from strongroom.cluster.host.system import iso_time
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import configs as api
 from strongroom.cluster.protocol.api.service_specs import MAX_REFERENCES
-from strongroom.cluster.protocol.errors import (
-    ConfigInUse,
-    ConfigNotFound,
-    InvalidRequest,
-    VersionNotFound,
-)
 from strongroom.cluster.protocol.ids import SecretId, check_name
 from strongroom.cluster.protocol.labels import check_labels
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -61,20 +50,20 @@ def _config_response(view: View, principal: Principal, stored: Stored[ConfigReco
     }
 
 
-CONFIGS: Final = ContentKind(
+CONFIGS: Final = contents.ContentKind(
     Kind.CONFIG,
     lambda view: view.configs,
     View.config_by_name,
     _config_response,
-    ConfigNotFound,
-    ConfigInUse,
+    errors.ConfigNotFound,
+    errors.ConfigInUse,
     to_label=Action.CONFIG_LABEL,
     to_list=Action.CONFIG_LIST,
     to_inspect=Action.CONFIG_INSPECT,
 )
 
 
-class Configs(Contents[ConfigRecord, api.Config]):
+class Configs(contents.Contents[ConfigRecord, api.Config]):
     """Operations on configs."""
 
     _kind = CONFIGS
@@ -94,13 +83,13 @@ class Configs(Contents[ConfigRecord, api.Config]):
         other text than `cluster.protocol.templates` has.
         """
         check_name(name)
-        check_size(content)
+        contents.check_size(content)
         wanted = check_labels(labels)
         parts = parse(content.reveal()) if is_template else ()
         secrets, configs = _inserted_names(parts) if is_template else (None, ())
 
         def decide(view: View) -> Decision[api.ConfigWritten]:
-            check_name_free(view, Kind.CONFIG, name)
+            contents.check_name_free(view, Kind.CONFIG, name)
             if is_template:
                 require_format(view, FORMAT_2, "a template")
             if required_capabilities(parts):
@@ -119,7 +108,7 @@ class Configs(Contents[ConfigRecord, api.Config]):
                 template_configs=configs,
             )
             response: api.ConfigWritten = {"id": record.id, "name": name}
-            return Decision(creation(record, content), response, status=201)
+            return Decision(contents.creation(record, content), response, status=201)
 
         resource = Resource(Kind.CONFIG.value, name, wanted)
         return await self._requests.run_once(context, Action.CONFIG_CREATE, resource, decide)
@@ -157,7 +146,7 @@ class Configs(Contents[ConfigRecord, api.Config]):
     def _content(self, config: ConfigRecord) -> SecretBytes:
         try:
             return self._requests.store.open_value(SecretId(config.id), config.primary.number)
-        except VersionNotFound:
+        except errors.VersionNotFound:
             # The config was removed in the meantime, and its value in the same transaction.
             raise CONFIGS.missing(config.name) from None
 
@@ -166,7 +155,7 @@ def _inserted_names(parts: Sequence[Part]) -> tuple[tuple[str, ...], tuple[str, 
     """Return the names of the secrets and of the configs in a template."""
     secrets, configs = names_in(parts), names_in(parts, config=True)
     if len(secrets) + len(configs) > MAX_REFERENCES:
-        raise InvalidRequest(
+        raise errors.InvalidRequest(
             f"a template inserts at most {MAX_REFERENCES} secrets and configs, as many as a "
             "service has"
         )

@@ -12,12 +12,7 @@ import msgspec
 
 from strongroom.cluster.control.pages import WHOLE, E, Page, Paging, page_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach, scopes_of
-from strongroom.cluster.control.requests import (
-    Decision,
-    RequestContext,
-    Requests,
-    Result,
-)
+from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.rotations.retention import value_removals
 from strongroom.cluster.control.rules.secrets.references import (
     advise_release,
@@ -29,20 +24,10 @@ from strongroom.cluster.control.rules.secrets.references import (
     rollback_only_services,
 )
 from strongroom.cluster.host.system import Entropy
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api.labels import LabelChange, LabelsChanged
-from strongroom.cluster.protocol.errors import (
-    AlreadyExists,
-    Conflict,
-    InvalidRequest,
-    NotFound,
-    PayloadTooLarge,
-)
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber, check_name
-from strongroom.cluster.protocol.labels import (
-    carries,
-    changed_labels,
-    without_labels,
-)
+from strongroom.cluster.protocol.labels import carries, changed_labels, without_labels
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import NameRecord, name_id
@@ -66,8 +51,8 @@ class ContentKind(Generic[R, Metadata]):
     """Ignores case."""
     metadata: Callable[[View, Principal, Stored[R]], Metadata]
     """Returns the metadata that an operator sees."""
-    not_found: type[NotFound]
-    in_use: type[Conflict]
+    not_found: type[errors.NotFound]
+    in_use: type[errors.Conflict]
     to_label: Action
     to_list: Action
     to_inspect: Action
@@ -84,7 +69,7 @@ class ContentKind(Generic[R, Metadata]):
             raise self.missing(name)
         return stored
 
-    def missing(self, name: str) -> NotFound:
+    def missing(self, name: str) -> errors.NotFound:
         """Return the error for a name that does not exist."""
         kind = self.record_kind.value
         return self.not_found(f"there is no {kind} {name!r}; see `strongroom {kind} ls`")
@@ -265,7 +250,7 @@ def check_name_free(view: View, kind: Kind, name: str) -> None:
         )
     elif kind is Kind.OPERATOR and view.operators.get(name):
         advice += f", or replace their login with `strongroom operator add {name} --again`"
-    raise AlreadyExists(
+    raise errors.AlreadyExists(
         f"there is already {'an' if kind is Kind.OPERATOR else 'a'} {kind.value} named {name!r} "
         f"(case is ignored); {advice}"
     )
@@ -274,9 +259,9 @@ def check_name_free(view: View, kind: Kind, name: str) -> None:
 def check_size(value: SecretBytes) -> None:
     """Raise InvalidRequest or PayloadTooLarge for a value that is not 1 to 511,999 bytes."""
     if len(value) == 0:
-        raise InvalidRequest("the value is empty; a value takes 1 to 511,999 bytes")
+        raise errors.InvalidRequest("the value is empty; a value takes 1 to 511,999 bytes")
     if len(value) > MAX_VALUE_BYTES:
-        raise PayloadTooLarge
+        raise errors.PayloadTooLarge
 
 
 def value_record(

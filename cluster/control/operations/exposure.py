@@ -14,11 +14,7 @@ from strongroom.cluster.control.operations.nodes import scheduled_primary
 from strongroom.cluster.control.operations.secrets import SECRETS
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Requests
-from strongroom.cluster.control.rules.delivery.receipt_limits import (
-    fitting_rows,
-    json_size,
-    needed_of_node,
-)
+from strongroom.cluster.control.rules.delivery import receipt_limits
 from strongroom.cluster.control.rules.delivery.receipts import (
     EVICTED,
     REMOVED,
@@ -33,16 +29,8 @@ from strongroom.cluster.control.rules.delivery.receipts import (
     receipts_response,
     version_state,
 )
-from strongroom.cluster.control.rules.exposure.eviction_damage import (
-    intact_held_versions,
-    with_damaged_secrets,
-)
+from strongroom.cluster.control.rules.exposure import eviction_damage, lost_exposure
 from strongroom.cluster.control.rules.exposure.eviction_report import eviction_outcomes
-from strongroom.cluster.control.rules.exposure.lost_exposure import (
-    ListReported,
-    absent_outcomes,
-    unstored_receipts,
-)
 from strongroom.cluster.control.rules.recovery.restored import may_lack_receipts
 from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api import exposure as api
@@ -79,7 +67,9 @@ class NodePage:
 class Exposure:
     """Operators' queries on deliveries."""
 
-    def __init__(self, requests: Requests, reported: ListReported = lambda _node_id: ()) -> None:
+    def __init__(
+        self, requests: Requests, reported: lost_exposure.ListReported = lambda _node_id: ()
+    ) -> None:
         self._requests = requests
         self._reported = reported
 
@@ -128,7 +118,7 @@ class Exposure:
             "incomplete": may_lack_receipts(view, secret.created_at if secret else 0.0),
             **paged,
         }
-        if max_bytes is None or json_size(response) <= max_bytes:
+        if max_bytes is None or receipt_limits.json_size(response) <= max_bytes:
             return response
         return _shortened(view, principal, response, listed, max_bytes)
 
@@ -145,17 +135,22 @@ class Exposure:
         view = self._requests.store.view
         node_id = find_node(view, name)
         receipts = [one.record for one in view.receipts_of_node(node_id)]
-        receipts += unstored_receipts(view, node_id, self._reported)
-        exposed, issued = ExposedValues(self._requests.store), intact_held_versions(view, receipts)
+        receipts += lost_exposure.unstored_receipts(view, node_id, self._reported)
+        exposed, issued = (
+            ExposedValues(self._requests.store),
+            eviction_damage.intact_held_versions(view, receipts),
+        )
         held = exposed.with_equal_values(issued)
         is_gone = node_state(view, node_id) in _GONE
         outcomes = eviction_outcomes(view, held if is_gone else {}, self._requests.clock.now_s())
-        outcomes += absent_outcomes(view, receipts)
+        outcomes += lost_exposure.absent_outcomes(view, receipts)
         reused = exposed.reused(issued) if held != issued else ()
         response: api.NodeExposure = {
             **_summary(view, node_id, receipts, reused),
             "eviction": _eviction(view, held),
-            "secrets": with_damaged_secrets(view, node_id, outcomes) if is_gone else [],
+            "secrets": eviction_damage.with_damaged_secrets(view, node_id, outcomes)
+            if is_gone
+            else [],
         }
         return _with_receipts(view, response, receipts, reused, max_bytes)
 
@@ -176,7 +171,9 @@ def _shortened(
         "versions_left_out": len(response["versions"]) - len(versions),
         "receipts": [],
     }
-    rows = fitting_rows(view, listed, max_bytes - json_size(short), principal=principal)
+    rows = receipt_limits.fitting_rows(
+        view, listed, max_bytes - receipt_limits.json_size(short), principal=principal
+    )
     return {**short, "receipts": rows, "left_out": short["left_out"] + len(listed) - len(rows)}
 
 
@@ -192,12 +189,12 @@ def _with_receipts(
         return {**response, "receipts": _marked(receipts_response(view, receipts), reused)}
     names = {one.secret_id: one.secret_name for one in receipts if not one.config}
     removed = {key: name for key, name in names.items() if key not in view.secrets.rows}
-    rows = fitting_rows(
+    rows = receipt_limits.fitting_rows(
         view,
         receipts,
-        max_bytes - json_size(response),
-        reserve=json_size(list(removed.values())),
-        needed=needed_of_node(view, receipts, reused),
+        max_bytes - receipt_limits.json_size(response),
+        reserve=receipt_limits.json_size(list(removed.values())),
+        needed=receipt_limits.needed_of_node(view, receipts, reused),
     )
     response = {**response, "receipts": _marked(rows, reused)}
     if len(rows) < len(receipts):

@@ -25,21 +25,10 @@ from strongroom.cluster.control.rules.signing.signatures import (
     signature_response,
     visible_teams,
 )
-from strongroom.cluster.pki.image_signatures import (
-    MAX_DIGESTS,
-    VerifiedSignature,
-    verify_signature,
-)
+from strongroom.cluster.pki.image_signatures import MAX_DIGESTS, VerifiedSignature, verify_signature
 from strongroom.cluster.pki.signing_keys import parse_signing_key
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import signing as api
-from strongroom.cluster.protocol.errors import (
-    Conflict,
-    ForeignSignature,
-    InvalidRequest,
-    MalformedSignature,
-    NotFound,
-    PermissionDenied,
-)
 from strongroom.cluster.protocol.image_digests import is_digest
 from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records.kinds import Kind
@@ -101,7 +90,9 @@ class ImageSignatures:
         def decide(view: View) -> Decision[api.Signature]:
             key = view.signing_keys.get(derive_id(verified.key.fingerprint))
             if key is None or key.record.operator != signer or key.record.removed_at is not None:
-                raise PermissionDenied("the key was removed; register it again, or use another")
+                raise errors.PermissionDenied(
+                    "the key was removed; register it again, or use another"
+                )
             before = view.image_signatures.get(signature_id)
             after = self._accepted(view, principal, signature_id, verified)
             return _acceptance(view, principal, before, after, Require(key))
@@ -115,11 +106,11 @@ class ImageSignatures:
             return verify_signature(
                 document, [parse_signing_key(k.record.public_key) for k in keys]
             )
-        except (MalformedSignature, ForeignSignature) as error:
+        except (errors.MalformedSignature, errors.ForeignSignature) as error:
             detail = f"{error.code}: {error.message.partition(';')[0]}"
             self._requests.note_refusal(principal, Action.IMAGE_SIGN, _SIGNATURES, detail)
-            if isinstance(error, ForeignSignature) and principal.role is Role.ADMIN:
-                raise ForeignSignature(_advice_without_team(principal)) from None
+            if isinstance(error, errors.ForeignSignature) and principal.role is Role.ADMIN:
+                raise errors.ForeignSignature(_advice_without_team(principal)) from None
             raise
 
     def _accepted(
@@ -127,7 +118,7 @@ class ImageSignatures:
     ) -> ImageSignatureRecord:
         teams = own_teams(view, principal)
         if not teams:
-            raise PermissionDenied(_advice_without_team(principal))
+            raise errors.PermissionDenied(_advice_without_team(principal))
         return ImageSignatureRecord(
             id=signature_id,
             format=verified.format,
@@ -145,7 +136,7 @@ class ImageSignatures:
         """Withdraw signatures, by the ids of a preview. Raises NotFound, PermissionDenied."""
         wanted = sorted(set(body.ids))
         if not 0 < len(wanted) <= WITHDRAWALS_PER_WRITE:
-            raise InvalidRequest(
+            raise errors.InvalidRequest(
                 f"a withdrawal takes 1 to {WITHDRAWALS_PER_WRITE} ids of a preview"
             )
 
@@ -161,7 +152,7 @@ class ImageSignatures:
             signatures: list[ImageSignatureRecord] = []
             for stored in map(view.image_signatures.get, wanted):
                 if stored is None:
-                    raise NotFound("there is no such signature; see `strongroom image ls`")
+                    raise errors.NotFound("there is no such signature; see `strongroom image ls`")
                 after = stored.record
                 if after.withdrawn_at is None:
                     now_s, by = self._requests.clock.now_s(), operator_name(context.principal)
@@ -187,7 +178,7 @@ class ImageSignatures:
         selection = Selection(tuple(body.digests), tuple(body.ids), body.signer, body.key)
         _check_selection(selection)
         if selection == Selection():
-            raise InvalidRequest("name the signatures by digest, id, signer or key")
+            raise errors.InvalidRequest("name the signatures by digest, id, signer or key")
         view = self._requests.store.view
         counting = [one for one in _all_signatures(view) if one.withdrawn_at is None]
         chosen = {
@@ -197,7 +188,7 @@ class ImageSignatures:
         }
         if not chosen:
             whose = "" if principal.role is Role.ADMIN else " of yours"
-            raise NotFound(f"no such signature{whose} counts; see `strongroom image ls`")
+            raise errors.NotFound(f"no such signature{whose} counts; see `strongroom image ls`")
         digests = {digest for one in chosen.values() for digest in one.digests}
         others = [
             s for s in counting if s.counts and s.id not in chosen and digests & set(s.digests)
@@ -218,7 +209,7 @@ class ImageSignatures:
         selection = Selection(body.digests)
         _check_selection(selection)
         if not body.digests:
-            raise InvalidRequest("name at least one digest of the image")
+            raise errors.InvalidRequest("name at least one digest of the image")
         view = self._requests.store.view
         found = [s for s in _all_signatures(view) if s.counts and selection.matches(s)]
         signed = {team for signature in found for team in signature.teams}
@@ -293,7 +284,7 @@ def _check_room(view: View, team: str, more: int) -> None:
     signatures = view.signatures_of_team(team)
     used = sum(len(one.digests) for one in signatures if one.withdrawn_at is None)
     if used + more > MAX_TEAM_DIGESTS:
-        raise Conflict(
+        raise errors.Conflict(
             f"team {team} has signed {used:,} of at most {MAX_TEAM_DIGESTS:,} digests; withdraw "
             "those of old images with `strongroom image withdraw`"
         )
@@ -327,11 +318,11 @@ def _advice_without_team(principal: Principal) -> str:
 
 def _check_selection(selection: Selection) -> None:
     if len(selection.digests) > MAX_DIGESTS or not all(map(is_digest, selection.digests)):
-        raise InvalidRequest(
+        raise errors.InvalidRequest(
             f"name at most {MAX_DIGESTS} digests, each as `sha256:` and 64 lower-case hex digits"
         )
     if len(selection.ids) > WITHDRAWALS_PER_WRITE:
-        raise InvalidRequest(f"name at most {WITHDRAWALS_PER_WRITE} ids")
+        raise errors.InvalidRequest(f"name at most {WITHDRAWALS_PER_WRITE} ids")
 
 
 def _all_signatures(view: View) -> list[ImageSignatureRecord]:

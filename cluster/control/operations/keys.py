@@ -20,26 +20,13 @@ from typing import Final, TypeAlias
 import msgspec
 
 from strongroom.cluster.control.policy import Action, Principal, Resource
-from strongroom.cluster.control.requests import (
-    Decision,
-    RequestContext,
-    Requests,
-    Result,
-)
+from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.identity.root_key import repeats_last_rotation
-from strongroom.cluster.control.rules.rights.waiting_rights_format2 import (
-    drop_parked_unlock_keys,
-    without_superseded,
-)
+from strongroom.cluster.control.rules.rights import waiting_rights_format2
 from strongroom.cluster.host.system import Entropy, iso_time
 from strongroom.cluster.protocol.api import keys as api
-from strongroom.cluster.protocol.errors import (
-    AlreadyExists,
-    Conflict,
-    NotFound,
-    Unavailable,
-)
+from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, NotFound, Unavailable
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.seal.unlock import MOST_KEYS, UnlockKeyHalf
@@ -344,7 +331,10 @@ class UnlockKeys:
             response: api.ChangedUnlockKey = {"name": name}
             if half is not None:
                 response["id"] = half.id
-            steps = [Replace(stored, changed), *drop_parked_unlock_keys(view, changed.unlock_keys)]
+            steps = [
+                Replace(stored, changed),
+                *waiting_rights_format2.drop_parked_unlock_keys(view, changed.unlock_keys),
+            ]
             return Decision(steps, response, status=status)
 
         return await self._requests.run_once(context, action, Resource(_KIND, name[:64]), decide)
@@ -353,7 +343,7 @@ class UnlockKeys:
 def _with_unlock_keys(cluster: ClusterRecord, keys: tuple[UnlockKeyEntry, ...]) -> ClusterRecord:
     """Return the cluster with other keys. A new key supersedes a waiting one of its name."""
     is_fresh = cluster.root_key_fresh and set(cluster.unlock_keys) <= set(keys)
-    waiting = without_superseded(cluster.waiting_unlock_keys, keys)
+    waiting = waiting_rights_format2.without_superseded(cluster.waiting_unlock_keys, keys)
     return msgspec.structs.replace(
         cluster, unlock_keys=keys, waiting_unlock_keys=waiting, root_key_fresh=is_fresh
     )

@@ -7,13 +7,7 @@ import msgspec
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.formats import require_format
-from strongroom.cluster.control.rules.rights.leftovers import (
-    find_leftovers,
-    get_departure,
-    get_operator_name,
-    list_leftovers,
-    write_departure,
-)
+from strongroom.cluster.control.rules.rights import leftovers
 from strongroom.cluster.protocol.api import rights as api
 from strongroom.cluster.protocol.errors import NotFound
 from strongroom.cluster.seal.keyring import FORMAT_3
@@ -36,11 +30,13 @@ class Leftovers:
         self._requests.check(principal, Action.OPERATOR_LIST, Resource(Kind.OPERATOR.value))
         view, now_s = self._requests.store.view, self._requests.clock.now_s()
         view.departures.check()
-        caller = get_operator_name(principal.name)
+        caller = leftovers.get_operator_name(principal.name)
         if not operator:
-            return {"leftovers": list_leftovers(view, now_s, caller)}
+            return {"leftovers": leftovers.list_leftovers(view, now_s, caller)}
         return {
-            "leftovers": find_leftovers(view, _require_departure(view, operator), now_s, caller)
+            "leftovers": leftovers.find_leftovers(
+                view, _require_departure(view, operator), now_s, caller
+            )
         }
 
     async def accept(
@@ -52,7 +48,7 @@ class Leftovers:
         def decide(view: View) -> Decision[api.AcceptedLeftovers]:
             require_format(view, FORMAT_3, "accepting what a removed operator made")
             departure = _require_departure(view, name)
-            found = find_leftovers(view, departure, self._requests.clock.now_s())
+            found = leftovers.find_leftovers(view, departure, self._requests.clock.now_s())
             listed = {leftover["id"] for leftover in found}
             if unknown := sorted(set(ids) - listed - set(departure.accepted)):
                 raise NotFound(
@@ -63,7 +59,7 @@ class Leftovers:
             after = msgspec.structs.replace(departure, accepted=(*departure.accepted, *chosen))
             detail = f"{len(chosen)} accepted: {' '.join(chosen[:MAX_AUDITED])}"
             response: api.AcceptedLeftovers = {"name": name, "accepted": len(chosen)}
-            return Decision(write_departure(view, after), response, detail=detail)
+            return Decision(leftovers.write_departure(view, after), response, detail=detail)
 
         resource = Resource(Kind.OPERATOR.value, name[:64])
         return await self._requests.run_once(context, Action.OPERATOR_ACCEPT, resource, decide)
@@ -71,7 +67,7 @@ class Leftovers:
 
 def _require_departure(view: View, name: str) -> DepartureRecord:
     view.departures.check_record(name)
-    departure = get_departure(view, name)
+    departure = leftovers.get_departure(view, name)
     if departure is None:
         raise NotFound(
             f"no operator {name[:64]!r} was removed; see `strongroom operator leftovers`"

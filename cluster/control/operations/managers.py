@@ -20,17 +20,8 @@ from typing import Final
 
 import msgspec
 
+from strongroom.cluster.control import issuing
 from strongroom.cluster.control.callers import anonymous
-from strongroom.cluster.control.issuing import (
-    Issued,
-    Issuer,
-    Request,
-    active_managers,
-    bundle_response,
-    enrolment_reply,
-    newest_two,
-    trust_bundle,
-)
 from strongroom.cluster.control.operations.contents import check_name_free
 from strongroom.cluster.control.operations.enrolment import pending_join, same_join
 from strongroom.cluster.control.operations.tokens import find_token, spend
@@ -46,22 +37,11 @@ from strongroom.cluster.control.rules.identity.root_key import expose_root_key
 from strongroom.cluster.control.rules.rights.leftovers import choose_creator
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import managers as api
 from strongroom.cluster.protocol.api.enrolment import ManagerEnrolment
-from strongroom.cluster.protocol.errors import (
-    AlreadyExists,
-    Conflict,
-    InvalidRequest,
-    NotFound,
-    TokenRefused,
-)
 from strongroom.cluster.protocol.ids import ManagerId, TokenId, check_name
-from strongroom.cluster.store.records.cluster import (
-    CLUSTER_ID,
-    ManagerRecord,
-    ManagerState,
-    PendingJoin,
-)
+from strongroom.cluster.store.records import cluster
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import JoinTokenRecord, NameRecord, TokenRole, name_id
 from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Step
@@ -91,12 +71,12 @@ class ManagerRemoval:
 
         def decide(view: View) -> Decision[api.RemovedManager]:
             stored = find_manager(view, name)
-            staying = [r for r in active_managers(view) if r.id != stored.record.id]
-            if stored.record.state is ManagerState.REMOVING:
+            staying = [r for r in issuing.active_managers(view) if r.id != stored.record.id]
+            if stored.record.state is cluster.ManagerState.REMOVING:
                 return Decision((), _removal_response(stored.record, staying))
             check_remaining(stored.record, staying, alive)
             leaving = msgspec.structs.replace(
-                stored.record, state=ManagerState.REMOVING, serials=(), pending=None
+                stored.record, state=cluster.ManagerState.REMOVING, serials=(), pending=None
             )
             # Of two concurrent removals, each would otherwise count the other's manager as staying.
             counted_on = [Require(_get_leaving(view, record.id)) for record in staying]
@@ -112,9 +92,9 @@ class ManagerRemoval:
 
         def decide(view: View) -> InternalDecision:
             stored = view.managers.get(manager_id)
-            if stored is None or stored.record.state is not ManagerState.REMOVING:
+            if stored is None or stored.record.state is not cluster.ManagerState.REMOVING:
                 return Decision((), {})
-            removed = msgspec.structs.replace(stored.record, state=ManagerState.REMOVED)
+            removed = msgspec.structs.replace(stored.record, state=cluster.ManagerState.REMOVED)
             steps: list[Step] = [Replace(stored, removed)]
             claim = view.names.get(name_id(Kind.MANAGER, removed.name))
             if claim is not None and claim.record.owner == removed.id:
@@ -126,43 +106,47 @@ class ManagerRemoval:
 
 
 def check_remaining(
-    leaving: ManagerRecord, staying: list[ManagerRecord], alive: AbstractSet[ManagerId]
+    leaving: cluster.ManagerRecord,
+    staying: list[cluster.ManagerRecord],
+    alive: AbstractSet[ManagerId],
 ) -> None:
     """Raise Conflict unless managers remain and a majority of them is alive.
 
     Whether the leaving one is alive does not matter: afterwards only the others vote.
     """
     if not staying:
-        raise Conflict("this is the last manager; it cannot be removed")
+        raise errors.Conflict("this is the last manager; it cannot be removed")
     down = sorted(record.name for record in staying if record.id not in alive)
     up, needed = len(staying) - len(down), len(staying) // 2 + 1
     if up < needed:
-        raise Conflict(
+        raise errors.Conflict(
             f"without {leaving.name} there would be {up} of {len(staying)} managers, and a "
             f"majority takes {needed}; start and unlock {', '.join(down)} first, or remove what "
             "will not come back"
         )
 
 
-def leaving_managers(view: View) -> list[ManagerRecord]:
+def leaving_managers(view: View) -> list[cluster.ManagerRecord]:
     """Return the managers whose engine members are still to be removed, by id."""
     records = (stored.record for stored in view.managers.values())
-    return sorted((r for r in records if r.state is ManagerState.REMOVING), key=lambda r: r.id)
+    return sorted(
+        (r for r in records if r.state is cluster.ManagerState.REMOVING), key=lambda r: r.id
+    )
 
 
-def find_manager(view: View, name: str) -> Stored[ManagerRecord]:
+def find_manager(view: View, name: str) -> Stored[cluster.ManagerRecord]:
     """Return the manager with this name or id, unless it is removed. Raises NotFound."""
     for stored in view.managers.values():
         named = name in {stored.record.name, stored.record.id}
-        if named and stored.record.state is not ManagerState.REMOVED:
+        if named and stored.record.state is not cluster.ManagerState.REMOVED:
             return stored
-    raise NotFound("there is no such manager; see `strongroom manager ls`")
+    raise errors.NotFound("there is no such manager; see `strongroom manager ls`")
 
 
-def _get_leaving(view: View, manager_id: str) -> Stored[ManagerRecord]:
+def _get_leaving(view: View, manager_id: str) -> Stored[cluster.ManagerRecord]:
     stored = view.managers.get(manager_id)
     if stored is None:
-        raise NotFound
+        raise errors.NotFound
     return stored
 
 
@@ -170,7 +154,9 @@ def _resource(name: str) -> Resource:
     return Resource(Kind.MANAGER.value, name[:MAX_SHOWN_NAME])
 
 
-def _removal_response(record: ManagerRecord, staying: list[ManagerRecord]) -> api.RemovedManager:
+def _removal_response(
+    record: cluster.ManagerRecord, staying: list[cluster.ManagerRecord]
+) -> api.RemovedManager:
     return {
         "id": record.id,
         "name": record.name,
@@ -180,7 +166,7 @@ def _removal_response(record: ManagerRecord, staying: list[ManagerRecord]) -> ap
 
 
 MAX_PORT: Final = 65535
-_LEFT: Final = frozenset({ManagerState.REMOVING, ManagerState.REMOVED})
+_LEFT: Final = frozenset({cluster.ManagerState.REMOVING, cluster.ManagerState.REMOVED})
 
 SealForJoiner = Callable[[bytes], bytes]
 """Takes the joiner's HPKE public key and returns the cluster's keys, sealed to it."""
@@ -195,7 +181,7 @@ class ManagerAddresses:
     peer: str = ""
 
     @classmethod
-    def of(cls, record: ManagerRecord) -> "ManagerAddresses":
+    def of(cls, record: cluster.ManagerRecord) -> "ManagerAddresses":
         """Return the addresses on a manager's record."""
         return cls(record.api_address, record.join_address, record.peer_address)
 
@@ -204,7 +190,7 @@ class ManagerAddresses:
         for address in filter(None, (self.api, self.join, self.peer)):
             _host(address)
         if not (self.api and self.join):
-            raise InvalidRequest("a manager needs an address for agents and one for joining")
+            raise errors.InvalidRequest("a manager needs an address for agents and one for joining")
 
     def hosts(self) -> tuple[str, ...]:
         """Return the host names and addresses for its certificate."""
@@ -214,7 +200,7 @@ class ManagerAddresses:
 class Managers:
     """Joins, activates, renews and lists managers."""
 
-    def __init__(self, requests: Requests, entropy: Entropy, issuer: Issuer) -> None:
+    def __init__(self, requests: Requests, entropy: Entropy, issuer: issuing.Issuer) -> None:
         self._requests = requests
         self._entropy = entropy
         self._issuer = issuer
@@ -234,7 +220,7 @@ class Managers:
         Raises TokenRefused, whatever is wrong with the token, and AlreadyExists if the name or the
         engine address is taken.
         """
-        request = Request.of(csr)
+        request = issuing.Request.of(csr)
         check_name(name)
         addresses.check()
 
@@ -257,9 +243,11 @@ class Managers:
 
         def decide(view: View) -> InternalDecision:
             stored = _get(view, manager_id)
-            if stored.record.state is ManagerState.ACTIVE:
+            if stored.record.state is cluster.ManagerState.ACTIVE:
                 return Decision((), {"manager_id": manager_id})
-            active = msgspec.structs.replace(stored.record, state=ManagerState.ACTIVE, pending=None)
+            active = msgspec.structs.replace(
+                stored.record, state=cluster.ManagerState.ACTIVE, pending=None
+            )
             return Decision([Replace(stored, active)], {"manager_id": manager_id})
 
         resource = Resource(Kind.MANAGER.value, manager_id, owner=manager_id)
@@ -271,15 +259,15 @@ class Managers:
         manager_id: ManagerId,
         csr: bytes,
         moved_to: ManagerAddresses | None = None,
-    ) -> Issued:
+    ) -> issuing.Issued:
         """Return a manager's next certificate, for the addresses on its record.
 
         `moved_to`: its new addresses, which replace those on the record.
         """
-        request = Request.of(csr)
+        request = issuing.Request.of(csr)
         if moved_to is not None:
             moved_to.check()
-        issued: Issued | None = None
+        issued: issuing.Issued | None = None
 
         def decide(view: View) -> InternalDecision:
             nonlocal issued
@@ -292,7 +280,7 @@ class Managers:
                 api_address=addresses.api,
                 join_address=addresses.join,
                 peer_address=addresses.peer,
-                serials=newest_two(record.serials, issued.serial),
+                serials=issuing.newest_two(record.serials, issued.serial),
                 renewed_in=issued.renewed_in,
             )
             return Decision([Replace(stored, renewed), Require(issued.signer)], {})
@@ -300,7 +288,7 @@ class Managers:
         resource = Resource(Kind.MANAGER.value, manager_id, owner=manager_id)
         await self._requests.admit(principal, Action.MANAGER_RENEW, resource, decide)
         if issued is None:
-            raise InvalidRequest("the certificate was not issued; try again")
+            raise errors.InvalidRequest("the certificate was not issued; try again")
         return issued
 
     async def note_unlocking(
@@ -319,7 +307,7 @@ class Managers:
     def _pending(
         self,
         view: View,
-        request: Request,
+        request: issuing.Request,
         name: str,
         addresses: ManagerAddresses,
         sealed: bytes,
@@ -331,13 +319,13 @@ class Managers:
         reply: ManagerEnrolment = {
             "manager_id": manager_id,
             "sealed": base64.b64encode(sealed).decode(),
-            "peers": [manager.peer_address for manager in active_managers(view)],
-            **enrolment_reply(view, issued.chain),
+            "peers": [manager.peer_address for manager in issuing.active_managers(view)],
+            **issuing.enrolment_reply(view, issued.chain),
         }
-        record = ManagerRecord(
+        record = cluster.ManagerRecord(
             id=manager_id,
             name=name,
-            state=ManagerState.PENDING,
+            state=cluster.ManagerState.PENDING,
             api_address=addresses.api,
             join_address=addresses.join,
             peer_address=addresses.peer,
@@ -353,12 +341,16 @@ class Managers:
             Replace(*token),
             Require(issued.signer),
             # The sealed root key: a rotation that began meanwhile would not know of this manager.
-            Require(view.cluster[CLUSTER_ID]),
+            Require(view.cluster[cluster.CLUSTER_ID]),
         ]
         return Decision(steps, reply)
 
     def _repeat_join(
-        self, view: View, request: Request, stored: Stored[ManagerRecord], pending: PendingJoin
+        self,
+        view: View,
+        request: issuing.Request,
+        stored: Stored[cluster.ManagerRecord],
+        pending: cluster.PendingJoin,
     ) -> Decision[ManagerEnrolment]:
         """Return the stored reply, with a new certificate if the control authority has changed.
 
@@ -366,13 +358,16 @@ class Managers:
         """
         record = stored.record
         reply: ManagerEnrolment = msgspec.json.decode(pending.reply)
-        if reply["bundle"]["control"] == bundle_response(trust_bundle(view))["control"]:
+        if (
+            reply["bundle"]["control"]
+            == issuing.bundle_response(issuing.trust_bundle(view))["control"]
+        ):
             return Decision((), reply)
         issued = self._issuer.manager(view, record.id, request, ManagerAddresses.of(record).hosts())
-        reply = {**reply, **enrolment_reply(view, issued.chain)}
+        reply = {**reply, **issuing.enrolment_reply(view, issued.chain)}
         renewed = msgspec.structs.replace(
             record,
-            serials=newest_two(record.serials, issued.serial),
+            serials=issuing.newest_two(record.serials, issued.serial),
             renewed_in=issued.renewed_in,
             pending=msgspec.structs.replace(pending, reply=msgspec.json.encode(reply)),
         )
@@ -380,8 +375,8 @@ class Managers:
 
 
 def _joined_before(
-    view: View, token_id: TokenId, request: Request, now: datetime
-) -> tuple[Stored[ManagerRecord], PendingJoin] | None:
+    view: View, token_id: TokenId, request: issuing.Request, now: datetime
+) -> tuple[Stored[cluster.ManagerRecord], cluster.PendingJoin] | None:
     """Return the manager and its first join, if this join is a repeated one.
 
     Raises TokenRefused once that manager is active.
@@ -389,16 +384,16 @@ def _joined_before(
     for stored in view.managers.values():
         pending = stored.record.pending
         if pending is not None and same_join(pending, token_id, request, now):
-            if stored.record.state is not ManagerState.PENDING:
-                raise TokenRefused
+            if stored.record.state is not cluster.ManagerState.PENDING:
+                raise errors.TokenRefused
             return stored, pending
     return None
 
 
-def _get(view: View, manager_id: str) -> Stored[ManagerRecord]:
+def _get(view: View, manager_id: str) -> Stored[cluster.ManagerRecord]:
     stored = view.managers.get(manager_id)
     if stored is None or stored.record.state in _LEFT:
-        raise NotFound("there is no such manager; see `strongroom manager ls`")
+        raise errors.NotFound("there is no such manager; see `strongroom manager ls`")
     return stored
 
 
@@ -406,9 +401,9 @@ def _check_address_free(view: View, peer_address: str) -> None:
     """Raise AlreadyExists if another manager's engine member is on record at this address."""
     for stored in view.managers.values():
         record = stored.record
-        taken = record.state in {ManagerState.ACTIVE, ManagerState.REMOVING}
+        taken = record.state in {cluster.ManagerState.ACTIVE, cluster.ManagerState.REMOVING}
         if taken and peer_address and record.peer_address == peer_address:
-            raise AlreadyExists(
+            raise errors.AlreadyExists(
                 f"manager {record.name} is on record at {peer_address}; if it is lost, run "
                 f"`strongroom manager rm {record.name}` first"
             )
@@ -418,5 +413,5 @@ def _host(address: str) -> str:
     """Return the host of host:port; an IPv6 address is in brackets."""
     host, colon, port = address.rpartition(":")
     if not (host and colon and port.isascii() and port.isdigit() and 0 < int(port) <= MAX_PORT):
-        raise InvalidRequest(f"an address is written host:port, not {address[:64]!r}")
+        raise errors.InvalidRequest(f"an address is written host:port, not {address[:64]!r}")
     return host.removeprefix("[").removesuffix("]")

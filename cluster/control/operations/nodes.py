@@ -26,45 +26,22 @@ from strongroom.cluster.control.operations.exposed_values import ExposedValues
 from strongroom.cluster.control.operations.scheduled import Scheduled
 from strongroom.cluster.control.pages import Paging, page_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
-from strongroom.cluster.control.requests import (
-    Decision,
-    RequestContext,
-    Requests,
-    Result,
-)
+from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.delivery.receipts import find_node, node_state
-from strongroom.cluster.control.rules.exposure.eviction_damage import (
-    damaged_kinds,
-    intact_held_versions,
-    with_damaged_secrets,
-)
-from strongroom.cluster.control.rules.exposure.eviction_report import (
-    MUST_ROTATE,
-    NOTHING,
-    ROTATING,
-    eviction_outcomes,
-)
-from strongroom.cluster.control.rules.exposure.lost_exposure import (
-    ListReported,
-    absent_outcomes,
-    unstored_receipts,
+from strongroom.cluster.control.rules.exposure import (
+    eviction_damage,
+    eviction_report,
+    lost_exposure,
 )
 from strongroom.cluster.control.rules.placement.task_history import Ending, history_steps
 from strongroom.cluster.control.rules.recovery.nodes_ahead import drop_claim
 from strongroom.cluster.control.rules.recovery.restored import may_lack_receipts
 from strongroom.cluster.control.rules.secrets.versions import find_version, with_overlaps_ended
 from strongroom.cluster.host.system import iso_time
+from strongroom.cluster.protocol import ids
 from strongroom.cluster.protocol.api import nodes as api
 from strongroom.cluster.protocol.api.exposure import Eviction, EvictionReport, SecretOutcome
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError, NodeNotFound
-from strongroom.cluster.protocol.ids import (
-    ID_SIZE,
-    NodeId,
-    SecretId,
-    VersionNumber,
-    format_id,
-    is_id,
-)
 from strongroom.cluster.protocol.labels import changed_labels, without_labels
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import Availability, NodeRecord, NodeState, name_id
@@ -93,7 +70,7 @@ class Nodes:
         self._requests.check(principal, Action.NODE_INSPECT, _resource(name))
         view = self._requests.store.view
         node = get_node(view, name).record
-        issued = [one.record.issued_at for one in view.receipts_waiting(NodeId(node.id))]
+        issued = [one.record.issued_at for one in view.receipts_waiting(ids.NodeId(node.id))]
         return {
             **node_response(view, node),
             "unacknowledged": len(issued),
@@ -158,7 +135,7 @@ class Nodes:
             steps: list[Step] = [Replace(stored, revoked)]
             # A damaged record must not keep a node in the cluster; placement removes its tasks.
             with suppress(IntegrityError):
-                tasks = view.tasks_of_node(NodeId(revoked.id))[:TASKS_PER_WRITE]
+                tasks = view.tasks_of_node(ids.NodeId(revoked.id))[:TASKS_PER_WRITE]
                 endings = [Ending(task.record, reason, _ended(view, revoked.id)) for task in tasks]
                 steps += [*(Remove(task) for task in tasks), *history_steps(view, endings, now_s)]
             with suppress(IntegrityError):
@@ -192,7 +169,7 @@ class Nodes:
 def get_node(view: View, name: str) -> Stored[NodeRecord]:
     """Return the node with this name or id, unless it is removed. Raises NodeNotFound."""
     stored = view.node_by_name(name)
-    if stored is None and is_id(name):
+    if stored is None and ids.is_id(name):
         stored = view.nodes.get(name)
     if stored is None or stored.record.revoked_at is not None:
         raise NodeNotFound(f"there is no node {name[:64]!r}; see `strongroom node ls`")
@@ -228,7 +205,7 @@ def node_response(view: View, node: NodeRecord) -> api.Node:
         "rival_address": status.rival_address if status is not None else "",
         "agent_version": status.agent_version if status is not None else "",
         "manager": status.manager_id if status is not None else None,
-        "tasks": len(view.tasks_of_node(NodeId(node.id))),
+        "tasks": len(view.tasks_of_node(ids.NodeId(node.id))),
         "created_at": iso_time(node.created_at),
         "certificate_expires_at": iso_time(node.not_after) if node.not_after else None,
     }
@@ -245,7 +222,7 @@ class Evictions:
     nodes: Nodes
     scheduled: Scheduled | None = None
     """None: no rotation is started."""
-    reported: ListReported = lambda _node_id: ()
+    reported: lost_exposure.ListReported = lambda _node_id: ()
 
     async def evict(
         self, context: RequestContext, name: str, body: Eviction
@@ -257,7 +234,7 @@ class Evictions:
         """
         node_id = await self._evicted(context, name)
         try:
-            while unstored_receipts(self.requests.store.view, node_id, self.reported):
+            while lost_exposure.unstored_receipts(self.requests.store.view, node_id, self.reported):
                 await self._store_reported(node_id)
             report = await self._rotate_held(context, node_id) if body.rotate else []
             response = self._body(node_id, report)
@@ -265,30 +242,36 @@ class Evictions:
             raise IntegrityError(
                 f"node {name[:64]} is evicted, but its secrets are not known: {error.message}"
             ) from error
-        damaged = damaged_kinds(self.requests.store.view) if body.rotate else []
+        damaged = eviction_damage.damaged_kinds(self.requests.store.view) if body.rotate else []
         return Result(200, {**response, "damaged": damaged} if damaged else response)
 
-    async def _rotate_held(self, context: RequestContext, node_id: NodeId) -> list[SecretOutcome]:
+    async def _rotate_held(
+        self, context: RequestContext, node_id: ids.NodeId
+    ) -> list[SecretOutcome]:
         """Mark and rotate what an evicted node held; return each secret's outcome."""
         # After the barrier the view has every receipt that other managers committed.
         await self.requests.store.barrier()
         held = await self._mark_values(context.principal, node_id)
         failed = await self._start(context, held)
         view, now_s = self.requests.store.view, self.requests.clock.now_s()
-        outcomes = eviction_outcomes(view, held, now_s, failed)
-        outcomes += absent_outcomes(view, (one.record for one in view.receipts_of_node(node_id)))
-        return with_damaged_secrets(view, node_id, outcomes)
+        outcomes = eviction_report.eviction_outcomes(view, held, now_s, failed)
+        outcomes += lost_exposure.absent_outcomes(
+            view, (one.record for one in view.receipts_of_node(node_id))
+        )
+        return eviction_damage.with_damaged_secrets(view, node_id, outcomes)
 
-    async def _store_reported(self, node_id: NodeId) -> None:
+    async def _store_reported(self, node_id: ids.NodeId) -> None:
         """Store as many receipts for the node's lost versions as fit into one transaction."""
 
         def decide(view: View) -> Write | None:
-            receipts = unstored_receipts(view, node_id, self.reported)[:RECEIPTS_PER_WRITE]
+            receipts = lost_exposure.unstored_receipts(view, node_id, self.reported)[
+                :RECEIPTS_PER_WRITE
+            ]
             return Write(tuple(map(Create, receipts))) if receipts else None
 
         await self.requests.store.update(decide)
 
-    async def _evicted(self, context: RequestContext, name: str) -> NodeId:
+    async def _evicted(self, context: RequestContext, name: str) -> ids.NodeId:
         """Evict the node unless it is evicted already, and return its id."""
         view = self.requests.store.view
         resource = Resource(Kind.NODE.value, name[:64])
@@ -309,12 +292,14 @@ class Evictions:
         return node_id
 
     async def _mark_values(
-        self, principal: Principal, node_id: NodeId
-    ) -> dict[SecretId, frozenset[VersionNumber]]:
+        self, principal: Principal, node_id: ids.NodeId
+    ) -> dict[ids.SecretId, frozenset[ids.VersionNumber]]:
         """Mark and return the versions that the node held, and those with the same values."""
         view, exposed = self.requests.store.view, ExposedValues(self.requests.store)
-        issued = intact_held_versions(view, (one.record for one in view.receipts_of_node(node_id)))
-        held: dict[SecretId, frozenset[VersionNumber]] = {}
+        issued = eviction_damage.intact_held_versions(
+            view, (one.record for one in view.receipts_of_node(node_id))
+        )
+        held: dict[ids.SecretId, frozenset[ids.VersionNumber]] = {}
         # The second round finds a value that was stored again while the first one marked it.
         for _ in range(2):
             found = exposed.with_equal_values(issued)
@@ -327,8 +312,8 @@ class Evictions:
     async def _mark(
         self,
         principal: Principal,
-        node_id: NodeId,
-        held: dict[SecretId, frozenset[VersionNumber]],
+        node_id: ids.NodeId,
+        held: dict[ids.SecretId, frozenset[ids.VersionNumber]],
     ) -> None:
         """Mark every version that the node held and that has a value, and end its overlap."""
         store = self.requests.store
@@ -352,14 +337,14 @@ class Evictions:
     async def _start(
         self,
         context: RequestContext,
-        held: dict[SecretId, frozenset[VersionNumber]],
-    ) -> dict[SecretId, str]:
+        held: dict[ids.SecretId, frozenset[ids.VersionNumber]],
+    ) -> dict[ids.SecretId, str]:
         """Start the rotations of scheduled secrets; return the errors of those that did not start.
 
         They are urgent, because their primary versions are marked. A rotation whose value no node
         has yet is joined, so a repeated call starts nothing twice.
         """
-        failed: dict[SecretId, str] = {}
+        failed: dict[ids.SecretId, str] = {}
         if self.scheduled is None:
             return failed
         view = self.requests.store.view
@@ -373,7 +358,7 @@ class Evictions:
                 failed[secret_id] = error.message
         return failed
 
-    def _body(self, node_id: NodeId, report: list[SecretOutcome]) -> EvictionReport:
+    def _body(self, node_id: ids.NodeId, report: list[SecretOutcome]) -> EvictionReport:
         view = self.requests.store.view
         stored = view.nodes.get(node_id)
         receipts = view.receipts_of_node(node_id)
@@ -384,15 +369,15 @@ class Evictions:
             "evicted_at": iso_time(stored.record.revoked_at) if stored is not None else None,
             "operation": operation_id(node_id),
             "held": sum(one.record.dropped_at is None for one in receipts),
-            "rotating": _count(report, ROTATING),
-            "must_rotate": _count(report, MUST_ROTATE),
-            "settled": _count(report, NOTHING),
+            "rotating": _count(report, eviction_report.ROTATING),
+            "must_rotate": _count(report, eviction_report.MUST_ROTATE),
+            "settled": _count(report, eviction_report.NOTHING),
             "secrets": report,
             "incomplete": may_lack_receipts(view, stored.record.created_at if stored else 0.0),
         }
 
 
-def operation_id(node_id: NodeId) -> str:
+def operation_id(node_id: ids.NodeId) -> str:
     """Return the id of an eviction; it is the same for every repetition."""
     return _derived("evict", node_id)
 
@@ -404,10 +389,10 @@ def rotation_context(context: RequestContext, secret: SecretRecord) -> RequestCo
 
 
 def _derived(*parts: str) -> str:
-    return format_id(hashlib.sha256("/".join(parts).encode()).digest()[:ID_SIZE])
+    return ids.format_id(hashlib.sha256("/".join(parts).encode()).digest()[: ids.ID_SIZE])
 
 
-def _name_of(view: View, node_id: NodeId) -> str:
+def _name_of(view: View, node_id: ids.NodeId) -> str:
     stored = view.nodes.get(node_id)
     if stored is not None:
         return stored.record.name
@@ -416,7 +401,7 @@ def _name_of(view: View, node_id: NodeId) -> str:
 
 
 def _unmarked(
-    view: View, held: dict[SecretId, frozenset[VersionNumber]], node: str, now_s: float
+    view: View, held: dict[ids.SecretId, frozenset[ids.VersionNumber]], node: str, now_s: float
 ) -> Iterable[tuple[Stored[SecretRecord], SecretRecord]]:
     """Yield the secrets that marking changes, each with its changed record."""
     for secret_id in sorted(held):
@@ -426,13 +411,13 @@ def _unmarked(
                 yield stored, after
 
 
-def _lacks_mark(secret: SecretRecord, number: VersionNumber) -> bool:
+def _lacks_mark(secret: SecretRecord, number: ids.VersionNumber) -> bool:
     version = find_version(secret, number)
     return version is not None and not version.destroyed and version.exposed_at is None
 
 
 def _marked(
-    secret: SecretRecord, numbers: Collection[VersionNumber], node: str, now_s: float
+    secret: SecretRecord, numbers: Collection[ids.VersionNumber], node: str, now_s: float
 ) -> SecretRecord:
     versions = tuple(
         msgspec.structs.replace(version, exposed_at=now_s, exposed_by=node)
@@ -445,7 +430,7 @@ def _marked(
 
 
 def scheduled_primary(
-    view: View, secret_id: SecretId, numbers: Collection[VersionNumber]
+    view: View, secret_id: ids.SecretId, numbers: Collection[ids.VersionNumber]
 ) -> SecretRecord | None:
     """Return the secret if it has a schedule and the node held its primary version."""
     stored = view.secrets.get(secret_id)

@@ -12,11 +12,8 @@ from strongroom.cluster.control.operations.nodes import get_node
 from strongroom.cluster.control.operations.secrets import SECRETS
 from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
+from strongroom.cluster.control.rules.delivery import restrictions
 from strongroom.cluster.control.rules.delivery.delivery import Needs, explain_unplaceable
-from strongroom.cluster.control.rules.delivery.restrictions import (
-    check_confinement,
-    check_reservation,
-)
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.placement.returned_nodes import kept_tasks
 from strongroom.cluster.control.rules.rights.reserved_labels import tagged_services
@@ -89,7 +86,7 @@ def _reserve(
     stored = get_node(view, name)
     before = stored.record
     absent = f"node {before.name} is not reserved for {{}}; see `strongroom node ls`"
-    labels = _apply(before.reserved_for, change, check_reservation, absent)
+    labels = _apply(before.reserved_for, change, restrictions.check_reservation, absent)
     require_format(view, FORMAT_3, "reserving a node")
     node = replace(before, reserved_for=labels)
     ids = frozenset(task.record.service_id for task in view.tasks_of_node(NodeId(node.id)))
@@ -117,7 +114,7 @@ def _confine(
     stored = SECRETS.get(view, name)
     before = stored.record
     absent = f"secret {name} is not confined to {{}}; see `strongroom secret inspect {name}`"
-    constraints = _apply(before.confined_to, change, check_confinement, absent)
+    constraints = _apply(before.confined_to, change, restrictions.check_confinement, absent)
     require_format(view, FORMAT_3, "confining a secret")
     secret = replace(before, confined_to=constraints)
     nodes = [one.record for one in view.nodes.values() if one.record.revoked_at is None]

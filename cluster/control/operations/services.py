@@ -18,53 +18,20 @@ import msgspec
 
 from strongroom.cluster.control.pages import WHOLE, Page, Paging, page_of, page_through
 from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach, scopes_of
-from strongroom.cluster.control.requests import (
-    Decision,
-    RequestContext,
-    Requests,
-    Result,
-)
+from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.formats import require_format, require_service_format
 from strongroom.cluster.control.rules.placement.placement import shortage_reason
 from strongroom.cluster.control.rules.placement.task_history import ended_tasks_response
 from strongroom.cluster.control.rules.responses import service_response, tasks_response
 from strongroom.cluster.control.rules.rights.reserved_labels import check_given_labels
-from strongroom.cluster.control.rules.rollouts.rollouts import (
-    AT_ONCE,
-    UNCHANGED,
-    PolicyChange,
-    supersede,
-    took_back_previous,
-    update_rollout,
-)
-from strongroom.cluster.control.rules.services.held_containers import (
-    describe_missing_service,
-    held_containers_response,
-)
+from strongroom.cluster.control.rules.rollouts import rollouts
+from strongroom.cluster.control.rules.services import held_containers, user_ids
 from strongroom.cluster.control.rules.services.specs import check_usable, spec_of
-from strongroom.cluster.control.rules.services.user_ids import (
-    action_for,
-    check_unclaimed,
-    first_ids,
-    next_ids,
-    range_of,
-    restored_spec,
-)
 from strongroom.cluster.control.rules.signing.signatures import signed_by_field
 from strongroom.cluster.host.system import Entropy, iso_time
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import services as api
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
-from strongroom.cluster.protocol.errors import (
-    AlreadyExists,
-    Conflict,
-    InvalidReference,
-    InvalidRequest,
-    InvariantViolation,
-    NotFound,
-    PermissionDenied,
-    ServiceNotFound,
-    StaleVersion,
-)
 from strongroom.cluster.protocol.ids import ServiceId, check_service_name
 from strongroom.cluster.protocol.labels import carries
 from strongroom.cluster.protocol.service_ids import IdRange
@@ -92,13 +59,13 @@ def check_name_free(view: View, principal: Principal, name: str) -> None:
     claim = view.names.get(name_id(Kind.SERVICE, name))
     kept = claim.record.kept if claim is not None else None
     if claim is not None and (kept is None or not in_reach(principal, kept.labels, Level.CONTROL)):
-        raise AlreadyExists(
+        raise errors.AlreadyExists(
             f"the service name {name!r} is taken by a service, or reserved after its removal; "
             f"choose another, or change that service with `strongroom service update {name}`"
         )
     counted = claim is not None and claim.record.taken_by == principal.name
     if not counted and view.count_names(principal.name) >= MAX_NAMES:
-        raise Conflict(
+        raise errors.Conflict(
             f"you have {MAX_NAMES:,} service names, the most for one operator; remove services and "
             "free their names with `strongroom service names --give-up NAME`"
         )
@@ -167,9 +134,9 @@ class ServiceNames:
         def decide(view: View) -> Decision[api.NameReleased]:
             claim = view.names.get(name_id(Kind.SERVICE, name))
             if claim is None:
-                raise NotFound(f"no name {name!r} is kept; see `strongroom service names`")
+                raise errors.NotFound(f"no name {name!r} is kept; see `strongroom service names`")
             if claim.record.kept is None:
-                raise Conflict(f"the name {name!r} is in use; remove the service first")
+                raise errors.Conflict(f"the name {name!r} is in use; remove the service first")
             return Decision([Remove(claim)], {"name": name})
 
         action = Action.SERVICE_GIVE_UP_NAME
@@ -199,7 +166,7 @@ class ServiceIds:
     def show(self, principal: Principal) -> api.ServiceIds:
         """Return the range; every operator may see it."""
         self._requests.check(principal, Action.STATUS_READ, _CLUSTER)
-        return _ids_response(range_of(self._requests.store.view))
+        return _ids_response(user_ids.range_of(self._requests.store.view))
 
     async def change(
         self, context: RequestContext, body: api.ServiceIdsChange
@@ -211,12 +178,12 @@ class ServiceIds:
         ids = IdRange(body.first, body.last)
 
         def decide(view: View) -> Decision[api.ServiceIds]:
-            if ids == range_of(view):
+            if ids == user_ids.range_of(view):
                 return Decision((), _ids_response(ids))
             require_format(view, FORMAT_2, "another range of ids")
             stored = view.cluster.get(CLUSTER_ID)
             if stored is None:
-                raise InvariantViolation("an open store has a cluster record")
+                raise errors.InvariantViolation("an open store has a cluster record")
             after = msgspec.structs.replace(
                 stored.record, first_service_id=ids.first, last_service_id=ids.last
             )
@@ -251,9 +218,9 @@ class Services:
         def decide(view: View) -> Decision[api.ServiceChanged]:
             check_name_free(view, principal, body.name)
             service_id = ServiceId(self._entropy.id())
-            ids = first_ids(view, service_id, body)
+            ids = user_ids.first_ids(view, service_id, body)
             spec = spec_of(body, ids, lambda named: _usable(view, principal, named))
-            check_unclaimed(view, principal, service_id, spec.uid, spec.gid)
+            user_ids.check_unclaimed(view, principal, service_id, spec.uid, spec.gid)
             now_s = self._requests.clock.now_s()
             check_given_labels(view, principal, {}, spec.labels, now_s)
             record = ServiceRecord(
@@ -265,7 +232,9 @@ class Services:
                 request_id=context.request_id,
             )
             require_service_format(view, record)
-            rollout = update_rollout(view, None, record, self._entropy.id(), context.principal.name)
+            rollout = rollouts.update_rollout(
+                view, None, record, self._entropy.id(), context.principal.name
+            )
             steps: list[Step] = [
                 Create(record),
                 claim_name(view, principal, body.name, service_id),
@@ -275,7 +244,7 @@ class Services:
             return Decision(steps, _changed(record, rollout), status=201)
 
         resource = Resource(Kind.SERVICE.value, body.name, body.labels)
-        action = action_for(Action.SERVICE_CREATE, body)
+        action = user_ids.action_for(Action.SERVICE_CREATE, body)
         return await self._requests.run_once(context, action, resource, decide)
 
     async def update(
@@ -293,7 +262,7 @@ class Services:
         Raises StaleVersion if `expected_spec_number` is not the current one.
         """
         if body.name not in {"", name}:
-            raise InvalidRequest("a service keeps its name; create another one instead")
+            raise errors.InvalidRequest("a service keeps its name; create another one instead")
 
         def resources(view: View) -> list[Resource]:
             before = service_resource(view, name)
@@ -302,9 +271,9 @@ class Services:
         def decide(view: View) -> Decision[api.ServiceChanged]:
             stored = get_service(view, name)
             if expected_spec_number not in {None, stored.record.spec_number}:
-                raise StaleVersion
+                raise errors.StaleVersion
             check_reach(view, context.principal, stored.record.spec)
-            ids = next_ids(view, stored.record.spec, body, action)
+            ids = user_ids.next_ids(view, stored.record.spec, body, action)
             spec = spec_of(body, ids, lambda named: _usable(view, context.principal, named))
             if skip_same and spec == stored.record.spec:
                 # Kept as the previous spec, it would take the place of the one to roll back to.
@@ -320,7 +289,7 @@ class Services:
 
         found = self._requests.store.view.service_by_name(name)
         before = found.record.spec if found is not None else None
-        action = action_for(Action.SERVICE_UPDATE, body, before)
+        action = user_ids.action_for(Action.SERVICE_UPDATE, body, before)
         return await self._requests.run_once(context, action, resources, decide)
 
     async def rollback(
@@ -342,13 +311,15 @@ class Services:
         def decide(view: View) -> Decision[api.ServiceChanged]:
             stored = get_service(view, name)
             if expected_spec_number not in {None, stored.record.spec_number}:
-                raise StaleVersion
+                raise errors.StaleVersion
             previous = stored.record.previous_spec
             if previous is None:
-                raise Conflict(f"service {name!r} has no previous spec; use `service update`")
-            if took_back_previous(view, stored.record):
+                raise errors.Conflict(
+                    f"service {name!r} has no previous spec; use `service update`"
+                )
+            if rollouts.took_back_previous(view, stored.record):
                 # It would go to all tasks at once.
-                raise Conflict(
+                raise errors.Conflict(
                     f"the previous spec of service {name!r} was taken back by its rollout; use "
                     "`service update` to try it again"
                 )
@@ -357,8 +328,8 @@ class Services:
             for reference in previous.references:
                 secret = view.source(reference.secret_id)
                 check_usable(reference, secret.record if secret is not None else None)
-            back = restored_spec(stored.record.spec, previous)
-            return self._respecified(view, context, stored, back, AT_ONCE)
+            back = user_ids.restored_spec(stored.record.spec, previous)
+            return self._respecified(view, context, stored, back, rollouts.AT_ONCE)
 
         return await self._requests.run_once(context, Action.SERVICE_ROLLBACK, resources, decide)
 
@@ -389,8 +360,10 @@ class Services:
         """Return a service's tasks with the versions desired and mounted (`service ps`)."""
         view = self._requests.store.view
         self._requests.check(principal, Action.SERVICE_TASKS, service_resource(view, name))
-        if view.service_by_name(name) is None and (held := describe_missing_service(view, name)):
-            raise ServiceNotFound(held)
+        if view.service_by_name(name) is None and (
+            held := held_containers.describe_missing_service(view, name)
+        ):
+            raise errors.ServiceNotFound(held)
         return tasks_response(view, get_service(view, name).record)
 
     def list_tasks(self, principal: Principal, name: str) -> api.TaskList:
@@ -403,7 +376,7 @@ class Services:
             "tasks": tasks,
             "ended": ended_tasks_response(view, ServiceId(service.id)),
             "waiting": shortage_reason(view, service),
-            "held": held_containers_response(view, name),
+            "held": held_containers.held_containers_response(view, name),
         }
 
     def list(
@@ -444,10 +417,10 @@ class Services:
         context: RequestContext,
         stored: Stored[ServiceRecord],
         spec: ServiceSpec,
-        change: PolicyChange = UNCHANGED,
+        change: rollouts.PolicyChange = rollouts.UNCHANGED,
     ) -> Decision[api.ServiceChanged]:
         before = stored.record
-        check_unclaimed(view, context.principal, ServiceId(before.id), spec.uid, spec.gid)
+        user_ids.check_unclaimed(view, context.principal, ServiceId(before.id), spec.uid, spec.gid)
         now_s = self._requests.clock.now_s()
         check_given_labels(view, context.principal, before.spec.labels, spec.labels, now_s)
         after = msgspec.structs.replace(
@@ -460,11 +433,11 @@ class Services:
         )
         require_service_format(view, after)
         by = context.principal.name
-        rollout = update_rollout(view, before, after, self._entropy.id(), by, change)
+        rollout = rollouts.update_rollout(view, before, after, self._entropy.id(), by, change)
         steps: list[Step] = [
             Replace(stored, after),
             Create(rollout),
-            *supersede(view, rollout),
+            *rollouts.supersede(view, rollout),
             *_claims(view, before.spec, spec),
         ]
         return Decision(steps, _changed(after, rollout))
@@ -474,7 +447,7 @@ def get_service(view: View, name: str) -> Stored[ServiceRecord]:
     """Return the service of exactly this name, or raise ServiceNotFound."""
     stored = view.service_by_name(name)
     if stored is None or stored.record.name != name:
-        raise ServiceNotFound(f"there is no service {name!r}; see `strongroom service ls`")
+        raise errors.ServiceNotFound(f"there is no service {name!r}; see `strongroom service ls`")
     return stored
 
 
@@ -520,11 +493,11 @@ def check_reach(
             kind = "config" if reference.config else "secret"
             # Without its name: the spec may be an earlier one, which the caller never saw.
             if is_previous:
-                raise PermissionDenied(
+                raise errors.PermissionDenied(
                     f"the previous spec has a {kind} that you may not use; undo the other changes "
                     "with `strongroom service update`, or ask an admin"
                 )
-            raise PermissionDenied(
+            raise errors.PermissionDenied(
                 f"the service holds a {kind} that you may not use; ask an admin to take it away"
             )
 
@@ -537,7 +510,7 @@ def _claims(view: View, before: ServiceSpec | None, after: ServiceSpec) -> Itera
     for secret_id in sorted(new):
         stored = view.source(secret_id)
         if stored is None:
-            raise InvalidReference(
+            raise errors.InvalidReference(
                 "a secret or config of the service was removed; see `strongroom service inspect`"
             )
         yield Replace(stored, stored.record)

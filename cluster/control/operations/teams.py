@@ -18,11 +18,8 @@ from strongroom.cluster.control.callers import MOST_TEAMS, TEAM_ROLES, teams_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, sees_all
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.rights import waiting_rights_format2
 from strongroom.cluster.control.rules.rights.remaining_reach import find_remaining_reach
-from strongroom.cluster.control.rules.rights.waiting_rights_format2 import (
-    drop_parked_memberships,
-    park_memberships,
-)
 from strongroom.cluster.control.rules.rights.write_checks import sees_project
 from strongroom.cluster.control.rules.secrets.references import check_team_change
 from strongroom.cluster.host.system import iso_time
@@ -102,7 +99,9 @@ class Teams:
             if not body.keep_services:
                 check_team_change(view, stored.record, team)
             remaining = find_remaining_reach(view, stored.record, team)
-            dropped = drop_parked_memberships(view, stored.record, change.members, change.groups)
+            dropped = waiting_rights_format2.drop_parked_memberships(
+                view, stored.record, change.members, change.groups
+            )
             steps = [Replace(stored, team), *dropped]
             return Decision(steps, {**_team_response(team), **remaining})
 
@@ -125,7 +124,10 @@ class Teams:
                 removed["still_reached_more"] = remaining["still_reached_more"]
             if count := sum(name in one.record.teams for one in view.signing_policies.intact()):
                 removed["signing_policies"] = count
-            steps = [Remove(stored), *park_memberships(view, stored.record, {}, {})]
+            steps = [
+                Remove(stored),
+                *waiting_rights_format2.park_memberships(view, stored.record, {}, {}),
+            ]
             return Decision(steps, removed)
 
         resource = Resource(Kind.TEAM.value, name[:64])
@@ -241,7 +243,7 @@ def without_member(view: View, name: str) -> list[Step]:
     for stored in view.teams.values():
         if name in stored.record.members or name in stored.record.waiting_members:
             steps.append(Replace(stored, changed_team(view, stored.record, change)))
-        steps += drop_parked_memberships(view, stored.record, [name])
+        steps += waiting_rights_format2.drop_parked_memberships(view, stored.record, [name])
     return steps
 
 

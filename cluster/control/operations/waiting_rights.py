@@ -14,21 +14,8 @@ from strongroom.cluster.control.operations.signing_keys import check_room_for_si
 from strongroom.cluster.control.operations.teams import TeamChange, changed_team
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
+from strongroom.cluster.control.rules.rights import waiting_rights, waiting_rights_format2
 from strongroom.cluster.control.rules.rights.leftovers import get_operator_name
-from strongroom.cluster.control.rules.rights.waiting_rights import (
-    is_waiting,
-    list_waiting_rights,
-    remove_recovery_key,
-    write_recovery_key,
-)
-from strongroom.cluster.control.rules.rights.waiting_rights_format2 import (
-    collect_recovery_keys,
-    drop_parked_memberships,
-    drop_parked_recovery_key,
-    drop_parked_unlock_keys,
-    list_waiting_unlock_keys,
-    with_parked_memberships,
-)
 from strongroom.cluster.protocol.api import rights as api
 from strongroom.cluster.protocol.errors import Conflict, NotFound
 from strongroom.cluster.store.records.cluster import CLUSTER_ID, SIGN_ON_ID, WAITING_SIGN_ON_ID
@@ -59,7 +46,7 @@ class WaitingRights:
     def list(self, principal: Principal) -> api.WaitingRightList:
         """Return the rights that wait."""
         self._requests.check(principal, Action.RIGHT_LIST, Resource(_KIND))
-        return {"rights": list_waiting_rights(self._requests.store.view)}
+        return {"rights": waiting_rights.list_waiting_rights(self._requests.store.view)}
 
     async def decide(
         self, context: RequestContext, right_id: str, *, admits: bool
@@ -68,7 +55,10 @@ class WaitingRights:
         kind, _, name = right_id.partition("/")
 
         def decide(view: View) -> Decision[api.DecidedRight]:
-            right = next((one for one in list_waiting_rights(view) if one["id"] == right_id), None)
+            right = next(
+                (one for one in waiting_rights.list_waiting_rights(view) if one["id"] == right_id),
+                None,
+            )
             if right is None:
                 raise NotFound("no such right waits; see `strongroom backup rights ls`")
             by = get_operator_name(context.principal.name)
@@ -106,35 +96,44 @@ def _decide_membership(view: View, choice: _Choice) -> list[Step]:
     team_name, what, name = choice.name.split("/", 2)
     stored = view.teams[team_name]
     is_member = what == "member"
-    team = with_parked_memberships(view, stored.record)
+    team = waiting_rights_format2.with_parked_memberships(view, stored.record)
     waiting = team.waiting_members if is_member else team.waiting_groups
     levels = {name: waiting[name] if choice.admits else Level.NONE}
     change = TeamChange(members=levels) if is_member else TeamChange(groups=levels)
     needed = [_require_operator(view, name)] if is_member and choice.admits else []
-    dropped = drop_parked_memberships(view, stored.record, change.members, change.groups)
+    dropped = waiting_rights_format2.drop_parked_memberships(
+        view, stored.record, change.members, change.groups
+    )
     return [*needed, Replace(stored, changed_team(view, stored.record, change)), *dropped]
 
 
 def _decide_recovery_key(view: View, choice: _Choice) -> list[Step]:
     if not choice.admits:
-        return remove_recovery_key(view, choice.name)
-    keys = collect_recovery_keys(view)
+        return waiting_rights.remove_recovery_key(view, choice.name)
+    keys = waiting_rights_format2.collect_recovery_keys(view)
     # An earlier release does not count parked keys when it creates one.
     check_room_for_recovery_key(sum(not key.waiting for key in keys.values()))
     admitted = replace(keys[choice.name], waiting=False)
-    return [write_recovery_key(view, admitted), *drop_parked_recovery_key(view, choice.name)]
+    return [
+        waiting_rights.write_recovery_key(view, admitted),
+        *waiting_rights_format2.drop_parked_recovery_key(view, choice.name),
+    ]
 
 
 def _decide_unlock_key(view: View, choice: _Choice) -> list[Step]:
     stored = view.cluster[CLUSTER_ID]
     cluster = stored.record
-    key = next(one for one in list_waiting_unlock_keys(view) if one.name == choice.name)
+    key = next(
+        one
+        for one in waiting_rights_format2.list_waiting_unlock_keys(view)
+        if one.name == choice.name
+    )
     others = tuple(one for one in cluster.waiting_unlock_keys if one is not key)
     after = replace(cluster, waiting_unlock_keys=others)
     if choice.admits:
         check_room_for_unlock_key(cluster.unlock_keys)
         after = replace(after, unlock_keys=(*cluster.unlock_keys, key))
-    return [Replace(stored, after), *drop_parked_unlock_keys(view, [key])]
+    return [Replace(stored, after), *waiting_rights_format2.drop_parked_unlock_keys(view, [key])]
 
 
 def _decide_signing_key(view: View, choice: _Choice) -> list[Step]:
@@ -152,7 +151,7 @@ def _decide_signatures(view: View, choice: _Choice) -> list[Step]:
     return [
         Replace(stored, replace(stored.record, waiting=False, **withdrawal))
         for stored in view.image_signatures.values()
-        if stored.record.signer == choice.name and is_waiting(stored.record)
+        if stored.record.signer == choice.name and waiting_rights.is_waiting(stored.record)
     ]
 
 

@@ -10,18 +10,13 @@ from msgspec.structs import replace
 
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import ExitCode, complain, warn
+from strongroom.cluster.features.adopt import merging, restarts, storing
 from strongroom.cluster.features.adopt.compose import await_files
 from strongroom.cluster.features.adopt.credentials import Resolved, resolve_project
 from strongroom.cluster.features.adopt.engine import inspect_image, list_containers
 from strongroom.cluster.features.adopt.guard import GUARD_VOLUME
 from strongroom.cluster.features.adopt.harmless import list_doubtful_copies
 from strongroom.cluster.features.adopt.hook_network import patch_networks, with_hook_network
-from strongroom.cluster.features.adopt.merging import (
-    find_merges,
-    list_split_passwords,
-    merge_secrets,
-    require_same_values,
-)
 from strongroom.cluster.features.adopt.moves import (
     HOOK_NETWORK,
     WORD_FIELDS,
@@ -73,18 +68,7 @@ from strongroom.cluster.features.adopt.report import (
     list_rows,
     print_report,
 )
-from strongroom.cluster.features.adopt.restarts import (
-    list_restart_notes,
-    patch_restarts,
-    with_restarts,
-)
 from strongroom.cluster.features.adopt.rotation import Rotation, list_rotations
-from strongroom.cluster.features.adopt.storing import (
-    Objects,
-    choose_node,
-    derive_owner,
-    fetch_own_secrets,
-)
 from strongroom.cluster.features.adopt.suspects import find_suspects
 from strongroom.cluster.host import durable
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, NotFound
@@ -148,12 +132,14 @@ class _Run:
             args.harmless,
         )
         restarting = self._add_restarts(renewal.adoption)
-        renewal.override = patch_restarts(renewal.override, renewal.adoption, restarting)
+        renewal.override = restarts.patch_restarts(renewal.override, renewal.adoption, restarting)
         connected = with_hook_network(restarting, resolved.configuration, args.hook_network)
         renewal.override = patch_networks(renewal.override, restarting, connected)
-        merges, notes = find_merges(self._before.moves, corrections.names, dict(args.secret_name))
+        merges, notes = merging.find_merges(
+            self._before.moves, corrections.names, dict(args.secret_name)
+        )
         self._notes = [*renewal.notes, *notes]
-        self._updated = merge_secrets(connected, merges)
+        self._updated = merging.merge_secrets(connected, merges)
         """What earlier runs moved, after the repair, the renewal and the merges."""
         self._has_updates = bool(self._repair.findings) or self._updated != self._before
         corrected = replace(self._updated, corrections=corrections)
@@ -163,7 +149,7 @@ class _Run:
         if self._has_updates and self._is_edited:
             self._plan = self._plan_without_new()  # their refusal must not hold up the updates
         self._plan.adoption = self._add_networks(self._add_restarts(self._plan.adoption))
-        self._notes += list_restart_notes(self._before, self._plan.adoption)
+        self._notes += restarts.list_restart_notes(self._before, self._plan.adoption)
         self._plan.merges = merges
         self._plan.repaired = [*self._repair.wrapped, *renewal.rewritten]
         self._notes += list_leaks(self._before.moves, self._plan.leaked, project.override.name)
@@ -223,7 +209,7 @@ class _Run:
         if self._repair.wrapped or self._repair.obstacles:
             raise InvalidRequest("the override needs a repair; run this command with --apply first")
         self._plan = self._plan_without_new()
-        Objects(self._connection, self._plan, dict(self._args.label)).check()
+        storing.Objects(self._connection, self._plan, dict(self._args.label)).check()
         if not any(plan_removal(self._project, self._resolved, self._before.moves)):
             steps = ["run this command with --apply"] if self._repair.findings else []
             return self._report("unchanged", [], steps)
@@ -262,7 +248,7 @@ class _Run:
     def _add_restarts(self, adoption: Adoption) -> Adoption:
         if not adoption.moves or not (adoption.restarts or self._args.restart_on_change):
             return adoption
-        return with_restarts(adoption, mapping(self._resolved.configuration, "volumes"))
+        return restarts.with_restarts(adoption, mapping(self._resolved.configuration, "volumes"))
 
     def _add_networks(self, adoption: Adoption) -> Adoption:
         wanted = self._args.hook_network
@@ -277,7 +263,7 @@ class _Run:
         ]
         return adoption
 
-    def _note_additions(self, objects: Objects | None) -> bool:
+    def _note_additions(self, objects: storing.Objects | None) -> bool:
         """Note what the objects of earlier runs lack; return whether there is anything."""
         if objects is None:
             return False
@@ -349,8 +335,8 @@ class _Run:
     def _begin_adoption(self) -> Adoption:
         if self._connection is None:
             return Adoption(self._name, self._args.node or "-", "")
-        node = choose_node(self._connection, self._args.node)
-        owner = derive_owner(self._connection, self._name, node, self._project.directory)
+        node = storing.choose_node(self._connection, self._args.node)
+        owner = storing.derive_owner(self._connection, self._name, node, self._project.directory)
         return Adoption(self._name, node, owner)
 
     def _read_adoption(self) -> Adoption:
@@ -395,7 +381,7 @@ class _Run:
             args.prefix or before.prefix,
         )
 
-    def _check_plan(self) -> Objects | None:
+    def _check_plan(self) -> storing.Objects | None:
         """Raise ClusterError unless the plan can be carried out; changes nothing."""
         if self._plan.new:
             if self._is_edited:
@@ -408,7 +394,7 @@ class _Run:
             check_result(self._resolved, self._plan, result)
         if self._connection is None:
             return None
-        objects = Objects(
+        objects = storing.Objects(
             self._connection, self._plan, dict(self._args.label), self._list_rotations()
         )
         objects.check()
@@ -419,7 +405,7 @@ class _Run:
             for name in objects.find_changed(originals)
         ]
         if merges := self._plan.merges:
-            require_same_values(self._connection, self._before, merges, originals)
+            merging.require_same_values(self._connection, self._before, merges, originals)
             self._notes += [f"{old}: --apply merges it into {new}" for old, new in merges.items()]
         return objects
 
@@ -440,7 +426,7 @@ class _Run:
                 "the cluster will have the only copy, so a backup is verified first: add --backup "
                 "with a directory for a new one, and --unlock-key-file FILE"
             )
-        moves, secrets = self._before.moves, fetch_own_secrets(connection, self._before)
+        moves, secrets = self._before.moves, storing.fetch_own_secrets(connection, self._before)
         names = sorted({name for move in moves for name in move.secret_files().values()})
         values = evidence.read_backup(evidence.find_backup(self._args), key, names, secrets)
         containers = list_containers(self._name)
@@ -509,7 +495,7 @@ class _Run:
         originals = [original for found in self._originals.values() for original in found]
         return [
             *list_equal_secrets(adoption.moves, originals),
-            *list_split_passwords(self._resolved, self._updated),
+            *merging.list_split_passwords(self._resolved, self._updated),
         ]
 
     def _report_unchanged(self) -> int:

@@ -22,32 +22,17 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import redirect_stderr, redirect_stdout
 from typing import Final, TextIO
 
-from strongroom.cluster.cli.arguments import (
-    DEFAULT_TIMEOUT_S,
-    Parser,
-    Verbs,
-    duration,
-    label,
-)
+from strongroom.cluster.cli.arguments import DEFAULT_TIMEOUT_S, Parser, Verbs, duration, label
 from strongroom.cluster.cli.service_spec import config_reference, reference
 from strongroom.cluster.cli.service_volume import require_sources
 from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
 from strongroom.cluster.client.output import ExitCode, cell, complain, say
 from strongroom.cluster.client.service_changes import update_request
-from strongroom.cluster.features.imports.ownership import (
-    explain_commands,
-    explain_conflicting_labels,
-    explain_lacking_labels,
-)
+from strongroom.cluster.features.imports import ownership
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import services as api
 from strongroom.cluster.protocol.api.nodes import inspect_node
 from strongroom.cluster.protocol.api.service_specs import ServiceDraft
-from strongroom.cluster.protocol.errors import (
-    AlreadyExists,
-    NodeNotFound,
-    NotFound,
-    PermissionDenied,
-)
 from strongroom.cluster.protocol.ids import check_service_name
 
 LABEL: Final = "compose"
@@ -152,9 +137,9 @@ def _up(args: Namespace) -> int:
     )
     try:
         connection = connect(args)
-    except NotFound as error:
+    except errors.NotFound as error:
         flags = " ".join(f"--secret {one}" for one in sorted(args.secret))
-        raise NotFound(
+        raise errors.NotFound(
             f"{error.message}; or leave the provider out, and have an operator run `strongroom "
             f"service create {name} {flags} --constraint node.name=={node} --volume`"
         ) from None
@@ -166,14 +151,14 @@ def _up(args: Namespace) -> int:
         say(f"service {name} created")
     elif references or _owner(found) == owner:
         if _owner(found) != owner:
-            raise AlreadyExists(_whose(found, owner))
+            raise errors.AlreadyExists(_whose(found, owner))
         _refuse_foreign(name, _explain_foreign(connection, found, labels))
         require_sources(connection, references)
-        if refusal := explain_commands(name, found["spec"], references):
-            raise AlreadyExists(refusal)
+        if refusal := ownership.explain_commands(name, found["spec"], references):
+            raise errors.AlreadyExists(refusal)
         spec_number = _update(connection, found, wanted)["spec_number"]
     else:
-        _refuse_foreign(name, explain_lacking_labels(found["spec"]["labels"], labels))
+        _refuse_foreign(name, ownership.explain_lacking_labels(found["spec"]["labels"], labels))
         spec_number = found["spec_number"]
     return await_files(connection, name, node, spec_number, timeout_s)
 
@@ -204,7 +189,7 @@ def _down(args: Namespace) -> None:
 def _explain_foreign(connection: Connection, service: api.Service, given: Mapping[str, str]) -> str:
     """Return why a service with this project's `LABEL` may be another team's, or ""."""
     present = {key: value for key, value in service["spec"]["labels"].items() if key != LABEL}
-    if conflict := explain_conflicting_labels(present, given):
+    if conflict := ownership.explain_conflicting_labels(present, given):
         return conflict
     others = {key: value for key, value in present.items() if key not in given}
     if others:
@@ -216,7 +201,7 @@ def _explain_foreign(connection: Connection, service: api.Service, given: Mappin
 
 def _refuse_foreign(name: str, reason: str) -> None:
     if reason:
-        raise AlreadyExists(
+        raise errors.AlreadyExists(
             f"service {name} {reason}, so it may be another team's: choose another name; if it is "
             "yours, give its labels in the option `label`, or change them with `strongroom service "
             f"update {name}`"
@@ -266,12 +251,12 @@ def _require_node(connection: Connection, node: str) -> None:
     """Raise NodeNotFound if the cluster has no such node. Deployers may not know, and go on."""
     try:
         connection.send(inspect_node(node))
-    except NotFound:
-        raise NodeNotFound(
+    except errors.NotFound:
+        raise errors.NodeNotFound(
             f"there is no node {node}: add `node` to the provider's options, with this machine's "
             "name in `strongroom node ls`"
         ) from None
-    except PermissionDenied:
+    except errors.PermissionDenied:
         return
 
 

@@ -24,15 +24,7 @@ from strongroom.cluster.features.adopt.project import (
     without_guards,
     words_of,
 )
-from strongroom.cluster.features.imports.patterns import (
-    Embedded,
-    Needle,
-    Needles,
-    find_embedded,
-    is_credential_name,
-    is_credential_value,
-    looks_secret,
-)
+from strongroom.cluster.features.imports import patterns
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 _PROBE: Final = "strongroom-probe"
@@ -74,18 +66,18 @@ class Resolved:
     shared_defaults: frozenset[str]
     """The defaults, as in `${NAME:-default}`, that several variables have."""
 
-    def needle(self, value: str) -> Needle:
+    def needle(self, value: str) -> patterns.Needle:
         """Return the search for a value."""
-        return Needle(value, len(value) < _DISTINCT_LENGTH or value in self.names)
+        return patterns.Needle(value, len(value) < _DISTINCT_LENGTH or value in self.names)
 
     def is_stand_in(self, value: str) -> bool:
         """Return whether a value is a placeholder such as `changeme`."""
-        is_default = value in self.shared_defaults and not looks_secret("", value)
+        is_default = value in self.shared_defaults and not patterns.looks_secret("", value)
         return is_default or bool(_STAND_IN.fullmatch(value))
 
-    def narrow_needle(self, value: str) -> Needle:
+    def narrow_needle(self, value: str) -> patterns.Needle:
         """Return the search that also finds a placeholder only where a password stands."""
-        return Needle(value, self.needle(value).is_word or self.is_stand_in(value))
+        return patterns.Needle(value, self.needle(value).is_word or self.is_stand_in(value))
 
     def is_assembled(self, service: str, name: str) -> bool:
         """Return whether compose puts a variable together from several parts."""
@@ -194,7 +186,11 @@ def split_assignments(service: str, key: str, pieces: Pieces) -> Pieces:
         name, group = found["name"] or found["line"], found.lastindex or 0
         value = found[group]
         is_reference = re.search(r"\$[{(]|\{\{|%\(", value)
-        if is_credential_name(name) and is_credential_value(value) and not is_reference:
+        if (
+            patterns.is_credential_name(name)
+            and patterns.is_credential_value(value)
+            and not is_reference
+        ):
             credential = Credential(service, key, f"{key}-{name}", value, is_beside=True)
             spans.append((*found.span(group), credential))
     return _cut(text, spans)
@@ -218,7 +214,9 @@ def selects(selectors: Sequence[str], service: str, *names: str) -> bool:
 def find_credentials(resolved: Resolved, corrections: Corrections) -> dict[str, Findings]:
     """Return the credentials of each service; `naming` gives them their secrets."""
     services = services_of(resolved.configuration)
-    first = [_Search(resolved, corrections, name, {}, Needles(())).run() for name in services]
+    first = [
+        _Search(resolved, corrections, name, {}, patterns.Needles(())).run() for name in services
+    ]
     # The second pass also finds where the values of the first are repeated.
     known = defaultdict(list)
     for found in first:
@@ -226,9 +224,9 @@ def find_credentials(resolved: Resolved, corrections: Corrections) -> dict[str, 
             if not credential.is_beside:  # the second pass may find that it is a repetition
                 known[credential.value].append(credential.stem)
     for name, value in resolved.inputs.items():
-        if is_credential_name(name) and is_credential_value(value):
+        if patterns.is_credential_name(name) and patterns.is_credential_value(value):
             known[value].append(name)
-    needles = Needles(map(resolved.needle, known))
+    needles = patterns.Needles(map(resolved.needle, known))
     return {name: _Search(resolved, corrections, name, known, needles).run() for name in services}
 
 
@@ -264,7 +262,7 @@ class _Search:
         corrections: Corrections,
         name: str,
         known: Mapping[str, Sequence[str]],
-        needles: Needles,
+        needles: patterns.Needles,
     ) -> None:
         self._resolved, self._corrections, self._name = resolved, corrections, name
         self._known, self._needles = known, needles
@@ -298,9 +296,9 @@ class _Search:
         source = name if written is None else (reference[1] or reference[2]) if reference else ""
         if self._is_excluded(name, source):
             return
-        is_named = is_credential_name(name) or is_credential_name(source)
+        is_named = patterns.is_credential_name(name) or patterns.is_credential_name(source)
         is_included = selects(self._corrections.include, self._name, name, source)
-        if is_included or (is_named and is_credential_value(value)):
+        if is_included or (is_named and patterns.is_credential_value(value)):
             self._found.variables[name] = [Credential(self._name, name, source or name, value)]
             self._found.sources[name] = source
         elif (pieces := self._split(name, value, "")) != [value]:
@@ -314,10 +312,12 @@ class _Search:
     ) -> Iterator[tuple[int, int, Credential]]:
         names = self._resolved.inserted_names(self._name, key)
         inserted = {self._resolved.inputs.get(name): name for name in names}
-        embedded = list(find_embedded(text))
-        is_flag = before.startswith("--") and "=" not in before and is_credential_name(before)
-        if is_flag and is_credential_value(text) and not text.startswith("-"):
-            embedded.append(Embedded(0, len(text), before, in_url=False))
+        embedded = list(patterns.find_embedded(text))
+        is_flag = (
+            before.startswith("--") and "=" not in before and patterns.is_credential_name(before)
+        )
+        if is_flag and patterns.is_credential_value(text) and not text.startswith("-"):
+            embedded.append(patterns.Embedded(0, len(text), before, in_url=False))
         for start, end, label, in_url in embedded:
             value = text[start:end]
             if re.search(r"\$[({A-Za-z_]|`", value) and key in WORD_FIELDS:
@@ -334,7 +334,7 @@ class _Search:
             yield from self._find_repetitions(key, text, before, needle)
 
     def _find_repetitions(
-        self, key: str, text: str, before: str, needle: Needle
+        self, key: str, text: str, before: str, needle: patterns.Needle
     ) -> Iterator[tuple[int, int, Credential]]:
         value, stems = needle.value, self._known[needle.value]
         found = Credential(self._name, key, stems[-1], value, is_repetition=True)

@@ -8,12 +8,7 @@ from strongroom.cluster.backup.keys import OpeningKey
 from strongroom.cluster.backup.secret_values import read_verified_values
 from strongroom.cluster.cli.backup_create import create_backup
 from strongroom.cluster.client.output import warn
-from strongroom.cluster.features.adopt.engine import (
-    compose_label,
-    container_name,
-    read_container_file,
-    run_in_container,
-)
+from strongroom.cluster.features.adopt import engine
 from strongroom.cluster.features.adopt.moves import Move, fill
 from strongroom.cluster.features.adopt.originals import Original
 from strongroom.cluster.features.adopt.override import overridden_environment, overridden_words
@@ -71,13 +66,14 @@ def containers_of(move: Move, containers: Sequence[Tree]) -> list[Tree]:
     return [
         one
         for one in containers
-        if compose_label(one, "service") == move.service and compose_label(one, "oneoff") != "True"
+        if engine.compose_label(one, "service") == move.service
+        and engine.compose_label(one, "oneoff") != "True"
     ]
 
 
 def require_same_bytes(move: Move, container: Tree, values: Mapping[str, bytes], up: str) -> None:
     """Raise InvalidRequest unless the container has the override, runs, and holds the values."""
-    name, state = container_name(container), mapping(container, "State")
+    name, state = engine.container_name(container), mapping(container, "State")
     if not _has_override(move, container):
         raise InvalidRequest(f"container {name} was not recreated with the override; run `{up}`")
     is_running = state.get("Status") == "running"
@@ -89,7 +85,7 @@ def require_same_bytes(move: Move, container: Tree, values: Mapping[str, bytes],
     expected = {target: values[secret] for target, secret in move.secret_files().items()}
     expected |= {one.file: fill(one.text, values) for one in move.variables if one.setting}
     for target, value in expected.items():
-        if read_container_file(container, f"{move.directory}/{target}") != value:
+        if engine.read_container_file(container, f"{move.directory}/{target}") != value:
             raise InvalidRequest(
                 f"{move.directory}/{target} in container {name} is missing or has other bytes "
                 f"than the secret; see `strongroom service ps {move.name}`"
@@ -123,5 +119,5 @@ def _has_override(move: Move, container: Tree) -> bool:
 def _wrapper_reads(move: Move, container: Tree, values: Mapping[str, bytes]) -> bool:
     texts = [(insert,) for insert in move.inserts()]
     words = " ".join(map(move.shell_word, texts))
-    printed = run_in_container(container, f"{move.shell_start()}; printf '%s\\n' {words}")
+    printed = engine.run_in_container(container, f"{move.shell_start()}; printf '%s\\n' {words}")
     return printed == b"".join(fill(one, values) + b"\n" for one in texts)

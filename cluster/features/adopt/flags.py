@@ -2,17 +2,10 @@
 
 from argparse import SUPPRESS, ArgumentTypeError, Namespace
 
-from strongroom.cluster.cli.arguments import (
-    DEFAULT_TIMEOUT_S,
-    Parser,
-    Verbs,
-    add_connection,
-    add_labels,
-    duration,
-)
+from strongroom.cluster.cli import arguments
 
 
-def add_adopt(verbs: Verbs) -> None:
+def add_adopt(verbs: arguments.Verbs) -> None:
     """Add the verb."""
     verb = verbs.add_parser(
         "adopt",
@@ -69,16 +62,16 @@ def add_adopt(verbs: Verbs) -> None:
     )
     _add_corrections(verb)
     _add_evidence(verb)
-    add_labels(verb, help_text="set a label on the new secrets, configs and services")
+    arguments.add_labels(verb, help_text="set a label on the new secrets, configs and services")
     verb.add_argument(
         "--timeout",
-        type=duration,
-        default=DEFAULT_TIMEOUT_S,
+        type=arguments.duration,
+        default=arguments.DEFAULT_TIMEOUT_S,
         metavar="TIME",
         help="how long --apply waits for the files on the node before it exits with 4 (default: "
         "30s)",
     )
-    add_connection(verb)
+    arguments.add_connection(verb)
     verb.add_argument(
         "--json", dest="format", action="store_const", const="json", default=SUPPRESS,
         help="the same as --format json",
@@ -86,7 +79,7 @@ def add_adopt(verbs: Verbs) -> None:
     verb.set_defaults(run=_run)
 
 
-def _add_corrections(verb: Parser) -> None:
+def _add_corrections(verb: arguments.Parser) -> None:
     verb.add_repeatable(
         "--include", metavar="[SERVICE.]NAME", help="move this variable too; repeatable"
     )
@@ -116,7 +109,7 @@ def _add_corrections(verb: Parser) -> None:
     )
 
 
-def _add_evidence(verb: Parser) -> None:
+def _add_evidence(verb: arguments.Parser) -> None:
     verb.add_repeatable(
         "--backup",
         metavar="PATH",

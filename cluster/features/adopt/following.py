@@ -10,18 +10,12 @@ from collections.abc import Iterator, Sequence
 from difflib import SequenceMatcher
 from typing import Final
 
-from strongroom.cluster.features.adopt.credentials import (
-    Credential,
-    Findings,
-    Pieces,
-    Resolved,
-    split_assignments,
-)
+from strongroom.cluster.features.adopt import credentials
 from strongroom.cluster.features.adopt.moves import WORD_FIELDS, Insert, Move, Text, secrets_of
 from strongroom.cluster.features.adopt.project import environment_of, mapping, words_of
 from strongroom.cluster.features.imports.patterns import PLACEHOLDER
 
-Lexeme = str | Insert | Credential
+Lexeme = str | Insert | credentials.Credential
 Aligned = list[list[Lexeme]]
 """The present words, with the copy's secrets in their places and any further credentials."""
 
@@ -37,7 +31,9 @@ _EMPTIED: Final = re.compile(r"\0?\x01|\x01\0")
 _SETTING: Final = re.compile(r"\0?\w[\w.-]*\0?")
 
 
-def align_copies(resolved: Resolved, move: Move, found: Findings) -> dict[str, Aligned]:
+def align_copies(
+    resolved: credentials.Resolved, move: Move, found: credentials.Findings
+) -> dict[str, Aligned]:
     """Return the present text of each copy that differs; set `recorded` of the credentials."""
     changed = {}
     for key, copy in move.copies().items():
@@ -48,19 +44,23 @@ def align_copies(resolved: Resolved, move: Move, found: Findings) -> dict[str, A
     return changed
 
 
-def list_added(words: Aligned) -> list[Credential]:
+def list_added(words: Aligned) -> list[credentials.Credential]:
     """Return the credentials that the copy has no secret for."""
-    return [part for word in words for part in word if isinstance(part, Credential)]
+    return [part for word in words for part in word if isinstance(part, credentials.Credential)]
 
 
-def is_copied(resolved: Resolved, move: Move | None, credential: Credential) -> bool:
+def is_copied(
+    resolved: credentials.Resolved, move: Move | None, credential: credentials.Credential
+) -> bool:
     """Return whether the copy of a credential's variable or field has its value as plain text."""
     words = move.copies().get(credential.key, ()) if move else ()
     needle = resolved.needle(credential.value)
     return any(needle.is_in(part) for word in words for part in word if isinstance(part, str))
 
 
-def _read_present(resolved: Resolved, move: Move, key: str, found: Findings) -> list[Pieces] | None:
+def _read_present(
+    resolved: credentials.Resolved, move: Move, key: str, found: credentials.Findings
+) -> list[credentials.Pieces] | None:
     service = mapping(resolved.configuration, "services", move.service)
     if key in WORD_FIELDS:
         words = words_of(service, key)
@@ -75,12 +75,15 @@ def _read_present(resolved: Resolved, move: Move, key: str, found: Findings) -> 
     if variable.setting and (re.search(r"[{\n]", value) or value != value.strip()):
         return None  # its file cannot have that text
     if key not in found.variables:
-        found.variables[key] = split_assignments(move.service, key, [value])
+        found.variables[key] = credentials.split_assignments(move.service, key, [value])
     return [found.variables[key]]
 
 
 def _align(
-    resolved: Resolved, move: Move, copy: Sequence[Text], present: Sequence[Pieces]
+    resolved: credentials.Resolved,
+    move: Move,
+    copy: Sequence[Text],
+    present: Sequence[credentials.Pieces],
 ) -> list[Lexeme] | None:
     if sum(len(part) for word in present for part in word if isinstance(part, str)) > _LONGEST:
         return None
@@ -110,7 +113,7 @@ def _align(
     if len(secrets_of(copy)) > 1 and any(key.isalnum() for key in gone & added):
         return None
     for insert, credential in matched:
-        if isinstance(insert, Insert) and isinstance(credential, Credential):
+        if isinstance(insert, Insert) and isinstance(credential, credentials.Credential):
             credential.recorded = insert.secret
     for credential in list_added([lexemes]):
         credential.recorded = ""
@@ -137,9 +140,9 @@ def _count_equal(old: Sequence[str], new: Sequence[str]) -> int:
     return next((at for at, (left, right) in pairs if left != right), min(len(old), len(new)))
 
 
-def _is_plain_in_copy(resolved: Resolved, move: Move, lexeme: Lexeme) -> bool:
+def _is_plain_in_copy(resolved: credentials.Resolved, move: Move, lexeme: Lexeme) -> bool:
     return (
-        isinstance(lexeme, Credential)
+        isinstance(lexeme, credentials.Credential)
         and not resolved.needle(lexeme.value).is_word
         and is_copied(resolved, move, lexeme)
     )

@@ -12,18 +12,8 @@ from typing import Final
 
 import yaml
 
+from strongroom.cluster.features.adopt import yaml_text
 from strongroom.cluster.features.adopt.moves import Move
-from strongroom.cluster.features.adopt.yaml_text import (
-    Edit,
-    apply_edits,
-    entries_of,
-    items_of,
-    merged_mappings,
-    parse_services,
-    plan_entry,
-    plan_first_item,
-    refusing_bad_yaml,
-)
 
 GUARD_VOLUME: Final = "_passwords-are-in-strongroom--start-with-its-override-file"
 """Compose does not check a profile's service that is started by name. Docker then refuses to create
@@ -41,14 +31,16 @@ def add_guards(text: str, moves: Sequence[Move]) -> str:
     A service gets none if an anchor would pass it on to one where the override does not replace it.
     """
     guards = {move.service: guard_of(move) for move in moves}
-    with refusing_bad_yaml():
-        edited = apply_edits(text, _plan_guards(text, parse_services(text), guards))
-        return edited if _are_all_replaced(parse_services(edited), guards) else text
+    with yaml_text.refusing_bad_yaml():
+        edited = yaml_text.apply_edits(
+            text, _plan_guards(text, yaml_text.parse_services(text), guards)
+        )
+        return edited if _are_all_replaced(yaml_text.parse_services(edited), guards) else text
 
 
 def _plan_guards(
     text: str, services: Mapping[str, yaml.MappingNode], guards: Mapping[str, str]
-) -> Iterator[Edit]:
+) -> Iterator[yaml_text.Edit]:
     """Yield the edits, in time that is linear in the number of services."""
     sources = {name: _find_sources(service) for name, service in services.items()}
     # For each node, the services that an edit of it would reach, by the guard that they need.
@@ -72,7 +64,7 @@ def _plan_guards(
 def _find_sources(service: yaml.MappingNode) -> list[yaml.Node]:
     """Return the nodes that decide a service's `volumes`: mappings, and last the list."""
     sources: list[yaml.Node] = []
-    for source in merged_mappings(service):
+    for source in yaml_text.merged_mappings(service):
         sources.append(source)
         if own := [value for key, value in source.value if key.value == "volumes"]:
             return [*sources, own[0]]
@@ -81,15 +73,15 @@ def _find_sources(service: yaml.MappingNode) -> list[yaml.Node]:
 
 def _propose_edits(
     text: str, service: yaml.MappingNode, item: str
-) -> Iterator[tuple[yaml.Node, Edit]]:
+) -> Iterator[tuple[yaml.Node, yaml_text.Edit]]:
     """Yield the edit of the service's list, then that for its own copy of a shared list."""
-    volumes = entries_of(service).get("volumes")
+    volumes = yaml_text.entries_of(service).get("volumes")
     if isinstance(volumes, yaml.SequenceNode):
-        yield volumes, plan_first_item(text, volumes, item)
+        yield volumes, yaml_text.plan_first_item(text, volumes, item)
         if service.start_mark.index < volumes.start_mark.index:
             return  # the list is defined here
-    items = [item, *map(_in_flow_style, items_of(volumes))]
-    yield service, plan_entry(text, service, "volumes", f"[{', '.join(items)}]")
+    items = [item, *map(_in_flow_style, yaml_text.items_of(volumes))]
+    yield service, yaml_text.plan_entry(text, service, "volumes", f"[{', '.join(items)}]")
 
 
 def _in_flow_style(node: yaml.Node) -> str:
@@ -98,7 +90,9 @@ def _in_flow_style(node: yaml.Node) -> str:
 
 
 def _guards_in(service: yaml.MappingNode) -> set[str]:
-    values = (item.value for item in items_of(entries_of(service).get("volumes")))
+    values = (
+        item.value for item in yaml_text.items_of(yaml_text.entries_of(service).get("volumes"))
+    )
     return {value for value in values if isinstance(value, str) and value.startswith(GUARD_VOLUME)}
 
 

@@ -10,17 +10,10 @@ from collections.abc import Sequence
 import yaml
 from msgspec.structs import replace
 
+from strongroom.cluster.features.adopt import yaml_text
 from strongroom.cluster.features.adopt.moves import HOOK_NETWORK, Adoption
 from strongroom.cluster.features.adopt.override import render_override, set_record
 from strongroom.cluster.features.adopt.project import Tree, mapping
-from strongroom.cluster.features.adopt.yaml_text import (
-    apply_edits,
-    entries_of,
-    parse_services,
-    plan_first_item,
-    refusing_bad_yaml,
-    set_entry,
-)
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 
@@ -53,7 +46,7 @@ def patch_networks(text: str, before: Adoption, after: Adoption) -> str:
         return text
     if text == render_override(before):
         return render_override(after)
-    with refusing_bad_yaml():
+    with yaml_text.refusing_bad_yaml():
         for name, networks in after.networks.items():
             if networks != before.networks.get(name):
                 text = _patch_service(text, name, before.networks.get(name, ()), networks)
@@ -63,22 +56,29 @@ def patch_networks(text: str, before: Adoption, after: Adoption) -> str:
 
 
 def _patch_service(text: str, name: str, old: Sequence[str], new: Sequence[str]) -> str:
-    service = parse_services(text).get(name)
-    node = entries_of(service).get("networks")
+    service = yaml_text.parse_services(text).get(name)
+    node = yaml_text.entries_of(service).get("networks")
     present = [] if node is None else yaml.safe_load(yaml.serialize(node))
     if service is None or present != list(old):
         raise InvalidRequest(
             f"the `networks` of {name} in the override are your own; move them to the compose file"
         )
-    return set_entry(text, service, "networks", json.dumps(new))
+    return yaml_text.set_entry(text, service, "networks", json.dumps(new))
 
 
 def _declare_network(text: str) -> str:
     root = yaml.compose(text, yaml.SafeLoader)
-    networks, entry = entries_of(root).get("networks"), f"{HOOK_NETWORK}: {{external: true}}"
+    networks, entry = (
+        yaml_text.entries_of(root).get("networks"),
+        f"{HOOK_NETWORK}: {{external: true}}",
+    )
     if isinstance(networks, yaml.MappingNode):
-        is_declared = HOOK_NETWORK in entries_of(networks)
-        return text if is_declared else apply_edits(text, [plan_first_item(text, networks, entry)])
+        is_declared = HOOK_NETWORK in yaml_text.entries_of(networks)
+        return (
+            text
+            if is_declared
+            else yaml_text.apply_edits(text, [yaml_text.plan_first_item(text, networks, entry)])
+        )
     if not isinstance(root, yaml.MappingNode):
         raise InvalidRequest("the override has no services; restore it from a copy of that file")
-    return set_entry(text, root, "networks", f"{{{entry}}}")
+    return yaml_text.set_entry(text, root, "networks", f"{{{entry}}}")

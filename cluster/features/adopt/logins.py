@@ -14,16 +14,10 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 from urllib.parse import unquote
 
+from strongroom.cluster.features.adopt import project
 from strongroom.cluster.features.adopt.credentials import Credential
 from strongroom.cluster.features.adopt.images import find_convention, repository_of
 from strongroom.cluster.features.adopt.moves import WORD_FIELDS
-from strongroom.cluster.features.adopt.project import (
-    Tree,
-    environment_of,
-    mapping,
-    walk_texts,
-    words_of,
-)
 
 _PASSWORD: Final = re.compile(r"(?i)(HOST_)?(PASSWORD|PASSWD|PASS|PWD?|AUTH)$")
 _HOST: Final = r"(?i)\w*(HOST(NAME|S)?|SERVER|ADDR(ESS)?|UR[LI]|ENDPOINT)"
@@ -47,10 +41,11 @@ class _Evidence(NamedTuple):
 class Servers:
     """The credentials of all services, by the host names under which a client can reach them."""
 
-    def __init__(self, configuration: Tree, credentials: Iterable[Credential]) -> None:
-        self._services = mapping(configuration, "services")
+    def __init__(self, configuration: project.Tree, credentials: Iterable[Credential]) -> None:
+        self._services = project.mapping(configuration, "services")
         self._hosts = {
-            name: _host_names(name, mapping(service)) for name, service in self._services.items()
+            name: _host_names(name, project.mapping(service))
+            for name, service in self._services.items()
         }
         self._credentials = defaultdict(list)
         for credential in credentials:
@@ -63,7 +58,7 @@ class Servers:
         `at_itself`: look in the client's own service instead, and ignore what fits only by its
         value. That is for values which are no longer known.
         """
-        hosts, users = _find_login(mapping(self._services, client.service), client)
+        hosts, users = _find_login(project.mapping(self._services, client.service), client)
         fitting = defaultdict(list)
         for host in sorted(hosts):
             for server in self._credentials.get((host, client.value), ()):
@@ -82,7 +77,7 @@ class Servers:
 
     def _judge(self, server: Credential, users: set[str]) -> _Evidence | None:
         """Return None if the credential is another user's."""
-        service = mapping(self._services, server.service)
+        service = project.mapping(self._services, server.service)
         hosts, login_users = self._find_login(server)
         is_login = bool(hosts & self._hosts[server.service])
         accounts = login_users if is_login else _find_accounts(service, server.key)
@@ -97,13 +92,15 @@ class Servers:
         return _Evidence(bool(users & accounts), is_read, not is_login)
 
     def _find_login(self, credential: Credential) -> tuple[set[str], set[str]]:
-        return _find_login(mapping(self._services, credential.service), credential)
+        return _find_login(project.mapping(self._services, credential.service), credential)
 
 
-def _find_login(service: Tree, credential: Credential) -> tuple[set[str], set[str]]:
+def _find_login(service: project.Tree, credential: Credential) -> tuple[set[str], set[str]]:
     """Return the hosts and the users that the service names together with the password."""
     key = credential.key
-    text = environment_of(service).get(key) or " ".join(words_of(service, key) or ())
+    text = project.environment_of(service).get(key) or " ".join(
+        project.words_of(service, key) or ()
+    )
     urls = [
         url
         for url in _URL.finditer(text)
@@ -118,7 +115,7 @@ def _find_login(service: Tree, credential: Credential) -> tuple[set[str], set[st
     return hosts, {*_find_accounts(service, key), *_USER_OPTION.findall(text)}
 
 
-def _find_accounts(service: Tree, key: str) -> set[str]:
+def _find_accounts(service: project.Tree, key: str) -> set[str]:
     """Return the users whose password a variable is; none if they are not known."""
     if users := _read_siblings(service, key, _USER):
         return users
@@ -127,17 +124,17 @@ def _find_accounts(service: Tree, key: str) -> set[str]:
     return {"root"} if "_ROOT_" in key else set()
 
 
-def _read_siblings(service: Tree, key: str, ending: str) -> set[str]:
+def _read_siblings(service: project.Tree, key: str, ending: str) -> set[str]:
     """Return the values of variables such as DB_HOST, for DB_PASSWORD."""
     prefix = _PASSWORD.sub("", key)
     return {
         value
-        for name, value in environment_of(service).items()
+        for name, value in project.environment_of(service).items()
         if value and prefix and name.startswith(prefix)
         if re.fullmatch(ending, name.removeprefix(prefix))
     }
 
 
-def _host_names(name: str, service: Tree) -> set[str]:
+def _host_names(name: str, service: project.Tree) -> set[str]:
     fields = {"container_name", "hostname", "aliases"}
-    return {name, *(text for path, text in walk_texts(service) if path[-1] in fields)}
+    return {name, *(text for path, text in project.walk_texts(service) if path[-1] in fields)}

@@ -7,31 +7,15 @@ from typing import Final
 import msgspec
 import yaml
 
-from strongroom.cluster.features.adopt.moves import (
-    HOOK_NETWORK,
-    RESTART_OPTION,
-    Adoption,
-    Move,
-    Text,
-    Variable,
-    inserts_of,
-)
+from strongroom.cluster.features.adopt import moves, yaml_text
 from strongroom.cluster.features.adopt.scripts import SHELL, started_words
-from strongroom.cluster.features.adopt.yaml_text import (
-    entries_of,
-    items_of,
-    parse_services,
-    refusing_bad_yaml,
-    replace_scalar,
-    set_entry,
-)
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 HEADER: Final = "# Written by `strongroom compose adopt`."
 _RECORD: Final = "# strongroom: "
 
 
-def render_override(adoption: Adoption) -> str:
+def render_override(adoption: moves.Adoption) -> str:
     """Return the override file."""
     lines = [f"{HEADER} It has no values, and the services need it.", "services:"]
     for move in adoption.moves:
@@ -40,96 +24,100 @@ def render_override(adoption: Adoption) -> str:
         if networks := adoption.networks.get(move.service):
             lines.append(f"    networks: {_yaml(networks)}")
     if adoption.networks:
-        lines += ["networks:", f"  {HOOK_NETWORK}: {{external: true}}"]
+        lines += ["networks:", f"  {moves.HOOK_NETWORK}: {{external: true}}"]
     lines.append("volumes:")
     for move in adoption.moves:
         options = {"service": move.name, **move.volume_options}
         if move.restarts:
-            options[RESTART_OPTION] = "true"
+            options[moves.RESTART_OPTION] = "true"
         lines += [f"  {_yaml(move.volume)}:", "    driver: strongroom"]
         lines.append(f"    driver_opts: {_yaml(options)}")
     lines += ["", "# The next line tells later runs what was moved.", _record_line(adoption)]
     return "\n".join(lines) + "\n"
 
 
-def patch_override(text: str, before: Adoption, after: Adoption) -> str:
+def patch_override(text: str, before: moves.Adoption, after: moves.Adoption) -> str:
     """Return an override with wrappers in place of file settings; the user's edits stay.
 
     Raises InvalidRequest if they have rewritten a part that must change.
     """
     if text == render_override(before):
         return render_override(after)
-    with refusing_bad_yaml():
+    with yaml_text.refusing_bad_yaml():
         for old, new in zip(before.moves, after.moves, strict=True):
             if old != new:
                 text = _patch_words(_patch_environment(text, old, new), old, new)
     return set_record(text, after)
 
 
-def set_record(text: str, adoption: Adoption) -> str:
+def set_record(text: str, adoption: moves.Adoption) -> str:
     """Return the override with another record."""
     start, _, rest = text.rpartition(f"\n{_RECORD}")
     return "\n".join([start, _record_line(adoption), rest.partition("\n")[2]])
 
 
-def _patch_environment(text: str, old: Move, new: Move) -> str:
+def _patch_environment(text: str, old: moves.Move, new: moves.Move) -> str:
     wanted = overridden_environment(new)
     for name, value in overridden_environment(old).items():
         if wanted.get(name) != value:
-            node = entries_of(_find_service(text, old)).get("environment")
+            node = yaml_text.entries_of(_find_service(text, old)).get("environment")
             if not isinstance(node, yaml.MappingNode):
                 raise InvalidRequest("write its `environment` in the override as a mapping again")
-            text = set_entry(text, node, name, _yaml(wanted.get(name)))
+            text = yaml_text.set_entry(text, node, name, _yaml(wanted.get(name)))
     return text
 
 
-def _patch_words(text: str, old: Move, new: Move) -> str:
+def _patch_words(text: str, old: moves.Move, new: moves.Move) -> str:
     for field, words in overridden_words(new).items():
         if getattr(old, field) is None:
             text = set_words(text, old, field, words)
         elif field == "entrypoint":
-            text = _patch_exports(text, entries_of(_find_service(text, old)).get(field), old, new)
+            text = _patch_exports(
+                text, yaml_text.entries_of(_find_service(text, old)).get(field), old, new
+            )
     return text
 
 
-def set_words(text: str, move: Move, field: str, words: Sequence[str]) -> str:
+def set_words(text: str, move: moves.Move, field: str, words: Sequence[str]) -> str:
     """Return the override with another entrypoint, command or healthcheck for a service."""
-    with refusing_bad_yaml():
+    with yaml_text.refusing_bad_yaml():
         service = _find_service(text, move)
-    node = entries_of(service).get(field)
+    node = yaml_text.entries_of(service).get(field)
     if field != "healthcheck":
-        return set_entry(text, service, field, _yaml(words))
+        return yaml_text.set_entry(text, service, field, _yaml(words))
     if isinstance(node, yaml.MappingNode):
         # Compose refuses an empty test.
-        return set_entry(text, node, "test", _yaml(words) if words else "!reset null")
-    return set_entry(text, service, field, _yaml({"test": words}))
+        return yaml_text.set_entry(text, node, "test", _yaml(words) if words else "!reset null")
+    return yaml_text.set_entry(text, service, field, _yaml({"test": words}))
 
 
-def _patch_exports(text: str, entrypoint: yaml.Node | None, old: Move, new: Move) -> str:
+def _patch_exports(
+    text: str, entrypoint: yaml.Node | None, old: moves.Move, new: moves.Move
+) -> str:
     before, after = (_exports(move, _exported(move)).replace("$", "$$") for move in (old, new))
-    for word in items_of(entrypoint):
+    for word in yaml_text.items_of(entrypoint):
         if isinstance(word, yaml.ScalarNode) and before in word.value:
             script = word.value.replace(before, after, 1)
-            return replace_scalar(text, word, json.dumps(script, ensure_ascii=False))
+            return yaml_text.replace_scalar(text, word, json.dumps(script, ensure_ascii=False))
     raise InvalidRequest(f"begin the script of its `entrypoint` in the override with `{before}`")
 
 
-def _find_service(text: str, move: Move) -> yaml.MappingNode:
-    service = parse_services(text).get(move.service)
+def _find_service(text: str, move: moves.Move) -> yaml.MappingNode:
+    service = yaml_text.parse_services(text).get(move.service)
     if service is None:
         raise InvalidRequest("the override lacks it; restore it from a copy of that file")
     return service
 
 
-def _record_line(adoption: Adoption) -> str:
+def _record_line(adoption: moves.Adoption) -> str:
     return f"{_RECORD}{json.dumps(msgspec.to_builtins(adoption))}"
 
 
-def parse_override(text: str) -> Adoption:
+def parse_override(text: str) -> moves.Adoption:
     """Return the adoption that an override records. Raises InvalidRequest."""
     record = text.rpartition(f"\n{_RECORD}")[2].partition("\n")[0]
     try:
-        return msgspec.json.decode(record, type=Adoption)
+        return msgspec.json.decode(record, type=moves.Adoption)
     except (msgspec.MsgspecError, UnicodeError, RecursionError):
         raise InvalidRequest(
             f"the line `{_RECORD}...` at the end of the override is missing or damaged; restore it "
@@ -137,7 +125,7 @@ def parse_override(text: str) -> Adoption:
         ) from None
 
 
-def overridden_environment(move: Move) -> dict[str, str | None]:
+def overridden_environment(move: moves.Move) -> dict[str, str | None]:
     """Return the variables that the override sets; None removes one.
 
     `!reset` has no effect on an `environment` that is a list.
@@ -150,13 +138,13 @@ def overridden_environment(move: Move) -> dict[str, str | None]:
     return found
 
 
-def overridden_words(move: Move) -> dict[str, list[str]]:
+def overridden_words(move: moves.Move) -> dict[str, list[str]]:
     """Return the entrypoint, command and healthcheck that the override sets."""
     found, started = {}, started_words(move)
     if move.entrypoint is not None:
         exported = _exported(move)
         words = [*move.entrypoint, *(move.command or ())]
-        if any(any(inserts_of(word)) for word in words):
+        if any(any(moves.inserts_of(word)) for word in words):
             script = _script(move, exported, started["entrypoint"])
             found["entrypoint"] = [*SHELL, f'{script} "$@"', "sh"]
             command: list[str] = []
@@ -175,7 +163,7 @@ def overridden_words(move: Move) -> dict[str, list[str]]:
     return found
 
 
-def _service_lines(move: Move) -> Iterator[str]:
+def _service_lines(move: moves.Move) -> Iterator[str]:
     if environment := overridden_environment(move):
         yield "environment:"
         yield from (f"  {_yaml(name)}: {_yaml(value)}" for name, value in environment.items())
@@ -188,20 +176,22 @@ def _service_lines(move: Move) -> Iterator[str]:
     yield f"volumes: {_yaml([f'{move.volume}:{move.directory}'])}"
 
 
-def _exported(move: Move) -> list[Variable]:
+def _exported(move: moves.Move) -> list[moves.Variable]:
     return [variable for variable in move.variables if not variable.setting]
 
 
-def _exports(move: Move, variables: Sequence[Variable]) -> str:
+def _exports(move: moves.Move, variables: Sequence[moves.Variable]) -> str:
     return "; ".join([move.shell_start(), *map(move.export, variables)])
 
 
-def _script(move: Move, variables: Sequence[Variable], words: Sequence[Text]) -> str:
+def _script(
+    move: moves.Move, variables: Sequence[moves.Variable], words: Sequence[moves.Text]
+) -> str:
     start = " ".join(["exec", *map(move.shell_word, words)])
     return f"{_exports(move, variables)}; {start}"
 
 
-def _plain(text: Text) -> str:
+def _plain(text: moves.Text) -> str:
     return "".join(map(str, text))
 
 

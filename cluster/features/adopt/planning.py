@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from strongroom.cluster.features.adopt import project
 from strongroom.cluster.features.adopt.credentials import (
     Credential,
     Findings,
@@ -35,16 +36,6 @@ from strongroom.cluster.features.adopt.moves import (
 )
 from strongroom.cluster.features.adopt.naming import name_secrets, object_name
 from strongroom.cluster.features.adopt.override import overridden_environment, overridden_words
-from strongroom.cluster.features.adopt.project import (
-    Tree,
-    environment_of,
-    mapping,
-    referenced_names,
-    sequence,
-    services_of,
-    walk_texts,
-    words_of,
-)
 from strongroom.cluster.features.adopt.scripts import list_script_warnings, protect_scripts
 from strongroom.cluster.features.imports.patterns import PLACEHOLDER
 from strongroom.cluster.protocol.errors import InvalidName, InvalidRequest
@@ -170,11 +161,11 @@ def wrap_variables(
 def _find_emptied(resolved: Resolved, moves: Mapping[str, Move]) -> Iterator[Left]:
     """Yield the variables that were added after the original of their value was removed."""
     sources = {one.source for move in moves.values() for one in move.variables}
-    for name, service in services_of(resolved.configuration).items():
-        written = environment_of(mapping(resolved.written, "services", name))
+    for name, service in project.services_of(resolved.configuration).items():
+        written = project.environment_of(project.mapping(resolved.written, "services", name))
         moved = {one.name for one in moves[name].variables} if name in moves else set()
-        for variable, value in environment_of(service).items():
-            is_moved_source = sources.intersection(referenced_names(written.get(variable)))
+        for variable, value in project.environment_of(service).items():
+            is_moved_source = sources.intersection(project.referenced_names(written.get(variable)))
             is_gone = PLACEHOLDER in (value or "") or (value == "" and is_moved_source)
             if is_gone and variable not in moved:
                 reason = "it gets no real value, since the original is removed; set it up by hand"
@@ -204,7 +195,7 @@ class _ServicePlanner:
         self, resolved: Resolved, name: str, found: Findings, inspect: Callable[[str], Image | None]
     ) -> None:
         self._resolved, self._name, self._found, self._inspect = resolved, name, found, inspect
-        self._service = mapping(resolved.configuration, "services", name)
+        self._service = project.mapping(resolved.configuration, "services", name)
         built = f"{resolved.configuration.get('name')}-{name}"
         self._image = str(self._service.get("image") or built)
         self.unmoved: list[Credential] = []
@@ -219,7 +210,9 @@ class _ServicePlanner:
             raise InvalidRequest(f"another service becomes {move.name} too; rename one of them")
         if not self._found.credentials():
             return move
-        if before is None and move.volume in mapping(self._resolved.configuration, "volumes"):
+        if before is None and move.volume in project.mapping(
+            self._resolved.configuration, "volumes"
+        ):
             raise InvalidRequest(f"the project has a volume {move.volume} already; rename it")
         self._refuse_other_fields()
         added = [self._plan_variable(*one) for one in self._found.variables.items()]
@@ -237,12 +230,19 @@ class _ServicePlanner:
 
     def _plan_files(self, before: Move | None, prefix: str) -> Move:
         """Choose the volume's directory, and move the entries of `secrets:` that can be in it."""
-        entries = [mapping(one) for one in sequence(self._service.get("secrets"))]
+        entries = [project.mapping(one) for one in project.sequence(self._service.get("secrets"))]
         movable = [entry for entry, _ in self._found.files if _file_name(entry)]
         staying = [entry for entry in entries if entry not in movable]
-        mounts = [*sequence(self._service.get("volumes")), *sequence(self._service.get("configs"))]
-        taken = [str(mapping(one).get("target")) for one in mounts] + [*map(_target, staying)]
-        taken += [text.partition(":")[0] for _, text in walk_texts(self._service.get("tmpfs"))]
+        mounts = [
+            *project.sequence(self._service.get("volumes")),
+            *project.sequence(self._service.get("configs")),
+        ]
+        taken = [str(project.mapping(one).get("target")) for one in mounts] + [
+            *map(_target, staying)
+        ]
+        taken += [
+            text.partition(":")[0] for _, text in project.walk_texts(self._service.get("tmpfs"))
+        ]
         free = [
             directory
             for directory in (_USUAL_DIRECTORY, _OTHER_DIRECTORY)
@@ -277,7 +277,9 @@ class _ServicePlanner:
 
     def _private_file_options(self, files: list[SecretFile]) -> dict[str, str]:
         """Retain owner and mode of private files: programs refuse keys that others can read."""
-        entries = [mapping(self._resolved.configuration, "secrets", one.key) for one in files]
+        entries = [
+            project.mapping(self._resolved.configuration, "secrets", one.key) for one in files
+        ]
         found = [Path(str(entry["file"])).stat() for entry in entries if "file" in entry]
         owners = {(one.st_uid, one.st_gid, stat.S_IMODE(one.st_mode) & 0o444) for one in found}
         if len(owners) == 1 and len(found) == len(self._found.credentials()):
@@ -288,7 +290,7 @@ class _ServicePlanner:
 
     def _refuse_other_fields(self) -> None:
         needles = [self._resolved.needle(one.value) for one in self._found.credentials()]
-        for path, text in walk_texts(self._service):
+        for path, text in project.walk_texts(self._service):
             if path[0] not in _REPLACED and any(one.is_in(text, path[-1]) for one in needles):
                 raise InvalidRequest(
                     f"its `{path[0]}` repeats a value, and cannot read a file; remove it"
@@ -300,11 +302,11 @@ class _ServicePlanner:
             name, text_of(pieces), self._found.sources.get(name, ""), emptied=emptied
         )
         convention = None if "build" in self._service else find_convention(self._image, name)
-        if convention is None or words_of(self._service, "entrypoint") is not None:
+        if convention is None or project.words_of(self._service, "entrypoint") is not None:
             return variable
-        environment = environment_of(self._service)
+        environment = project.environment_of(self._service)
         value, setting = environment[name] or "", convention.setting.format(name)
-        command = words_of(self._service, "command") or ["-"]
+        command = project.words_of(self._service, "command") or ["-"]
         fits = (
             (command[0].startswith("-") or command[0] in convention.commands)
             and not _mentions(command, name)
@@ -317,7 +319,7 @@ class _ServicePlanner:
 
     def wrap(self, move: Move) -> Move:
         """Return the move with a wrapper around the service's program."""
-        if not all(map(_SHELL_NAME.fullmatch, environment_of(self._service))):
+        if not all(map(_SHELL_NAME.fullmatch, project.environment_of(self._service))):
             raise InvalidRequest(
                 "it needs a shell as a wrapper, which drops variables with `.` or `-`"
             )
@@ -342,10 +344,12 @@ class _ServicePlanner:
         test = self._texts("healthcheck")
         if test is None and move.entrypoint is not None:
             test = as_texts(self._require_shell().healthcheck)
-        is_disabled = mapping(self._service, "healthcheck").get("disable") and not has_secret(test)
+        is_disabled = project.mapping(self._service, "healthcheck").get(
+            "disable"
+        ) and not has_secret(test)
         if not test or test[0] == ("NONE",) or is_disabled:
             return move
-        words = words_of(self._service, "healthcheck") or []
+        words = project.words_of(self._service, "healthcheck") or []
         reads = any(not one.setting or _mentions(words, one.name) for one in move.variables)
         if not reads and not has_secret(test):
             return move
@@ -356,7 +360,7 @@ class _ServicePlanner:
     def _texts(self, key: str) -> tuple[Text, ...] | None:
         if key in self._found.words:
             return tuple(map(text_of, self._found.words[key]))
-        words = words_of(self._service, key)
+        words = project.words_of(self._service, key)
         return None if words is None else as_texts(tuple(words))
 
     def _require_shell(self) -> Image:
@@ -376,11 +380,11 @@ class _ServicePlanner:
         return image
 
 
-def _target(entry: Tree) -> str:
+def _target(entry: project.Tree) -> str:
     return posixpath.join(_USUAL_DIRECTORY, str(entry.get("target") or entry.get("source")))
 
 
-def _file_name(entry: Tree) -> str:
+def _file_name(entry: project.Tree) -> str:
     """Return the name of a secret's file in /run/secrets; "" if a volume cannot have it."""
     try:
         return check_target(_target(entry).removeprefix(f"{_USUAL_DIRECTORY}/"))
@@ -392,15 +396,15 @@ def _mentions(words: list[str], variable: str) -> bool:
     return any(re.search(rf"\b{re.escape(variable)}\b", word) for word in words)
 
 
-def check_result(resolved: Resolved, plan: Plan, result: Tree) -> None:
+def check_result(resolved: Resolved, plan: Plan, result: project.Tree) -> None:
     """Raise InvalidRequest unless the project with the override is exactly what was planned."""
     moves = {move.service: move for move in plan.adoption.moves}
-    after = services_of(result)
-    for name, service in services_of(resolved.configuration).items():
+    after = project.services_of(result)
+    for name, service in project.services_of(resolved.configuration).items():
         networks = dict.fromkeys(plan.adoption.networks.get(name, ()))
         planned = service
         if networks:
-            planned = {**service, "networks": {**networks, **mapping(service, "networks")}}
+            planned = {**service, "networks": {**networks, **project.mapping(service, "networks")}}
         if wrong := next(_differences(planned, after.get(name, {}), moves.get(name)), None):
             raise InvalidRequest(
                 f"with the override, `{wrong}` of {name} would not be as planned, and may retain a "
@@ -408,22 +412,27 @@ def check_result(resolved: Resolved, plan: Plan, result: Tree) -> None:
             )
 
 
-def _differences(before: Tree, after: Tree, move: Move | None) -> Iterator[str]:
+def _differences(before: project.Tree, after: project.Tree, move: Move | None) -> Iterator[str]:
     for key in sorted({*before, *after} - (set() if move is None else _REPLACED)):
         if before.get(key) != after.get(key):
             yield key
     if move is None:
         return
-    expected = environment_of(before) | overridden_environment(move)
-    if _with_values(expected) != _with_values(environment_of(after)):
+    expected = project.environment_of(before) | overridden_environment(move)
+    if _with_values(expected) != _with_values(project.environment_of(after)):
         yield "environment"
     words = overridden_words(move)
     for key in WORD_FIELDS:
-        if (words_of(after, key) or []) != (words.get(key, words_of(before, key)) or []):
+        if (project.words_of(after, key) or []) != (
+            words.get(key, project.words_of(before, key)) or []
+        ):
             yield key
-    if move.files and len(sequence(after.get("secrets"))) != len(move.other_secrets):
+    if move.files and len(project.sequence(after.get("secrets"))) != len(move.other_secrets):
         yield "secrets"
-    if len(sequence(after.get("volumes"))) != len(sequence(before.get("volumes"))) + 1:
+    if (
+        len(project.sequence(after.get("volumes")))
+        != len(project.sequence(before.get("volumes"))) + 1
+    ):
         yield "volumes"
 
 

@@ -9,14 +9,9 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from strongroom.cluster.features.adopt import places
 from strongroom.cluster.features.adopt.credentials import Resolved
 from strongroom.cluster.features.adopt.moves import WORD_FIELDS, Move
-from strongroom.cluster.features.adopt.places import (
-    Place,
-    read_files,
-    secret_file_of,
-    variable_files,
-)
 from strongroom.cluster.features.adopt.project import Project, mapping, services_of, walk_texts
 from strongroom.cluster.features.adopt.removal import plan_removal
 from strongroom.cluster.features.imports.dotenv import read_assignments
@@ -44,11 +39,11 @@ def find_readers(project: Project, resolved: Resolved, moves: Sequence[Move]) ->
         return []
     # `-p$NAME` and `${NAME}` count, `OTHER_NAME` does not.
     pattern = re.compile(rf"(?<!\w)(?:{'|'.join(map(re.escape, names))})(?!\w)")
-    own = (*project.files, project.override, *variable_files(project, resolved))
+    own = (*project.files, project.override, *places.variable_files(project, resolved))
     skipped = {path.resolve() for path in own}
     readers = list(_search_fields(resolved, pattern))
-    for found in read_files(project, ()):
-        if isinstance(found, Place):
+    for found in places.read_files(project, ()):
+        if isinstance(found, places.Place):
             continue  # `find_places` reports what was not searched
         path, text = found
         where = project.display_path(path)
@@ -87,10 +82,10 @@ def _find_names(project: Project, resolved: Resolved, moves: Sequence[Move]) -> 
         for file in move.files:
             entry = mapping(resolved.configuration, "secrets", file.key)
             inserted.add(str(entry.get("environment")))
-            if path := secret_file_of(resolved.configuration, file.key):
+            if path := places.secret_file_of(resolved.configuration, file.key):
                 names.add(_name_in_scripts(project, path))
     edited = plan_removal(project, resolved, moves).edited if moves else {}
-    for path in variable_files(project, resolved):
+    for path in places.variable_files(project, resolved):
         before, after = (
             {
                 one.name: one.value

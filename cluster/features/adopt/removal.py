@@ -7,12 +7,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
+from strongroom.cluster.features.adopt import editing
 from strongroom.cluster.features.adopt.credentials import Resolved
-from strongroom.cluster.features.adopt.editing import (
-    edit_compose_file,
-    edit_variables_file,
-    is_moved,
-)
 from strongroom.cluster.features.adopt.guard import add_guards, guard_of
 from strongroom.cluster.features.adopt.moves import Move
 from strongroom.cluster.features.adopt.originals import find_originals
@@ -60,9 +56,13 @@ def plan_removal(project: Project, resolved: Resolved, moved: Sequence[Move]) ->
     sources |= users.moved_secret_variables
     written = [text for _, text in walk_texts(resolved.written)] + [*variables.values()]
     required = set(re.findall(r"\$\{(\w+):[-?+]", "\n".join(written)))
-    texts = {path: edit_compose_file(_read_text(path), moves, needles) for path in project.files}
+    texts = {
+        path: editing.edit_compose_file(_read_text(path), moves, needles) for path in project.files
+    }
     for path, text in variables.items():
-        texts[path] = edit_variables_file(text, needles, users.editable_in(path), sources, required)
+        texts[path] = editing.edit_variables_file(
+            text, needles, users.editable_in(path), sources, required
+        )
     edited = {
         path: text.encode(errors="surrogateescape")
         for path, text in texts.items()
@@ -227,7 +227,7 @@ class _Users:
             variable not in self._inserted
             and all(
                 variable in own
-                or is_moved(self._moves, ("services", name, "environment", variable))
+                or editing.is_moved(self._moves, ("services", name, "environment", variable))
                 for name, own in readers
             )
         )
@@ -287,11 +287,11 @@ class _Users:
             for name, service in services.items()
         }
         for keys, text in walk_texts(written):
-            if not is_moved(self._moves, keys):
+            if not editing.is_moved(self._moves, keys):
                 yield from referenced_names(text)
         for name, service in services.items():
             # A name without a value is passed on from `.env`.
             for variable, value in environment_of(service).items():
                 keys = ("services", name, "environment", variable)
-                if value is None and not is_moved(self._moves, keys):
+                if value is None and not editing.is_moved(self._moves, keys):
                     yield variable

@@ -11,12 +11,7 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from strongroom.cluster.features.adopt.credentials import (
-    Findings,
-    Resolved,
-    find_credentials,
-    text_of,
-)
+from strongroom.cluster.features.adopt import credentials
 from strongroom.cluster.features.adopt.engine import Image
 from strongroom.cluster.features.adopt.exports import follow_edits, read_export
 from strongroom.cluster.features.adopt.following import align_copies, list_added
@@ -53,7 +48,7 @@ class Renewal:
 
 def plan_renewal(
     project: Project,
-    resolved: Resolved,
+    resolved: credentials.Resolved,
     adoption: Adoption,
     override: str,
     inspect: Callable[[str], Image | None],
@@ -63,7 +58,9 @@ def plan_renewal(
     renewal = Renewal(adoption, override)
     wrapped = [move for move in adoption.moves if overridden_words(move)]
     running = services_of(project.resolve(override, ignore_guards=True)) if wrapped else {}
-    findings = find_credentials(resolved, adoption.corrections) if adoption.moves else {}
+    findings = (
+        credentials.find_credentials(resolved, adoption.corrections) if adoption.moves else {}
+    )
     for move in adoption.moves:
         service = running.get(move.service, {})
         plain = mapping(resolved.configuration, "services", move.service)
@@ -97,9 +94,9 @@ def plan_renewal(
 
 def _follow(
     renewal: Renewal,
-    resolved: Resolved,
+    resolved: credentials.Resolved,
     move: Move,
-    found: Findings,
+    found: credentials.Findings,
     running: Tree,
     harmless: Sequence[str],
 ) -> Move:
@@ -111,7 +108,7 @@ def _follow(
         if agreed[key] != copy:
             edited = current.with_copy(key, agreed[key])
         elif key in aligned and not list_added(aligned[key]):
-            edited = current.with_copy(key, [*map(text_of, aligned[key])])
+            edited = current.with_copy(key, [*map(credentials.text_of, aligned[key])])
             if not _can_merge(move, edited, running):
                 continue
         else:

@@ -8,12 +8,7 @@ from typing import Final, NamedTuple
 
 from strongroom.cluster.client.output import Columns, is_for_people, print_json, print_rows, say
 from strongroom.cluster.features.adopt.credentials import Credential, Resolved
-from strongroom.cluster.features.adopt.moves import (
-    WORD_FIELDS,
-    Insert,
-    Move,
-    secrets_of,
-)
+from strongroom.cluster.features.adopt.moves import WORD_FIELDS, Insert, Move, secrets_of
 from strongroom.cluster.features.adopt.naming import object_name
 from strongroom.cluster.features.adopt.next_steps import NextSteps, print_commands
 from strongroom.cluster.features.adopt.originals import Original

@@ -18,25 +18,15 @@ from strongroom.cluster.features.adopt.moves import Adoption, Move
 from strongroom.cluster.features.adopt.originals import Original
 from strongroom.cluster.features.adopt.planning import Plan
 from strongroom.cluster.features.adopt.rotation import Rotation
+from strongroom.cluster.features.imports import ownership
 from strongroom.cluster.features.imports.marked_values import MarkedValues, Value
-from strongroom.cluster.features.imports.ownership import (
-    explain_commands,
-    explain_conflicting_labels,
-)
 from strongroom.cluster.pki.value_mark import salt_of
-from strongroom.cluster.protocol import read_once
+from strongroom.cluster.protocol import errors, read_once
 from strongroom.cluster.protocol.api import configs, secrets, services
 from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.nodes import list_nodes
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
-from strongroom.cluster.protocol.errors import (
-    AlreadyExists,
-    InvalidRequest,
-    NodeNotFound,
-    NotFound,
-    PermissionDenied,
-)
 from strongroom.cluster.protocol.lockouts import EXEC_FILE
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
@@ -50,14 +40,14 @@ def choose_node(connection: Connection, named: str | None) -> str:
     wanted = named or socket.gethostname()
     try:
         found = [one for page in connection.pages(list_nodes()) for one in page["nodes"]]
-    except PermissionDenied:
+    except errors.PermissionDenied:
         return wanted  # a deployer
     nodes = [one["name"] for one in found if one.get("state") != "evicted"]
     if wanted in nodes:
         return wanted
     if named is None and len(nodes) == 1:
         return nodes[0]
-    raise NodeNotFound(
+    raise errors.NodeNotFound(
         f"there is no node {wanted}; add --node with this machine's name in `strongroom node ls`"
     )
 
@@ -143,7 +133,7 @@ class Objects:
         for move in self._adoption.moves:
             found = self._services.get(move.name.lower())
             if found and move.service not in self._changed and self._lacks_script(move, found):
-                refusal = explain_commands(move.name, found["spec"], _references(move))
+                refusal = ownership.explain_commands(move.name, found["spec"], _references(move))
                 if bool(refusal) == refused:
                     lacking.append(move)
         return lacking
@@ -176,7 +166,7 @@ class Objects:
         unchanged = self._marked.find_unchanged(present.values())
         for name in present:
             if name not in unchanged:
-                raise AlreadyExists(
+                raise errors.AlreadyExists(
                     f"secret {name} is this project's, but is not known to have the value in the "
                     "files; choose a new name with --secret-name, or remove the secret"
                 )
@@ -185,11 +175,13 @@ class Objects:
         spec = service["spec"]
         for reference in spec["references"]:
             if reference["source"] in self._merges and reference["version"] != "primary":
-                raise InvalidRequest(
+                raise errors.InvalidRequest(
                     f"service {move.name} pins a version of {reference['source']}; remove the pin"
                 )
-        if refusal := explain_commands(move.name, spec, self._updated_references(move, service)):
-            raise AlreadyExists(refusal)
+        if refusal := ownership.explain_commands(
+            move.name, spec, self._updated_references(move, service)
+        ):
+            raise errors.AlreadyExists(refusal)
 
     def _new_templates(self, move: Move) -> dict[str, str]:
         if move.service in self._changed:
@@ -269,7 +261,7 @@ class Objects:
     def _create(self, kind: str, name: str, request: ApiRequest[Response]) -> Response:
         try:
             return self._connection.send(request)
-        except AlreadyExists:  # its labels hide it from this operator
+        except errors.AlreadyExists:  # its labels hide it from this operator
             raise _foreign(kind, name) from None
 
     def _exists(self, kind: str, name: str) -> bool:
@@ -278,15 +270,15 @@ class Objects:
     def _require_own(self, kind: str, name: str, *, is_new: bool) -> None:
         labels = self._labels[kind].get(name.lower())
         if labels is None and not is_new:
-            raise NotFound(
+            raise errors.NotFound(
                 f"the override needs {kind} {name}, which this cluster does not show you; check "
                 "--context, or restore a backup; while the original values are in the files, you "
                 "can also delete the override and begin again"
             )
         if labels is not None and not is_owned(labels, self._adoption.owner):
             raise _foreign(kind, name)
-        if is_new and (reason := explain_conflicting_labels(labels or {}, self._given)):
-            raise AlreadyExists(
+        if is_new and (reason := ownership.explain_conflicting_labels(labels or {}, self._given)):
+            raise errors.AlreadyExists(
                 f"{kind} {name} {reason}; it stays as it is: give the same --label as before, or "
                 "change its labels first"
             )
@@ -318,9 +310,9 @@ def _fetch_secrets(connection: Connection) -> list[secrets.Secret]:
     return [one for page in connection.pages(secrets.list_secrets()) for one in page["secrets"]]
 
 
-def _foreign(kind: str, name: str) -> AlreadyExists:
+def _foreign(kind: str, name: str) -> errors.AlreadyExists:
     flags = "--prefix or --secret-name" if kind == "secret" else "--prefix"
-    return AlreadyExists(
+    return errors.AlreadyExists(
         f"{kind} {name} exists, and was not created for this project; it stays as it is: choose "
         f"other names with {flags}"
     )

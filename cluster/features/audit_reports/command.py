@@ -17,14 +17,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal, TextIO
 
-from strongroom.cluster.cli.arguments import (
-    Parser,
-    Verbs,
-    add_admin_socket,
-    add_format,
-    positive,
-    set_api_handler,
-)
+from strongroom.cluster.cli import arguments
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
@@ -43,13 +36,8 @@ from strongroom.cluster.client.output import (
 )
 from strongroom.cluster.client.summaries import with_delivery_names
 from strongroom.cluster.host.written_files import decoded
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import audit as api
-from strongroom.cluster.protocol.errors import (
-    AlreadyExists,
-    InvalidRequest,
-    NotFound,
-    PermissionDenied,
-)
 from strongroom.cluster.protocol.parsing import duration_s, looks_like_date, moment
 
 if TYPE_CHECKING:
@@ -72,9 +60,9 @@ _VERIFYING: Final = "the manager to verify the audit log"
 _FILTERS: Final = ("caller", "action", "resource", "request_id")
 
 
-def add_commands(parser: Parser) -> None:
+def add_commands(parser: arguments.Parser) -> None:
     """Add the verbs of `strongroom audit`."""
-    verbs = Verbs(parser)
+    verbs = arguments.Verbs(parser)
 
     tail = verbs.add_parser(
         "tail", help="show the newest audit entries, and optionally follow new ones"
@@ -82,14 +70,14 @@ def add_commands(parser: Parser) -> None:
     tail.add_argument(
         "-n",
         "--lines",
-        type=positive,
+        type=arguments.positive,
         default=20,
         metavar="N",
         help="number of entries to show (default: 20)",
     )
     tail.add_switch("-f", "--follow", help="keep running and print new entries")
     _add_filters(tail)
-    set_api_handler(tail, _tail, admin_socket=True)
+    arguments.set_api_handler(tail, _tail, admin_socket=True)
 
     query = verbs.add_parser(
         "query",
@@ -98,9 +86,11 @@ def add_commands(parser: Parser) -> None:
         "archived, use `audit export --archive`. The search itself is recorded in the "
         "audit log.",
     )
-    query.add_argument("--limit", type=positive, metavar="N", help="show only the first N entries")
+    query.add_argument(
+        "--limit", type=arguments.positive, metavar="N", help="show only the first N entries"
+    )
     _add_filters(query)
-    set_api_handler(query, _query, admin_socket=True)
+    arguments.set_api_handler(query, _query, admin_socket=True)
 
     verify = verbs.add_parser(
         "verify",
@@ -110,7 +100,7 @@ def add_commands(parser: Parser) -> None:
         "the chains with a signed checkpoint.",
     )
     _add_checkpoint_flags(verify)
-    set_api_handler(verify, _verify, admin_socket=True)
+    arguments.set_api_handler(verify, _verify, admin_socket=True)
 
     _add_checkpoint(verbs)
 
@@ -140,7 +130,7 @@ def add_commands(parser: Parser) -> None:
         help=f"with --archive, the local manager's admin socket (default: {DEFAULT_ADMIN_SOCKET})",
     )
     _add_filters(export)
-    set_api_handler(export, _export)
+    arguments.set_api_handler(export, _export)
 
     archives = verbs.add_parser(
         "archives",
@@ -149,13 +139,13 @@ def add_commands(parser: Parser) -> None:
         "the previous one and matches the checkpoint in the store. Exits with 1 if a "
         "file is damaged or missing.",
     )
-    add_admin_socket(archives)
-    add_format(archives)
+    arguments.add_admin_socket(archives)
+    arguments.add_format(archives)
     archives.add_switch("-q", "--quiet", help="print names only")
     archives.set_defaults(run=_archives)
 
 
-def _add_filters(verb: Parser) -> None:
+def _add_filters(verb: arguments.Parser) -> None:
     for flag, help_text in (
         (
             "--since",
@@ -190,11 +180,11 @@ def _add_filters(verb: Parser) -> None:
 def _moment(text: str) -> "timedelta | datetime":
     """Return a time before now as `timedelta`, or a point in time."""
     if not looks_like_date(text):
-        with suppress(InvalidRequest):
+        with suppress(errors.InvalidRequest):
             return timedelta(seconds=duration_s(text))
     try:
         return moment(text)
-    except InvalidRequest:
+    except errors.InvalidRequest:
         raise argparse.ArgumentTypeError(
             "takes a time such as 30s, 1h30m, 7d, 2026-01-31, 2026-01-31T12:00 (local time) or "
             "2026-01-31T12:00Z"
@@ -379,7 +369,9 @@ def _export(args: Namespace) -> None:
         entries: Iterator[object] = _fetch_entries(args, connection)
     else:
         if any(getattr(args, name) for name in (*_FILTERS, "since", "until", "refused")):
-            raise InvalidRequest("--archive exports a whole file; run it again without filters")
+            raise errors.InvalidRequest(
+                "--archive exports a whole file; run it again without filters"
+            )
         from strongroom.cluster.client import admin_socket
 
         entries = admin_socket.lines(args.archives_at, api.read_archive(args.archive))
@@ -420,7 +412,7 @@ SUFFIX: Final = ".checkpoint"
 _MOST_BYTES: Final = 256 * 1024
 
 
-def _add_checkpoint(verbs: Verbs) -> None:
+def _add_checkpoint(verbs: arguments.Verbs) -> None:
     """Add `audit checkpoint`."""
     verb = verbs.add_parser(
         "checkpoint",
@@ -434,10 +426,10 @@ def _add_checkpoint(verbs: Verbs) -> None:
         default="-",
         help="write to this new file (default: standard output)",
     )
-    set_api_handler(verb, _checkpoint)
+    arguments.set_api_handler(verb, _checkpoint)
 
 
-def _add_checkpoint_flags(verify: Parser) -> None:
+def _add_checkpoint_flags(verify: arguments.Parser) -> None:
     """Add the flags of `audit verify` for checkpoint files."""
     verify.add_argument(
         "--checkpoint",
@@ -459,7 +451,7 @@ def _compare_checkpoint(args: Namespace, file: bytes) -> api.AuditVerdict:
     connection, request = connect(args), api.verify_against_checkpoint(body=file)
     try:
         _prove(connection.context, file)
-    except PermissionDenied:
+    except errors.PermissionDenied:
         verdict = connection.verify_file(request, timeout_s=TIMEOUT_S)
         if verdict["compared"].get("former_authority") is not True:
             raise
@@ -470,7 +462,9 @@ def _compare_checkpoint(args: Namespace, file: bytes) -> api.AuditVerdict:
 def _show_checkpoint(args: Namespace, file: bytes | None) -> int:
     """Print the content of a verified checkpoint, for `--offline`."""
     if file is None:
-        raise InvalidRequest("--offline checks a signed checkpoint; name one with --checkpoint")
+        raise errors.InvalidRequest(
+            "--offline checks a signed checkpoint; name one with --checkpoint"
+        )
     statement = _prove(ContextFiles(read_settings()).chosen(args.context), file)
     if args.format == "json":
         import msgspec
@@ -522,7 +516,7 @@ def new_file(name: str) -> Iterator[TextIO]:
     try:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     except FileExistsError:
-        raise AlreadyExists(f"{name} exists already; name a new file") from None
+        raise errors.AlreadyExists(f"{name} exists already; name a new file") from None
     try:
         with os.fdopen(descriptor, "w", encoding="ascii") as file:
             yield file
@@ -543,7 +537,7 @@ def _load(name: str) -> bytes:
             # An editor may have added a byte-order mark.
             return decoded(file.read(_MOST_BYTES + 1)).encode()
     except FileNotFoundError:
-        raise NotFound(f"there is no file {name}") from None
+        raise errors.NotFound(f"there is no file {name}") from None
 
 
 def _prove(context: Context, file: bytes) -> "AuditStatement":

@@ -25,38 +25,22 @@ from strongroom.cluster.control.policy import Action, Principal, Resource, autho
 from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.control.rules.secrets.value_marks import compared_names
 from strongroom.cluster.control.rules.services.attachments import described_resources
+from strongroom.cluster.features.audit_reports import former_authorities
 from strongroom.cluster.features.audit_reports.deliveries import Delivery, DeliveryNames
-from strongroom.cluster.features.audit_reports.former_authorities import (
-    find_forged_export,
-    verify_former_statement,
-)
 from strongroom.cluster.host.system import Clock, iso_time
 from strongroom.cluster.pki.audit_statement import AuditStatement, StatedHead, verify_statement
 from strongroom.cluster.protocol.api import audit as api
 from strongroom.cluster.protocol.api.audit import MAX_ENTRIES
-from strongroom.cluster.protocol.errors import (
-    AuditChainBroken,
-    InvalidRequest,
-    Unavailable,
-)
+from strongroom.cluster.protocol.errors import AuditChainBroken, InvalidRequest, Unavailable
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.store import audit_export
 from strongroom.cluster.store.audit_chain import open_link
-from strongroom.cluster.store.audit_export import (
-    Archived,
-    ExportReader,
-    archive_path,
-    verify_archive,
-)
 from strongroom.cluster.store.audit_index import MAX_RUN, AuditIndex, Place, Placed
 from strongroom.cluster.store.records.audit import AuditCheckpointRecord, AuditEntry, AuditRecord
 from strongroom.cluster.store.records.codec import encode
 from strongroom.cluster.store.sealed_store import SealedStore
-from strongroom.cluster.store.start_check import (
-    ChainSummary,
-    checkpoint_of,
-    summarize_chains,
-)
+from strongroom.cluster.store.start_check import ChainSummary, checkpoint_of, summarize_chains
 from strongroom.cluster.store.steps import Write
 from strongroom.cluster.store.view import AUDIT
 
@@ -336,7 +320,7 @@ class AuditArchives:
         await self._record("verify archives")
         checkpoint = checkpoint_of(self.requests.store)
         judged = await asyncio.to_thread(
-            verify_archive,
+            audit_export.verify_archive,
             self.directory,
             self.requests.store.root_key,
             checkpoint,
@@ -344,7 +328,9 @@ class AuditArchives:
             self._former_root_keys(),
         )
         judged = [
-            Archived(one.name, wrong=why) if (why := await self._find_forgery(one.name)) else one
+            audit_export.Archived(one.name, wrong=why)
+            if (why := await self._find_forgery(one.name))
+            else one
             for one in judged
         ]
         return {
@@ -358,12 +344,12 @@ class AuditArchives:
         Raises InvalidRequest if there is no such file, and AuditChainBroken at the first damaged
         link: the entries yielded before it are verified.
         """
-        path = archive_path(self.directory, name)
+        path = audit_export.archive_path(self.directory, name)
         await self._record(f"export {name}")
         if why := await self._find_forgery(name):
             raise AuditChainBroken(f"this audit export is not accepted: {why}")
         former = self._former_root_keys()
-        links = ExportReader(path, self.requests.store.root_key, former=former).links()
+        links = audit_export.ExportReader(path, self.requests.store.root_key, former=former).links()
         names = DeliveryNames(self.requests.store.view)
         while some := await asyncio.to_thread(_some, links):
             for link in some:
@@ -374,7 +360,9 @@ class AuditArchives:
         store = self.requests.store
         keys = {one.record.id: SecretBytes(one.record.key) for one in store.view.root_keys.values()}
         formers = store.cluster.former_authorities
-        return await asyncio.to_thread(find_forged_export, self.directory / name, formers, keys)
+        return await asyncio.to_thread(
+            former_authorities.find_forged_export, self.directory / name, formers, keys
+        )
 
     def _former_root_keys(self) -> list[SecretBytes]:
         records = self.requests.store.view.root_keys.values()
@@ -390,7 +378,7 @@ def _some(links: Iterator[AuditRecord]) -> list[AuditRecord]:
     return list(islice(links, LINKS_AT_ONCE))
 
 
-def _archive_response(one: Archived) -> api.Archive:
+def _archive_response(one: audit_export.Archived) -> api.Archive:
     end = one.checkpoint
     return {
         "name": one.name,
@@ -437,7 +425,7 @@ class AuditStatements:
         chains = await self.audit.chain_summary(principal, "verify against a checkpoint")
         cluster = self.store.cluster
         bundle = trust_bundle(self.store.view)
-        former = verify_former_statement(file, cluster)
+        former = former_authorities.verify_former_statement(file, cluster)
         statement = former or verify_statement(file, bundle.control, cluster.trust_domain)
         if statement.cluster_id != cluster.cluster_id:
             raise InvalidRequest("the checkpoint is signed by a manager of another cluster")

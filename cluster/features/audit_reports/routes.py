@@ -12,16 +12,12 @@ import msgspec
 from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.api.router import Router
 from strongroom.cluster.control.policy import Principal
-from strongroom.cluster.features.audit_reports.operations import (
-    AuditFilter,
-    AuditQuery,
-    AuditStatements,
-)
+from strongroom.cluster.features.audit_reports import operations
 from strongroom.cluster.protocol.api import audit as api
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 
-def checkpoint_routes(edge: Edge, statements: Callable[[], AuditStatements]) -> Router:
+def checkpoint_routes(edge: Edge, statements: Callable[[], operations.AuditStatements]) -> Router:
     """Return the routes of signed checkpoints.
 
     `statements` raises Locked until the manager has a certificate to sign with.
@@ -39,7 +35,7 @@ def checkpoint_routes(edge: Edge, statements: Callable[[], AuditStatements]) -> 
     return router
 
 
-def routes(edge: Edge, audit: AuditQuery) -> Router:
+def routes(edge: Edge, audit: operations.AuditQuery) -> Router:
     """Return the routes of the audit."""
     router = Router(edge)
 
@@ -58,7 +54,7 @@ def routes(edge: Edge, audit: AuditQuery) -> Router:
         request_id: str = "",
         refused: bool = False,
     ) -> api.AuditPage:
-        wanted = AuditFilter(
+        wanted = operations.AuditFilter(
             _moment(since), _moment(until), caller, action, resource, request_id, refused
         )
         return await audit.read(

@@ -17,11 +17,7 @@ from strongroom.cluster.backup.keys import OpeningKey
 from strongroom.cluster.backup.reading import OpenBackup
 from strongroom.cluster.cli.backup_input import backup_files, check_standard_input
 from strongroom.cluster.client.output import ExitCode, complain, waiting_for, warn
-from strongroom.cluster.features.backup_export.export_format import (
-    INDEX,
-    ExportedSecret,
-    encode_batches,
-)
+from strongroom.cluster.features.backup_export import export_format
 from strongroom.cluster.features.backup_export.reading import SecretExport
 from strongroom.cluster.host.memory import is_tmpfs
 from strongroom.cluster.host.system import iso_time
@@ -52,13 +48,19 @@ def export_secrets(args: Namespace, read_key: Callable[[], OpeningKey | None]) -
         with waiting_for("the backup to be read"):
             export = SecretExport.choose(OpenBackup.open(paths[0], key, *paths[1:]), names)
         secrets = (
-            ExportedSecret(secret.name, secret.labels, value.reveal(), secret.confined_to)
+            export_format.ExportedSecret(
+                secret.name, secret.labels, value.reveal(), secret.confined_to
+            )
             for secret, value in export.read_values()
         )
         if directory is not None:
             _write_files(directory, secrets)
         else:
-            _write_pipe([one.value for one in secrets] if args.raw else encode_batches(secrets))
+            _write_pipe(
+                [one.value for one in secrets]
+                if args.raw
+                else export_format.encode_batches(secrets)
+            )
     count = len(export.chosen)
     where = "" if to_pipe else f" to {args.output}; delete that directory when you are done"
     as_of = iso_time(export.backup.cover.head.at)
@@ -129,19 +131,21 @@ def _not_on_tmpfs(path: Path) -> InvalidRequest:
     )
 
 
-def _write_files(directory: int, secrets: Iterable[ExportedSecret]) -> None:
+def _write_files(directory: int, secrets: Iterable[export_format.ExportedSecret]) -> None:
     """Write a file for each secret, and the index.
 
     The index is created first and filled last, so that `secret import` refuses the directory of an
     export that was killed.
     """
 
-    def write_values() -> Iterator[ExportedSecret]:
+    def write_values() -> Iterator[export_format.ExportedSecret]:
         for secret in secrets:
             _write_file(directory, check_name(secret.name), (secret.value,))
-            yield ExportedSecret(secret.name, secret.labels, confined_to=secret.confined_to)
+            yield export_format.ExportedSecret(
+                secret.name, secret.labels, confined_to=secret.confined_to
+            )
 
-    _write_file(directory, INDEX, encode_batches(write_values()))
+    _write_file(directory, export_format.INDEX, export_format.encode_batches(write_values()))
 
 
 def _write_file(directory: int, name: str, chunks: Iterable[bytes]) -> None:

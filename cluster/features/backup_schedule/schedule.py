@@ -32,11 +32,7 @@ from strongroom.cluster.control.duties.reconcile_loop import Pause, ReconcileLoo
 from strongroom.cluster.control.policy import Action, Principal
 from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.control.rules.formats import require_format
-from strongroom.cluster.features.backup_schedule.retention import (
-    StoredBackup,
-    load_bases,
-    select_expired,
-)
+from strongroom.cluster.features.backup_schedule import retention
 from strongroom.cluster.hook import launch
 from strongroom.cluster.hook.program import check_directory, check_owned, run_on_file
 from strongroom.cluster.host.durable import PART
@@ -96,11 +92,11 @@ class ScheduledBackups:
     _tried_s: float | None = field(default=None, init=False)
     """When the last attempt began, on the monotonic clock."""
     _has_failed: bool = field(default=False, init=False)
-    _unsent: StoredBackup | None = field(default=None, init=False)
+    _unsent: retention.StoredBackup | None = field(default=None, init=False)
     """The last backup until the command has stored it."""
     _keys: str = field(default="", init=False)
     """The digest of the keys in the last good backup."""
-    _without_quorum: tuple[int, StoredBackup] | None = field(default=None, init=False)
+    _without_quorum: tuple[int, retention.StoredBackup] | None = field(default=None, init=False)
     """The view's revision at the last backup without a quorum, and that backup."""
 
     async def run(self) -> None:
@@ -187,7 +183,7 @@ class ScheduledBackups:
         self._unsent, self._keys = None, made.keys
         return made.at
 
-    async def _create_and_delete_old(self, schedule: Schedule) -> StoredBackup:
+    async def _create_and_delete_old(self, schedule: Schedule) -> retention.StoredBackup:
         """Without a quorum, write one backup of each state and delete nothing."""
         view = self.requests.store.view
         require_format(view, FORMAT_2, "a schedule of backups")
@@ -201,10 +197,10 @@ class ScheduledBackups:
         return made
 
     @staticmethod
-    def _explain_lost_quorum(made: StoredBackup) -> Unavailable:
+    def _explain_lost_quorum(made: retention.StoredBackup) -> Unavailable:
         return Unavailable(f"the store accepts no writes; {made.path.name} has this manager's data")
 
-    async def _create(self, schedule: Schedule) -> tuple[StoredBackup, Head]:
+    async def _create(self, schedule: Schedule) -> tuple[retention.StoredBackup, Head]:
         """Write a new backup, verify it, and give it its name."""
         await asyncio.to_thread(self._delete_incomplete, schedule)
         path = await asyncio.to_thread(self._choose_path, schedule)
@@ -224,7 +220,7 @@ class ScheduledBackups:
             finally:
                 await asyncio.to_thread(file.close)
         head = backup.cover.head
-        return StoredBackup(head.at, path, head.keys), head
+        return retention.StoredBackup(head.at, path, head.keys), head
 
     def _choose_path(self, schedule: Schedule) -> Path:
         """Return a new name. It has whole seconds, and an increment may continue the last file."""
@@ -233,11 +229,11 @@ class ScheduledBackups:
         paths = (schedule.directory / f"strongroom-{schedule.manager}-{at}.backup" for at in times)
         return next(path for path in paths if not path.exists())
 
-    def _delete_old(self, schedule: Schedule, newest: StoredBackup) -> None:
+    def _delete_old(self, schedule: Schedule, newest: retention.StoredBackup) -> None:
         """Delete the oldest backups of this manager, unless increments continue them."""
         others = [made for made in self._list_own(schedule, "") if made.path != newest.path]
-        expired = select_expired(newest, others, schedule.keep, schedule.every_s)
-        bases = load_bases(schedule.directory) if expired else set()
+        expired = retention.select_expired(newest, others, schedule.keep, schedule.every_s)
+        bases = retention.load_bases(schedule.directory) if expired else set()
         for made in expired:
             if digest_of(made.path) in bases:
                 log.info("backup.retained_for_increments", file=made.path.name)
@@ -250,7 +246,7 @@ class ScheduledBackups:
         for made in self._list_own(schedule, PART):
             made.path.unlink(missing_ok=True)
 
-    def _list_own(self, schedule: Schedule, suffix: str) -> Iterator[StoredBackup]:
+    def _list_own(self, schedule: Schedule, suffix: str) -> Iterator[retention.StoredBackup]:
         """Yield this manager's files in the directory, which other clusters may use too."""
         name = re.compile(rf"strongroom-{re.escape(schedule.manager)}-{_DIGITS}\.backup{suffix}")
         for path in schedule.directory.iterdir():
@@ -261,7 +257,7 @@ class ScheduledBackups:
             except ClusterError:
                 continue  # not a backup that this manager wrote
             if head.cluster_id == self.requests.store.cluster.cluster_id:
-                yield StoredBackup(head.at, path, head.keys)
+                yield retention.StoredBackup(head.at, path, head.keys)
 
 
 # The command that gets each new backup, such as restic, rclone or ssh. It runs as a hook does:

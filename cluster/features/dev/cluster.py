@@ -19,14 +19,7 @@ from strongroom.cluster.client import admin_socket
 from strongroom.cluster.client.context_files import ContextFiles, Settings
 from strongroom.cluster.client.credentials import ReservedFile, signing_request
 from strongroom.cluster.client.enrolment import keep
-from strongroom.cluster.features.dev import kernel
-from strongroom.cluster.features.dev.processes import (
-    HOST,
-    POLL_S,
-    prepare_child,
-    python_command,
-    reserve_port,
-)
+from strongroom.cluster.features.dev import kernel, processes
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import dev_paths
 from strongroom.cluster.protocol.api import admin, tokens
@@ -84,10 +77,10 @@ class DevCluster:
         self.is_swappable = not kernel.mount_unswappable_tmpfs(self.directory / "var")
         with ExitStack() as reserved:
             api, join, peer = (
-                f"{HOST}:{reserved.enter_context(reserve_port()).getsockname()[1]}"
+                f"{processes.HOST}:{reserved.enter_context(processes.reserve_port()).getsockname()[1]}"
                 for _ in range(3)
             )
-            manager = ["manager", "run", "--name", MANAGER, "--advertise", HOST]
+            manager = ["manager", "run", "--name", MANAGER, "--advertise", processes.HOST]
             manager += ["--api-listen", api, "--join-listen", join, "--peer-listen", peer]
             manager += ["--hook-directory", str(self._hook_directory)]
             self._spawn("manager", "strongroom", [*manager, "--log-format", "text"])
@@ -123,7 +116,7 @@ class DevCluster:
         inherited = {k: v for k, v in os.environ.items() if not k.startswith(_NOT_INHERITED)}
         with self._get_log(name).open("ab") as log:
             self.processes[name] = subprocess.Popen(  # noqa: S603  # this installation's modules
-                [*python_command(module), *arguments],
+                [*processes.python_command(module), *arguments],
                 stdin=subprocess.PIPE,
                 stdout=log if name == "manager" else subprocess.PIPE,
                 stderr=log,
@@ -131,7 +124,7 @@ class DevCluster:
                 env=inherited | {dev_paths.VARIABLE: str(self.directory)},
                 umask=0o022,
                 start_new_session=True,  # the terminal's Ctrl-C must not reach it
-                preexec_fn=prepare_child(),  # noqa: PLW1509  # this process has no threads
+                preexec_fn=processes.prepare_child(),  # noqa: PLW1509  # this process has no threads
             )
 
     def _create_cluster(self) -> None:
@@ -188,4 +181,4 @@ class DevCluster:
                     f"timed out after {START_TIMEOUT_S:g} s while waiting until {what}; try again "
                     "when the machine is less busy"
                 )
-            time.sleep(POLL_S)
+            time.sleep(processes.POLL_S)

@@ -13,9 +13,7 @@ from starlette.responses import Response
 
 from strongroom.cluster.api.error_map import json_response
 from strongroom.cluster.api.router import Router
-from strongroom.cluster.features.docker_api.router import (
-    DockerRouter,
-)
+from strongroom.cluster.features.docker_api.router import DockerRouter
 from strongroom.cluster.features.docker_api.routes_cluster import add_cluster
 from strongroom.cluster.features.docker_api.routes_contents import add_configs, add_secrets
 from strongroom.cluster.features.docker_api.routes_events import add_events

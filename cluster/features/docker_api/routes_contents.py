@@ -11,16 +11,10 @@ from strongroom.cluster.control.requests import RequestContext
 from strongroom.cluster.features.docker_api import shapes
 from strongroom.cluster.features.docker_api.filters import Filters
 from strongroom.cluster.features.docker_api.lookup import check_version, listed, name_of
-from strongroom.cluster.features.docker_api.router import (
-    DockerRouter,
-)
+from strongroom.cluster.features.docker_api.router import DockerRouter
 from strongroom.cluster.protocol.api import docker as api
 from strongroom.cluster.protocol.api.labels import LabelChange
-from strongroom.cluster.protocol.errors import (
-    ConfigInUse,
-    InvalidRequest,
-    SecretInUse,
-)
+from strongroom.cluster.protocol.errors import ConfigInUse, InvalidRequest, SecretInUse
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.members import Level
 from strongroom.cluster.store.records.secrets import ConfigRecord, SecretRecord

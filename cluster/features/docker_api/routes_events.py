@@ -22,17 +22,13 @@ from strongroom.cluster.control.fair_slots import FairSlots
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.features.docker_api import shapes
 from strongroom.cluster.features.docker_api.filters import Filters
-from strongroom.cluster.features.docker_api.router import (
-    DockerRouter,
-)
+from strongroom.cluster.features.docker_api.router import DockerRouter
 from strongroom.cluster.features.events.operations import EventFilter, Events
 from strongroom.cluster.features.events.routes import stream_end
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.api import docker as api
 from strongroom.cluster.protocol.api.events import EventLine
-from strongroom.cluster.protocol.errors import (
-    InvalidRequest,
-)
+from strongroom.cluster.protocol.errors import InvalidRequest
 
 _OBJECTS: Final = ("secret", "config", "service", "node")
 

@@ -18,15 +18,10 @@ from strongroom.cluster.control.requests import RequestContext
 from strongroom.cluster.features.docker_api import shapes
 from strongroom.cluster.features.docker_api.filters import Filters
 from strongroom.cluster.features.docker_api.lookup import check_version, only_match
-from strongroom.cluster.features.docker_api.router import (
-    DockerRouter,
-)
+from strongroom.cluster.features.docker_api.router import DockerRouter
 from strongroom.cluster.protocol.api import docker as api
 from strongroom.cluster.protocol.api.nodes import AvailabilityName, NodeChange
-from strongroom.cluster.protocol.errors import (
-    InvalidRequest,
-    NodeNotFound,
-)
+from strongroom.cluster.protocol.errors import InvalidRequest, NodeNotFound
 from strongroom.cluster.protocol.labels import carries
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import Availability, Level, NodeRecord, NodeState

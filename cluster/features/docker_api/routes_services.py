@@ -7,25 +7,14 @@ from strongroom.cluster.control.operations.services import Services, get_service
 from strongroom.cluster.control.policy import Action, Principal, in_reach
 from strongroom.cluster.control.requests import RequestContext, Requests
 from strongroom.cluster.control.rules.responses import service_response
-from strongroom.cluster.features.docker_api import shapes
+from strongroom.cluster.features.docker_api import lookup, shapes
 from strongroom.cluster.features.docker_api.filters import Filters
-from strongroom.cluster.features.docker_api.lookup import (
-    check_version,
-    listed,
-    name_of,
-    stale_version,
-)
-from strongroom.cluster.features.docker_api.router import (
-    DockerRouter,
-)
+from strongroom.cluster.features.docker_api.router import DockerRouter
 from strongroom.cluster.features.docker_api.service_specs import SourceIds, changed_spec
 from strongroom.cluster.protocol.api import docker as api
 from strongroom.cluster.protocol.api.service_specs import ServiceDraft
 from strongroom.cluster.protocol.api.services import Service
-from strongroom.cluster.protocol.errors import (
-    InvalidRequest,
-    StaleVersion,
-)
+from strongroom.cluster.protocol.errors import InvalidRequest, StaleVersion
 from strongroom.cluster.store.view import View
 
 _FILTERS: Final = ("id", "name", "label", "mode", "runtime")
@@ -40,14 +29,14 @@ def add_services(router: DockerRouter, requests: Requests, services: Services) -
         wanted = Filters(filters, _FILTERS)
         return [
             shapes.service(one, _source_ids(view, one))
-            for one in listed(principal, view.services, services.list, wanted)
+            for one in lookup.listed(principal, view.services, services.list, wanted)
             if wanted.matches("mode", "global" if one["spec"]["global"] else "replicated")
             and wanted.matches("runtime", "container")
         ]
 
     @router.query(api.docker_inspect_service)
     async def inspect_service(principal: Principal, name: str) -> api.DockerService:
-        found = services.inspect(principal, name_of(principal, view.services, name))
+        found = services.inspect(principal, lookup.name_of(principal, view.services, name))
         shown = shapes.service(found, _source_ids(view, found))
         if (rollout_id := _find_rollout(view, found)) is not None:
             rollout = RolloutStatus(requests).inspect(principal, rollout_id)
@@ -65,7 +54,7 @@ def add_services(router: DockerRouter, requests: Requests, services: Services) -
         version: int = 0,
         rollback: str = "",
     ) -> api.DockerWarnings:
-        name = name_of(context.principal, view.services, name)
+        name = lookup.name_of(context.principal, view.services, name)
         if rollback not in {"", "none", "previous"}:
             raise InvalidRequest("`rollback` takes previous or none")
         try:
@@ -75,12 +64,12 @@ def add_services(router: DockerRouter, requests: Requests, services: Services) -
             draft, warnings = _translate(requests, context.principal, name, body, version)
             await services.update(context, name, draft, version, skip_same=True)
         except StaleVersion:
-            raise stale_version() from None
+            raise lookup.stale_version() from None
         return {"Warnings": warnings}
 
     @router.change(api.docker_remove_service)
     async def remove_service(context: RequestContext, name: str) -> None:
-        await services.remove(context, name_of(context.principal, view.services, name))
+        await services.remove(context, lookup.name_of(context.principal, view.services, name))
 
 
 def _translate(
@@ -91,7 +80,7 @@ def _translate(
     # First, because the translation's errors say something about the present spec.
     requests.check(principal, Action.SERVICE_UPDATE, service_resource(view, name))
     present = service_response(view, get_service(view, name).record)
-    check_version(version, present["spec_number"])
+    lookup.check_version(version, present["spec_number"])
 
     def find_id(source: str, config: bool) -> str | None:
         stored = view.config_by_name(source) if config else view.secret_by_name(source)

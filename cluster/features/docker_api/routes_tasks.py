@@ -8,9 +8,7 @@ from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.features.docker_api import shapes
 from strongroom.cluster.features.docker_api.filters import Filters
 from strongroom.cluster.features.docker_api.lookup import only_match
-from strongroom.cluster.features.docker_api.router import (
-    DockerRouter,
-)
+from strongroom.cluster.features.docker_api.router import DockerRouter
 from strongroom.cluster.protocol.api import docker as api
 from strongroom.cluster.protocol.api.services import Service, Task
 from strongroom.cluster.protocol.errors import NotFound

@@ -14,11 +14,7 @@ from typing import Final
 
 from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach, sees_all
 from strongroom.cluster.control.requests import Requests
-from strongroom.cluster.features.events.record_history import (
-    AuditedChange,
-    RecordHistory,
-    RevisionChanges,
-)
+from strongroom.cluster.features.events import record_history
 from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api.events import Attributes, EventLine
 from strongroom.cluster.protocol.errors import HistoryGone, InvalidRequest
@@ -91,7 +87,9 @@ class Event:
         return sees_all(principal) or any(in_reach(principal, labels) for labels in self.labels)
 
 
-def event_of(audited: AuditedChange, name_of_node: Callable[[str], str]) -> Event | None:
+def event_of(
+    audited: record_history.AuditedChange, name_of_node: Callable[[str], str]
+) -> Event | None:
     """Return the event for a change of a record; None if the object itself did not change."""
     if audited.entry is not None and audited.entry.action == Action.SECRET_COMPARE:
         return None  # It only counts mismatches; a dry run must not look like an update.
@@ -139,7 +137,7 @@ class Events:
         up_to = None if follow else await store.mark()
         if start is None and follow:
             start = store.view.revision
-        past = RecordHistory(store, KINDS)
+        past = record_history.RecordHistory(store, KINDS)
         await past.begin(start)
         return self._lines(past, who, wanted, up_to)
 
@@ -158,7 +156,7 @@ class Events:
 
     async def _lines(
         self,
-        past: RecordHistory,
+        past: record_history.RecordHistory,
         who: Callable[[], Principal],
         wanted: EventFilter,
         up_to: int | None,
@@ -190,7 +188,10 @@ class Events:
                     return
 
     async def _events(
-        self, batch: RevisionChanges, who: Callable[[], Principal], wanted: EventFilter
+        self,
+        batch: record_history.RevisionChanges,
+        who: Callable[[], Principal],
+        wanted: EventFilter,
     ) -> list[EventLine]:
         if not batch.changes:
             return []
@@ -207,7 +208,7 @@ class Events:
                 lines.append(_line(revision, event, one))
         return lines
 
-    def _event_of(self, audited: AuditedChange) -> Event | None:
+    def _event_of(self, audited: record_history.AuditedChange) -> Event | None:
         if audited.change.kind is Kind.TASK_STATUS:
             return self._of_task(audited.change.before, audited.change.after)
         return event_of(audited, self._name_of_node)
@@ -236,7 +237,7 @@ class Events:
         return stored.record.name if stored is not None else node_id
 
 
-def _line(revision: str, event: Event, audited: AuditedChange) -> EventLine:
+def _line(revision: str, event: Event, audited: record_history.AuditedChange) -> EventLine:
     entry = audited.entry
     return {
         "revision": revision,
@@ -253,10 +254,10 @@ def _line(revision: str, event: Event, audited: AuditedChange) -> EventLine:
 
 
 async def _with_keepalive(
-    revisions: AsyncGenerator[RevisionChanges, None], majority: Majority
-) -> AsyncGenerator[RevisionChanges | None, None]:
+    revisions: AsyncGenerator[record_history.RevisionChanges, None], majority: Majority
+) -> AsyncGenerator[record_history.RevisionChanges | None, None]:
     """Yield each revision, and None after each `KEEPALIVE_S` without one."""
-    coming: asyncio.Task[RevisionChanges | None] | None = None
+    coming: asyncio.Task[record_history.RevisionChanges | None] | None = None
     try:
         while True:
             coming = coming or asyncio.create_task(_next(revisions))
@@ -276,7 +277,9 @@ async def _with_keepalive(
         await revisions.aclose()
 
 
-async def _next(revisions: AsyncIterator[RevisionChanges]) -> RevisionChanges | None:
+async def _next(
+    revisions: AsyncIterator[record_history.RevisionChanges],
+) -> record_history.RevisionChanges | None:
     return await anext(revisions, None)
 
 

@@ -13,12 +13,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from strongroom.cluster.engine.interface import Change, Entry, WatchBatch, list_entries
-from strongroom.cluster.protocol.errors import (
-    Compacted,
-    HistoryGone,
-    InvariantViolation,
-    OpenFailed,
-)
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.seal.envelope import open_record, peek
 from strongroom.cluster.store.audit_chain import AUDIT_KIND
 from strongroom.cluster.store.key_epochs import KEYRING_KEY
@@ -53,7 +48,7 @@ class RecordHistory:
 
     def __init__(self, store: SealedStore, kinds: Collection[Kind]) -> None:
         if Kind.SECRET_VALUE in kinds:
-            raise InvariantViolation("the history of secret values cannot be read")
+            raise errors.InvariantViolation("the history of secret values cannot be read")
         self._store = store
         self._kinds = frozenset(kinds)
         self._known: dict[bytes, Record] = {}
@@ -81,7 +76,7 @@ class RecordHistory:
         try:
             for kind in self._kinds:
                 await self._list(kind, since)
-        except (Compacted, OpenFailed):
+        except (errors.Compacted, errors.OpenFailed):
             raise await self._gone() from None
 
     async def revisions(self) -> AsyncGenerator[RevisionChanges, None]:
@@ -93,7 +88,7 @@ class RecordHistory:
         try:
             async for batch in batches:
                 yield self._changes_of(batch)
-        except (Compacted, OpenFailed):
+        except (errors.Compacted, errors.OpenFailed):
             raise await self._gone() from None
 
     async def _list(self, kind: Kind, at: int) -> None:
@@ -141,7 +136,7 @@ class RecordHistory:
         opened = open_record(keyring, kind=kind.value, engine_key=entry.key, sealed=entry.value)
         record = decode(kind, opened.plaintext)
         if keyring.engine_key(kind.value, record.id) != entry.key:
-            raise OpenFailed
+            raise errors.OpenFailed
         return record
 
     def _entries(self, batch: WatchBatch) -> dict[bytes, AuditEntry]:
@@ -161,17 +156,17 @@ class RecordHistory:
         try:
             opened = open_record(keyring, kind=AUDIT_KIND, engine_key=entry.key, sealed=entry.value)
             link = decode_audit(opened.plaintext)
-        except OpenFailed:
+        except errors.OpenFailed:
             return None
         stream = link.stream
         return link if keyring.stream_key(stream, link.sequence) == entry.key else None
 
-    async def _gone(self) -> HistoryGone:
+    async def _gone(self) -> errors.HistoryGone:
         oldest, _ = await self._oldest()
         if oldest <= self.since:
             # A state that was tampered with, or that lost its key a moment ago.
-            return HistoryGone()
-        return HistoryGone(
+            return errors.HistoryGone()
+        return errors.HistoryGone(
             f"history starts at revision {self._store.revision(oldest)}; follow from there, "
             "and list the objects for their current state"
         )
@@ -190,9 +185,9 @@ class RecordHistory:
         try:
             async for batch in first:
                 return batch.revision, False
-        except Compacted as compacted:
+        except errors.Compacted as compacted:
             return compacted.revision, True
-        raise InvariantViolation("a watch does not end by itself")
+        raise errors.InvariantViolation("a watch does not end by itself")
 
     async def _oldest_readable(self, kept: int) -> int:
         """Return the first revision after which no state is sealed under a destroyed key epoch.
@@ -221,11 +216,11 @@ class RecordHistory:
                 readable = batch.revision
             if batch.revision >= until:
                 return readable
-        raise InvariantViolation("a watch does not end by itself")
+        raise errors.InvariantViolation("a watch does not end by itself")
 
     def _has_key(self, entry: Entry) -> bool:
         """Return whether the key epoch of an entry still exists."""
         try:
             return peek(entry.value).epoch in self._store.keyring.epochs
-        except OpenFailed:
+        except errors.OpenFailed:
             return False

@@ -16,12 +16,7 @@ import msgspec
 from strongroom.cluster.backup.lost import LostVersions
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize, hook_of
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests
-from strongroom.cluster.control.rules.recovery.restored import (
-    has_awaited_nodes,
-    is_copy,
-    is_new_version,
-    may_be_drill,
-)
+from strongroom.cluster.control.rules.recovery import restored
 from strongroom.cluster.control.rules.rotations.rotation import open_rotation
 from strongroom.cluster.dispatcher.lost_reports import LostReports
 from strongroom.cluster.hook.database import RoleServer, describe_stray_role
@@ -50,7 +45,7 @@ class LostCredentials:
     async def list(self, principal: Principal) -> api.LostCredentialList:
         """Return the roles of lost versions, each with what its revocation waits for."""
         self.requests.check(principal, Action.HOOK_USE, Resource("hook"))
-        if not is_copy(self.requests.store.view):
+        if not restored.is_copy(self.requests.store.view):
             return {"credentials": []}
         servers = self.hooks.find_role_servers()
         found = await asyncio.gather(*(self._inspect(*one) for one in servers.items()))
@@ -127,12 +122,12 @@ class LostCredentials:
 
     def _find_obstacle(self, view: View, name: str) -> str:
         """Return why the lost credentials of a secret may still be needed, or ""."""
-        if may_be_drill(view):
+        if restored.may_be_drill(view):
             return "no node of the backup is admitted, so it may be the running cluster's"
-        if has_awaited_nodes(view) or any(one.record.waits for one in view.nodes.intact()):
+        if restored.has_awaited_nodes(view) or any(one.record.waits for one in view.nodes.intact()):
             return "a node that has not returned may use it; admit or remove that node"
         stored = view.secret_by_name(name)
-        if stored is None or not is_new_version(view, stored.record.primary):
+        if stored is None or not restored.is_new_version(view, stored.record.primary):
             return f"secret {name} has no new version yet; rotate it"
         for report in self.reports.collect():
             is_same = report.lost.secret_id == stored.record.id or report.lost.name == name
@@ -177,7 +172,7 @@ def _tasks(view: View, secret: SecretRecord) -> Iterator[TaskRecord]:
 
 def _has_new_version(view: View, task: TaskRecord, secret: SecretRecord) -> bool:
     """Return whether a task has acknowledged a version that was created since the restore."""
-    new = {version.number for version in secret.versions if is_new_version(view, version)}
+    new = {version.number for version in secret.versions if restored.is_new_version(view, version)}
     status = view.task_statuses.get(task.id)
     mounted = status.record.mounted if status is not None else ()
     return any(one.secret_id == secret.id and one.version in new for one in mounted)

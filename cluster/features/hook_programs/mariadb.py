@@ -9,16 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from strongroom.cluster.features.hook_programs import mariadb_client
-from strongroom.cluster.features.hook_programs.login import (
-    NO_CREDENTIAL,
-    Login,
-    Outcome,
-    explain_failed_login,
-    judge_new_login,
-    judge_revoked_login,
-    not_checked,
-)
+from strongroom.cluster.features.hook_programs import login, mariadb_client
 from strongroom.cluster.features.hook_programs.mariadb_account import (
     NATIVE,
     NO_PASSWORD,
@@ -73,7 +64,7 @@ class _Inspection:
     """None: it cannot be read."""
     other_hosts: dict[str, Account] = field(default_factory=dict)
     """The entries with the same user name, if mysql.global_priv can be read."""
-    control: Login = NO_CREDENTIAL
+    control: login.Login = login.NO_CREDENTIAL
 
     @property
     def name(self) -> str:
@@ -96,9 +87,11 @@ class _Inspection:
     async def execute(self, script: str) -> list[list[str]] | None:
         return await mariadb_client.execute(self.server, script, self.timeout_s)
 
-    async def log_in(self, password: str) -> Login:
+    async def log_in(self, password: str) -> login.Login:
         if int(_values(self.settings, "@errors")[0]) < _MOST_FAILED_LOGINS:
-            return Login(Outcome.NOT_TRIED, "max_password_errors could block the account")
+            return login.Login(
+                login.Outcome.NOT_TRIED, "max_password_errors could block the account"
+            )
         script = _SESSION.format(name=self.name)
         return await mariadb_client.log_in(self.server, password, script, self.timeout_s)
 
@@ -123,7 +116,7 @@ async def change(server: Server, call: HookCall, timeout_s: float) -> HookResult
         await found.set_rules([rule for rule in (*existing, *added) if rule != NO_PASSWORD])
     elif found.account is not None and rule_of(password) not in found.account.rules:
         raise CredentialRefused(f"account {server.account} no longer has the new password")
-    result = judge_new_login(found.control, await found.log_in(password))
+    result = login.judge_new_login(found.control, await found.log_in(password))
     return result if result.checked else _add_blind_spots(found, result)
 
 
@@ -140,7 +133,7 @@ async def test(server: Server, call: HookCall, timeout_s: float) -> HookResult:
     )
     if found.control.is_accepted:
         return HookResult()
-    return _add_blind_spots(found, not_checked(explain_failed_login(found.control)))
+    return _add_blind_spots(found, login.not_checked(login.explain_failed_login(found.control)))
 
 
 async def _inspect(server: Server, timeout_s: float, passwords: Sequence[str]) -> _Inspection:
@@ -189,7 +182,7 @@ def _check_setup(found: _Inspection, call: HookCall) -> None:
 
 def _check_unread_account(found: _Inspection, call: HookCall) -> None:
     account = found.server.account
-    if found.control.outcome is Outcome.NO_SESSION:
+    if found.control.outcome is login.Outcome.NO_SESSION:
         raise CredentialRefused(f"account {account} opens no session: {found.control.reason}")
     _check_no_hidden_plugin(found)
     if _is_first_generated_version(call):
@@ -235,11 +228,13 @@ async def _revoke(server: Server, call: HookCall, timeout_s: float) -> HookResul
     except mariadb_client.NotMariaDb as error:
         if call.action is HookAction.RETIRE:
             raise
-        return not_checked(error.message)  # `prepare` stopped at this, before its change
+        return login.not_checked(error.message)  # `prepare` stopped at this, before its change
     revoked, valid = rule_of(password), [rule_of(one) for one in retained]
     if found.account is None:
         if call.action is HookAction.ROLLBACK and _was_refused_unchanged(found, call):
-            return judge_revoked_login(call.revoked, await found.log_in(password), found.control)
+            return login.judge_revoked_login(
+                call.revoked, await found.log_in(password), found.control
+            )
         _check_no_hidden_plugin(found)
         rules = valid or [rule_of(text_of(call.retained[0]))]
         await found.set_rules(rules)
@@ -257,8 +252,8 @@ async def _revoke(server: Server, call: HookCall, timeout_s: float) -> HookResul
             )
     # In this order, the successful login resets the server's count of failed ones.
     refused = await found.log_in(password)
-    control = await found.log_in(retained[0]) if retained else NO_CREDENTIAL
-    result = judge_revoked_login(call.revoked, refused, control)
+    control = await found.log_in(retained[0]) if retained else login.NO_CREDENTIAL
+    result = login.judge_revoked_login(call.revoked, refused, control)
     if found.account is not None and revoked not in found.account.rules and not result.checked:
         result = HookResult()  # the server's own list does not have it
     sessions = _values(mariadb_client.rows_of(control.output), "@sessions")
@@ -322,7 +317,7 @@ def _is_first_generated_version(call: HookCall) -> bool:
     )
 
 
-def _entry_of(session: Login) -> str:
+def _entry_of(session: login.Login) -> str:
     return next(iter(_values(mariadb_client.rows_of(session.output), "@user")), "")
 
 

@@ -29,13 +29,7 @@ from strongroom.cluster.features.hook_programs.server import (
     revoked_password,
     text_of,
 )
-from strongroom.cluster.hook.contract import (
-    Credential,
-    CredentialRefused,
-    HookAction,
-    HookCall,
-    HookResult,
-)
+from strongroom.cluster.hook import contract
 from strongroom.cluster.hook.database import describe_stray_role
 from strongroom.cluster.protocol.errors import HookFailed
 from strongroom.cluster.protocol.ids import VersionNumber
@@ -81,16 +75,16 @@ class _Inspection:
         )
 
 
-async def change(server: Server, call: HookCall, timeout_s: float) -> HookResult:
+async def change(server: Server, call: contract.HookCall, timeout_s: float) -> contract.HookResult:
     """Carry out a call. Raises HookFailed; neither its text nor a statement has a password."""
     found = await _inspect(server, timeout_s)
-    revokes = call.action in {HookAction.RETIRE, HookAction.ROLLBACK}
+    revokes = call.action in {contract.HookAction.RETIRE, contract.HookAction.ROLLBACK}
     if server.type == ONE_ROLE:
         return await (_revoke_password(found, call) if revokes else _set_password(found, call))
     return await (_revoke_role(found, call) if revokes else _add_role(found, call))
 
 
-async def test(server: Server, call: HookCall, timeout_s: float) -> HookResult:
+async def test(server: Server, call: contract.HookCall, timeout_s: float) -> contract.HookResult:
     """Try the statements in a transaction that is rolled back, and the logins. Raises HookFailed.
 
     A version's role can log in only once it is committed, so one exists for the time of the test.
@@ -134,7 +128,7 @@ class VersionRoles:
 
     def find_role(self, value: SecretBytes) -> str:
         """Return the name of a value's role, or "" if it names none."""
-        passwords = passwords_of([Credential(VersionNumber(0), value)])
+        passwords = passwords_of([contract.Credential(VersionNumber(0), value)])
         return next((_role_of(self._server, password) for password in passwords), "")
 
 
@@ -163,15 +157,15 @@ async def _inspect(server: Server, timeout_s: float) -> _Inspection:
 # A role for each version
 
 
-async def _add_role(found: _Inspection, call: HookCall) -> HookResult:
+async def _add_role(found: _Inspection, call: contract.HookCall) -> contract.HookResult:
     server = found.server
     role, password = _split_version(server, call.new)
     control = await _log_in_as_version(found, passwords_of([call.previous, *call.active]))
-    if call.action is not HookAction.CONFIRM:
+    if call.action is not contract.HookAction.CONFIRM:
         await _check_not_ordinary_password(found, call.previous)
         await found.commit(_format_add_role(server, call))
     elif role not in found.version_roles:
-        raise CredentialRefused("the role of the new version is gone, or cannot log in")
+        raise contract.CredentialRefused("the role of the new version is gone, or cannot log in")
     new = await found.log_in(role, password)
     advice = ""
     if new.outcome is Outcome.REFUSED:
@@ -185,7 +179,7 @@ async def _add_role(found: _Inspection, call: HookCall) -> HookResult:
     return judge_new_login(control, new, advice)
 
 
-async def _check_not_ordinary_password(found: _Inspection, current: Credential) -> None:
+async def _check_not_ordinary_password(found: _Inspection, current: contract.Credential) -> None:
     """Raise CredentialRefused if the clients use the whole value, as the account's password."""
     account = found.server.account
     for password in passwords_of([current]):
@@ -197,14 +191,14 @@ async def _check_not_ordinary_password(found: _Inspection, current: Credential) 
         login = await found.log_in(account, password)
         is_unknown = login.outcome in {Outcome.REFUSED, Outcome.NOT_TRIED}
         if login.has_valid_password or (is_unknown and not GENERATED.fullmatch(password)):
-            raise CredentialRefused(
+            raise contract.CredentialRefused(
                 f"version {current.version} is an ordinary password of role {account}, and its "
                 "clients would be locked out, as this type gives each version another user name; "
                 f'create a new secret without a file, or use type "{ONE_ROLE}", see {MANUAL}'
             )
 
 
-async def _revoke_role(found: _Inspection, call: HookCall) -> HookResult:
+async def _revoke_role(found: _Inspection, call: contract.HookCall) -> contract.HookResult:
     server, retained = found.server, passwords_of(call.retained)
     value = revoked_password(call)
     role, valid_roles = _role_of(server, value), {_role_of(server, one) for one in retained}
@@ -217,21 +211,25 @@ async def _revoke_role(found: _Inspection, call: HookCall) -> HookResult:
             control = await _log_in_as_version(found, retained)
         result = judge_revoked_login(call.revoked, revoked, control)
         # The server's own list of roles is a proof as well.
-        results.append(result if role in found.version_roles else HookResult())
+        results.append(result if role in found.version_roles else contract.HookResult())
     was_version_role = role in found.version_roles or role in found.sessions
-    if call.action is HookAction.RETIRE and not was_version_role and found.accepts_own_password:
+    if (
+        call.action is contract.HookAction.RETIRE
+        and not was_version_role
+        and found.accepts_own_password
+    ):
         results.append(await _check_not_account_password(found, call.revoked, value))
     after = await _inspect(server, found.timeout_s)
     return replace(
-        next((result for result in results if not result.checked), HookResult()),
+        next((result for result in results if not result.checked), contract.HookResult()),
         other_passwords=_name_other_logins(after, valid_roles),
         open_sessions=after.sessions.get(role or server.account, 0),
     )
 
 
 async def _check_not_account_password(
-    found: _Inspection, revoked: Credential, value: str
-) -> HookResult:
+    found: _Inspection, revoked: contract.Credential, value: str
+) -> contract.HookResult:
     """Check a value that was set by hand, for which no role was made."""
     account = found.server.account
     login = await found.log_in(account, value)
@@ -269,7 +267,7 @@ def _role_of(server: Server, value: str) -> str:
     return name[:_LONGEST_NAME] if GENERATED.fullmatch(value) else ""
 
 
-def _split_version(server: Server, credential: Credential) -> tuple[str, str]:
+def _split_version(server: Server, credential: contract.Credential) -> tuple[str, str]:
     """Return name and password of a version's role."""
     value = text_of(credential)
     role = _role_of(server, value)
@@ -279,43 +277,43 @@ def _split_version(server: Server, credential: Credential) -> tuple[str, str]:
             "`--generate password`, of 24 characters or more"
         )
     if len(role) <= len(server.account) + ROLE_SUFFIX_SIZE // 2:
-        raise CredentialRefused(
+        raise contract.CredentialRefused(
             f"the name of role {server.account} is too long to tell its versions apart; shorten it"
         )
     return role, value[ROLE_SUFFIX_SIZE:]
 
 
-def _format_add_role(server: Server, call: HookCall) -> str:
+def _format_add_role(server: Server, call: contract.HookCall) -> str:
     role, password = _split_version(server, call.new)
     return sql.ADD_ROLE.format(
         account=server.account,
         role=role,
         verifier=sql.make_verifier(password, call.operation, call.new.version),
         # The role of a test expires, in case the manager ends before it can drop it.
-        valid_until="now() + '10 min'" if call.action is HookAction.TEST else "'infinity'",
+        valid_until="now() + '10 min'" if call.action is contract.HookAction.TEST else "'infinity'",
     )
 
 
 # One role, whose password is replaced
 
 
-async def _set_password(found: _Inspection, call: HookCall) -> HookResult:
+async def _set_password(found: _Inspection, call: contract.HookCall) -> contract.HookResult:
     _check_account_can_log_in(found)
     control = NO_CREDENTIAL
-    if call.action is HookAction.PREPARE:
+    if call.action is contract.HookAction.PREPARE:
         control = await _log_in_as_account(found, call.previous)
         await found.commit(_format_set_password(found.server, call, call.new))
     return judge_new_login(control, await found.log_in(found.server.account, text_of(call.new)))
 
 
-async def _revoke_password(found: _Inspection, call: HookCall) -> HookResult:
+async def _revoke_password(found: _Inspection, call: contract.HookCall) -> contract.HookResult:
     account, password = found.server.account, revoked_password(call)
     # `prepare` does not change a role that cannot log in, and its password need not be version 1.
     is_unchanged = call.previous.version == 1 and (found.is_expired or not found.can_log_in)
-    if call.action is HookAction.ROLLBACK and not is_unchanged:
+    if call.action is contract.HookAction.ROLLBACK and not is_unchanged:
         await found.commit(_format_set_password(found.server, call, call.previous))
     revoked = await found.log_in(account, password)
-    if revoked.has_valid_password and call.action is HookAction.RETIRE:
+    if revoked.has_valid_password and call.action is contract.HookAction.RETIRE:
         raise HookFailed(
             f"version {call.revoked.version} is still the one password of role {account}; "
             f"`strongroom secret rotate {call.secret} --generate` replaces it"
@@ -324,29 +322,33 @@ async def _revoke_password(found: _Inspection, call: HookCall) -> HookResult:
     return replace(result, open_sessions=found.sessions.get(account, 0))
 
 
-async def _test_account_login(found: _Inspection, call: HookCall) -> HookResult:
+async def _test_account_login(found: _Inspection, call: contract.HookCall) -> contract.HookResult:
     login = await _log_in_as_account(found, call.previous)
     if login.is_accepted:
-        return HookResult()
+        return contract.HookResult()
     return not_checked(explain_failed_login(login))
 
 
 def _check_account_can_log_in(found: _Inspection) -> None:
     account = found.server.account
     if found.is_expired:
-        raise CredentialRefused(
+        raise contract.CredentialRefused(
             f"role {account} has expired, so no password logs in; run "
             f"`ALTER ROLE \"{account}\" VALID UNTIL 'infinity'`"
         )
     if not found.can_log_in:
-        raise CredentialRefused(f'role {account} cannot log in; run `ALTER ROLE "{account}" LOGIN`')
+        raise contract.CredentialRefused(
+            f'role {account} cannot log in; run `ALTER ROLE "{account}" LOGIN`'
+        )
 
 
-async def _log_in_as_account(found: _Inspection, credential: Credential) -> Login:
+async def _log_in_as_account(found: _Inspection, credential: contract.Credential) -> Login:
     passwords = passwords_of([credential])
     return await found.log_in(found.server.account, passwords[0]) if passwords else NO_CREDENTIAL
 
 
-def _format_set_password(server: Server, call: HookCall, credential: Credential) -> str:
+def _format_set_password(
+    server: Server, call: contract.HookCall, credential: contract.Credential
+) -> str:
     verifier = sql.make_verifier(text_of(credential), call.operation, credential.version)
     return sql.SET_PASSWORD.format(account=server.account, verifier=verifier)

@@ -9,21 +9,7 @@ import hmac
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
-from strongroom.cluster.features.hook_programs.login import (
-    CLEARTEXT,
-    NO_CREDENTIAL,
-    Login,
-    judge_new_login,
-    judge_revoked_login,
-    not_checked,
-)
-from strongroom.cluster.features.hook_programs.redis_client import (
-    attempt,
-    execute,
-    fields_of,
-    log_in,
-    strings_of,
-)
+from strongroom.cluster.features.hook_programs import login, redis_client
 from strongroom.cluster.features.hook_programs.redis_saving import check_saving, save_users
 from strongroom.cluster.features.hook_programs.server import (
     GENERATED,
@@ -59,11 +45,13 @@ async def change(server: Server, call: HookCall, _timeout_s: float) -> HookResul
         # Also before the change: a server that cannot save must not be changed.
         await save_users(server, state.info, was_rotated=was_rotated)
         rules = [f"#{_digest(one)}" for one in (*passwords_of([call.previous]), password)]
-        await execute(server, ("ACL", "SETUSER", server.account, *rules))
+        await redis_client.execute(server, ("ACL", "SETUSER", server.account, *rules))
         await save_users(server, state.info, was_rotated=was_rotated)
     elif not _is_among(_digest(password), state.digests):
         raise CredentialRefused(f"user {server.account} no longer has the new password")
-    return _mention_replicas(state, judge_new_login(control, await log_in(server, password)))
+    return _mention_replicas(
+        state, login.judge_new_login(control, await redis_client.log_in(server, password))
+    )
 
 
 async def test(server: Server, call: HookCall, _timeout_s: float) -> HookResult:
@@ -83,7 +71,7 @@ async def test(server: Server, call: HookCall, _timeout_s: float) -> HookResult:
         raise HookFailed(explain_own_account(server.account))
     warning = await check_saving(server, state.info, was_rotated=_was_rotated(call, state))
     name, digest = f"strongroom-{call.operation[:12]}", _digest(text_of(call.new))
-    await execute(
+    await redis_client.execute(
         server,
         ("ACL", "SETUSER", name, "off", f"#{digest}", f"!{digest}"),
         ("ACL", "DELUSER", name),
@@ -93,24 +81,26 @@ async def test(server: Server, call: HookCall, _timeout_s: float) -> HookResult:
 
 async def _test_login(server: Server, call: HookCall, state: _State) -> HookResult:
     if not server.may_send_password:
-        return not_checked(CLEARTEXT.reason)
+        return login.not_checked(login.CLEARTEXT.reason)
     control = await _log_in_as_control(server, call)
-    if control is not NO_CREDENTIAL and not control.is_accepted:
-        return not_checked(f"Redis refuses the secret's current version, {call.previous.version}")
+    if control is not login.NO_CREDENTIAL and not control.is_accepted:
+        return login.not_checked(
+            f"Redis refuses the secret's current version, {call.previous.version}"
+        )
     return _mention_replicas(state, HookResult())
 
 
 async def _fetch_state(server: Server) -> _State:
-    user, *sections = await execute(
+    user, *sections = await redis_client.execute(
         server, ("ACL", "GETUSER", server.account), ("INFO", "server"), ("INFO", "replication")
     )
     if user is None:
         raise HookFailed(f"Redis has no user {server.account}")
     lines = (line.partition(":") for section in sections for line in str(section).splitlines())
-    fields = fields_of(user)
+    fields = redis_client.fields_of(user)
     return _State(
-        strings_of(fields.get("flags")),
-        strings_of(fields.get("passwords")),
+        redis_client.strings_of(fields.get("flags")),
+        redis_client.strings_of(fields.get("passwords")),
         {name: value for name, _colon, value in lines},
     )
 
@@ -143,13 +133,13 @@ async def _revoke(server: Server, call: HookCall, state: _State) -> HookResult:
         restored = passwords_of([call.previous]) if call.action is HookAction.ROLLBACK else []
         # Removing a password that another manager has just removed would be an error.
         rules = [*(f"#{_digest(one)}" for one in restored), f"#{digest}", f"!{digest}"]
-        await execute(server, ("ACL", "SETUSER", server.account, *rules))
+        await redis_client.execute(server, ("ACL", "SETUSER", server.account, *rules))
     try:
         await save_users(server, state.info, was_rotated=_was_rotated(call, state))
     except CredentialRefused as error:
         if was_accepted or call.action is HookAction.RETIRE:
             raise HookFailed(error.message) from None
-        return not_checked(error.message)  # `prepare` stopped at this, before its change
+        return login.not_checked(error.message)  # `prepare` stopped at this, before its change
     after = await _fetch_state(server)
     accepts_any = "nopass" in after.flags and call.action is HookAction.RETIRE
     if accepts_any or _is_among(digest, after.digests):
@@ -157,7 +147,9 @@ async def _revoke(server: Server, call: HookCall, state: _State) -> HookResult:
     sessions = await _count_sessions(server)
     # Where no password may be sent, the server's own list of passwords is the proof.
     if server.may_send_password and "nopass" not in after.flags:
-        judge_revoked_login(call.revoked, await log_in(server, password), NO_CREDENTIAL)
+        login.judge_revoked_login(
+            call.revoked, await redis_client.log_in(server, password), login.NO_CREDENTIAL
+        )
     others = _name_other_passwords(server, after, {*retained, _own_digest(server)})
     return HookResult(other_passwords=others, open_sessions=sessions)
 
@@ -177,7 +169,7 @@ def _name_other_passwords(server: Server, state: _State, known: set[str]) -> tup
 
 async def _count_sessions(server: Server) -> int | None:
     """Return the account's connections; None without the right `+client|list`."""
-    (clients,) = await attempt(server, ("CLIENT", "LIST"))
+    (clients,) = await redis_client.attempt(server, ("CLIENT", "LIST"))
     if not isinstance(clients, str):
         return None
     lines = [line.split() for line in clients.splitlines()]
@@ -191,9 +183,9 @@ def _mention_replicas(state: _State, result: HookResult) -> HookResult:
     return replace(result, checked=False, not_checked_reason=reason)
 
 
-async def _log_in_as_control(server: Server, call: HookCall) -> Login:
+async def _log_in_as_control(server: Server, call: HookCall) -> login.Login:
     current = passwords_of([call.previous])
-    return await log_in(server, current[0]) if current else NO_CREDENTIAL
+    return await redis_client.log_in(server, current[0]) if current else login.NO_CREDENTIAL
 
 
 def _was_rotated(call: HookCall, state: _State) -> bool:

@@ -15,14 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypeAlias
 
-from strongroom.cluster.features.hook_programs.redis_client import (
-    Command,
-    ErrorResponse,
-    attempt,
-    execute,
-    fields_of,
-    strings_of,
-)
+from strongroom.cluster.features.hook_programs import redis_client
 from strongroom.cluster.features.hook_programs.server import MANUAL, Server
 from strongroom.cluster.hook.contract import CredentialRefused
 
@@ -65,7 +58,9 @@ async def check_saving(server: Server, info: Mapping[str, str], *, was_rotated: 
             f"{harm}; this test saved nothing, but the hook's description lets every rotation run "
             f"that command; {_USE_ACLFILE}"
         )
-    is_permitted = await attempt(server, ("ACL", "DRYRUN", server.user, *command)) == ["OK"]
+    is_permitted = await redis_client.attempt(server, ("ACL", "DRYRUN", server.user, *command)) == [
+        "OK"
+    ]
     if not (is_permitted and server.is_local and _can_replace(info.get("process_id", ""), file)):
         await _save(server, command)
     return ""
@@ -91,11 +86,11 @@ def _can_replace(process_id: str, file: Path) -> bool:
     return False
 
 
-async def _save(server: Server, command: Command) -> None:
-    (response,) = await attempt(server, command)
-    if response == ErrorResponse("NOPERM"):
+async def _save(server: Server, command: redis_client.Command) -> None:
+    (response,) = await redis_client.attempt(server, command)
+    if response == redis_client.ErrorResponse("NOPERM"):
         raise CredentialRefused(f"user {server.user} lacks a right, see {MANUAL}")
-    if isinstance(response, ErrorResponse):
+    if isinstance(response, redis_client.ErrorResponse):
         file = "aclfile" if command == _ACL_SAVE else "configuration file"
         raise CredentialRefused(
             f"Redis cannot write its {file}, so a restart would bring the old passwords back; it "
@@ -106,10 +101,10 @@ async def _save(server: Server, command: Command) -> None:
 
 async def _choose_command(
     server: Server, info: Mapping[str, str], *, was_rotated: bool
-) -> tuple[Command, Path]:
+) -> tuple[redis_client.Command, Path]:
     """Return the command that saves the users, and the file that it writes."""
-    (setting,) = await execute(server, ("CONFIG", "GET", "aclfile"))
-    if aclfile := fields_of(setting).get("aclfile"):
+    (setting,) = await redis_client.execute(server, ("CONFIG", "GET", "aclfile"))
+    if aclfile := redis_client.fields_of(setting).get("aclfile"):
         return _ACL_SAVE, Path(str(aclfile))
     if not info.get("config_file"):
         raise CredentialRefused(
@@ -171,7 +166,9 @@ async def _count_modules_of_start(server: Server, info: Mapping[str, str]) -> in
     """
     if info.get("redis_version", "").startswith("6."):
         return 0  # it saves none
-    modules, statistics = await execute(server, ("INFO", "modules"), ("INFO", "commandstats"))
+    modules, statistics = await redis_client.execute(
+        server, ("INFO", "modules"), ("INFO", "commandstats")
+    )
     names = set(re.findall(r"^module:name=([^,]*)", str(modules), re.MULTILINE))
     loads = re.findall(
         r"cmdstat_module\|load(?:ex)?:calls=(\d+).*failed_calls=(\d+)", str(statistics)
@@ -209,15 +206,15 @@ async def _has_users_from_elsewhere(server: Server, in_file: set[str]) -> bool:
 
     Redis overwrites its command line, so this is the only trace of `--user` arguments.
     """
-    users, requirepass, statistics = await execute(
+    users, requirepass, statistics = await redis_client.execute(
         server, ("ACL", "LIST"), ("CONFIG", "GET", "requirepass"), ("INFO", "commandstats")
     )
     missing = 0
-    for _user, name, *rules in map(str.split, strings_of(users)):
+    for _user, name, *rules in map(str.split, redis_client.strings_of(users)):
         is_builtin = (
             name == "default"
             and {"on", "~*", "+@all"} <= set(rules)
-            and ("nopass" in rules or fields_of(requirepass).get("requirepass"))
+            and ("nopass" in rules or redis_client.fields_of(requirepass).get("requirepass"))
         )
         missing += name not in in_file and not is_builtin
     calls = re.search(r"cmdstat_acl(?:\|setuser)?:calls=(\d+)", str(statistics))

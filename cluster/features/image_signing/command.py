@@ -4,19 +4,8 @@ from argparse import Namespace
 from collections.abc import Sequence
 from typing import Final
 
-from strongroom.cluster.cli.arguments import (
-    Parser,
-    Verbs,
-    add_consent,
-    set_api_handler,
-)
-from strongroom.cluster.cli.signing_preview import (
-    NO_IMPACT,
-    confirm,
-    describe_impact,
-    name_services,
-    print_preview,
-)
+from strongroom.cluster.cli import signing_preview
+from strongroom.cluster.cli.arguments import Parser, Verbs, add_consent, set_api_handler
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import (
     Columns,
@@ -237,14 +226,14 @@ def _withdraw(args: Namespace) -> int:
     lines = [
         *(f"to withdraw: {_describe(one)}" for one in selected),
         *(f"still counts: {_describe(one)}" for one in preview["remaining"]),
-        *(describe_impact(preview) or [NO_IMPACT]),
+        *(signing_preview.describe_impact(preview) or [signing_preview.NO_IMPACT]),
     ]
-    if services := name_services(preview):
+    if services := signing_preview.name_services(preview):
         lines.append(f"services that will refuse to start these images: {services}")
     if args.dry_run:
-        print_preview(args, preview, lines)
+        signing_preview.print_preview(args, preview, lines)
         return ExitCode.DONE
-    confirm(args, lines, "Withdraw?")
+    signing_preview.confirm(args, lines, "Withdraw?")
     # By id: a signature that was made after the preview stays.
     ids = [one["id"] for one in selected]
     withdrawn: list[api.Signature] = []

@@ -9,12 +9,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from strongroom.cluster.client.credentials import VALUE_LIMIT
-from strongroom.cluster.features.backup_export.export_format import (
-    BATCH_BYTES,
-    INDEX,
-    ExportedSecret,
-    decode_batches,
-)
+from strongroom.cluster.features.backup_export import export_format
 from strongroom.cluster.features.imports.entries import Entry, is_chosen
 from strongroom.cluster.host.written_files import open_secret_file, read_secret_file
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -26,7 +21,7 @@ def read_export_stream(start: bytes, rest: BinaryIO, keys: Collection[str] = ())
     """Return the chosen entries of a stream; `start` was read from it already."""
     return [
         _entry(number, secret, SecretBytes(secret.value))
-        for number, secret in decode_batches(_read_lines(start, rest))
+        for number, secret in export_format.decode_batches(_read_lines(start, rest))
         if is_chosen(secret.name, keys)
     ]
 
@@ -34,8 +29,8 @@ def read_export_stream(start: bytes, rest: BinaryIO, keys: Collection[str] = ())
 def read_export_folder(folder: Path, keys: Collection[str] = ()) -> list[Entry]:
     """Return the chosen entries that the index of a folder lists."""
     entries = []
-    with open_secret_file(str(folder / INDEX), "index of the export") as index:
-        listed = list(decode_batches(_read_lines(b"", index)))
+    with open_secret_file(str(folder / export_format.INDEX), "index of the export") as index:
+        listed = list(export_format.decode_batches(_read_lines(b"", index)))
     for number, secret in listed:
         if not is_chosen(secret.name, keys):
             continue
@@ -51,13 +46,13 @@ def read_export_folder(folder: Path, keys: Collection[str] = ()) -> list[Entry]:
     return entries
 
 
-def _entry(batch: int, secret: ExportedSecret, value: SecretBytes) -> Entry:
+def _entry(batch: int, secret: export_format.ExportedSecret, value: SecretBytes) -> Entry:
     where = f"batch {batch}"
     return Entry(where, secret.name, value, labels=secret.labels, confined_to=secret.confined_to)
 
 
 def _read_lines(start: bytes, rest: BinaryIO) -> Iterator[bytes]:
     """Yield the lines, of which the first begins with `start`; one that is too long is split."""
-    yield start + rest.readline(BATCH_BYTES)
-    while line := rest.readline(BATCH_BYTES):
+    yield start + rest.readline(export_format.BATCH_BYTES)
+    while line := rest.readline(export_format.BATCH_BYTES):
         yield line

@@ -2,41 +2,39 @@
 
 from collections.abc import Collection, Iterator
 
-from strongroom.cluster.features.imports.entries import (
-    STORE_WHOLE_FILE,
-    Entry,
-    JsonObject,
-    is_chosen,
-    read_json_documents,
-)
+from strongroom.cluster.features.imports import entries
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 
-def read_vault(text: str, keys: Collection[str] = ()) -> Iterator[Entry]:
+def read_vault(text: str, keys: Collection[str] = ()) -> Iterator[entries.Entry]:
     """Yield the chosen fields of each secret. Raises InvalidRequest."""
-    documents = (document for document, _ in read_json_documents(text))
+    documents = (document for document, _ in entries.read_json_documents(text))
     fields = (field for document in documents for field in _secret_fields(document))
     for number, (key, value) in enumerate(fields, 1):
-        if is_chosen(key, keys):
-            yield Entry(f"field {number}", key, SecretBytes(_encode_value(value, number)))
+        if entries.is_chosen(key, keys):
+            yield entries.Entry(f"field {number}", key, SecretBytes(_encode_value(value, number)))
 
 
-def _secret_fields(document: object) -> JsonObject:
+def _secret_fields(document: object) -> entries.JsonObject:
     fields = _get_field(document, "data")
-    is_kv_2 = isinstance(fields, JsonObject) and "data" in dict(fields)
-    if is_kv_2 and isinstance(_get_field(fields, "metadata"), JsonObject):
+    is_kv_2 = isinstance(fields, entries.JsonObject) and "data" in dict(fields)
+    if is_kv_2 and isinstance(_get_field(fields, "metadata"), entries.JsonObject):
         fields = _get_field(fields, "data")
-    if not isinstance(fields, JsonObject):
+    if not isinstance(fields, entries.JsonObject):
         raise InvalidRequest(
             "the JSON contains no secret; take the output of `vault kv get -format=json PATH`, or "
-            + STORE_WHOLE_FILE
+            + entries.STORE_WHOLE_FILE
         )
     return fields
 
 
 def _get_field(parent: object, name: str) -> object:
-    found = [item for key, item in parent if key == name] if isinstance(parent, JsonObject) else []
+    found = (
+        [item for key, item in parent if key == name]
+        if isinstance(parent, entries.JsonObject)
+        else []
+    )
     if len(found) > 1:
         raise InvalidRequest(f"the JSON has the field `{name}` twice; keep one")
     return found[0] if found else None

@@ -12,25 +12,12 @@ from argparse import Namespace
 from collections.abc import Iterator
 from typing import Final
 
-from strongroom.cluster.cli.arguments import (
-    Verbs,
-    count,
-    set_api_handler,
-)
+from strongroom.cluster.cli.arguments import Verbs, count, set_api_handler
 from strongroom.cluster.client.connection import Connection, connect
-from strongroom.cluster.client.output import (
-    cell,
-    say,
-    warn,
-)
+from strongroom.cluster.client.output import cell, say, warn
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import services as api
 from strongroom.cluster.protocol.api.declaration import ApiRequest
-from strongroom.cluster.protocol.errors import (
-    ClusterError,
-    PermissionDenied,
-    TooManyRequests,
-    Unavailable,
-)
 from strongroom.cluster.protocol.printable import printable
 
 TAIL: Final = 100
@@ -93,9 +80,9 @@ class _Log:
             try:
                 yield from self.poll(connection)
                 lost_at = None
-            except TooManyRequests:
+            except errors.TooManyRequests:
                 lost_at = None
-            except (Unavailable, TimeoutError):
+            except (errors.Unavailable, TimeoutError):
                 now_s = connection.clock.monotonic_s()
                 lost_at = now_s if lost_at is None else lost_at
                 if not self._cursors or now_s - lost_at >= GIVE_UP_S:
@@ -113,9 +100,9 @@ class _Log:
                 continue
             try:
                 lines += self._take_lines(connection.send_to((address,), self._request()))
-            except PermissionDenied:
+            except errors.PermissionDenied:
                 raise
-            except (ClusterError, TimeoutError) as error:
+            except (errors.ClusterError, TimeoutError) as error:
                 self._complain(nodes, f"its manager at {address} does not answer: {error}")
         yield from sorted(lines, key=lambda line: str(line.get("at")))
 

@@ -17,11 +17,7 @@ from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.dispatcher.log_calls import NodeLogs
 from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api.services import LOG_NODES, LogLine, Logs, NodeElsewhere
-from strongroom.cluster.protocol.errors import (
-    ClusterError,
-    Conflict,
-    InvalidRequest,
-)
+from strongroom.cluster.protocol.errors import ClusterError, Conflict, InvalidRequest
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.protocol.wire import LOG_LINES, LogChunk
 from strongroom.cluster.store.records.cluster import ManagerState

@@ -19,17 +19,10 @@ from strongroom.cluster.features.setup.settings_file import SETTINGS
 from strongroom.cluster.host import durable
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.pki.trust_bundle import ProvenCluster
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.addresses import is_own_host
 from strongroom.cluster.protocol.admin import State
 from strongroom.cluster.protocol.api import admin
-from strongroom.cluster.protocol.errors import (
-    AlreadyExists,
-    Conflict,
-    InvalidRequest,
-    Locked,
-    PermissionDenied,
-    TokenRefused,
-)
 from strongroom.cluster.protocol.fallback_addresses import list_loopback_addresses
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
@@ -75,13 +68,15 @@ class LocalManager:
         listeners = {}
         if not units.is_running(units.MANAGER):
             if machine.is_listening(self._socket):
-                raise Conflict("a manager that systemd did not start runs here; stop it first")
+                raise errors.Conflict(
+                    "a manager that systemd did not start runs here; stop it first"
+                )
             listeners = {"api_listen": settings.api_listen, "join_listen": settings.join_listen}
         if choices.engine == "etcd" and not settings.seal_file.exists():
             listeners["peer_listen"] = settings.peer_listen
             etcd = settings.etcd or machine.find_program("etcd")
             if etcd is None:
-                raise Conflict(
+                raise errors.Conflict(
                     "etcd is not installed; see docs/how-to/install.md#two-more-managers"
                 )
             machine.require_only_root_writes(etcd)
@@ -90,9 +85,11 @@ class LocalManager:
         if "advertise" in choices.new_settings:
             self._check_new_address(is_port_free="join_listen" in listeners)
         if choices.unlock == "systemd" and not machine.find_program("systemd-creds"):
-            raise Conflict("--unlock systemd needs systemd 250 or later; use --unlock person")
+            raise errors.Conflict(
+                "--unlock systemd needs systemd 250 or later; use --unlock person"
+            )
         if CREDENTIAL.exists() and not settings.seal_file.exists():
-            raise Conflict(f"{CREDENTIAL} has the key of an earlier cluster; move it away")
+            raise errors.Conflict(f"{CREDENTIAL} has the key of an earlier cluster; move it away")
         if self._is_up():
             self._require_chosen_engine()
 
@@ -101,7 +98,7 @@ class LocalManager:
         if is_port_free:
             machine.require_reachable(settings.advertise, settings.join_listen)
         elif not is_own_host(settings.advertise):
-            raise Conflict(
+            raise errors.Conflict(
                 f"{settings.advertise} is not this machine's address; correct --advertise, or "
                 f"behind NAT, set it in {SETTINGS} and restart the manager"
             )
@@ -112,11 +109,11 @@ class LocalManager:
         is_ours = record.unfinished == self._choices.goal and record.unlock_key_file == str(file)
         flag = "--new-unlock-key-file" if self._choices.restore else "--unlock-key-file"
         if os.path.lexists(file) and not (is_ours and file.lstat().st_uid == 0):
-            raise Conflict(
+            raise errors.Conflict(
                 f"{file} exists and may be another cluster's key; name a new file with {flag}"
             )
         if not (file.parent.is_dir() and os.access(file.parent, os.W_OK)):
-            raise Conflict(f"{file.parent} is no writable directory; correct {flag}")
+            raise errors.Conflict(f"{file.parent} is no writable directory; correct {flag}")
 
     def require_key(self) -> None:
         """Get the unlock key before a change that needs it; an unlocked manager checks it."""
@@ -172,7 +169,7 @@ class LocalManager:
         )
         try:
             admin_socket.send(self._socket, admin.create_cluster(body=body))
-        except AlreadyExists:
+        except errors.AlreadyExists:
             if self._fetch_state() == State.EMPTY:  # otherwise by the request of a killed run
                 raise
         self.wait_until_serving()
@@ -185,7 +182,7 @@ class LocalManager:
     def join_cluster(self, join_token: SecretBytes) -> None:
         """Join, or continue an interrupted join."""
         if self._fetch_state() == State.LOCKED:
-            with suppress(Conflict):  # the join is not complete
+            with suppress(errors.Conflict):  # the join is not complete
                 self._unlock()
         body = admin.JoinRequest(
             managers=self._choices.join_addresses,
@@ -195,7 +192,7 @@ class LocalManager:
         if self._fetch_state() in {State.EMPTY, State.LOCKED}:
             try:
                 list(admin_socket.steps(self._socket, admin.join_cluster(body=body)))
-            except TokenRefused as error:
+            except errors.TokenRefused as error:
                 error.add_note(
                     "if it is a worker's token, run `sudo strongroom setup --remove`, then join "
                     "without --role and the unlock flags"
@@ -211,7 +208,7 @@ class LocalManager:
     def _require_chosen_engine(self) -> None:
         cluster = fetch_status(self._choices).get("cluster")
         if cluster and self._choices.engine not in {"", cluster["engine"]["kind"]}:
-            raise Conflict(
+            raise errors.Conflict(
                 "this cluster already runs on another engine; leave out --engine, and see "
                 "docs/how-to/managers.md#move-from-sqlite-to-etcd"
             )
@@ -220,8 +217,8 @@ class LocalManager:
         """Raise Conflict if the token is from another cluster than the manager's."""
         try:
             ProvenCluster.prove(list_own_addresses(self._choices), pinned_root(join_token))
-        except PermissionDenied:
-            raise Conflict(
+        except errors.PermissionDenied:
+            raise errors.Conflict(
                 "this machine is a manager of another cluster; to delete that one, see "
                 "docs/how-to/install.md#uninstall"
             ) from None
@@ -250,7 +247,7 @@ class LocalManager:
     def delete_credential(self) -> None:
         """Delete systemd's copy of the key, once the person's copy is known to be right."""
         if fetch_status(self._choices)["unlocks_by_itself"]:
-            raise Conflict(
+            raise errors.Conflict(
                 "a setting of yours still unlocks the manager; see `systemctl cat "
                 f"{units.MANAGER}` and {SETTINGS}, remove it, and restart the manager"
             )
@@ -261,7 +258,7 @@ class LocalManager:
     def _unlock_key(self) -> SecretBytes:
         file = self._choices.unlock_key_file
         if not file.exists() and not sys.stdin.isatty():
-            raise Locked(
+            raise errors.Locked(
                 f"setup needs the cluster's unlock key, and {file} does not exist; name its file "
                 "with --unlock-key-file"
             )
@@ -280,7 +277,7 @@ class LocalManager:
         key_text, file = self._key_text(), self._choices.unlock_key_file
         try:
             self._send_key(key_text)
-        except PermissionDenied as error:
+        except errors.PermissionDenied as error:
             if file.exists():
                 error.add_note(f"setup has read {file}; name a valid key with --unlock-key-file")
             raise
@@ -293,7 +290,7 @@ class LocalManager:
         words = ("systemd-creds", "decrypt", "--name=unlock-key", CREDENTIAL, "-")
         try:
             self._send_key(machine.run(*words))
-        except (Conflict, InvalidRequest, PermissionDenied):
+        except (errors.Conflict, errors.InvalidRequest, errors.PermissionDenied):
             warn(f"{CREDENTIAL} is outdated: systemd cannot unlock the manager with it")
             return True
         return False
@@ -307,7 +304,7 @@ class LocalManager:
         status = fetch_status(self._choices)
         reason = status["not_unlocked_because"]
         if reason and not self._is_credential_outdated():
-            raise Locked(
+            raise errors.Locked(
                 f"the manager cannot unlock itself: {reason}; see "
                 "docs/how-to/managers.md#unlock-without-a-person"
             )

@@ -24,20 +24,8 @@ from strongroom.cluster.protocol.api import sign_on as api
 from strongroom.cluster.protocol.errors import Conflict, NotFound, PermissionDenied
 from strongroom.cluster.protocol.ids import TokenId
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records.cluster import (
-    SIGN_ON_ID,
-    WAITING_SIGN_ON_ID,
-    PendingJoin,
-    SignOnRecord,
-)
+from strongroom.cluster.store.records import cluster, members
 from strongroom.cluster.store.records.kinds import Kind
-from strongroom.cluster.store.records.members import (
-    NameRecord,
-    OperatorRecord,
-    OperatorRole,
-    TakenIdToken,
-    name_id,
-)
 from strongroom.cluster.store.steps import Create, Replace, Require, Step
 from strongroom.cluster.store.view import Stored, View
 
@@ -63,7 +51,7 @@ class Admission:
         self._issuer = issuer
 
     async def certify(
-        self, sign_on: Stored[SignOnRecord], who: SignedOn, request: Request, peer_ip: str
+        self, sign_on: Stored[cluster.SignOnRecord], who: SignedOn, request: Request, peer_ip: str
     ) -> api.LoginEnrolment:
         """Give a certificate to a person who was checked with the settings `sign_on`.
 
@@ -85,15 +73,15 @@ class Admission:
         )
 
     def _decide(
-        self, view: View, sign_on: Stored[SignOnRecord], who: SignedOn, request: Request
+        self, view: View, sign_on: Stored[cluster.SignOnRecord], who: SignedOn, request: Request
     ) -> Decision[api.LoginEnrolment]:
         now = self._requests.clock.now()
         before = find_operator(view, who)
         token_id = TokenId(who.digest)
         if before is None:
-            operator = OperatorRecord(
+            operator = members.OperatorRecord(
                 id=choose_name(view, who),
-                role=OperatorRole.MEMBER,
+                role=members.OperatorRole.MEMBER,
                 created_at=now.timestamp(),
                 created_by=choose_creator(view, sign_on.record.created_by, "sign-on"),
             )
@@ -126,7 +114,7 @@ class Admission:
             serials=(issued.serial, *operator.serials)[:MACHINES],
             not_after=issued.not_after_s,
             renewed_in=issued.renewed_in,
-            enrolment=PendingJoin(
+            enrolment=cluster.PendingJoin(
                 token_id=token_id,
                 public_key_digest=request.digest,
                 reply=msgspec.json.encode(reply),
@@ -136,34 +124,34 @@ class Admission:
         steps: list[Step] = [Require(sign_on), Require(issued.signer)]
         if before is None:
             check_name_free(view, Kind.OPERATOR, after.id)
-            name = NameRecord(id=name_id(Kind.OPERATOR, after.id), owner=after.id)
+            name = members.NameRecord(id=members.name_id(Kind.OPERATOR, after.id), owner=after.id)
             steps += [Create(after), Create(name)]
         else:
             steps.append(Replace(before, after))
         return Decision(steps, reply)
 
 
-def get_sign_on(view: View) -> Stored[SignOnRecord]:
+def get_sign_on(view: View) -> Stored[cluster.SignOnRecord]:
     """Return the settings that are in force. Raises NotFound."""
-    stored = view.sign_on.get(SIGN_ON_ID)
+    stored = view.sign_on.get(cluster.SIGN_ON_ID)
     if stored is None:
-        raise NotFound(_WAITING if WAITING_SIGN_ON_ID in view.sign_on else _NONE)
+        raise NotFound(_WAITING if cluster.WAITING_SIGN_ON_ID in view.sign_on else _NONE)
     return stored
 
 
-def choose_role(sign_on: SignOnRecord, groups: Collection[str]) -> OperatorRole:
+def choose_role(sign_on: cluster.SignOnRecord, groups: Collection[str]) -> members.OperatorRole:
     """Return the role of a person with these groups."""
     is_admin = bool(sign_on.admin_group) and sign_on.admin_group in groups
-    return OperatorRole.ADMIN if is_admin else OperatorRole.MEMBER
+    return members.OperatorRole.ADMIN if is_admin else members.OperatorRole.MEMBER
 
 
-def has_required_group(sign_on: SignOnRecord, groups: Collection[str]) -> bool:
+def has_required_group(sign_on: cluster.SignOnRecord, groups: Collection[str]) -> bool:
     """Return whether a person with these groups may sign on. The admin group always may."""
     allowed = sign_on.required_groups
     return not allowed or any(group in groups for group in (*allowed, sign_on.admin_group))
 
 
-def check_requirements(sign_on: SignOnRecord, who: SignedOn) -> None:
+def check_requirements(sign_on: cluster.SignOnRecord, who: SignedOn) -> None:
     """Refuse a person who lacks a required group or domain."""
     if not has_required_group(sign_on, who.groups):
         raise PermissionDenied(
@@ -189,7 +177,9 @@ def _name_for_audit(view: View, who: SignedOn) -> str:
     return choose_name(view, who) if found is None else found.record.id
 
 
-def _take_proof(operator: OperatorRecord, who: SignedOn, now_s: float) -> tuple[TakenIdToken, ...]:
+def _take_proof(
+    operator: members.OperatorRecord, who: SignedOn, now_s: float
+) -> tuple[members.TakenIdToken, ...]:
     """Return the proofs that cannot be used again, with this one."""
     taken = tuple(one for one in operator.taken if now_s < one.until)
     if any(hmac.compare_digest(one.digest, who.digest) for one in taken):
@@ -198,4 +188,4 @@ def _take_proof(operator: OperatorRecord, who: SignedOn, now_s: float) -> tuple[
         )
     if len(taken) >= MOST_TAKEN:
         raise PermissionDenied("this person signs on too often; try again in ten minutes")
-    return (*taken, TakenIdToken(who.digest, who.until_s))
+    return (*taken, members.TakenIdToken(who.digest, who.until_s))

@@ -6,11 +6,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from strongroom.cluster.control.requests import Decision
-from strongroom.cluster.features.sign_on.admission import (
-    choose_role,
-    get_sign_on,
-    has_required_group,
-)
+from strongroom.cluster.features.sign_on import admission
 from strongroom.cluster.features.sign_on.identity import ANY_SUBJECT
 from strongroom.cluster.protocol.api.sign_on import AdmittedOperator
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
@@ -81,7 +77,7 @@ def hand_over(
     operator, name = stored.record, stored.record.id
     if operator.person is None:
         raise Conflict(f"operator {name} is not removed, and has a certificate of their own")
-    sign_on = get_sign_on(view)
+    sign_on = admission.get_sign_on(view)
     if not subject and not _is_from_former(operator, sign_on.record):
         raise Conflict(
             f"operator {name} is not removed, and may sign on; if their login is refused, add the "
@@ -123,7 +119,7 @@ def _warn_of_requirements(people: Sequence[OperatorRecord], after: SignOnRecord)
         claim, domains = operator.claim, after.required_domains
         domain = claim.value.rpartition("@")[2].lower() if claim and claim.verified else ""
         has_other_domain = bool(domain and domains) and domain not in domains
-        return has_other_domain or not has_required_group(after, operator.groups)
+        return has_other_domain or not admission.has_required_group(after, operator.groups)
 
     known = [one for one in people if one.person and one.person.issuer == after.issuer]
     if names := [one.id for one in known if is_refused(one)]:
@@ -171,7 +167,7 @@ def _list_people(view: View) -> Iterator[Stored[OperatorRecord]]:
 
 def _is_demoted(operator: OperatorRecord, sign_on: SignOnRecord) -> bool:
     is_admin = operator.role is OperatorRole.ADMIN
-    return is_admin and choose_role(sign_on, operator.groups) is not OperatorRole.ADMIN
+    return is_admin and admission.choose_role(sign_on, operator.groups) is not OperatorRole.ADMIN
 
 
 def _is_from_former(operator: OperatorRecord, sign_on: SignOnRecord) -> bool:

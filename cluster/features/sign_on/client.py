@@ -14,13 +14,8 @@ from urllib.parse import quote, quote_plus
 import msgspec
 
 from strongroom.cluster.features.sign_on.provider import Provider, Web
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api.sign_on import DeviceCode
-from strongroom.cluster.protocol.errors import (
-    ClusterError,
-    InvalidRequest,
-    PermissionDenied,
-    Unavailable,
-)
 
 LOOPBACK: Final = "127.0.0.1"
 PATH: Final = "/signed-on"
@@ -119,7 +114,9 @@ class Client:
         """Return a new device code, or raise the provider's refusal."""
         endpoint = self.provider.device_authorization_endpoint
         if not endpoint:
-            raise InvalidRequest("the provider has no device codes; sign on without --device")
+            raise errors.InvalidRequest(
+                "the provider has no device codes; sign on without --device"
+            )
         pkce = {"code_challenge": code_challenge, "code_challenge_method": "S256"}
         code = self._post(endpoint, {**self.asked(), **pkce}, _DeviceAnswer)
         if code.error or not code.device_code:
@@ -137,7 +134,7 @@ class Client:
         headers = {"authorization": f"Bearer {access_token}", "accept": "application/json"}
         claims = self.web.get(self.provider.userinfo_endpoint, dict[str, object], headers)
         if "sub" not in claims:
-            raise Unavailable("the provider's userinfo has no sub; have it send that claim")
+            raise errors.Unavailable("the provider's userinfo has no sub; have it send that claim")
         return claims
 
     def _post(self, url: str, fields: Mapping[str, str], shape: type[A]) -> A:
@@ -183,32 +180,34 @@ def check_tokens(answer: TokenAnswer) -> None:
     if answer.error:
         raise refusal(answer.error, answer.error_description)
     if not answer.id_token:
-        raise InvalidRequest("the provider gave no ID token; enable OpenID Connect for the client")
+        raise errors.InvalidRequest(
+            "the provider gave no ID token; enable OpenID Connect for the client"
+        )
 
 
-def refusal(error: str, description: str) -> ClusterError:
+def refusal(error: str, description: str) -> errors.ClusterError:
     """Return the error for a provider's code and explanation (RFC 6749 section 4.1.2.1, 5.2)."""
     said = (description or error)[:_LONGEST_REASON]
     if error == "access_denied":
-        return PermissionDenied(
+        return errors.PermissionDenied(
             f"the provider did not sign you on: {said}; unless you cancelled, ask its admin to "
             "give your account access to this client"
         )
     if error in _TEMPORARY:
-        return Unavailable(f"the provider answered: {said}; run the command again")
+        return errors.Unavailable(f"the provider answered: {said}; run the command again")
     if error in {"invalid_grant", ""}:
         # A code is redeemed at once, so it has not expired, whatever the description says.
-        return Unavailable(f"the provider answered: {said or 'nothing'}; {_COMPARE}")
+        return errors.Unavailable(f"the provider answered: {said or 'nothing'}; {_COMPARE}")
     if error == "invalid_scope":
-        return InvalidRequest(
+        return errors.InvalidRequest(
             f"the provider refuses a scope: {said}; an admin assigns it to the client there, or "
             "names the scopes with `strongroom sign-on set --scope`"
         )
     if error in {"invalid_client", "unauthorized_client"} or "client_secret" in said:
-        return InvalidRequest(
+        return errors.InvalidRequest(
             f"the provider refuses this client: {said}; an admin checks its id and grant types, "
             "and registers it as a public client or gives its current secret to `strongroom "
             "sign-on set --client-secret-file`; some providers need --client-secret-in-form, see "
             f"{_RECIPES}"
         )
-    return InvalidRequest(f"the provider refuses the request: {said}; {_COMPARE}")
+    return errors.InvalidRequest(f"the provider refuses the request: {said}; {_COMPARE}")

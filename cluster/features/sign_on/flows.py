@@ -26,9 +26,7 @@ from strongroom.cluster.features.sign_on.client import (
 )
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.api.sign_on import DeviceCode
-from strongroom.cluster.protocol.errors import (
-    Conflict,
-)
+from strongroom.cluster.protocol.errors import Conflict
 
 T = TypeVar("T")
 

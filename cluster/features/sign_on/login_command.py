@@ -7,12 +7,7 @@ the address that an admin gave, later from the context.
 from collections.abc import Sequence
 from typing import Final
 
-from strongroom.cluster.client.context_files import (
-    Context,
-    ContextFiles,
-    SignOnPlace,
-    read_settings,
-)
+from strongroom.cluster.client import context_files
 from strongroom.cluster.client.credentials import signing_request
 from strongroom.cluster.client.enrolment import DEFAULT_NAME, keep
 from strongroom.cluster.client.output import warn
@@ -20,13 +15,8 @@ from strongroom.cluster.features.sign_on.ldap.command import sign_on_at_director
 from strongroom.cluster.features.sign_on.login_address import LoginAddress
 from strongroom.cluster.features.sign_on.login_provider import sign_on_at_provider
 from strongroom.cluster.pki.trust_bundle import ProvenCluster
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import sign_on as api
-from strongroom.cluster.protocol.errors import (
-    AlreadyExists,
-    InvalidRequest,
-    NotFound,
-    PermissionDenied,
-)
 from strongroom.cluster.protocol.fallback_addresses import list_loopback_addresses
 from strongroom.cluster.protocol.ids import check_name
 
@@ -41,13 +31,13 @@ def login(
     user: str | None = None,
     device: bool,
     opens_browser: bool,
-) -> Context:
+) -> context_files.Context:
     """Sign on, write the context and return it.
 
     `addresses`: empty to sign on again in an existing context. `name`: of the context. `user`:
     the person's name at a directory.
     """
-    files = ContextFiles(read_settings())
+    files = context_files.ContextFiles(context_files.read_settings())
     place = _given_place(addresses) if addresses else _known_place(files, name)
     wanted, operator = _context(files, place, name if addresses else files.chosen(name).name)
     cluster = _proven(place)
@@ -59,11 +49,11 @@ def login(
     elif user is None:
         reply = sign_on_at_provider(cluster, offer, csr, device=device, opens_browser=opens_browser)
     else:
-        raise InvalidRequest("people log in to this cluster in a browser; leave out --user")
+        raise errors.InvalidRequest("people log in to this cluster in a browser; leave out --user")
     if warning := reply.get("warning"):
         warn(warning)
     if operator not in {"", reply["name"]}:
-        raise PermissionDenied(
+        raise errors.PermissionDenied(
             f"you signed on as {reply['name']}, but context {wanted} is {operator}'s; choose "
             f"the account of {operator}, or name another context with --context and --manager"
         )
@@ -82,21 +72,21 @@ def login(
     )
 
 
-def _given_place(addresses: Sequence[LoginAddress]) -> SignOnPlace:
+def _given_place(addresses: Sequence[LoginAddress]) -> context_files.SignOnPlace:
     digests = {one.root_digest for one in addresses}
     if len(digests) > 1:
-        raise InvalidRequest(f"the addresses belong to different clusters; {_ASK}")
-    return SignOnPlace(tuple(one.address for one in addresses), digests.pop())
+        raise errors.InvalidRequest(f"the addresses belong to different clusters; {_ASK}")
+    return context_files.SignOnPlace(tuple(one.address for one in addresses), digests.pop())
 
 
-def _known_place(files: ContextFiles, name: str | None) -> SignOnPlace:
+def _known_place(files: context_files.ContextFiles, name: str | None) -> context_files.SignOnPlace:
     if not files.names():
-        raise NotFound(
+        raise errors.NotFound(
             f"this machine knows no cluster yet; {_ASK}, and give it with --manager ADDRESS"
         )
     context = files.chosen(name)
     if context.sign_on is None:
-        raise InvalidRequest(
+        raise errors.InvalidRequest(
             f"the operator of context {context.name} does not use single sign-on, and its "
             f"certificate is renewed automatically; for another context {_ASK}, and give it with "
             "--manager ADDRESS"
@@ -104,25 +94,27 @@ def _known_place(files: ContextFiles, name: str | None) -> SignOnPlace:
     return context.sign_on
 
 
-def _context(files: ContextFiles, place: SignOnPlace, name: str | None) -> tuple[str, str]:
+def _context(
+    files: context_files.ContextFiles, place: context_files.SignOnPlace, name: str | None
+) -> tuple[str, str]:
     """Return the name of the context to write, and its operator if it exists."""
     wanted = check_name(name or DEFAULT_NAME)
     if not files.exists(wanted):
         return wanted, ""
     context = files.load(wanted)
     if context.sign_on is None or context.sign_on.root_digest != place.root_digest:
-        raise AlreadyExists(
+        raise errors.AlreadyExists(
             f"context {wanted} belongs to another cluster or has a certificate of its own; give a "
             "new name with --context NAME"
         )
     return wanted, context.operator
 
 
-def _proven(place: SignOnPlace) -> ProvenCluster:
+def _proven(place: context_files.SignOnPlace) -> ProvenCluster:
     addresses = dict.fromkeys((*place.managers, *list_loopback_addresses(place.managers)))
     try:
         return ProvenCluster.prove(tuple(addresses), place.root_digest)
-    except PermissionDenied:
-        raise PermissionDenied(
+    except errors.PermissionDenied:
+        raise errors.PermissionDenied(
             f"{place.managers[0]} does not belong to the cluster that the address names; {_ASK}"
         ) from None

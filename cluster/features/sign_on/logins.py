@@ -19,14 +19,8 @@ from strongroom.cluster.control.issuing import Request
 from strongroom.cluster.control.operations.enrolment import same_join
 from strongroom.cluster.control.policy import Action, Resource
 from strongroom.cluster.control.requests import Requests, reason_of
+from strongroom.cluster.features.sign_on import claims
 from strongroom.cluster.features.sign_on.admission import Admission, check_requirements, get_sign_on
-from strongroom.cluster.features.sign_on.claims import (
-    IdToken,
-    is_issued_with,
-    lacks_claims,
-    read_person,
-    with_userinfo,
-)
 from strongroom.cluster.features.sign_on.client import (
     LOOPBACK,
     PATH,
@@ -39,13 +33,8 @@ from strongroom.cluster.features.sign_on.client import (
 )
 from strongroom.cluster.features.sign_on.provider import Web
 from strongroom.cluster.features.sign_on.provider_keys import ProviderKeys
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import sign_on as api
-from strongroom.cluster.protocol.errors import (
-    ClusterError,
-    InvalidRequest,
-    PermissionDenied,
-    Unavailable,
-)
 from strongroom.cluster.protocol.ids import TokenId
 from strongroom.cluster.store.records.cluster import SignOnRecord
 from strongroom.cluster.store.records.kinds import Kind
@@ -79,9 +68,9 @@ class Logins:
                 answer = await self._call(lambda: client.ask(grant))
                 if answer.error in {"invalid_client", "unauthorized_client"}:
                     raise refusal(answer.error, answer.error_description)
-        except Unavailable as error:
+        except errors.Unavailable as error:
             # A wrong address, more often than an outage: other managers need not be asked too.
-            raise InvalidRequest(error.message) from None
+            raise errors.InvalidRequest(error.message) from None
 
     async def login(self, peer_ip: str, body: api.Login) -> api.LoginEnrolment:
         """Give a certificate to the person whom an ID token names.
@@ -116,7 +105,7 @@ class Logins:
             return {"state": tokens.error, "enrolment": None}
         try:
             check_tokens(tokens)
-        except ClusterError:
+        except errors.ClusterError:
             self._note_refusal(peer_ip, "the provider refused the code")
             raise
         enrolment = await self._admit(stored, tokens, request, peer_ip, proof)
@@ -125,16 +114,16 @@ class Logins:
     def _get(self, *, has_secret: bool, for_device: bool = False) -> Stored[SignOnRecord]:
         stored = get_sign_on(self._requests.store.view)
         if stored.record.directory is not None:
-            raise InvalidRequest(
+            raise errors.InvalidRequest(
                 "people sign on at a directory here; run `strongroom operator login --user NAME`"
             )
         if bool(stored.record.client_secret) != has_secret:
-            raise InvalidRequest(
+            raise errors.InvalidRequest(
                 f"the cluster has {'no' if has_secret else 'a'} client secret for the provider; "
                 "run `strongroom operator login` with the release that the managers run"
             )
         if for_device and not stored.record.device_codes:
-            raise PermissionDenied(api.NO_DEVICE_CODES)
+            raise errors.PermissionDenied(api.NO_DEVICE_CODES)
         return stored
 
     def _find_reply(self, proof: TokenId, request: Request) -> api.LoginEnrolment | None:
@@ -158,33 +147,33 @@ class Logins:
         try:
             token = await self._keys.read(tokens.id_token, stored.record, request.digest)
             token, warning = await self._complete(token, tokens.access_token, stored.record)
-            who = read_person(token._replace(digest=proof or token.digest), stored.record)
-        except PermissionDenied as error:
+            who = claims.read_person(token._replace(digest=proof or token.digest), stored.record)
+        except errors.PermissionDenied as error:
             self._note_refusal(peer_ip, reason_of(error))
             raise
         reply = await self._admission.certify(stored, who, request, peer_ip)
         return {**reply, "warning": warning} if warning else reply
 
     async def _complete(
-        self, token: IdToken, access_token: str, sign_on: SignOnRecord
-    ) -> tuple[IdToken, str]:
+        self, token: claims.IdToken, access_token: str, sign_on: SignOnRecord
+    ) -> tuple[claims.IdToken, str]:
         """Return the token with the claims of userinfo, and a warning if they are missing."""
-        if not access_token or not lacks_claims(token, sign_on):
+        if not access_token or not claims.lacks_claims(token, sign_on):
             return token, ""
         client = await self._client(sign_on, "")
         if not client.provider.userinfo_endpoint:
             return token, ""
-        if not is_issued_with(token, access_token):
+        if not claims.is_issued_with(token, access_token):
             return token, "userinfo was not read: the access token does not match the ID token"
         try:
             userinfo = await self._call(lambda: client.fetch_userinfo(access_token))
-        except ClusterError as error:
+        except errors.ClusterError as error:
             # It may be on a host that managers never had to reach. The ID token alone gives no
             # more rights, so it serves unless it would be refused for what it lacks.
             if not _suffices(token, sign_on):
                 raise
             return token, f"userinfo was not read, so groups may be missing: {error.message}"
-        return with_userinfo(token, userinfo), ""
+        return claims.with_userinfo(token, userinfo), ""
 
     async def _client(self, sign_on: SignOnRecord, nonce: str) -> Client:
         return Client(
@@ -203,7 +192,7 @@ class Logins:
             async with asyncio.timeout(LONGEST_WAIT_S):
                 return await asyncio.get_running_loop().run_in_executor(self._threads, call)
         except TimeoutError:
-            raise Unavailable(
+            raise errors.Unavailable(
                 "too many sign-ons wait for the identity provider; try again later"
             ) from None
 
@@ -218,10 +207,10 @@ def list_claims(sign_on: SignOnRecord) -> list[str]:
     return [sign_on.name_claim, sign_on.groups_claim, *(["email"] if needs_email else [])]
 
 
-def _suffices(token: IdToken, sign_on: SignOnRecord) -> bool:
+def _suffices(token: claims.IdToken, sign_on: SignOnRecord) -> bool:
     try:
-        check_requirements(sign_on, read_person(token, sign_on))
-    except PermissionDenied:
+        check_requirements(sign_on, claims.read_person(token, sign_on))
+    except errors.PermissionDenied:
         return False
     return True
 

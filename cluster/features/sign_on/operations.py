@@ -9,19 +9,10 @@ from typing import Final
 
 import msgspec
 
-from strongroom.cluster.control.issuing import (
-    Issuer,
-    active_managers,
-    trust_bundle,
-)
+from strongroom.cluster.control.issuing import Issuer, active_managers, trust_bundle
 from strongroom.cluster.control.operations.operators import operator_admission
 from strongroom.cluster.control.policy import Action, Principal, Resource
-from strongroom.cluster.control.requests import (
-    Decision,
-    RequestContext,
-    Requests,
-    Result,
-)
+from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.rights.leftovers import choose_creator, retain_departure
 from strongroom.cluster.features.sign_on.admission import Admission, get_sign_on
@@ -31,11 +22,7 @@ from strongroom.cluster.features.sign_on.login_address import LoginAddress
 from strongroom.cluster.features.sign_on.logins import Logins, list_claims
 from strongroom.cluster.features.sign_on.provider import https_target
 from strongroom.cluster.protocol.api import sign_on as api
-from strongroom.cluster.protocol.errors import (
-    Conflict,
-    InvalidRequest,
-    NotFound,
-)
+from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, NotFound
 from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.cluster import SIGN_ON_ID, WAITING_SIGN_ON_ID, SignOnRecord
 from strongroom.cluster.store.records.codec import encode, find_newer_field

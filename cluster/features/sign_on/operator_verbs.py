@@ -4,10 +4,7 @@ from argparse import Namespace
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from strongroom.cluster.cli.arguments import (
-    Verbs,
-    set_api_handler,
-)
+from strongroom.cluster.cli.arguments import Verbs, set_api_handler
 from strongroom.cluster.cli.bulk import for_each
 from strongroom.cluster.cli.operator import add_context_name
 from strongroom.cluster.client.connection import connect

@@ -15,15 +15,8 @@ import msgspec
 
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.pki.ca_files import tls_context
+from strongroom.cluster.protocol import https_client
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, Unavailable
-from strongroom.cluster.protocol.https_client import (
-    CONNECT_TIMEOUT_S,
-    Deadline,
-    LineStream,
-    cause_of,
-    connect_any,
-    exchange_over,
-)
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 
 ANSWER_BYTES: Final = 256 * 1024
@@ -98,16 +91,16 @@ class Web:
         address, host, path = https_target(url)
         # Some providers' firewalls refuse requests without a user agent.
         headers = {"host": host, "user-agent": "strongroom", **headers}
-        wait = Deadline(TIMEOUT_S, self._clock.monotonic_s)
+        wait = https_client.Deadline(TIMEOUT_S, self._clock.monotonic_s)
         reasons: list[str] = []
         try:
             with self._connect(address, wait, reasons) as connection:
-                answer = exchange_over(connection, method, path, headers, body, wait)
+                answer = https_client.exchange_over(connection, method, path, headers, body, wait)
                 return answer.status, _limited(answer)
         except TimeoutError:
             reasons.append(f"{host}: no answer in time")
         except ClusterError as error:
-            reasons.append(cause_of(error))
+            reasons.append(https_client.cause_of(error))
         why = ", ".join(reasons)
         advice = "check the URL and --ca-file of `strongroom sign-on set`"
         if _PERMANENT.search(why):
@@ -116,7 +109,9 @@ class Web:
             f"the identity provider does not answer ({why}); try again later, or {advice}"
         )
 
-    def _connect(self, address: str, wait: Deadline, reasons: list[str]) -> socket.socket:
+    def _connect(
+        self, address: str, wait: https_client.Deadline, reasons: list[str]
+    ) -> socket.socket:
         """Return a connection; add to `reasons` why the proxy gave none."""
         # urllib takes memory, which managers without single sign-on do not need.
         from strongroom.cluster.features.sign_on.proxy import find_proxy, open_tunnel
@@ -124,11 +119,11 @@ class Web:
         context = tls_context(self._authorities)
         if proxy := find_proxy(address):
             try:
-                return open_tunnel(proxy, address, context, CONNECT_TIMEOUT_S)
+                return open_tunnel(proxy, address, context, https_client.CONNECT_TIMEOUT_S)
             except Unavailable as error:
                 # A proxy that is set for the internet often cannot reach a provider in the house.
                 reasons.append(f"through HTTPS_PROXY: {error.message}")
-        return connect_any([address], context, None, wait)[0]
+        return https_client.connect_any([address], context, None, wait)[0]
 
 
 def https_target(url: str) -> tuple[str, str, str]:
@@ -154,7 +149,7 @@ def https_target(url: str) -> tuple[str, str, str]:
     return f"{name}:{port or _HTTPS_PORT}", host, path
 
 
-def _limited(answer: LineStream) -> bytes:
+def _limited(answer: https_client.LineStream) -> bytes:
     body = bytearray()
     for chunk in answer.chunks():
         body += chunk

@@ -38,15 +38,9 @@ from strongroom.cluster.features.ui.views import (
     teams,
 )
 from strongroom.cluster.host.system import Clock
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api.checked import is_undeclared
 from strongroom.cluster.protocol.api.usage import is_in_use
-from strongroom.cluster.protocol.errors import (
-    ClusterError,
-    InvariantViolation,
-    MalformedMessage,
-    NotFound,
-    PermissionDenied,
-)
 from strongroom.cluster.protocol.printable import printable
 
 PAUSE_S: Final = 2.0
@@ -140,10 +134,10 @@ class _Templates(Environment):
         if not isinstance(obj, dict) or hasattr(dict, attribute):
             return super().getattr(obj, attribute)
         if is_undeclared(obj, attribute):
-            raise InvariantViolation(f"a template reads the undeclared field {attribute}")
+            raise errors.InvariantViolation(f"a template reads the undeclared field {attribute}")
         try:
             return super().getattr(obj, attribute)
-        except MalformedMessage:
+        except errors.MalformedMessage:
             return dict.get(obj, attribute, self.undefined(obj=obj, name=attribute))
 
     def getitem(self, obj: object, argument: object) -> object:
@@ -222,11 +216,11 @@ class Pages:
         if shown.without_cluster is not None:
             own = shown.without_cluster(message)
             return Drawn(self._html(shown.template, own, client, shown), OK)
-        denied = isinstance(error, PermissionDenied)
+        denied = isinstance(error, errors.PermissionDenied)
         if denied and client is not None:
             role = client.context.role
             message = f"the role {role} may not see this, or it does not exist; ask an admin"
-        status = error.status if isinstance(error, ClusterError) else 503
+        status = error.status if isinstance(error, errors.ClusterError) else 503
         values = {"message": message, "denied": denied}
         return Drawn(self._html("failure.html", values, client, shown), status)
 
@@ -243,7 +237,7 @@ class Pages:
 
     def nothing_here(self, _request: Request, _error: Exception) -> Response:
         """Answer for an address without a page."""
-        missing = NotFound("there is no such page; choose one above")
+        missing = errors.NotFound("there is no such page; choose one above")
 
         def view(*_: object) -> dict[str, object]:
             raise missing

@@ -21,20 +21,10 @@ from strongroom.cluster.control.rules.services.constraints import NodePool
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.wire import ServiceAssignment
+from strongroom.cluster.store import signing
+from strongroom.cluster.store.records import services
 from strongroom.cluster.store.records.members import NodeRecord
 from strongroom.cluster.store.records.secrets import SecretRecord
-from strongroom.cluster.store.records.services import (
-    SecretReference,
-    ServiceRecord,
-    TaskRecord,
-    TaskState,
-)
-from strongroom.cluster.store.signing import (
-    has_policies,
-    policies_for,
-    secrets_held,
-    secrets_referred_to,
-)
 from strongroom.cluster.store.view import View
 
 TO_CHECK_IMAGES: Final = "upgrade the agent, and run it as Docker's plugin with --engine-socket"
@@ -193,7 +183,7 @@ class _Signed(Rule):
         return NO_IMAGE_CHECK if needs.has_policy and agent.checks_images is False else ""
 
     def may_refuse(self, view: View, node: NodeRecord, agent: AgentFacts) -> bool:
-        return agent.checks_images is False and has_policies(view)
+        return agent.checks_images is False and signing.has_policies(view)
 
     def select(self, needs: Needs, pool: NodePool, node_ids: set[str]) -> set[str]:
         return node_ids & pool.checking_images if needs.has_policy else node_ids
@@ -275,7 +265,7 @@ def find_refusals(
     path: Path,
     node_id: NodeId,
     agent: AgentFacts = _ANY_AGENT,
-    tasks: Sequence[TaskRecord] = (),
+    tasks: Sequence[services.TaskRecord] = (),
 ) -> dict[str, Refusal]:
     """Return the refusals of `tasks`, by service id; without any, of the node's running tasks."""
     stored = view.nodes.get(node_id)
@@ -295,10 +285,10 @@ def find_refusals(
     }
 
 
-def running_tasks(view: View, node_id: NodeId) -> list[TaskRecord]:
+def running_tasks(view: View, node_id: NodeId) -> list[services.TaskRecord]:
     """Return the tasks through which a node can get files."""
     tasks = view.tasks_of_node(node_id)
-    return [task.record for task in tasks if task.record.state is TaskState.RUNNING]
+    return [task.record for task in tasks if task.record.state is services.TaskState.RUNNING]
 
 
 def find_node_refusal(view: View, path: Path, node_id: str) -> Refusal | None:
@@ -335,7 +325,9 @@ def _ask(
     return None
 
 
-def needs_of(view: View, service: ServiceRecord, task: TaskRecord | None = None) -> Needs:
+def needs_of(
+    view: View, service: services.ServiceRecord, task: services.TaskRecord | None = None
+) -> Needs:
     """Return the needs of a service's present spec, for placement.
 
     `task`: the confined secrets of the spec that a rollout holds it at count too.
@@ -343,14 +335,14 @@ def needs_of(view: View, service: ServiceRecord, task: TaskRecord | None = None)
     confined = restrictions.confined_secrets(view, service.spec)
     if task is not None and (held := view.holds.spec(task)) is not None:
         confined += restrictions.confined_secrets(view, held.spec)
-    has_policy = has_policies(view) and _has_policy(
-        view, service.name, secrets_referred_to(service)
+    has_policy = signing.has_policies(view) and _has_policy(
+        view, service.name, signing.secrets_referred_to(service)
     )
     is_damaged = _is_damaged(view, service.id)
     return Needs(service.name, service.spec.labels, confined, has_policy, is_damaged)
 
 
-def _needs_of_task(view: View, task: TaskRecord, agent: AgentFacts) -> Needs:
+def _needs_of_task(view: View, task: services.TaskRecord, agent: AgentFacts) -> Needs:
     """Return the needs of the spec that the task would be sent.
 
     The present labels count also for a held spec, because labels are rights.
@@ -360,22 +352,22 @@ def _needs_of_task(view: View, task: TaskRecord, agent: AgentFacts) -> Needs:
     if stored is None:
         sent = agent.sent.get(task.service_id)
         name, labels, confined = sent.name if sent else "", None, []
-        references: Iterable[SecretReference] = ()
+        references: Iterable[services.SecretReference] = ()
     else:
         spec = (view.holds.spec(task) or stored.record).spec
         name, labels, references = stored.record.name, stored.record.spec.labels, spec.references
         confined = restrictions.confined_secrets(view, spec)
-    if agent.checks_images is not False or not has_policies(view):
+    if agent.checks_images is not False or not signing.has_policies(view):
         return Needs(name, labels, confined, is_damaged=is_damaged)
     secrets = {reference.source for reference in references if not reference.config}
     if agent.may_hold(task.service_id):
-        secrets.update(secrets_held(view, task.service_id, task.node_id))
+        secrets.update(signing.secrets_held(view, task.service_id, task.node_id))
     return Needs(name, labels, confined, _has_policy(view, name, secrets), is_damaged)
 
 
 def _has_policy(view: View, service: str, secrets: Iterable[str]) -> bool | None:
     try:
-        return bool(policies_for(view, service, secrets))
+        return bool(signing.policies_for(view, service, secrets))
     except IntegrityError:
         return None
 

@@ -12,26 +12,14 @@ from strongroom.cluster.control.policy import Principal, in_reach
 from strongroom.cluster.control.rules.recovery.restored import REPORTED
 from strongroom.cluster.control.rules.secrets.versions import find_version
 from strongroom.cluster.host.system import iso_time
+from strongroom.cluster.protocol import ids
 from strongroom.cluster.protocol.api.exposure import Receipt
 from strongroom.cluster.protocol.api.services import Volume
 from strongroom.cluster.protocol.errors import IntegrityError, NodeNotFound, SecretNotFound
-from strongroom.cluster.protocol.ids import (
-    FORMER_MANAGER,
-    NodeId,
-    SecretId,
-    ServiceId,
-    VersionNumber,
-    is_id,
-)
+from strongroom.cluster.store.records import secrets
 from strongroom.cluster.store.records.deliveries import ReceiptRecord
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import NodeState, name_id
-from strongroom.cluster.store.records.secrets import (
-    SecretRecord,
-    SecretVersion,
-    VersionedRecord,
-    VersionState,
-)
 from strongroom.cluster.store.records.services import task_id
 from strongroom.cluster.store.view import View
 
@@ -42,7 +30,7 @@ from strongroom.cluster.store.view import View
 KEPT_S: Final = 90 * 86_400.0
 """How long a receipt is kept after its version left the secret's record."""
 
-LIVE: Final = frozenset({VersionState.PRIMARY, VersionState.ACTIVE})
+LIVE: Final = frozenset({secrets.VersionState.PRIMARY, secrets.VersionState.ACTIVE})
 """States in which a version is in use, so that a leaked value still works."""
 
 DESTROYED: Final = "destroyed"
@@ -55,17 +43,19 @@ DAMAGED: Final = "damaged"
 """Of a version: its secret's record is damaged, so it counts as in use."""
 
 
-def find_secret(view: View, name: str) -> SecretId:
+def find_secret(view: View, name: str) -> ids.SecretId:
     """Return the id of a secret by name or id; it may have been removed, if receipts remain.
 
     If several secrets had the name, the current one is found first. Raises SecretNotFound.
     """
     stored = view.secret_by_name(name)
     if stored is not None and stored.record.name == name:
-        return SecretId(stored.record.id)
+        return ids.SecretId(stored.record.id)
     receipts = (one.record for one in view.receipts.values() if not one.record.config)
-    if is_id(name) and any(not r.record.config for r in view.receipts_of_secret(SecretId(name))):
-        return SecretId(name)
+    if ids.is_id(name) and any(
+        not r.record.config for r in view.receipts_of_secret(ids.SecretId(name))
+    ):
+        return ids.SecretId(name)
     removed = [
         receipt
         for receipt in receipts
@@ -76,27 +66,27 @@ def find_secret(view: View, name: str) -> SecretId:
     return max(removed, key=lambda receipt: (receipt.since, receipt.id)).secret_id
 
 
-def find_node(view: View, name: str) -> NodeId:
+def find_node(view: View, name: str) -> ids.NodeId:
     """Return the id of a node by name or id; it may have been evicted, if records remain.
 
     If several nodes had the name: the current one, else the one evicted last. Raises NodeNotFound.
     """
     stored = view.node_by_name(name)
     if stored is not None:
-        return NodeId(stored.record.id)
-    if is_id(name) and (view.nodes.get(name) or view.receipts_of_node(NodeId(name))):
-        return NodeId(name)
+        return ids.NodeId(stored.record.id)
+    if ids.is_id(name) and (view.nodes.get(name) or view.receipts_of_node(ids.NodeId(name))):
+        return ids.NodeId(name)
     wanted = name.lower()
     evicted = [n.record for n in view.nodes.values() if n.record.name.lower() == wanted]
     if evicted:
-        return NodeId(max(evicted, key=lambda node: (node.revoked_at or 0.0, node.id)).id)
+        return ids.NodeId(max(evicted, key=lambda node: (node.revoked_at or 0.0, node.id)).id)
     gone = [r.record for r in view.receipts.values() if r.record.node_name.lower() == wanted]
     if gone:
         return max(gone, key=lambda receipt: (receipt.since, receipt.id)).node_id
     raise NodeNotFound(f"there is no node {name[:64]!r}, and no record of what it was issued")
 
 
-def namesakes(view: View, node_id: NodeId, name: str) -> list[str]:
+def namesakes(view: View, node_id: ids.NodeId, name: str) -> list[str]:
     """Return the ids of the other recorded nodes that have or had the same name."""
     return sorted(
         stored.record.id
@@ -105,7 +95,7 @@ def namesakes(view: View, node_id: NodeId, name: str) -> list[str]:
     )
 
 
-def version_state(secret: VersionedRecord | None, number: VersionNumber) -> str:
+def version_state(secret: secrets.VersionedRecord | None, number: ids.VersionNumber) -> str:
     """Return a version's state, also if its secret no longer lists it."""
     if secret is None:
         return REMOVED
@@ -115,18 +105,18 @@ def version_state(secret: VersionedRecord | None, number: VersionNumber) -> str:
     return version.state.value
 
 
-def is_live(secret: VersionedRecord | None, number: VersionNumber) -> bool:
+def is_live(secret: secrets.VersionedRecord | None, number: ids.VersionNumber) -> bool:
     """Return whether a version is in use."""
     version = None if secret is None else find_version(secret, number)
     return version is not None and version.state in LIVE
 
 
-def live_numbers(secret: VersionedRecord) -> set[VersionNumber]:
+def live_numbers(secret: secrets.VersionedRecord) -> set[ids.VersionNumber]:
     """Return the versions in use; for a long history, this is faster than `is_live` of each."""
     return {version.number for version in secret.versions if version.state in LIVE}
 
 
-def node_state(view: View, node_id: NodeId) -> str:
+def node_state(view: View, node_id: ids.NodeId) -> str:
     """Return "ready", "down", "unknown", "evicted", or "removed" if the record is gone."""
     node = view.nodes.get(node_id)
     if node is None:
@@ -137,39 +127,41 @@ def node_state(view: View, node_id: NodeId) -> str:
     return (status.record.state if status is not None else NodeState.UNKNOWN).value
 
 
-def held_versions(view: View, node_id: NodeId) -> dict[SecretId, frozenset[VersionNumber]]:
+def held_versions(
+    view: View, node_id: ids.NodeId
+) -> dict[ids.SecretId, frozenset[ids.VersionNumber]]:
     """Return every version that a node may have had, by secret."""
-    held: dict[SecretId, set[VersionNumber]] = {}
+    held: dict[ids.SecretId, set[ids.VersionNumber]] = {}
     for stored in view.receipts_of_node(node_id):
         held.setdefault(stored.record.secret_id, set()).add(stored.record.version)
     return {secret_id: frozenset(numbers) for secret_id, numbers in held.items()}
 
 
-def must_rotate(secret: SecretRecord) -> str:
+def must_rotate(secret: secrets.SecretRecord) -> str:
     """Return why a secret must be rotated (a version that works is exposed), or ""."""
     exposed = [v for v in secret.versions if v.exposed_at is not None and _may_work(secret, v)]
     if not exposed:
         return ""
     why = _describe_exposure({version.exposed_by for version in exposed})
-    if any(version.state is VersionState.PRIMARY for version in exposed):
+    if any(version.state is secrets.VersionState.PRIMARY for version in exposed):
         return f"must be rotated: {why}"
     numbers = ", ".join(str(version.number) for version in exposed)
     return f"version {numbers} must be retired: {why}"
 
 
 def _describe_exposure(holders: set[str]) -> str:
-    nodes = ", ".join(sorted(holders - {FORMER_MANAGER}))
+    nodes = ", ".join(sorted(holders - {ids.FORMER_MANAGER}))
     reasons = [f"node {nodes} was evicted"] if nodes else []
-    if FORMER_MANAGER in holders:
+    if ids.FORMER_MANAGER in holders:
         reasons.append("the cluster's old keys can decrypt it")
     return ", and ".join(reasons)
 
 
-def _may_work(secret: SecretRecord, version: SecretVersion) -> bool:
+def _may_work(secret: secrets.SecretRecord, version: secrets.SecretVersion) -> bool:
     """Return whether a version is in use, or its revocation is owed."""
     return (
-        version.state is VersionState.PRIMARY
-        or (version.state is VersionState.ACTIVE and version.revoked is None)
+        version.state is secrets.VersionState.PRIMARY
+        or (version.state is secrets.VersionState.ACTIVE and version.revoked is None)
         or any(owed.version == version.number for owed in secret.revocations)
     )
 
@@ -182,7 +174,7 @@ def receipts_response(
     `principal`: services outside this operator's labels are shown without a name. The operator must
     know which nodes may have the secret, but not for which services.
     """
-    states: dict[NodeId, str] = {}
+    states: dict[ids.NodeId, str] = {}
     rows = []
     for receipt in receipts:
         if receipt.node_id not in states:
@@ -218,7 +210,7 @@ def is_source_damaged(view: View, receipt: ReceiptRecord) -> bool:
     return False
 
 
-def _state_of(secret: VersionedRecord | None, receipt: ReceiptRecord) -> str:
+def _state_of(secret: secrets.VersionedRecord | None, receipt: ReceiptRecord) -> str:
     if receipt.service_id == REPORTED and not (secret and find_version(secret, receipt.version)):
         return LOST
     return version_state(secret, receipt.version)
@@ -235,7 +227,7 @@ def _receipt_response(view: View, receipt: ReceiptRecord, state: str) -> Receipt
         "version": receipt.version,
         "version_state": DAMAGED if is_damaged else _state_of(secret, receipt),
         "live": is_damaged or is_live(secret, receipt.version),
-        "revocation_owed": isinstance(secret, SecretRecord)
+        "revocation_owed": isinstance(secret, secrets.SecretRecord)
         and receipt.version != secret.primary.number
         and any(owed.version == receipt.version for owed in secret.revocations),
         "node": receipt.node_name,
@@ -243,7 +235,7 @@ def _receipt_response(view: View, receipt: ReceiptRecord, state: str) -> Receipt
         "node_state": state,
         "service": receipt.service_name,
         "service_gone": not view.services.is_damaged(receipt.service_id)
-        and view.services.get(ServiceId(receipt.service_id)) is None,
+        and view.services.get(ids.ServiceId(receipt.service_id)) is None,
         "since": iso_time(receipt.since),
         "issued_at": iso_time(receipt.issued_at),
         "acked_at": iso_time(receipt.acked_at),

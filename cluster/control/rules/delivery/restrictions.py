@@ -9,10 +9,7 @@ from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Final
 
-from strongroom.cluster.control.rules.services.constraints import (
-    MAX_CONSTRAINTS,
-    parse_constraint,
-)
+from strongroom.cluster.control.rules.services.constraints import MAX_CONSTRAINTS, parse_constraint
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.protocol.labels import check_labels

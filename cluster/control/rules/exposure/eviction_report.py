@@ -9,17 +9,13 @@ from typing import Final
 
 from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.exposure.exposed_parts import PART_ADVICE, find_entries
+from strongroom.cluster.control.rules.rotations import rotation
 from strongroom.cluster.control.rules.rotations.reports import describe_revocation
 from strongroom.cluster.control.rules.rotations.retention import needed_versions
 from strongroom.cluster.control.rules.rotations.revocations import (
     RevocationState,
     owed_revocations,
     revocation_state,
-)
-from strongroom.cluster.control.rules.rotations.rotation import (
-    latest_rotation,
-    open_rotation,
-    pinned_now,
 )
 from strongroom.cluster.control.rules.rotations.schedules import waits_for_node
 from strongroom.cluster.control.rules.secrets.versions import in_overlap
@@ -105,7 +101,7 @@ def _primary(view: View, secret: SecretRecord, now_s: float) -> tuple[str, str]:
         return MUST_ROTATE, PART_ADVICE
     if secret.schedule is None:
         return MUST_ROTATE, "run `strongroom secret rotate` with a new value"
-    latest = latest_rotation(view, SecretId(secret.id))
+    latest = rotation.latest_rotation(view, SecretId(secret.id))
     is_due = secret.schedule.next_at is not None and secret.schedule.next_at <= now_s
     is_due = is_due and not waits_for_node(view, secret)
     if is_due or secret.queued is not None or (latest is not None and latest.finished_at is None):
@@ -122,8 +118,8 @@ def _replaced_versions(
     """Yield those of `numbers` that are no longer primary and may still work."""
     secret_id = SecretId(secret.id)
     owed = owed_revocations(view, secret)
-    pinned, needed = pinned_now(view, secret_id), needed_versions(view, secret)
-    is_rotating = open_rotation(view, secret_id) is not None
+    pinned, needed = rotation.pinned_now(view, secret_id), needed_versions(view, secret)
+    is_rotating = rotation.open_rotation(view, secret_id) is not None
     listed = {version.number: version for version in secret.versions}
     for number in numbers:
         version = listed.get(number)

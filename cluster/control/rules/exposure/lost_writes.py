@@ -10,11 +10,7 @@ from typing import Final, NamedTuple
 
 from strongroom.cluster.control.rules.delivery.receipts import KEPT_S
 from strongroom.cluster.control.rules.recovery.admission import NodeCertificate, with_current_outage
-from strongroom.cluster.control.rules.recovery.nodes_ahead import (
-    Evidence,
-    get_claim,
-    get_revert,
-)
+from strongroom.cluster.control.rules.recovery.nodes_ahead import Evidence, get_claim, get_revert
 from strongroom.cluster.control.rules.recovery.restored import is_copy, is_inherited
 from strongroom.cluster.control.rules.secrets.versions import DESTROYED_KEPT
 from strongroom.cluster.protocol.ids import Incarnation, NodeId, SecretId

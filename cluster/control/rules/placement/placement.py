@@ -36,11 +36,7 @@ from strongroom.cluster.control.rules.delivery.delivery import (
 )
 from strongroom.cluster.control.rules.delivery.restrictions import MANUAL, explain_exclusion
 from strongroom.cluster.control.rules.findings import about, fix, unhealthy
-from strongroom.cluster.control.rules.placement.task_history import (
-    MAX_NODES_TRIED,
-    Ending,
-    in_place_of,
-)
+from strongroom.cluster.control.rules.placement import task_history
 from strongroom.cluster.control.rules.services.constraints import (
     Constraint,
     NodePool,
@@ -303,7 +299,7 @@ class Changes:
     create: tuple[TaskRecord, ...]
     remove: tuple[TaskRecord, ...]
     skipped: tuple[Skipped, ...]
-    endings: tuple[Ending, ...] = ()
+    endings: tuple[task_history.Ending, ...] = ()
     """Why each task in `remove` ends, in the same order."""
 
     def unsettled(self) -> frozenset[ServiceId]:
@@ -374,7 +370,7 @@ class _Kept:
     stranded: list[TaskRecord] = field(default_factory=list)
     """On nodes that are down."""
     unhealthy: list[TaskRecord] = field(default_factory=list)
-    left: list[Ending] = field(default_factory=list)
+    left: list[task_history.Ending] = field(default_factory=list)
     """Tasks that ended and are to be replaced."""
     elsewhere: int = 0
     """The number of its tasks that the plan does not have; see `Part`."""
@@ -416,7 +412,7 @@ class Plan:
         self._pool: NodePool | None = None
         self._kept: dict[str, _Kept] = {}
         self._create: list[TaskRecord] = []
-        self._endings: list[Ending] = []
+        self._endings: list[task_history.Ending] = []
         self._unhealthy: Mapping[str, str] = {}
         self._avoided: Mapping[str, Collection[str]] = {}
         self._claimed: Mapping[str, Collection[str]] = {}
@@ -629,14 +625,14 @@ class Plan:
         avoided = self._avoided.get(service.id, ())
         untried = [node for node in candidates if node.id not in avoided]
         # After so many nodes, the service is at fault, and each move gives its secrets to one more.
-        if not untried or len(avoided) >= MAX_NODES_TRIED:
+        if not untried or len(avoided) >= task_history.MAX_NODES_TRIED:
             return
         task = kept.unhealthy[0]
         held = [self._nodes[t.node_id] for t in (*kept.steady, *kept.unhealthy[1:])]
         node = next(best_first(untried, held, service.spec.placement_prefs, self._rank))
         ending = self._ending(task, self._unhealthy[task.id], unhealthy=True)
         self._drop(service, kept, ending)
-        self._place(service, node, in_place_of(self._name(task), ending.reason))
+        self._place(service, node, task_history.in_place_of(self._name(task), ending.reason))
 
     def _rank(self, node: NodeRecord) -> tuple[int, str]:
         return self._load[node.id] + (self._part.load[node.id] if self._part else 0), node.id
@@ -650,7 +646,7 @@ class Plan:
         """Return the reason for the service's new task of this number."""
         if number < len(kept.left):
             ending = kept.left[number]
-            return in_place_of(self._name(ending.task), ending.reason)
+            return task_history.in_place_of(self._name(ending.task), ending.reason)
         if service.spec.placement_prefs:
             return "the preferences lead to this node"
         return "the least loaded node that fits"
@@ -696,16 +692,18 @@ class Plan:
         self._occupy(service, node.id)
         self._create.append(new_task(ServiceId(service.id), NodeId(node.id), self._now_s, reason))
 
-    def _ending(self, task: TaskRecord, reason: str, *, unhealthy: bool = False) -> Ending:
+    def _ending(
+        self, task: TaskRecord, reason: str, *, unhealthy: bool = False
+    ) -> task_history.Ending:
         ready = self._states.get(task.node_id) is NodeState.READY
         state = EndedState.SHUTDOWN if ready else EndedState.ORPHANED
-        return Ending(task, reason, state, unhealthy=unhealthy)
+        return task_history.Ending(task, reason, state, unhealthy=unhealthy)
 
-    def _end(self, kept: _Kept, ending: Ending) -> None:
+    def _end(self, kept: _Kept, ending: task_history.Ending) -> None:
         self._endings.append(ending)
         kept.left.append(ending)
 
-    def _drop(self, service: ServiceRecord, kept: _Kept, ending: Ending) -> None:
+    def _drop(self, service: ServiceRecord, kept: _Kept, ending: task_history.Ending) -> None:
         task = ending.task
         self._end(kept, ending)
         self._add_load(task.node_id, -1)

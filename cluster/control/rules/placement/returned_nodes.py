@@ -20,34 +20,19 @@ from dataclasses import dataclass
 import msgspec
 
 from strongroom.cluster.control.policy import Principal, in_reach
-from strongroom.cluster.control.rules.delivery.delivery import (
-    explain_unplaceable,
-    is_service_frozen,
-    needs_of,
-)
+from strongroom.cluster.control.rules.delivery import delivery
 from strongroom.cluster.control.rules.findings import ASK_AN_ADMIN, about, fix, weak
+from strongroom.cluster.control.rules.placement import task_history
 from strongroom.cluster.control.rules.placement.placement import SHORT_NAMED
-from strongroom.cluster.control.rules.placement.task_history import (
-    Ending,
-    in_place_of,
-    with_endings,
-)
 from strongroom.cluster.control.rules.recovery.restored import is_inherited
 from strongroom.cluster.control.rules.services.constraints import parse_constraint, unfit
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.protocol.wire import Use
+from strongroom.cluster.store.records import services
 from strongroom.cluster.store.records.deliveries import RolloutRecord
 from strongroom.cluster.store.records.members import Level, NodeState
-from strongroom.cluster.store.records.services import (
-    ClaimState,
-    EndedTask,
-    ServiceRecord,
-    TaskHistoryRecord,
-    TaskRecord,
-    new_task,
-)
 from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Step
 from strongroom.cluster.store.view import Stored, View
 
@@ -56,15 +41,15 @@ from strongroom.cluster.store.view import Stored, View
 class Claim:
     """An ended task whose node may still need its files."""
 
-    service: ServiceRecord
-    history: Stored[TaskHistoryRecord]
-    ended: EndedTask
+    service: services.ServiceRecord
+    history: Stored[services.TaskHistoryRecord]
+    ended: services.EndedTask
 
-    def as_task(self, now_s: float = 0.0, reason: str = "") -> TaskRecord:
+    def as_task(self, now_s: float = 0.0, reason: str = "") -> services.TaskRecord:
         """Return the task that the node would have again."""
-        return new_task(ServiceId(self.service.id), self.ended.node_id, now_s, reason)
+        return services.new_task(ServiceId(self.service.id), self.ended.node_id, now_s, reason)
 
-    def history_with(self, state: ClaimState) -> TaskHistoryRecord:
+    def history_with(self, state: services.ClaimState) -> services.TaskHistoryRecord:
         """Return the service's history with another state of this claim."""
         record = self.history.record
         ended = (one.with_claim(state) if one is self.ended else one for one in record.ended)
@@ -82,13 +67,13 @@ def reported_claims(view: View) -> list[Claim]:
     return [
         claim
         for claim in _claims_in(view, view.histories_with_kept_files())
-        if claim.ended.claim is not ClaimState.ABSENT
+        if claim.ended.claim is not services.ClaimState.ABSENT
         and (status := view.node_statuses.get_intact(claim.ended.node_id)) is not None
         and status.record.state is NodeState.READY
     ]
 
 
-def kept_tasks(view: View) -> list[TaskRecord]:
+def kept_tasks(view: View) -> list[services.TaskRecord]:
     """Return the ended tasks whose files a ready node keeps, for previews of restrictions."""
     return [claim.as_task() for claim in reported_claims(view)]
 
@@ -111,19 +96,23 @@ def nodes_left_behind(view: View, rollout: RolloutRecord) -> list[str]:
     return sorted(names)
 
 
-def _claims_in(view: View, histories: Iterable[Stored[TaskHistoryRecord]]) -> Iterator[Claim]:
+def _claims_in(
+    view: View, histories: Iterable[Stored[services.TaskHistoryRecord]]
+) -> Iterator[Claim]:
     for history in histories:
         if (service := view.services.get_intact(history.record.id)) is not None:
             yield from (Claim(service.record, history, one) for one in history.record.open_claims())
 
 
-def find_replacements(view: View, claim: Claim) -> list[TaskRecord]:
+def find_replacements(view: View, claim: Claim) -> list[services.TaskRecord]:
     """Return the task that replaced the ended one; if that has moved on, all that may have."""
     ended = claim.ended
     tasks = [stored.record for stored in view.tasks_of_service(ServiceId(claim.service.id))]
     if claim.service.spec.replicas == 1 and len(tasks) == 1 and tasks[0].created_at > ended.since:
         return tasks
-    reason = in_place_of(ended.node_name, ended.with_claim(ClaimState.ABSENT).reason)
+    reason = task_history.in_place_of(
+        ended.node_name, ended.with_claim(services.ClaimState.ABSENT).reason
+    )
     named = [task for task in tasks if task.reason == reason and task.created_at >= ended.since]
     return named or [task for task in tasks if task.created_at >= ended.ended_at]
 
@@ -138,13 +127,15 @@ def is_permitted(view: View, claim: Claim) -> bool:
     is_complete = replicas is not None and len(view.tasks_of_service(task.service_id)) >= replicas
     return not (
         unfit(node.record, map(parse_constraint, service.spec.constraints))
-        or explain_unplaceable(needs_of(view, service, task), node.record, checks_images)
+        or delivery.explain_unplaceable(
+            delivery.needs_of(view, service, task), node.record, checks_images
+        )
         or (status.record.mounts != "given" and _is_uid_taken(view, service, task.node_id))
         or (is_complete and not find_replacements(view, claim))  # it was scaled down
     )
 
 
-def _is_uid_taken(view: View, service: ServiceRecord, node_id: NodeId) -> bool:
+def _is_uid_taken(view: View, service: services.ServiceRecord, node_id: NodeId) -> bool:
     held = view.holds.held_uids()
     uids = {service.spec.uid, *held.get(service.id, ())}
     ids = frozenset(task.record.service_id for task in view.tasks_of_node(node_id))
@@ -160,18 +151,22 @@ def decide_at_replacement(
     if (
         node_id not in replacements
         or not is_permitted(view, claim)
-        or is_service_frozen(view, claim.service.id)
+        or delivery.is_service_frozen(view, claim.service.id)
         # The store may lack what ended the claim: a restore neither gives nor takes.
         or is_inherited(view, claim.ended.ended_at)
     ):
         return []
     if use is Use.RUNNING and len(replacements) == 1:
-        return [Replace(claim.history, claim.history_with(ClaimState.TAKEN_OVER))]
-    if use is not Use.IDLE or claim.ended.claim is not ClaimState.RUNNING:
+        return [Replace(claim.history, claim.history_with(services.ClaimState.TAKEN_OVER))]
+    if use is not Use.IDLE or claim.ended.claim is not services.ClaimState.RUNNING:
         return []
-    ending = Ending(replacements[node_id], f"its program still runs on {claim.ended.node_name}")
-    history = with_endings(view, claim.history_with(ClaimState.CLOSED), [ending], now_s)
-    reason = in_place_of(view.nodes[node_id].record.name, ending.reason)
+    ending = task_history.Ending(
+        replacements[node_id], f"its program still runs on {claim.ended.node_name}"
+    )
+    history = task_history.with_endings(
+        view, claim.history_with(services.ClaimState.CLOSED), [ending], now_s
+    )
+    reason = task_history.in_place_of(view.nodes[node_id].record.name, ending.reason)
     return [
         Require(view.services[claim.service.id]),
         Require(view.nodes[claim.ended.node_id]),
@@ -195,7 +190,7 @@ def findings(view: View, principal: Principal) -> Iterator[Finding]:
 
 def _describe(view: View, principal: Principal, claim: Claim) -> Finding:
     name, home = claim.service.name, claim.ended.node_name
-    uses = "uses" if claim.ended.claim is ClaimState.RUNNING else "may use"
+    uses = "uses" if claim.ended.claim is services.ClaimState.RUNNING else "may use"
     why = (
         f"node {home} keeps the files of service {name}, which a program {uses}, but gets no new "
         "versions: the task moved while the node was down"

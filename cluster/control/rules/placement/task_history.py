@@ -15,13 +15,8 @@ import msgspec
 from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api.services import Task
 from strongroom.cluster.protocol.ids import ServiceId
+from strongroom.cluster.store.records import services
 from strongroom.cluster.store.records.members import NodeState
-from strongroom.cluster.store.records.services import (
-    EndedState,
-    EndedTask,
-    TaskHistoryRecord,
-    TaskRecord,
-)
 from strongroom.cluster.store.steps import Create, Replace, Require, Step
 from strongroom.cluster.store.view import View
 
@@ -39,9 +34,9 @@ MAX_NODES_TRIED: Final = 5
 class Ending:
     """A task to remove, and why."""
 
-    task: TaskRecord
+    task: services.TaskRecord
     reason: str
-    state: EndedState = EndedState.SHUTDOWN
+    state: services.EndedState = services.EndedState.SHUTDOWN
     unhealthy: bool = False
 
 
@@ -61,14 +56,16 @@ def history_steps(view: View, endings: Iterable[Ending], now_s: float) -> Iterat
             # Requires the service: after its removal, this would reuse the id of a removed
             # record, which looks like a replay.
             yield Require(service)
-            yield Create(with_endings(view, TaskHistoryRecord(id=service_id), ended, now_s))
+            yield Create(
+                with_endings(view, services.TaskHistoryRecord(id=service_id), ended, now_s)
+            )
         else:
             yield Replace(stored, with_endings(view, stored.record, ended, now_s))
 
 
 def with_endings(
-    view: View, history: TaskHistoryRecord, endings: Iterable[Ending], now_s: float
-) -> TaskHistoryRecord:
+    view: View, history: services.TaskHistoryRecord, endings: Iterable[Ending], now_s: float
+) -> services.TaskHistoryRecord:
     """Return a history with more tasks, within its limits."""
     ended = (*(_ended(view, ending, now_s) for ending in endings), *history.ended)
     claims = {
@@ -116,21 +113,21 @@ def ended_tasks_response(view: View, service_id: ServiceId) -> list[Task]:
 
 
 def _kept(
-    ended: Sequence[EndedTask], claims: Container[EndedTask], now_s: float
-) -> tuple[EndedTask, ...]:
+    ended: Sequence[services.EndedTask], claims: Container[services.EndedTask], now_s: float
+) -> tuple[services.EndedTask, ...]:
     """Return the entries to keep: those that placement uses, the newest, and open claims."""
     by_worth = sorted(range(len(ended)), key=lambda place: not _is_used(ended[place], now_s))
     claimed = [place for place in by_worth[KEPT_TASKS:] if ended[place] in claims][:KEPT_CLAIMS]
     return tuple(ended[place] for place in sorted((*by_worth[:KEPT_TASKS], *claimed)))
 
 
-def _is_used(ended: EndedTask, now_s: float) -> bool:
+def _is_used(ended: services.EndedTask, now_s: float) -> bool:
     return ended.unwell and now_s - ended.ended_at < AVOID_S
 
 
-def _ended(view: View, ending: Ending, now_s: float) -> EndedTask:
+def _ended(view: View, ending: Ending, now_s: float) -> services.EndedTask:
     node = view.nodes.get(ending.task.node_id)
-    return EndedTask(
+    return services.EndedTask(
         node_id=ending.task.node_id,
         node_name=node.record.name if node is not None else "",
         state=ending.state,
@@ -141,7 +138,7 @@ def _ended(view: View, ending: Ending, now_s: float) -> EndedTask:
     )
 
 
-def _ended_task_response(view: View, ended: EndedTask) -> Task:
+def _ended_task_response(view: View, ended: services.EndedTask) -> Task:
     """Return the same fields as for a running task, so that one list can show both."""
     presence = view.node_statuses.get(ended.node_id)
     return {

@@ -11,13 +11,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from strongroom.cluster.control.rules.recovery.nodes_ahead import (
-    Revert,
-    get_open_claim,
-    needs_incarnation,
-    write_claim,
-    write_revert,
-)
+from strongroom.cluster.control.rules.recovery import nodes_ahead
 from strongroom.cluster.control.rules.recovery.restored import after_lost
 from strongroom.cluster.pki.renewal import may_return
 from strongroom.cluster.protocol.errors import SessionExpired
@@ -56,12 +50,12 @@ def accept_claim(
     view: View, node: NodeRecord, now_s: float, draw_id: Callable[[], str]
 ) -> list[Step]:
     """Return the further steps of an admission, if the node waits because it was ahead."""
-    claim, replace = get_open_claim(view, node), msgspec.structs.replace
+    claim, replace = nodes_ahead.get_open_claim(view, node), msgspec.structs.replace
     if claim is None:
         return []
     stored, steps = view.cluster[CLUSTER_ID], list[Step]()
     cluster = before = stored.record
-    if needs_incarnation(view, node):
+    if nodes_ahead.needs_incarnation(view, node):
         cluster = replace(
             before,
             incarnation_counter=max(before.incarnation_counter + 1, int(now_s)),
@@ -69,13 +63,13 @@ def accept_claim(
             first_version=after_lost(view, now_s),
             previous_incarnation=str(before.incarnation),
         )
-        revert = Revert(str(cluster.incarnation), before.first_version)
-        steps += [Replace(stored, cluster), write_revert(view, revert)]
+        revert = nodes_ahead.Revert(str(cluster.incarnation), before.first_version)
+        steps += [Replace(stored, cluster), nodes_ahead.write_revert(view, revert)]
     if (status := view.node_statuses.get_intact(node.id)) is not None:
         # Awaited from now on, so that no schedule replaces a file before the node has reported it.
         steps.append(Replace(status, replace(status.record, state=NodeState.UNKNOWN, since=now_s)))
     accepted = replace(claim, first_version=cluster.first_version, admitted_at=now_s)
-    return [*steps, write_claim(view, node.id, accepted)]
+    return [*steps, nodes_ahead.write_claim(view, node.id, accepted)]
 
 
 def check_not_replaced(node: NodeRecord, own_serials: Collection[str]) -> None:

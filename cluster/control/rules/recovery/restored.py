@@ -15,16 +15,11 @@ from typing import Final
 from strongroom.cluster.control.rules.recovery.nodes_ahead import get_open_claim
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId, VersionNumber
 from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.store.records import secrets
 from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord
 from strongroom.cluster.store.records.deliveries import receipt_id
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import LostVersion, NodeRecord, NodeState, name_id
-from strongroom.cluster.store.records.secrets import (
-    RotationRecord,
-    SecretRecord,
-    SecretVersion,
-    VersionedRecord,
-)
 from strongroom.cluster.store.records.services import TaskRecord
 from strongroom.cluster.store.view import View
 
@@ -70,13 +65,13 @@ def may_lack_receipts(view: View, since_s: float) -> bool:
     return is_inherited(view, since_s) and _get_cluster(view).first_version > 1
 
 
-def is_new_version(view: View, version: SecretVersion) -> bool:
+def is_new_version(view: View, version: secrets.SecretVersion) -> bool:
     """Return whether a version was created after the restore or recovery."""
     is_skipped_to = version.number >= _get_cluster(view).first_version > 1
     return is_copy(view) and (is_skipped_to or not is_inherited(view, version.created_at))
 
 
-def is_replaced(view: View, secret: SecretRecord, lost_number: int) -> bool:
+def is_replaced(view: View, secret: secrets.SecretRecord, lost_number: int) -> bool:
     """Return whether a secret was rotated after one of its versions was lost.
 
     New versions skip the lost numbers, so a higher number still shows it after another restore.
@@ -156,7 +151,7 @@ def list_retained(view: View, node_id: NodeId, service_id: ServiceId) -> list[Lo
     ]
 
 
-def retains_lost_version(view: View, task: TaskRecord, secret: VersionedRecord) -> bool:
+def retains_lost_version(view: View, task: TaskRecord, secret: secrets.VersionedRecord) -> bool:
     """Return whether a task's file has a version of a secret that the store does not know."""
     return any(
         lost.secret_id == secret.id
@@ -165,7 +160,7 @@ def retains_lost_version(view: View, task: TaskRecord, secret: VersionedRecord) 
     )
 
 
-def explain_automatic_wait(view: View, secret: SecretRecord) -> str:
+def explain_automatic_wait(view: View, secret: secrets.SecretRecord) -> str:
     """Return why a secret's schedule and the backup's unfinished work on it wait, or ""."""
     if not is_copy(view):
         return ""
@@ -178,21 +173,23 @@ def explain_automatic_wait(view: View, secret: SecretRecord) -> str:
     return _UNDECIDED if _is_undecided(view, secret) else ""
 
 
-def explain_rotation_wait(view: View, secret: SecretRecord, rotation: RotationRecord) -> str:
+def explain_rotation_wait(
+    view: View, secret: secrets.SecretRecord, rotation: secrets.RotationRecord
+) -> str:
     """Return why an open rotation makes no move, or ""."""
     if rotation.hook and may_be_drill(view):
         return _PAUSED
     return explain_automatic_wait(view, secret) if is_inherited(view, rotation.started_at) else ""
 
 
-def may_revoke(view: View, secret: SecretRecord) -> bool:
+def may_revoke(view: View, secret: secrets.SecretRecord) -> bool:
     """Return whether the revocations that a secret owes may be carried out."""
     if may_be_drill(view):
         return False
     return is_new_version(view, secret.primary) or not explain_automatic_wait(view, secret)
 
 
-def _is_undecided(view: View, secret: SecretRecord) -> bool:
+def _is_undecided(view: View, secret: secrets.SecretRecord) -> bool:
     """Return whether a node retains a version of a secret that nobody has begun to replace."""
     has_rotation = secret.queued is not None or any(
         stored.record.finished_at is None for stored in view.rotations_of(SecretId(secret.id))

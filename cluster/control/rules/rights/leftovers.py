@@ -17,18 +17,12 @@ from strongroom.cluster.control.rules.identity.trust_tokens import trusted_node_
 from strongroom.cluster.protocol.api.rights import Leftover
 from strongroom.cluster.seal.kept_key import key_id
 from strongroom.cluster.seal.keyring import FORMAT_3, FORMAT_5
+from strongroom.cluster.store.records import members
 from strongroom.cluster.store.records.cluster import (
     CLUSTER_ID,
     SIGN_ON_ID,
     ManagerState,
     UnlockKeyEntry,
-)
-from strongroom.cluster.store.records.members import (
-    DepartureRecord,
-    JoinTokenRecord,
-    OperatorRecord,
-    OperatorRole,
-    TokenRole,
 )
 from strongroom.cluster.store.steps import Create, Replace, Step
 from strongroom.cluster.store.view import View
@@ -75,17 +69,17 @@ def choose_creator(view: View, created_by: str, through: str = "") -> str:
     return "" if is_accepted or view.format < FORMAT_3 else created_by
 
 
-def get_departure(view: View, name: str) -> DepartureRecord | None:
+def get_departure(view: View, name: str) -> members.DepartureRecord | None:
     """Return the last removal of an operator, also one that only the operator's record shows."""
     if (stored := view.departures.get_intact(name)) is not None:
         return stored.record
     operator = view.operators.get_intact(name)
     if operator is None or operator.record.removed_at is None or operator.record.waits:
         return None
-    return DepartureRecord(id=name, removed_at=operator.record.removed_at, accepted=())
+    return members.DepartureRecord(id=name, removed_at=operator.record.removed_at, accepted=())
 
 
-def write_departure(view: View, departure: DepartureRecord) -> list[Step]:
+def write_departure(view: View, departure: members.DepartureRecord) -> list[Step]:
     """Return the step that stores a departure, if the store's format has that kind."""
     if view.format < FORMAT_3 or view.departures.is_damaged(departure.id):
         return []
@@ -116,7 +110,7 @@ def list_leftovers(view: View, now_s: float, caller: str = "") -> list[Leftover]
 
 def find_leftovers(
     view: View,
-    departure: DepartureRecord,
+    departure: members.DepartureRecord,
     now_s: float,
     caller: str = "",
     creators: Mapping[str, str] | None = None,
@@ -130,9 +124,9 @@ def find_leftovers(
     return _arrange(view, {one["id"]: one for one in _collect(view, made, departure, caller)})
 
 
-def find_unknown_origins(view: View, removed: OperatorRecord) -> list[str]:
+def find_unknown_origins(view: View, removed: members.OperatorRecord) -> list[str]:
     """Return the operators whom an admin may have added before the store recorded who did."""
-    if removed.role is not OperatorRole.ADMIN:
+    if removed.role is not members.OperatorRole.ADMIN:
         return []
     return sorted(
         operator.id
@@ -144,14 +138,16 @@ def find_unknown_origins(view: View, removed: OperatorRecord) -> list[str]:
     )
 
 
-def is_retained_token(view: View, token: JoinTokenRecord) -> bool:
+def is_retained_token(view: View, token: members.JoinTokenRecord) -> bool:
     """Return whether a used token stays, because it shows who enrolled an operator again."""
     return not token.uses_left and _enrols_again(view, token)
 
 
-def _enrols_again(view: View, token: JoinTokenRecord) -> bool:
+def _enrols_again(view: View, token: members.JoinTokenRecord) -> bool:
     # An operator's first token is created together with their record.
-    stored = view.operators.get_intact(token.name) if token.role is TokenRole.OPERATOR else None
+    stored = (
+        view.operators.get_intact(token.name) if token.role is members.TokenRole.OPERATOR else None
+    )
     return stored is not None and stored.record.created_at != token.created_at
 
 
@@ -164,7 +160,7 @@ def _arrange(view: View, found: dict[str, Leftover]) -> list[Leftover]:
 
 
 def _collect(
-    view: View, made: dict[str, list[_Made]], departure: DepartureRecord, caller: str
+    view: View, made: dict[str, list[_Made]], departure: members.DepartureRecord, caller: str
 ) -> Iterator[Leftover]:
     accepted = frozenset(departure.accepted)
     seen = {f"operator/{departure.id}"}
@@ -191,7 +187,7 @@ def _collect(
             }
 
 
-def _is_from_before(view: View, made: _Made, departure: DepartureRecord) -> bool:
+def _is_from_before(view: View, made: _Made, departure: members.DepartureRecord) -> bool:
     """Return whether something belongs to the removed operator, and not to a later one.
 
     Their token or provider may admit nodes and operators after the removal; they get no new key.
@@ -203,7 +199,7 @@ def _is_from_before(view: View, made: _Made, departure: DepartureRecord) -> bool
     return made.created_at < _find_name_reuse(view, departure)
 
 
-def _find_name_reuse(view: View, departure: DepartureRecord) -> float:
+def _find_name_reuse(view: View, departure: members.DepartureRecord) -> float:
     """Return when the name of a removed operator was given again; infinity if it was not."""
     if departure.name_reused_at is not None:
         return departure.name_reused_at
@@ -228,13 +224,13 @@ def _created(made_id: str, by: str, at: float, what: str, *command: str) -> _Mad
     return _Made(made_id, name, at, f"{what} {name}", command)
 
 
-def _find_creator(view: View, operator: OperatorRecord) -> str:
+def _find_creator(view: View, operator: members.OperatorRecord) -> str:
     """Return who added an operator. Before format 3 only their token says so, for two hours."""
     return operator.created_by or next(
         (
             token.created_by
             for token in (stored.record for stored in view.join_tokens.intact())
-            if token.role is TokenRole.OPERATOR and token.name == operator.id
+            if token.role is members.TokenRole.OPERATOR and token.name == operator.id
             if not _enrols_again(view, token)
         ),
         "",
@@ -277,7 +273,11 @@ def _list_people(view: View, creators: Mapping[str, str]) -> Iterator[_Made]:
 def _list_machines(view: View, now_s: float) -> Iterator[_Made]:
     for token in (stored.record for stored in view.join_tokens.intact()):
         # An operator's token goes with the operator.
-        if token.role is not TokenRole.OPERATOR and token.uses_left and now_s < token.expires_at:
+        if (
+            token.role is not members.TokenRole.OPERATOR
+            and token.uses_left
+            and now_s < token.expires_at
+        ):
             what = f"join token {token.id} ({token.role.value}), created by"
             if (trusted := view.nodes.get_intact(trusted_node_id(token))) is not None:
                 what = f"trust token {token.id} for node {trusted.record.name}, created by"

@@ -24,17 +24,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from strongroom.cluster.control.callers import TEAM_ROLES
+from strongroom.cluster.control.rules.rights import waiting_rights_format2
 from strongroom.cluster.control.rules.rights.leftovers import describe_origin
-from strongroom.cluster.control.rules.rights.waiting_rights_format2 import (
-    ParkedKeys,
-    collect_recovery_keys,
-    drop_parked_recovery_key,
-    get_present_operator,
-    list_waiting_unlock_keys,
-    park_keys,
-    park_memberships,
-    with_parked_memberships,
-)
 from strongroom.cluster.protocol.api.rights import Right
 from strongroom.cluster.seal.kept_key import key_id
 from strongroom.cluster.seal.keyring import FORMAT_3
@@ -96,7 +87,9 @@ def suspend_rights(view: View, now_s: float, unlock_key: UnlockKeyEntry | None) 
     steps += _suspend_keys(view, unlock_key)
     for key in view.signing_keys.values():
         if key.record.removed_at is None:
-            waits = get_present_operator(view, key.record.operator) is not None
+            waits = (
+                waiting_rights_format2.get_present_operator(view, key.record.operator) is not None
+            )
             suspended = replace(key.record, removed_at=now_s, waiting=waits)
             steps.append(Replace(key, suspended))
     for signature in view.image_signatures.values():
@@ -107,39 +100,45 @@ def suspend_rights(view: View, now_s: float, unlock_key: UnlockKeyEntry | None) 
 
 def _suspend_memberships(view: View) -> Iterator[Step]:
     for stored in view.teams.values():
-        team = with_parked_memberships(view, stored.record)
+        team = waiting_rights_format2.with_parked_memberships(view, stored.record)
         members = {
             name: level
             for name, level in (team.waiting_members | team.members).items()
-            if (operator := get_present_operator(view, name)) and operator.role in TEAM_ROLES
+            if (operator := waiting_rights_format2.get_present_operator(view, name))
+            and operator.role in TEAM_ROLES
         }
         groups = team.waiting_groups | team.groups
         empty = replace(stored.record, members={}, groups={})
         if view.format >= FORMAT_3:
             yield Replace(stored, replace(empty, waiting_members=members, waiting_groups=groups))
-            yield from park_memberships(view, team, {}, {})
+            yield from waiting_rights_format2.park_memberships(view, team, {}, {})
         else:
             yield Replace(stored, empty)
-            yield from park_memberships(view, team, members, groups)
+            yield from waiting_rights_format2.park_memberships(view, team, members, groups)
 
 
 def _suspend_keys(view: View, valid: UnlockKeyEntry | None) -> Iterator[Step]:
     stored = view.cluster[CLUSTER_ID]
     cluster = replace(stored.record, root_key_fresh=False)
-    unlock_keys = list_waiting_unlock_keys(view)
+    unlock_keys = waiting_rights_format2.list_waiting_unlock_keys(view)
     if valid is not None:
         keys = (*unlock_keys, *cluster.unlock_keys)
         unlock_keys = tuple(key for key in keys if key.public_key != valid.public_key)
         cluster = replace(cluster, unlock_keys=(valid,), unlock_verifier=valid.verifier)
-    recovery_keys = [replace(key, waiting=True) for key in collect_recovery_keys(view).values()]
+    recovery_keys = [
+        replace(key, waiting=True)
+        for key in waiting_rights_format2.collect_recovery_keys(view).values()
+    ]
     if view.format >= FORMAT_3:
         yield Replace(stored, replace(cluster, waiting_unlock_keys=unlock_keys))
         yield from (write_recovery_key(view, key) for key in recovery_keys)
-        yield from park_keys(view, ParkedKeys())
+        yield from waiting_rights_format2.park_keys(view, waiting_rights_format2.ParkedKeys())
     else:
         yield Replace(stored, cluster)
         yield from map(Remove, view.recovery_keys.values())
-        yield from park_keys(view, ParkedKeys(unlock_keys, tuple(recovery_keys)))
+        yield from waiting_rights_format2.park_keys(
+            view, waiting_rights_format2.ParkedKeys(unlock_keys, tuple(recovery_keys))
+        )
 
 
 def write_recovery_key(view: View, key: RecoveryKeyRecord) -> Step:
@@ -151,13 +150,19 @@ def write_recovery_key(view: View, key: RecoveryKeyRecord) -> Step:
 def remove_recovery_key(view: View, key_id: str) -> list[Step]:
     """Return the steps that remove a recovery key, whether it is in force, waits or is parked."""
     stored = view.recovery_keys.get(key_id)
-    return [*([] if stored is None else [Remove(stored)]), *drop_parked_recovery_key(view, key_id)]
+    return [
+        *([] if stored is None else [Remove(stored)]),
+        *waiting_rights_format2.drop_parked_recovery_key(view, key_id),
+    ]
 
 
 def choose_unlock_key_name(view: View, preferred: str) -> str:
     """Return a name for a new unlock key that no valid or waiting key has."""
     cluster = view.cluster[CLUSTER_ID].record
-    taken = {key.name for key in (*cluster.unlock_keys, *list_waiting_unlock_keys(view))}
+    taken = {
+        key.name
+        for key in (*cluster.unlock_keys, *waiting_rights_format2.list_waiting_unlock_keys(view))
+    }
     if preferred not in taken:
         return preferred
     return next(name for number in count(1) if (name := f"restored-{number}") not in taken)
@@ -170,10 +175,12 @@ def list_waiting_rights(view: View) -> list[Right]:
     if (provider := view.sign_on.get(WAITING_SIGN_ON_ID)) is not None:
         rights.append(_show_provider(view, provider.record))
     for team in sorted((stored.record for stored in view.teams.values()), key=lambda one: one.id):
-        rights += _list_memberships(with_parked_memberships(view, team))
-    recovery_keys = collect_recovery_keys(view).values()
+        rights += _list_memberships(waiting_rights_format2.with_parked_memberships(view, team))
+    recovery_keys = waiting_rights_format2.collect_recovery_keys(view).values()
     rights += [_show_recovery_key(view, key) for key in recovery_keys if key.waiting]
-    rights += [_show_unlock_key(view, key) for key in list_waiting_unlock_keys(view)]
+    rights += [
+        _show_unlock_key(view, key) for key in waiting_rights_format2.list_waiting_unlock_keys(view)
+    ]
     for key in view.signing_keys.values():
         if key.record.waiting:
             rights.append(_show_signing_key(key.record))

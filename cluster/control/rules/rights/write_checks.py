@@ -8,27 +8,14 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from strongroom.cluster.control.policy import (
-    Principal,
-    Role,
-    in_reach,
-)
+from strongroom.cluster.control.policy import Principal, Role, in_reach
 from strongroom.cluster.control.rules.rights.closed_projects import check_projects_open
 from strongroom.cluster.control.rules.rights.remaining_reach import record_former_labels
-from strongroom.cluster.protocol.errors import (
-    PermissionDenied,
-    QuotaReached,
-)
+from strongroom.cluster.protocol.errors import PermissionDenied, QuotaReached
 from strongroom.cluster.store.indexes import Use, label_of, use_of
 from strongroom.cluster.store.records.kinds import Record
 from strongroom.cluster.store.records.members import Level, ProjectRecord
-from strongroom.cluster.store.steps import (
-    Create,
-    Remove,
-    Replace,
-    Require,
-    Step,
-)
+from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Step
 from strongroom.cluster.store.view import View
 
 _WHAT: Final = {

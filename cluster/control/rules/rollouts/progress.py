@@ -28,22 +28,11 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.control.policy import hook_of
-from strongroom.cluster.control.rules.rollouts.rollouts import (
-    Facts,
-    affects,
-    describe_damaged_value,
-    desired_version,
-)
+from strongroom.cluster.control.rules.rollouts import rollouts
 from strongroom.cluster.control.rules.rotations.retention import retire_unneeded, value_removals
 from strongroom.cluster.control.rules.rotations.revocations import with_primary_replaced
+from strongroom.cluster.control.rules.secrets import version_uptake
 from strongroom.cluster.control.rules.secrets.ownership import describe_overruling, is_exposed
-from strongroom.cluster.control.rules.secrets.version_uptake import (
-    Uptake,
-    has_failed_program,
-    is_routine,
-    is_taking_up,
-    uptake_of,
-)
 from strongroom.cluster.control.rules.secrets.versions import made_primary, rollback_target
 from strongroom.cluster.control.rules.services.specs import check_usable
 from strongroom.cluster.control.rules.services.user_ids import restored_spec
@@ -51,13 +40,7 @@ from strongroom.cluster.protocol.errors import Conflict, InvariantViolation, Ver
 from strongroom.cluster.protocol.ids import SecretId, ServiceId, TaskId, VersionNumber
 from strongroom.cluster.protocol.notices import RESTART_FAILED, RESTARTING, UNPROVEN, parts_of
 from strongroom.cluster.store.indexes import includes_new_tasks, is_holding
-from strongroom.cluster.store.records.deliveries import (
-    RolloutKind,
-    RolloutRecord,
-    RolloutState,
-    RolloutTarget,
-    TargetState,
-)
+from strongroom.cluster.store.records import deliveries
 from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.records.services import (
     FailureAction,
@@ -93,25 +76,31 @@ PATIENCE_CHECK_S: Final = 1.0
 
 
 def with_current_state(
-    rollout: RolloutRecord,
-    target: RolloutTarget,
-    facts: Facts,
+    rollout: deliveries.RolloutRecord,
+    target: deliveries.RolloutTarget,
+    facts: rollouts.Facts,
     now_s: float,
     followers: Collection[ServiceId] = (),
-) -> RolloutTarget:
+) -> deliveries.RolloutTarget:
     """Return a target with its current state; `at` changes only with state or error."""
     task = facts.running.get(task_id(target.service_id, target.node_id))
-    if task is None or not affects(rollout, task, facts):
-        return _moved(target, TargetState.GONE, now_s)
+    if task is None or not rollouts.affects(rollout, task, facts):
+        return _moved(target, deliveries.TargetState.GONE, now_s)
     if target.released_at is None:
         ready = target.node_id in facts.ready
-        return _moved(target, TargetState.PENDING if ready else TargetState.UNREACHABLE, now_s)
+        return _moved(
+            target,
+            deliveries.TargetState.PENDING if ready else deliveries.TargetState.UNREACHABLE,
+            now_s,
+        )
     if rollout.policy is None:
         judged = _files_judged(rollout, target, task, facts, now_s)
         if target.service_id in followers:
             return judged
-        if judged.state is not TargetState.DONE:
-            return target if has_failed_program(target) else judged  # as after a reboot
+        if judged.state is not deliveries.TargetState.DONE:
+            return (
+                target if version_uptake.has_failed_program(target) else judged
+            )  # as after a reboot
         return _programs_judged(rollout, target, task, facts, now_s)
     if target.service_id in followers:
         return _followed(rollout, target, task, facts, now_s)
@@ -119,39 +108,45 @@ def with_current_state(
 
 
 def with_rollback_state(
-    rollout: RolloutRecord, target: RolloutTarget, facts: Facts, now_s: float
-) -> RolloutTarget:
+    rollout: deliveries.RolloutRecord,
+    target: deliveries.RolloutTarget,
+    facts: rollouts.Facts,
+    now_s: float,
+) -> deliveries.RolloutTarget:
     """Return a target of a rollback with its current state."""
-    if target.state in {TargetState.BACK, TargetState.GONE}:
+    if target.state in {deliveries.TargetState.BACK, deliveries.TargetState.GONE}:
         return target
     task = facts.running.get(task_id(target.service_id, target.node_id))
-    if task is None or not affects(rollout, task, facts):
-        return _moved(target, TargetState.GONE, now_s)
+    if task is None or not rollouts.affects(rollout, task, facts):
+        return _moved(target, deliveries.TargetState.GONE, now_s)
     status = facts.status.get(TaskId(task.id))
     late = _is_late(rollout, target, facts, now_s)
     if status is None or not _is_back(rollout, task, status, facts):
         if not late:
-            return _moved(target, TargetState.RELEASED, now_s)
+            return _moved(target, deliveries.TargetState.RELEASED, now_s)
         ready = target.node_id in facts.ready
         error = status.error if status is not None and status.error else NO_FILES
         return _moved(
-            target, TargetState.FAILED if ready else TargetState.UNREACHABLE, now_s, error
+            target,
+            deliveries.TargetState.FAILED if ready else deliveries.TargetState.UNREACHABLE,
+            now_s,
+            error,
         )
     match _health(task, status, facts):
         case True:
-            return _moved(target, TargetState.BACK, now_s)
+            return _moved(target, deliveries.TargetState.BACK, now_s)
         case False:
-            return _moved(target, TargetState.FAILED, now_s, _complaint(status))
+            return _moved(target, deliveries.TargetState.FAILED, now_s, _complaint(status))
         case None:
-            state = TargetState.FAILED if late else TargetState.RELEASED
+            state = deliveries.TargetState.FAILED if late else deliveries.TargetState.RELEASED
             return _moved(target, state, now_s, _describe_silence(status) if late else "")
 
 
-def released(target: RolloutTarget, now_s: float) -> RolloutTarget:
+def released(target: deliveries.RolloutTarget, now_s: float) -> deliveries.RolloutTarget:
     """Return a target as released: its task gets the change from now on."""
     return msgspec.structs.replace(
         target,
-        state=TargetState.RELEASED,
+        state=deliveries.TargetState.RELEASED,
         at=now_s,
         error="",
         released_at=now_s,
@@ -160,82 +155,108 @@ def released(target: RolloutTarget, now_s: float) -> RolloutTarget:
 
 
 def _files_judged(
-    rollout: RolloutRecord, target: RolloutTarget, task: TaskRecord, facts: Facts, now_s: float
-) -> RolloutTarget:
+    rollout: deliveries.RolloutRecord,
+    target: deliveries.RolloutTarget,
+    task: TaskRecord,
+    facts: rollouts.Facts,
+    now_s: float,
+) -> deliveries.RolloutTarget:
     status = facts.status.get(TaskId(task.id))
     if status is None:
-        return _moved(target, TargetState.RELEASED, now_s)
+        return _moved(target, deliveries.TargetState.RELEASED, now_s)
     if _in_place(rollout, task, status, facts):
-        return _moved(target, TargetState.DONE, now_s)
+        return _moved(target, deliveries.TargetState.DONE, now_s)
     if status.error:
-        return _moved(target, TargetState.FAILED, now_s, status.error)
-    return _moved(target, TargetState.RELEASED, now_s)
+        return _moved(target, deliveries.TargetState.FAILED, now_s, status.error)
+    return _moved(target, deliveries.TargetState.RELEASED, now_s)
 
 
 def _programs_judged(
-    rollout: RolloutRecord, target: RolloutTarget, task: TaskRecord, facts: Facts, now_s: float
-) -> RolloutTarget:
+    rollout: deliveries.RolloutRecord,
+    target: deliveries.RolloutTarget,
+    task: TaskRecord,
+    facts: rollouts.Facts,
+    now_s: float,
+) -> deliveries.RolloutTarget:
     """Return a target of a rollout without a policy, whose files are in place."""
     uptake = _routine_uptake(rollout, facts.status[task.id], facts)
-    if uptake is Uptake.COMPLETE or (spec := facts.spec_of(task)) is None:
-        return _moved(target, TargetState.DONE, now_s)
+    if uptake is version_uptake.Uptake.COMPLETE or (spec := facts.spec_of(task)) is None:
+        return _moved(target, deliveries.TargetState.DONE, now_s)
     since = now_s if target.healthy_since is None else target.healthy_since
     is_late = now_s - since >= (rollout.patience_s or spec.update.patience_s)
-    if target.state is TargetState.DONE:
+    if target.state is deliveries.TargetState.DONE:
         # A node that is down keeps the rollout open, also during the restarts of later changes.
         is_own_restart = target.healthy_since is not None and not is_late
-        if not (is_own_restart and uptake is Uptake.FAILED):
+        if not (is_own_restart and uptake is version_uptake.Uptake.FAILED):
             return target
     target = msgspec.structs.replace(target, healthy_since=since)
-    is_trying_again = has_failed_program(target) and uptake is not Uptake.NOTIFYING
-    if uptake is Uptake.FAILED or is_trying_again:
-        return _moved(target, TargetState.FAILED, now_s, RESTART_FAILED)
-    return _moved(target, TargetState.DONE if is_late else TargetState.RELEASED, now_s)
+    is_trying_again = (
+        version_uptake.has_failed_program(target) and uptake is not version_uptake.Uptake.NOTIFYING
+    )
+    if uptake is version_uptake.Uptake.FAILED or is_trying_again:
+        return _moved(target, deliveries.TargetState.FAILED, now_s, RESTART_FAILED)
+    return _moved(
+        target, deliveries.TargetState.DONE if is_late else deliveries.TargetState.RELEASED, now_s
+    )
 
 
-def _routine_uptake(rollout: RolloutRecord, status: TaskStatusRecord, facts: Facts) -> Uptake:
+def _routine_uptake(
+    rollout: deliveries.RolloutRecord, status: TaskStatusRecord, facts: rollouts.Facts
+) -> version_uptake.Uptake:
     """Return how far a task is with a routine rotation; for any other change, `COMPLETE`."""
     secret = facts.secret.get(rollout.secret_id or "") if status.on_change_error else None
-    if not isinstance(secret, SecretRecord) or not is_routine(secret, rollout.started_at):
-        return Uptake.COMPLETE
-    return uptake_of(status.on_change_error, has_hook=bool(hook_of(secret)))
+    if not isinstance(secret, SecretRecord) or not version_uptake.is_routine(
+        secret, rollout.started_at
+    ):
+        return version_uptake.Uptake.COMPLETE
+    return version_uptake.uptake_of(status.on_change_error, has_hook=bool(hook_of(secret)))
 
 
 def _followed(
-    rollout: RolloutRecord, target: RolloutTarget, task: TaskRecord, facts: Facts, now_s: float
-) -> RolloutTarget:
+    rollout: deliveries.RolloutRecord,
+    target: deliveries.RolloutTarget,
+    task: TaskRecord,
+    facts: rollouts.Facts,
+    now_s: float,
+) -> deliveries.RolloutTarget:
     """Return the target of a follower: its health check does not count."""
     status = facts.status.get(TaskId(task.id))
     if status is not None and _in_place(rollout, task, status, facts):
-        return _moved(target, TargetState.DONE, now_s)
+        return _moved(target, deliveries.TargetState.DONE, now_s)
     return _unanswered(target, status, now_s, late=_is_late(rollout, target, facts, now_s))
 
 
 def _proven(
-    rollout: RolloutRecord, target: RolloutTarget, task: TaskRecord, facts: Facts, now_s: float
-) -> RolloutTarget:
+    rollout: deliveries.RolloutRecord,
+    target: deliveries.RolloutTarget,
+    task: TaskRecord,
+    facts: rollouts.Facts,
+    now_s: float,
+) -> deliveries.RolloutTarget:
     status = facts.status.get(TaskId(task.id))
     in_place = status is not None and _in_place(rollout, task, status, facts)
     if status is not None and in_place and _health(task, status, facts) is False:
-        return _moved(target, TargetState.FAILED, now_s, _complaint(status))
-    if target.state is TargetState.DONE:
+        return _moved(target, deliveries.TargetState.FAILED, now_s, _complaint(status))
+    if target.state is deliveries.TargetState.DONE:
         return target
     late = _is_late(rollout, target, facts, now_s)
     if status is None or not in_place:
         return _unanswered(target, status, now_s, late=late)
     if _health(task, status, facts) is None:
         waiting = msgspec.structs.replace(target, healthy_since=None)
-        state = TargetState.FAILED if late else TargetState.RELEASED
+        state = deliveries.TargetState.FAILED if late else deliveries.TargetState.RELEASED
         return _moved(waiting, state, now_s, _describe_silence(status) if late else "")
     since = target.healthy_since if target.healthy_since is not None else now_s
     watched = msgspec.structs.replace(target, healthy_since=since)
     over = now_s - since >= max(_policy(rollout).monitor_s, _proof_s(task, status, facts))
-    if not late and _routine_uptake(rollout, status, facts) is Uptake.NOTIFYING:
+    if not late and _routine_uptake(rollout, status, facts) is version_uptake.Uptake.NOTIFYING:
         over = False
-    return _moved(watched, TargetState.DONE if over else TargetState.RELEASED, now_s)
+    return _moved(
+        watched, deliveries.TargetState.DONE if over else deliveries.TargetState.RELEASED, now_s
+    )
 
 
-def _proof_s(task: TaskRecord, status: TaskStatusRecord, facts: Facts) -> float:
+def _proof_s(task: TaskRecord, status: TaskStatusRecord, facts: rollouts.Facts) -> float:
     """Return how long to watch a restarted program that no health check judges."""
     spec = facts.spec_of(task)
     is_checked = spec is not None and spec.health is not None
@@ -244,38 +265,43 @@ def _proof_s(task: TaskRecord, status: TaskStatusRecord, facts: Facts) -> float:
 
 
 def _unanswered(
-    target: RolloutTarget, status: TaskStatusRecord | None, now_s: float, *, late: bool
-) -> RolloutTarget:
+    target: deliveries.RolloutTarget, status: TaskStatusRecord | None, now_s: float, *, late: bool
+) -> deliveries.RolloutTarget:
     """Return a target whose files are not in place."""
     waiting = msgspec.structs.replace(target, healthy_since=None)
     released_at = target.released_at or 0.0
     # An older error concerns the previous change.
     if status is not None and status.error and (late or status.at >= released_at):
-        return _moved(waiting, TargetState.FAILED, now_s, status.error)
-    state = TargetState.FAILED if late else TargetState.RELEASED
+        return _moved(waiting, deliveries.TargetState.FAILED, now_s, status.error)
+    state = deliveries.TargetState.FAILED if late else deliveries.TargetState.RELEASED
     return _moved(waiting, state, now_s, NO_FILES if late else "")
 
 
-def _is_late(rollout: RolloutRecord, target: RolloutTarget, facts: Facts, now_s: float) -> bool:
+def _is_late(
+    rollout: deliveries.RolloutRecord,
+    target: deliveries.RolloutTarget,
+    facts: rollouts.Facts,
+    now_s: float,
+) -> bool:
     since_s = max(target.released_at or now_s, facts.returned_at(target))
     return now_s - since_s >= _policy(rollout).patience_s and not facts.is_awaited(target.node_id)
 
 
-def _policy(rollout: RolloutRecord) -> UpdatePolicy:
+def _policy(rollout: deliveries.RolloutRecord) -> UpdatePolicy:
     if rollout.policy is None:
         raise InvariantViolation("a rollout without a policy has no steps to time")
     return rollout.policy
 
 
-def _health(task: TaskRecord, status: TaskStatusRecord, facts: Facts) -> bool | None:
+def _health(task: TaskRecord, status: TaskStatusRecord, facts: rollouts.Facts) -> bool | None:
     """Return the result of the service's health check; without a check, True.
 
     A program that is restarted must run again first, also without a check.
     """
-    uptake = uptake_of(status.on_change_error)
-    if uptake is Uptake.RESTARTING:
+    uptake = version_uptake.uptake_of(status.on_change_error)
+    if uptake is version_uptake.Uptake.RESTARTING:
         return None
-    if uptake is Uptake.FAILED:
+    if uptake is version_uptake.Uptake.FAILED:
         return False
     spec = facts.spec_of(task)
     return True if spec is None or spec.health is None else status.healthy
@@ -292,21 +318,27 @@ def _complaint(status: TaskStatusRecord) -> str:
 
 
 def _in_place(
-    rollout: RolloutRecord, task: TaskRecord, status: TaskStatusRecord, facts: Facts
+    rollout: deliveries.RolloutRecord,
+    task: TaskRecord,
+    status: TaskStatusRecord,
+    facts: rollouts.Facts,
 ) -> bool:
     if status.error:
         return False
-    if rollout.what is RolloutKind.ROTATE:
+    if rollout.what is deliveries.RolloutKind.ROTATE:
         return _holds(status, facts.spec_of(task), rollout.secret_id, rollout.version)
     return _holds_spec(task, status, facts, rollout.spec_number or 0)
 
 
 def _is_back(
-    rollout: RolloutRecord, task: TaskRecord, status: TaskStatusRecord, facts: Facts
+    rollout: deliveries.RolloutRecord,
+    task: TaskRecord,
+    status: TaskStatusRecord,
+    facts: rollouts.Facts,
 ) -> bool:
     if status.error:
         return False
-    if rollout.what is RolloutKind.ROTATE:
+    if rollout.what is deliveries.RolloutKind.ROTATE:
         return _holds(status, facts.spec_of(task), rollout.secret_id, rollout.before_version)
     return _holds_spec(task, status, facts, rollout.back_spec_number or 0)
 
@@ -327,7 +359,9 @@ def _holds(
     return max(mounted) <= max(one.version or version for one in references)
 
 
-def _holds_spec(task: TaskRecord, status: TaskStatusRecord, facts: Facts, number: int) -> bool:
+def _holds_spec(
+    task: TaskRecord, status: TaskStatusRecord, facts: rollouts.Facts, number: int
+) -> bool:
     service = facts.service.get(task.service_id)
     mounted: set[tuple[SecretId, VersionNumber | None]] = {
         (m.secret_id, m.version) for m in status.mounted
@@ -340,12 +374,12 @@ def _holds_spec(task: TaskRecord, status: TaskStatusRecord, facts: Facts, number
 
 
 def _wanted(
-    service: ServiceRecord, task: TaskRecord, facts: Facts
+    service: ServiceRecord, task: TaskRecord, facts: rollouts.Facts
 ) -> set[tuple[SecretId, VersionNumber | None]]:
     return {
         (
             reference.secret_id,
-            desired_version(
+            rollouts.desired_version(
                 reference,
                 facts.secret.get(reference.secret_id),
                 facts.holds.version(task, reference.secret_id),
@@ -356,25 +390,27 @@ def _wanted(
 
 
 def _moved(
-    target: RolloutTarget, state: TargetState, now_s: float, error: str = ""
-) -> RolloutTarget:
+    target: deliveries.RolloutTarget, state: deliveries.TargetState, now_s: float, error: str = ""
+) -> deliveries.RolloutTarget:
     if (state, error) == (target.state, target.error):
         return target
     return msgspec.structs.replace(target, state=state, at=now_s, error=error)
 
 
-_OVER: Final = frozenset({TargetState.DONE, TargetState.GONE})
+_OVER: Final = frozenset({deliveries.TargetState.DONE, deliveries.TargetState.GONE})
 _NAMED: Final = 3
 """The most targets that a reason lists; each target has its own error."""
 
 
-def step(rollout: RolloutRecord, facts: Facts, now_s: float) -> RolloutRecord:
+def step(
+    rollout: deliveries.RolloutRecord, facts: rollouts.Facts, now_s: float
+) -> deliveries.RolloutRecord:
     """Return an open rollout with its next state; may release targets.
 
     If the state changes to `rolling_back`, the same transaction must restore the previous version
     or spec (`rollback_steps`).
     """
-    if rollout.state is RolloutState.ROLLING_BACK:
+    if rollout.state is deliveries.RolloutState.ROLLING_BACK:
         return _rollback_step(rollout, facts, now_s)
     rollout = msgspec.structs.replace(rollout, targets=_all_targets(rollout, facts, now_s))
     followers = facts.followers(rollout)
@@ -385,41 +421,45 @@ def step(rollout: RolloutRecord, facts: Facts, now_s: float) -> RolloutRecord:
     own = [target for target in targets if target.service_id not in followers]
     if rollout.policy is None:
         rollout = _paused_while_programs_fail(rollout, facts)
-    if rollout.policy is None or rollout.state is RolloutState.PAUSED:
+    if rollout.policy is None or rollout.state is deliveries.RolloutState.PAUSED:
         return _finished_if_complete(rollout, facts, followers, now_s)
-    failed = [target for target in own if target.state is TargetState.FAILED]
+    failed = [target for target in own if target.state is deliveries.TargetState.FAILED]
     if failed and rollout.policy.on_failure is not FailureAction.CONTINUE:
         return _stopped(rollout, rollout.policy, _why_stopped(rollout, failed, facts), now_s)
-    if any(target.state is TargetState.RELEASED for target in own):
+    if any(target.state is deliveries.TargetState.RELEASED for target in own):
         return msgspec.structs.replace(rollout, rested_since=None)
     return _next_group(rollout, rollout.policy, own, facts, now_s)
 
 
-def begin_rollback(rollout: RolloutRecord, reason: str, now_s: float) -> RolloutRecord:
+def begin_rollback(
+    rollout: deliveries.RolloutRecord, reason: str, now_s: float
+) -> deliveries.RolloutRecord:
     """Return a rollout as rolling back; targets that were never changed are already back."""
 
-    def turned(target: RolloutTarget) -> RolloutTarget:
-        if target.state is TargetState.GONE:
+    def turned(target: deliveries.RolloutTarget) -> deliveries.RolloutTarget:
+        if target.state is deliveries.TargetState.GONE:
             return target
         if target.released_at is None and target.before is None:
-            return msgspec.structs.replace(target, state=TargetState.BACK, at=now_s, error="")
+            return msgspec.structs.replace(
+                target, state=deliveries.TargetState.BACK, at=now_s, error=""
+            )
         return released(target, now_s)
 
     return msgspec.structs.replace(
         rollout,
-        state=RolloutState.ROLLING_BACK,
+        state=deliveries.RolloutState.ROLLING_BACK,
         reason=reason,
         targets=tuple(turned(target) for target in rollout.targets),
         rested_since=None,
     )
 
 
-def can_go_back(rollout: RolloutRecord) -> bool:
+def can_go_back(rollout: deliveries.RolloutRecord) -> bool:
     """Return whether there is a previous version or spec to restore."""
     return rollout.before_version is not None or rollout.before_spec_number is not None
 
 
-def newest_s(rollout: RolloutRecord) -> float | None:
+def newest_s(rollout: deliveries.RolloutRecord) -> float | None:
     """Return the newest timestamp from which the rollout counts a wait, as unix seconds."""
     moments = [rollout.rested_since]
     for target in rollout.targets:
@@ -427,16 +467,20 @@ def newest_s(rollout: RolloutRecord) -> float | None:
     return max((moment for moment in moments if moment is not None), default=None)
 
 
-def due_s(rollout: RolloutRecord, now_s: float) -> float | None:
+def due_s(rollout: deliveries.RolloutRecord, now_s: float) -> float | None:
     """Return when the rollout changes next even if nothing is reported, as unix seconds."""
     policy = rollout.policy
     if rollout.finished_at is not None:
         return None
     if policy is None:
-        return now_s + PATIENCE_CHECK_S if any(map(is_taking_up, rollout.targets)) else None
+        return (
+            now_s + PATIENCE_CHECK_S
+            if any(map(version_uptake.is_taking_up, rollout.targets))
+            else None
+        )
     moments = [] if rollout.rested_since is None else [rollout.rested_since + policy.delay_s]
     for target in rollout.targets:
-        if target.state is not TargetState.RELEASED:
+        if target.state is not deliveries.TargetState.RELEASED:
             continue
         if target.released_at is not None:
             moments.append(target.released_at + policy.patience_s)
@@ -447,16 +491,18 @@ def due_s(rollout: RolloutRecord, now_s: float) -> float | None:
 
 
 def _next_group(
-    rollout: RolloutRecord,
+    rollout: deliveries.RolloutRecord,
     policy: UpdatePolicy,
-    own: list[RolloutTarget],
-    facts: Facts,
+    own: list[deliveries.RolloutTarget],
+    facts: rollouts.Facts,
     now_s: float,
-) -> RolloutRecord:
+) -> deliveries.RolloutRecord:
     """Release the next group of `own`, the targets that are no followers; none is in progress."""
-    started = [t for t in own if t.released_at is not None and t.state is not TargetState.GONE]
-    waiting = [t for t in own if t.state is TargetState.PENDING]
-    unreachable = (t for t in own if t.state is TargetState.UNREACHABLE)
+    started = [
+        t for t in own if t.released_at is not None and t.state is not deliveries.TargetState.GONE
+    ]
+    waiting = [t for t in own if t.state is deliveries.TargetState.PENDING]
+    unreachable = (t for t in own if t.state is deliveries.TargetState.UNREACHABLE)
     down = [t for t in unreachable if not facts.is_awaited(t.node_id)]
     if not rollout.canary_passed:
         lacking = policy.canary - len(started)
@@ -476,22 +522,27 @@ def _next_group(
     return _released(rollout, waiting[: policy.parallelism or None], now_s)
 
 
-def _is_awaited(targets: Iterable[RolloutTarget], facts: Facts) -> bool:
-    return any(t.state is TargetState.UNREACHABLE and facts.is_awaited(t.node_id) for t in targets)
+def _is_awaited(targets: Iterable[deliveries.RolloutTarget], facts: rollouts.Facts) -> bool:
+    return any(
+        t.state is deliveries.TargetState.UNREACHABLE and facts.is_awaited(t.node_id)
+        for t in targets
+    )
 
 
-def _last_group(rollout: RolloutRecord, facts: Facts, now_s: float) -> RolloutRecord:
+def _last_group(
+    rollout: deliveries.RolloutRecord, facts: rollouts.Facts, now_s: float
+) -> deliveries.RolloutRecord:
     """Release the followers; finish once each of them has a result."""
-    if waiting := [t for t in rollout.targets if t.state is TargetState.PENDING]:
+    if waiting := [t for t in rollout.targets if t.state is deliveries.TargetState.PENDING]:
         return _released(rollout, waiting, now_s)
-    if any(target.state is TargetState.RELEASED for target in rollout.targets):
+    if any(target.state is deliveries.TargetState.RELEASED for target in rollout.targets):
         return rollout
     return _over(rollout, facts, now_s)
 
 
 def _released(
-    rollout: RolloutRecord, group: Iterable[RolloutTarget], now_s: float
-) -> RolloutRecord:
+    rollout: deliveries.RolloutRecord, group: Iterable[deliveries.RolloutTarget], now_s: float
+) -> deliveries.RolloutRecord:
     chosen = {_task(target) for target in group}
     targets = tuple(
         released(target, now_s) if _task(target) in chosen else target for target in rollout.targets
@@ -499,11 +550,13 @@ def _released(
     return msgspec.structs.replace(rollout, targets=targets, rested_since=None)
 
 
-def _over(rollout: RolloutRecord, facts: Facts, now_s: float) -> RolloutRecord:
+def _over(
+    rollout: deliveries.RolloutRecord, facts: rollouts.Facts, now_s: float
+) -> deliveries.RolloutRecord:
     """Finish the rollout. Unreachable nodes are left out only if another target has a result."""
-    left = [t for t in rollout.targets if t.state is TargetState.UNREACHABLE]
-    failed = [t for t in rollout.targets if t.state is TargetState.FAILED]
-    done = any(target.state is TargetState.DONE for target in rollout.targets)
+    left = [t for t in rollout.targets if t.state is deliveries.TargetState.UNREACHABLE]
+    failed = [t for t in rollout.targets if t.state is deliveries.TargetState.FAILED]
+    done = any(target.state is deliveries.TargetState.DONE for target in rollout.targets)
     if (
         _is_awaited(left, facts)
         or not _settled(rollout, facts)
@@ -512,11 +565,13 @@ def _over(rollout: RolloutRecord, facts: Facts, now_s: float) -> RolloutRecord:
         return rollout
     said = [_failures(failed, facts)] if failed else []
     said += [f"left behind: {_names(left, facts)}"] if left else []
-    state = RolloutState.FAILED if failed else RolloutState.FINISHED
+    state = deliveries.RolloutState.FAILED if failed else deliveries.RolloutState.FINISHED
     return msgspec.structs.replace(rollout, state=state, reason="; ".join(said), finished_at=now_s)
 
 
-def _why_stopped(rollout: RolloutRecord, failed: list[RolloutTarget], facts: Facts) -> str:
+def _why_stopped(
+    rollout: deliveries.RolloutRecord, failed: list[deliveries.RolloutTarget], facts: rollouts.Facts
+) -> str:
     """Return the failures; if all are of foreign services, also how the owner overrules them."""
     reason = _failures(failed, facts)
     secret = facts.secret.get(rollout.secret_id or "")
@@ -528,9 +583,11 @@ def _why_stopped(rollout: RolloutRecord, failed: list[RolloutTarget], facts: Fac
     return f"{reason}; {describe_overruling(secret.name)}"
 
 
-def _paused_while_programs_fail(rollout: RolloutRecord, facts: Facts) -> RolloutRecord:
-    failed = [target for target in rollout.targets if has_failed_program(target)]
-    state = RolloutState.PAUSED if failed else RolloutState.RUNNING
+def _paused_while_programs_fail(
+    rollout: deliveries.RolloutRecord, facts: rollouts.Facts
+) -> deliveries.RolloutRecord:
+    failed = [target for target in rollout.targets if version_uptake.has_failed_program(target)]
+    state = deliveries.RolloutState.PAUSED if failed else deliveries.RolloutState.RUNNING
     if state is rollout.state:
         return rollout
     reason = _why_stopped(rollout, failed, facts) if failed else ""
@@ -538,97 +595,110 @@ def _paused_while_programs_fail(rollout: RolloutRecord, facts: Facts) -> Rollout
 
 
 def _stopped(
-    rollout: RolloutRecord, policy: UpdatePolicy, reason: str, now_s: float
-) -> RolloutRecord:
+    rollout: deliveries.RolloutRecord, policy: UpdatePolicy, reason: str, now_s: float
+) -> deliveries.RolloutRecord:
     if policy.on_failure is FailureAction.ROLLBACK and can_go_back(rollout):
         return begin_rollback(rollout, reason, now_s)
-    return msgspec.structs.replace(rollout, state=RolloutState.PAUSED, reason=reason)
+    return msgspec.structs.replace(rollout, state=deliveries.RolloutState.PAUSED, reason=reason)
 
 
-def _rollback_step(rollout: RolloutRecord, facts: Facts, now_s: float) -> RolloutRecord:
+def _rollback_step(
+    rollout: deliveries.RolloutRecord, facts: rollouts.Facts, now_s: float
+) -> deliveries.RolloutRecord:
     targets = tuple(
         with_rollback_state(rollout, target, facts, now_s) for target in rollout.targets
     )
     rollout = msgspec.structs.replace(rollout, targets=targets)
-    if any(target.state is TargetState.RELEASED for target in targets):
+    if any(target.state is deliveries.TargetState.RELEASED for target in targets):
         return rollout
-    failed = [t for t in targets if t.state is TargetState.FAILED]
-    left = [t for t in targets if t.state is TargetState.UNREACHABLE]
+    failed = [t for t in targets if t.state is deliveries.TargetState.FAILED]
+    left = [t for t in targets if t.state is deliveries.TargetState.UNREACHABLE]
     reason = rollout.reason
     if failed:
         reason = f"{reason}; the way back failed: {_failures(failed, facts)}"
     if left:
         reason = f"{reason}; not back yet: {_names(left, facts)}"
-    state = RolloutState.FAILED if failed else RolloutState.ROLLED_BACK
+    state = deliveries.RolloutState.FAILED if failed else deliveries.RolloutState.ROLLED_BACK
     return msgspec.structs.replace(rollout, state=state, reason=reason, finished_at=now_s)
 
 
 def _finished_if_complete(
-    rollout: RolloutRecord, facts: Facts, followers: Collection[ServiceId], now_s: float
-) -> RolloutRecord:
+    rollout: deliveries.RolloutRecord,
+    facts: rollouts.Facts,
+    followers: Collection[ServiceId],
+    now_s: float,
+) -> deliveries.RolloutRecord:
     """Finish a rollout that releases no group, once nothing is left but failed followers."""
     left = [target for target in rollout.targets if target.state not in _OVER]
-    if not all(t.state is TargetState.FAILED and t.service_id in followers for t in left):
+    if not all(
+        t.state is deliveries.TargetState.FAILED and t.service_id in followers for t in left
+    ):
         return rollout
     if not _settled(rollout, facts):
         return rollout
-    state = RolloutState.FAILED if left else RolloutState.FINISHED
+    state = deliveries.RolloutState.FAILED if left else deliveries.RolloutState.FINISHED
     return msgspec.structs.replace(
         rollout, state=state, reason=_failures(left, facts), finished_at=now_s
     )
 
 
-def _all_targets(rollout: RolloutRecord, facts: Facts, now_s: float) -> tuple[RolloutTarget, ...]:
+def _all_targets(
+    rollout: deliveries.RolloutRecord, facts: rollouts.Facts, now_s: float
+) -> tuple[deliveries.RolloutTarget, ...]:
     """Return the targets, including tasks that were added since the rollout began."""
-    if rollout.what is RolloutKind.ROTATE and not is_holding(rollout):
+    if rollout.what is deliveries.RolloutKind.ROTATE and not is_holding(rollout):
         return rollout.targets
     known = {_task(target) for target in rollout.targets}
     at_once = rollout.policy is None or includes_new_tasks(rollout)
     added = tuple(
-        RolloutTarget(
+        deliveries.RolloutTarget(
             task.service_id,
             task.node_id,
-            state=TargetState.RELEASED if at_once else TargetState.PENDING,
+            state=deliveries.TargetState.RELEASED if at_once else deliveries.TargetState.PENDING,
             at=now_s,
             released_at=now_s if at_once else None,
         )
         for task in sorted(facts.candidate_tasks(rollout), key=lambda task: task.id)
-        if task.id not in known and affects(rollout, task, facts)
+        if task.id not in known and rollouts.affects(rollout, task, facts)
     )
     return (*rollout.targets, *added)
 
 
-def _settled(rollout: RolloutRecord, facts: Facts) -> bool:
+def _settled(rollout: deliveries.RolloutRecord, facts: rollouts.Facts) -> bool:
     """Return whether placement is complete: tasks not placed yet belong to the rollout too."""
-    if rollout.what is RolloutKind.ROTATE or rollout.service_id not in facts.service:
+    if rollout.what is deliveries.RolloutKind.ROTATE or rollout.service_id not in facts.service:
         return True
     return rollout.service_id in facts.settled
 
 
-def _failures(failed: list[RolloutTarget], facts: Facts) -> str:
+def _failures(failed: list[deliveries.RolloutTarget], facts: rollouts.Facts) -> str:
     said = [f"{_where(target, facts)}: {target.error}" for target in failed[:_NAMED]]
     more = len(failed) - len(said)
     return "; ".join([*said, f"and {more} more"] if more else said)
 
 
-def _names(targets: list[RolloutTarget], facts: Facts) -> str:
+def _names(targets: list[deliveries.RolloutTarget], facts: rollouts.Facts) -> str:
     said = [_where(target, facts) for target in targets[:_NAMED]]
     more = len(targets) - len(said)
     return ", ".join([*said, f"and {more} more"] if more else said)
 
 
-def _where(target: RolloutTarget, facts: Facts) -> str:
+def _where(target: deliveries.RolloutTarget, facts: rollouts.Facts) -> str:
     service = facts.service.get(target.service_id)
     node = facts.names.get(target.node_id, target.node_id)
     return f"{service.name if service is not None else target.service_id} on {node}"
 
 
-def _task(target: RolloutTarget) -> TaskId:
+def _task(target: deliveries.RolloutTarget) -> TaskId:
     return task_id(target.service_id, target.node_id)
 
 
 def rollback_steps(
-    view: View, stored: Stored[RolloutRecord], reason: str, now_s: float, request_id: str = ""
+    view: View,
+    stored: Stored[deliveries.RolloutRecord],
+    reason: str,
+    now_s: float,
+    request_id: str = "",
 ) -> list[Step]:
     """Return the steps that begin the rollback of an open rollout; `request_id`: "" if automatic.
 
@@ -641,14 +711,14 @@ def rollback_steps(
     if not request_id and _restores_exposed(view, rollout):
         raise Conflict("that would return to a version that an evicted node had")
     after = begin_rollback(rollout, reason, now_s)
-    if rollout.what is RolloutKind.ROTATE:
+    if rollout.what is deliveries.RolloutKind.ROTATE:
         return [Replace(stored, after), *_version_back(view, rollout, now_s, request_id)]
     return _spec_back(view, stored, after, now_s, request_id)
 
 
-def _restores_exposed(view: View, rollout: RolloutRecord) -> bool:
+def _restores_exposed(view: View, rollout: deliveries.RolloutRecord) -> bool:
     """Return whether a rollback would give tasks an exposed version that the change took away."""
-    if rollout.what is RolloutKind.ROTATE:
+    if rollout.what is deliveries.RolloutKind.ROTATE:
         secret = view.secrets.get(rollout.secret_id or "")
         return secret is not None and is_exposed(secret.record, rollout.before_version)
     service = view.services.get(rollout.service_id or "")
@@ -663,11 +733,13 @@ def _exposed_in(view: View, spec: ServiceSpec) -> set[tuple[SecretId, VersionNum
         (reference.secret_id, number)
         for reference in spec.references
         if (secret := view.secrets.get(reference.secret_id)) is not None
-        if is_exposed(secret.record, number := desired_version(reference, secret.record))
+        if is_exposed(secret.record, number := rollouts.desired_version(reference, secret.record))
     }
 
 
-def _version_back(view: View, rollout: RolloutRecord, now_s: float, request_id: str) -> list[Step]:
+def _version_back(
+    view: View, rollout: deliveries.RolloutRecord, now_s: float, request_id: str
+) -> list[Step]:
     secret_id = rollout.secret_id
     secret = view.secrets.get(secret_id) if secret_id is not None else None
     if secret is None or secret_id is None or rollout.before_version is None:
@@ -678,7 +750,7 @@ def _version_back(view: View, rollout: RolloutRecord, now_s: float, request_id: 
         version = rollback_target(secret.record, rollout.before_version)
     except VersionNotFound as error:
         raise Conflict(error.message) from None
-    if reason := describe_damaged_value(view, secret.record, version.number):
+    if reason := rollouts.describe_damaged_value(view, secret.record, version.number):
         raise Conflict(reason)
     back = made_primary(
         secret.record,
@@ -696,8 +768,8 @@ def _version_back(view: View, rollout: RolloutRecord, now_s: float, request_id: 
 
 def _spec_back(
     view: View,
-    stored: Stored[RolloutRecord],
-    after: RolloutRecord,
+    stored: Stored[deliveries.RolloutRecord],
+    after: deliveries.RolloutRecord,
     now_s: float,
     request_id: str,
 ) -> list[Step]:
@@ -728,7 +800,7 @@ def _spec_back(
     return [Replace(stored, after), Replace(service, back)]
 
 
-def spec_before(rollout: RolloutRecord) -> ServiceSpec:
+def spec_before(rollout: deliveries.RolloutRecord) -> ServiceSpec:
     """Return the spec that an update's rollback restores."""
     for held in rollout.held_specs:
         if held.number == rollout.before_spec_number:

@@ -21,27 +21,15 @@ from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.recovery.restored import is_awaited, is_inherited
 from strongroom.cluster.control.rules.rotations.revocations import with_primary_replaced
 from strongroom.cluster.control.rules.rotations.rotation import affected_tasks
+from strongroom.cluster.control.rules.secrets import versions
 from strongroom.cluster.control.rules.secrets.ownership import Ownership, owner_decides
 from strongroom.cluster.control.rules.secrets.version_uptake import find_paused_by_program
-from strongroom.cluster.control.rules.secrets.versions import (
-    find_version,
-    follows_primary,
-    may_have_revoked,
-    passed_over,
-)
 from strongroom.cluster.control.rules.services.specs import checked_update
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import RolloutId, SecretId, ServiceId, VersionNumber
 from strongroom.cluster.seal.keyring import FORMAT_3, FORMAT_5
 from strongroom.cluster.store.indexes import RolloutHolds, is_holding
-from strongroom.cluster.store.records.deliveries import (
-    HeldSpec,
-    RolloutKind,
-    RolloutRecord,
-    RolloutState,
-    RolloutTarget,
-    TargetState,
-)
+from strongroom.cluster.store.records import deliveries
 from strongroom.cluster.store.records.kinds import Record
 from strongroom.cluster.store.records.members import NodeRecord, NodeState, NodeStatusRecord
 from strongroom.cluster.store.records.secrets import SecretRecord, VersionedRecord
@@ -117,22 +105,22 @@ class Facts:
     names: Mapping[str, str] = field(default_factory=dict)
     """Node id -> name."""
     holds: RolloutHolds = field(default_factory=RolloutHolds)
-    near: Callable[[RolloutRecord], Iterable[TaskRecord]] | None = None
+    near: Callable[[deliveries.RolloutRecord], Iterable[TaskRecord]] | None = None
     """Returns the running tasks that a rollout may affect; None: all running tasks."""
     is_awaited: Callable[[str], bool] = lambda _node_id: False
     """Returns whether a node has yet to return after a restore or recovery."""
-    returned_at: Callable[[RolloutTarget], float] = lambda _target: 0.0
+    returned_at: Callable[[deliveries.RolloutTarget], float] = lambda _target: 0.0
     """Returns when the node of a target that an earlier incarnation released returned, else 0."""
     ownership: Ownership | None = None
     """None: every service is the owner's."""
 
-    def followers(self, rollout: RolloutRecord) -> frozenset[ServiceId]:
+    def followers(self, rollout: deliveries.RolloutRecord) -> frozenset[ServiceId]:
         """Return the services of a rollout that have no say in it."""
         if self.ownership is None:
             return frozenset()
         return self.ownership.followers(rollout, (one.service_id for one in rollout.targets))
 
-    def candidate_tasks(self, rollout: RolloutRecord) -> Iterable[TaskRecord]:
+    def candidate_tasks(self, rollout: deliveries.RolloutRecord) -> Iterable[TaskRecord]:
         """Return every running task that a rollout affects, and perhaps others."""
         return self.running.values() if self.near is None else self.near(rollout)
 
@@ -168,7 +156,7 @@ def facts_of(view: View, settled: Container[str] = frozenset()) -> Facts:
     )
 
 
-def _find_return_time(view: View, target: RolloutTarget) -> float:
+def _find_return_time(view: View, target: deliveries.RolloutTarget) -> float:
     if target.released_at is None or not is_inherited(view, target.released_at):
         return 0.0
     status = _ready(view.node_statuses.get(target.node_id))
@@ -193,7 +181,7 @@ def _name(stored: Stored[NodeRecord] | None) -> str | None:
     return stored.record.name if stored is not None else None
 
 
-def _near(view: View, rollout: RolloutRecord) -> list[TaskRecord]:
+def _near(view: View, rollout: deliveries.RolloutRecord) -> list[TaskRecord]:
     services = {rollout.service_id} if rollout.service_id is not None else set()
     if rollout.secret_id is not None:
         referring = view.services_referring_to(rollout.secret_id)
@@ -202,26 +190,26 @@ def _near(view: View, rollout: RolloutRecord) -> list[TaskRecord]:
     return [task for task in tasks if task.state is TaskState.RUNNING]
 
 
-def affects(rollout: RolloutRecord, task: TaskRecord, facts: Facts) -> bool:
+def affects(rollout: deliveries.RolloutRecord, task: TaskRecord, facts: Facts) -> bool:
     """Return whether a rollout affects a running task."""
-    if rollout.what is RolloutKind.SERVICE:
+    if rollout.what is deliveries.RolloutKind.SERVICE:
         return task.service_id == rollout.service_id and task.service_id in facts.service
     spec = facts.spec_of(task)
     return (
         spec is not None
         and rollout.secret_id is not None
-        and follows_primary(rollout.secret_id, spec)
+        and versions.follows_primary(rollout.secret_id, spec)
     )
 
 
-def supersede(view: View, by: RolloutRecord) -> list[Replace]:
+def supersede(view: View, by: deliveries.RolloutRecord) -> list[Replace]:
     """Return the steps that end the unfinished rollouts that `by` replaces."""
     return [
         Replace(
             stored,
             msgspec.structs.replace(
                 stored.record,
-                state=RolloutState.SUPERSEDED,
+                state=deliveries.RolloutState.SUPERSEDED,
                 finished_at=by.started_at,
                 superseded_by=RolloutId(by.id),
             ),
@@ -231,7 +219,9 @@ def supersede(view: View, by: RolloutRecord) -> list[Replace]:
     ]
 
 
-def outdated(rollouts: Iterable[Stored[RolloutRecord]]) -> list[Stored[RolloutRecord]]:
+def outdated(
+    rollouts: Iterable[Stored[deliveries.RolloutRecord]],
+) -> list[Stored[deliveries.RolloutRecord]]:
     """Return the finished rollouts except the `KEPT_ROLLOUTS` that ended last.
 
     The end counts, not the start: a client that waits for a long rollout must still find it after
@@ -254,10 +244,10 @@ def desired_version(
     return held or secret.primary.number
 
 
-def _same_object(one: RolloutRecord, other: RolloutRecord) -> bool:
+def _same_object(one: deliveries.RolloutRecord, other: deliveries.RolloutRecord) -> bool:
     if one.id == other.id or one.what is not other.what:
         return False
-    if one.what is RolloutKind.ROTATE:
+    if one.what is deliveries.RolloutKind.ROTATE:
         return one.secret_id == other.secret_id
     return one.service_id == other.service_id
 
@@ -323,7 +313,7 @@ def _changed(policy: UpdatePolicy, change: PolicyChange) -> UpdatePolicy:
 class NewPrimary:
     """The steps that change a secret's primary version, and their rollout."""
 
-    rollout: RolloutRecord
+    rollout: deliveries.RolloutRecord
     steps: tuple[Step, ...]
 
 
@@ -357,14 +347,16 @@ def new_primary(
     left = stored.record.primary.number
     if _good_version(view, SecretId(after.id), left) != left and not hook_of(after):
         # Its rollout did not prove it. With a hook it is nevertheless what the third party knows.
-        after = passed_over(after, left)
+        after = versions.passed_over(after, left)
     after = with_primary_replaced(view, stored.record, after, rollout_id)
     rollout = rotation_rollout(view, stored.record, after, rollout_id, by, change)
     steps: tuple[Step, ...] = (Replace(stored, after), Create(rollout), *supersede(view, rollout))
     return NewPrimary(rollout, steps)
 
 
-_PROVEN: Final = frozenset({TargetState.DONE, TargetState.GONE, TargetState.UNREACHABLE})
+_PROVEN: Final = frozenset(
+    {deliveries.TargetState.DONE, deliveries.TargetState.GONE, deliveries.TargetState.UNREACHABLE}
+)
 
 
 def rotation_rollout(
@@ -374,7 +366,7 @@ def rotation_rollout(
     rollout_id: str,
     by: str,
     change: PolicyChange = UNCHANGED,
-) -> RolloutRecord:
+) -> deliveries.RolloutRecord:
     """Return the rollout of the primary version of `after` to every task that follows it."""
     secret_id = SecretId(after.id)
     version, left = after.primary.number, before.primary.number
@@ -396,16 +388,16 @@ def rotation_rollout(
         )
         for task, _ in tasks
     ]
-    return RolloutRecord(
+    return deliveries.RolloutRecord(
         id=rollout_id,
-        what=RolloutKind.ROTATE,
+        what=deliveries.RolloutKind.ROTATE,
         name=after.name,
         secret_id=secret_id,
         version=version,
         targets=tuple(targets),
         started_at=now_s,
         started_by=by,
-        state=RolloutState.RUNNING if targets else RolloutState.FINISHED,
+        state=deliveries.RolloutState.RUNNING if targets else deliveries.RolloutState.FINISHED,
         finished_at=None if targets else now_s,
         policy=policy,
         before_version=VersionNumber(good) if good != version else None,
@@ -414,22 +406,22 @@ def rotation_rollout(
     )
 
 
-def find_rollback_version(view: View, rollout: RolloutRecord) -> VersionNumber | None:
+def find_rollback_version(view: View, rollout: deliveries.RolloutRecord) -> VersionNumber | None:
     """Return the version before a rotation if programs can safely return to it, else None."""
     secret = view.secrets.get(rollout.secret_id or "")
-    before = find_version(secret.record, rollout.before_version or 0) if secret else None
+    before = versions.find_version(secret.record, rollout.before_version or 0) if secret else None
     if secret is None or before is None or before.destroyed or before.exposed_at is not None:
         return None
     # Earlier formats record no revocation, and a failed program does not delay one.
-    is_unknown = view.format < FORMAT_3 and may_have_revoked(secret.record)
+    is_unknown = view.format < FORMAT_3 and versions.may_have_revoked(secret.record)
     # A revoked primary has one repair, which every message names: `versions.repair_command`.
     return None if before.revoked or is_unknown or secret.record.primary.revoked else before.number
 
 
-def is_before_revoked(view: View, rollout: RolloutRecord) -> bool:
+def is_before_revoked(view: View, rollout: deliveries.RolloutRecord) -> bool:
     """Return whether the rollback of a rotation would return to a version that was revoked."""
     secret = view.secrets.get(rollout.secret_id or "")
-    before = find_version(secret.record, rollout.before_version or 0) if secret else None
+    before = versions.find_version(secret.record, rollout.before_version or 0) if secret else None
     return before is not None and before.revoked is not None
 
 
@@ -440,7 +432,7 @@ def update_rollout(
     rollout_id: str,
     by: str,
     change: PolicyChange = UNCHANGED,
-) -> RolloutRecord:
+) -> deliveries.RolloutRecord:
     """Return the rollout of a service's spec to its tasks; `before`: None for a new service.
 
     A new service, and a change that nodes do not see, go to all tasks at once.
@@ -452,9 +444,9 @@ def update_rollout(
     now_s = after.updated_at
     stored = (task.record for task in view.tasks_of_service(service_id))
     tasks = sorted((t for t in stored if t.state is TaskState.RUNNING), key=lambda task: task.id)
-    rollout = RolloutRecord(
+    rollout = deliveries.RolloutRecord(
         id=rollout_id,
-        what=RolloutKind.SERVICE,
+        what=deliveries.RolloutKind.SERVICE,
         name=after.name,
         service_id=service_id,
         spec_number=after.spec_number,
@@ -465,7 +457,7 @@ def update_rollout(
     )
     if before is None or policy is None:
         return rollout
-    left = HeldSpec(before.spec_number, before.spec)
+    left = deliveries.HeldSpec(before.spec_number, before.spec)
     good = _good_spec(open_one, left)
     own = {task.id: view.holds.spec(task) or left for task in tasks}
     kept = {one.number: one for one in (good, *own.values())}
@@ -481,9 +473,13 @@ def update_rollout(
     )
 
 
-def _target(task: TaskRecord, released_at: float | None, before: int | None) -> RolloutTarget:
-    state = TargetState.PENDING if released_at is None else TargetState.RELEASED
-    return RolloutTarget(
+def _target(
+    task: TaskRecord, released_at: float | None, before: int | None
+) -> deliveries.RolloutTarget:
+    state = (
+        deliveries.TargetState.PENDING if released_at is None else deliveries.TargetState.RELEASED
+    )
+    return deliveries.RolloutTarget(
         task.service_id,
         task.node_id,
         state=state,
@@ -497,7 +493,7 @@ def _unless(number: int, good: int) -> int | None:
     return None if number == good else number
 
 
-def _open_rollout(view: View, changes: SecretId | ServiceId) -> RolloutRecord | None:
+def _open_rollout(view: View, changes: SecretId | ServiceId) -> deliveries.RolloutRecord | None:
     """Return the rollout of a secret or service that keeps tasks at a previous state, or None."""
     for stored in view.open_rollouts():
         rollout = stored.record
@@ -506,9 +502,9 @@ def _open_rollout(view: View, changes: SecretId | ServiceId) -> RolloutRecord | 
     return None
 
 
-def _is_proven(rollout: RolloutRecord) -> bool:
+def _is_proven(rollout: deliveries.RolloutRecord) -> bool:
     states = {target.state for target in rollout.targets}
-    return TargetState.DONE in states and states <= _PROVEN
+    return deliveries.TargetState.DONE in states and states <= _PROVEN
 
 
 def _good_version(view: View, secret_id: SecretId, left: VersionNumber) -> VersionNumber:
@@ -530,7 +526,9 @@ def took_back_previous(view: View, service: ServiceRecord) -> bool:
     )
 
 
-def _good_spec(open_one: RolloutRecord | None, left: HeldSpec) -> HeldSpec:
+def _good_spec(
+    open_one: deliveries.RolloutRecord | None, left: deliveries.HeldSpec
+) -> deliveries.HeldSpec:
     if open_one is None or _is_proven(open_one):
         return left
     number = open_one.before_spec_number

@@ -14,11 +14,7 @@ from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import ServiceId
 from strongroom.cluster.protocol.lockouts import SHELL_FILE, describe_lockout, explain_lockout
 from strongroom.cluster.store.records.secrets import SecretRecord
-from strongroom.cluster.store.records.services import (
-    ServiceRecord,
-    TaskRecord,
-    inserted_reference,
-)
+from strongroom.cluster.store.records.services import ServiceRecord, TaskRecord, inserted_reference
 from strongroom.cluster.store.view import View
 
 MAX_NAMED: Final = 10

@@ -30,18 +30,15 @@ from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.ids import SecretId
 from strongroom.cluster.protocol.notices import RESTART_FAILED
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records.secrets import (
-    QueuedRotation,
-    RotationRecord,
-    RotationStep,
-    SecretRecord,
-)
+from strongroom.cluster.store.records import secrets
 from strongroom.cluster.store.steps import Create, Replace, Step
 from strongroom.cluster.store.view import Stored, View
 
 QUEUED: Final = "queued"
 """Shown as the step of a rotation that has not started."""
-BEFORE_PUSH: Final = frozenset({RotationStep.GENERATE, RotationStep.PREPARE, RotationStep.PUSH})
+BEFORE_PUSH: Final = frozenset(
+    {secrets.RotationStep.GENERATE, secrets.RotationStep.PREPARE, secrets.RotationStep.PUSH}
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,14 +49,14 @@ class Admission:
     operation: str | None
     """Id of the rotation that carries the request out; None: the schedule's next one."""
     step: str
-    waits_for: RotationRecord | None = None
+    waits_for: secrets.RotationRecord | None = None
 
 
 def admit_request(
     view: View,
-    stored: Stored[SecretRecord],
-    running: Stored[RotationRecord] | None,
-    wanted: RotationRecord,
+    stored: Stored[secrets.SecretRecord],
+    running: Stored[secrets.RotationRecord] | None,
+    wanted: secrets.RotationRecord,
     *,
     is_urgent: bool,
 ) -> Admission:
@@ -89,10 +86,10 @@ def admit_request(
 
 
 def dequeue(
-    secret: SecretRecord, queued: QueuedRotation, now_s: float
-) -> tuple[SecretRecord, RotationRecord]:
+    secret: secrets.SecretRecord, queued: secrets.QueuedRotation, now_s: float
+) -> tuple[secrets.SecretRecord, secrets.RotationRecord]:
     """Return the secret without its queued rotation, and that rotation as it starts now."""
-    rotation = RotationRecord(
+    rotation = secrets.RotationRecord(
         id=queued.operation,
         secret_id=SecretId(secret.id),
         name=secret.name,
@@ -111,45 +108,54 @@ def dequeue(
 
 
 def end_for_next(
-    view: View, secret: SecretRecord, running: RotationRecord, now_s: float, *, is_scheduled: bool
+    view: View,
+    secret: secrets.SecretRecord,
+    running: secrets.RotationRecord,
+    now_s: float,
+    *,
+    is_scheduled: bool,
 ) -> WriteState | None:
     """Return the end of the open rotation if the next one need not wait for it, else None.
 
     `is_scheduled`: whether the schedule is due.
     """
-    if running.step is RotationStep.RETIRE and running.error:
+    if running.step is secrets.RotationStep.RETIRE and running.error:
         return after_abort(running, running.error, now_s)
     is_urgent = secret.queued is not None and secret.queued.overlap_s == 0
     gives_way = secret.queued is not None and _is_held_by_program(view, running)
     if view.format < FORMAT_3 or not (is_urgent or is_scheduled or gives_way):
         return None
-    if running.step is RotationStep.RETIRE:
-        return _ended(running, RotationStep.DONE, "", now_s)
-    if running.step is RotationStep.ROLLBACK and running.hook:
-        return _ended(running, RotationStep.FAILED, running.error, now_s)
-    if running.step is RotationStep.CONFIRM and (is_urgent or gives_way):
+    if running.step is secrets.RotationStep.RETIRE:
+        return _ended(running, secrets.RotationStep.DONE, "", now_s)
+    if running.step is secrets.RotationStep.ROLLBACK and running.hook:
+        return _ended(running, secrets.RotationStep.FAILED, running.error, now_s)
+    if running.step is secrets.RotationStep.CONFIRM and (is_urgent or gives_way):
         why = SUPERSEDED if is_urgent else RESTART_FAILED
-        return _ended(running, RotationStep.FAILED, why, now_s)
+        return _ended(running, secrets.RotationStep.FAILED, why, now_s)
     return None
 
 
-def end_on_request(view: View, running: RotationRecord, now_s: float) -> WriteState:
+def end_on_request(view: View, running: secrets.RotationRecord, now_s: float) -> WriteState:
     """Return what follows if an operator cancels the open rotation."""
-    if view.format >= FORMAT_3 and running.step is RotationStep.RETIRE:
+    if view.format >= FORMAT_3 and running.step is secrets.RotationStep.RETIRE:
         # Its revocation is reported by itself, and only until it is done.
-        return _ended(running, RotationStep.FAILED, GIVEN_UP, now_s)
+        return _ended(running, secrets.RotationStep.FAILED, GIVEN_UP, now_s)
     return after_abort(running, GIVEN_UP, now_s)
 
 
-def _is_held_by_program(view: View, running: RotationRecord) -> bool:
+def _is_held_by_program(view: View, running: secrets.RotationRecord) -> bool:
     """Return whether a rotation cannot go on while a restarted program fails."""
     rollout = find_paused_by_program(view, running.secret_id)
     if rollout is None:
         return False
-    return running.step is (RotationStep.RETIRE if rollout.policy is None else RotationStep.CONFIRM)
+    return running.step is (
+        secrets.RotationStep.RETIRE if rollout.policy is None else secrets.RotationStep.CONFIRM
+    )
 
 
-def _ended(rotation: RotationRecord, step: RotationStep, error: str, now_s: float) -> WriteState:
+def _ended(
+    rotation: secrets.RotationRecord, step: secrets.RotationStep, error: str, now_s: float
+) -> WriteState:
     return WriteState(
         msgspec.structs.replace(
             rotation, step=step, error=error, attempts=0, next_try_at=0.0, finished_at=now_s
@@ -158,7 +164,10 @@ def _ended(rotation: RotationRecord, step: RotationStep, error: str, now_s: floa
 
 
 def _may_join(
-    view: View, secret: SecretRecord, running: RotationRecord, wanted: RotationRecord
+    view: View,
+    secret: secrets.SecretRecord,
+    running: secrets.RotationRecord,
+    wanted: secrets.RotationRecord,
 ) -> bool:
     """Return whether the open rotation does what is requested, and no node has its value yet."""
     if running.step not in BEFORE_PUSH or secret.queued is not None:
@@ -167,7 +176,9 @@ def _may_join(
     return view.format < FORMAT_3 or (is_alike and running.hook == wanted.hook)
 
 
-def _with_terms_of(wanted: RotationRecord, running: RotationRecord) -> RotationRecord:
+def _with_terms_of(
+    wanted: secrets.RotationRecord, running: secrets.RotationRecord
+) -> secrets.RotationRecord:
     return msgspec.structs.replace(
         running,
         overlap_s=_overlap_of_both(running.overlap_s, wanted.overlap_s),
@@ -175,9 +186,11 @@ def _with_terms_of(wanted: RotationRecord, running: RotationRecord) -> RotationR
     )
 
 
-def _merged(queued: QueuedRotation | None, wanted: RotationRecord) -> QueuedRotation:
+def _merged(
+    queued: secrets.QueuedRotation | None, wanted: secrets.RotationRecord
+) -> secrets.QueuedRotation:
     """Return one queued rotation for both requests; the later one's options count."""
-    first = queued or QueuedRotation(
+    first = queued or secrets.QueuedRotation(
         wanted.id, wanted.generator, wanted.started_at, wanted.started_by, wanted.request_id
     )
     return msgspec.structs.replace(
@@ -194,7 +207,7 @@ def _overlap_of_both(earlier_s: float | None, later_s: float | None) -> float | 
     return earlier_s if later_s is None or earlier_s == 0 else later_s
 
 
-def _with_schedule_due(secret: SecretRecord, now_s: float) -> SecretRecord:
+def _with_schedule_due(secret: secrets.SecretRecord, now_s: float) -> secrets.SecretRecord:
     if secret.schedule is None:
         raise Conflict("a rotation of this secret is under way; wait until it is over")
     due = msgspec.structs.replace(secret.schedule, next_at=now_s)

@@ -11,12 +11,7 @@ from typing import Final, assert_never
 from strongroom.cluster.control.policy import Principal, Role, hook_of, in_reach
 from strongroom.cluster.control.rules.findings import about, fix, unhealthy, weak
 from strongroom.cluster.control.rules.recovery.restored import explain_automatic_wait
-from strongroom.cluster.control.rules.rotations.revocations import (
-    RevocationState,
-    has_room_to_fail,
-    owed_revocations,
-    revocation_state,
-)
+from strongroom.cluster.control.rules.rotations import revocations
 from strongroom.cluster.control.rules.rotations.rotation import facts_for, open_rotation
 from strongroom.cluster.control.rules.rotations.schedules import waits_for_node
 from strongroom.cluster.control.rules.secrets.versions import find_version, repair_command
@@ -41,7 +36,11 @@ MAX_NAMED: Final = 20
 REVOKED_SHOWN: Final = 5
 """The most revocations that are shown after they are done."""
 _ORDINARY: Final = frozenset(
-    {RevocationState.DUE, RevocationState.OVERLAP, RevocationState.WAITING}
+    {
+        revocations.RevocationState.DUE,
+        revocations.RevocationState.OVERLAP,
+        revocations.RevocationState.WAITING,
+    }
 )
 
 
@@ -68,7 +67,7 @@ def backlog_response(view: View, secret: SecretRecord, now_s: float) -> api.Rota
         "overdue": _overdue_since(secret, now_s) is not None,
         "revocations": [
             _revocation_response(view, secret, owed, now_s)
-            for owed in owed_revocations(view, secret)
+            for owed in revocations.owed_revocations(view, secret)
         ],
         "revoked": [
             {
@@ -101,33 +100,35 @@ def _list_other_passwords(secret: SecretRecord) -> list[str]:
     ]
 
 
-def describe_revocation(secret: SecretRecord, owed: OwedRevocation, state: RevocationState) -> str:
+def describe_revocation(
+    secret: SecretRecord, owed: OwedRevocation, state: revocations.RevocationState
+) -> str:
     """Return why a revocation is not done yet, and what to do about it."""
     match state:
-        case RevocationState.DUE:
+        case revocations.RevocationState.DUE:
             reason = f"hook {owed.hook} is being called"
-        case RevocationState.FAILING:
+        case revocations.RevocationState.FAILING:
             reason = f"hook {owed.hook} fails ({owed.error}) and is called again"
-        case RevocationState.OVERLAP:
+        case revocations.RevocationState.OVERLAP:
             reason = f"its overlap lasts until {iso_time(_overlap_end(secret, owed))}"
-        case RevocationState.PINNED:
+        case revocations.RevocationState.PINNED:
             reason = (
                 "the present or previous spec of a service pins it, see `strongroom secret "
                 f"versions {secret.name}`"
             )
-        case RevocationState.WAITING:
+        case revocations.RevocationState.WAITING:
             reason = "it waits for the rotation or rollout that is under way"
-        case RevocationState.NEEDS_PROGRAM:
+        case revocations.RevocationState.NEEDS_PROGRAM:
             reason = (
                 f"a restarted program fails with version {secret.primary.number}; hook {owed.hook} "
                 "is called once the program runs, or the next rotation has ended"
             )
-        case RevocationState.NEEDS_ROTATION:
+        case revocations.RevocationState.NEEDS_ROTATION:
             reason = (
                 f"hook {owed.hook} has not confirmed the version that replaced it; `strongroom "
                 f"secret rotate {secret.name} --generate` revokes it"
             )
-        case RevocationState.NEEDS_HOOK:
+        case revocations.RevocationState.NEEDS_HOOK:
             reason = (
                 f"the secret no longer has hook {owed.hook}; set it again and rotate, or revoke it "
                 f"yourself and run `strongroom secret update {secret.name} --abandon-revocation "
@@ -213,8 +214,8 @@ def _revocation_findings(view: View, secret: SecretRecord, now_s: float) -> Iter
             step="see `strongroom node ls`, or revoke now with `strongroom secret rotate "
             f"{secret.name} --generate --overlap 0s`",
         )
-    for owed in owed_revocations(view, secret):
-        state = revocation_state(view, secret, owed, now_s)
+    for owed in revocations.owed_revocations(view, secret):
+        state = revocations.revocation_state(view, secret, owed, now_s)
         is_own = running is not None and running.record.id == owed.operation
         if not (is_own and state in _ORDINARY):
             why = (
@@ -234,7 +235,7 @@ def _describe_delay(view: View, secret: SecretRecord) -> str:
     running = open_rotation(view, SecretId(secret.id))
     if running is None and (waits := explain_automatic_wait(view, secret)):
         return waits
-    if running is None and not has_room_to_fail(secret):
+    if running is None and not revocations.has_room_to_fail(secret):
         return "too many of its revocations fail"
     is_free = running is None or running.record.step is RotationStep.RETIRE
     if is_free and secret.queued is None and waits_for_node(view, secret):
@@ -255,10 +256,10 @@ def _describe_delay(view: View, secret: SecretRecord) -> str:
 def _revocation_response(
     view: View, secret: SecretRecord, owed: OwedRevocation, now_s: float
 ) -> api.OwedRevocation:
-    state = revocation_state(view, secret, owed, now_s)
+    state = revocations.revocation_state(view, secret, owed, now_s)
     due_at = {
-        RevocationState.OVERLAP: _overlap_end(secret, owed),
-        RevocationState.FAILING: owed.next_try_at or None,
+        revocations.RevocationState.OVERLAP: _overlap_end(secret, owed),
+        revocations.RevocationState.FAILING: owed.next_try_at or None,
     }.get(state)
     return {
         "version": owed.version,

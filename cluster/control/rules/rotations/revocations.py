@@ -36,14 +36,7 @@ from strongroom.cluster.control.rules.secrets.versions import find_version, in_o
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records.secrets import (
-    OwedRevocation,
-    Revoked,
-    RotationRecord,
-    RotationStep,
-    SecretRecord,
-    VersionState,
-)
+from strongroom.cluster.store.records import secrets
 from strongroom.cluster.store.steps import Remove, Replace, Step
 from strongroom.cluster.store.view import Stored, View
 
@@ -70,7 +63,7 @@ class RevocationState(StrEnum):
     """As `NEEDS_ROTATION`, and the secret no longer has that hook."""
 
 
-def owed_revocations(view: View, secret: SecretRecord) -> list[OwedRevocation]:
+def owed_revocations(view: View, secret: secrets.SecretRecord) -> list[secrets.OwedRevocation]:
     """Return the revocations that are owed, by version, with that of the open rotation."""
     running = open_rotation(view, SecretId(secret.id))
     own = _revocation_of(running.record, secret) if running is not None else None
@@ -79,7 +72,7 @@ def owed_revocations(view: View, secret: SecretRecord) -> list[OwedRevocation]:
 
 
 def revocation_state(
-    view: View, secret: SecretRecord, owed: OwedRevocation, now_s: float
+    view: View, secret: secrets.SecretRecord, owed: secrets.OwedRevocation, now_s: float
 ) -> RevocationState:
     """Return whether a revocation is due, or what it waits for."""
     secret_id = SecretId(secret.id)
@@ -104,7 +97,7 @@ def revocation_state(
     return RevocationState.FAILING if owed.error else RevocationState.DUE
 
 
-def active_versions(view: View, secret: SecretRecord, hook: str, now_s: float) -> list[int]:
+def active_versions(view: View, secret: secrets.SecretRecord, hook: str, now_s: float) -> list[int]:
     """Return the versions that the third party must go on accepting when `hook` is called."""
     pinned = pinned_against_revocation(view, secret)
     not_begun = {
@@ -122,24 +115,24 @@ def active_versions(view: View, secret: SecretRecord, hook: str, now_s: float) -
         if version.revoked is None
         and (
             version.number in not_begun
-            or (has_hook and version.state is VersionState.PRIMARY)
+            or (has_hook and version.state is secrets.VersionState.PRIMARY)
             or (has_hook and (version.number in pinned or in_overlap(version, now_s)))
         )
     ]
 
 
-def has_room_to_fail(secret: SecretRecord, *, is_urgent: bool = False) -> bool:
+def has_room_to_fail(secret: secrets.SecretRecord, *, is_urgent: bool = False) -> bool:
     """Return whether another rotation may start; each can add a revocation to the record."""
     limit = MAX_FAILING_IF_URGENT if is_urgent else MAX_FAILING
     return count_failing(secret) < limit
 
 
-def count_failing(secret: SecretRecord) -> int:
+def count_failing(secret: secrets.SecretRecord) -> int:
     """Return how many of the revocations in a secret's record failed at their last attempt."""
     return sum(bool(owed.error) for owed in secret.revocations)
 
 
-def check_nothing_owed(secret: SecretRecord) -> None:
+def check_nothing_owed(secret: secrets.SecretRecord) -> None:
     """Raise Conflict if removing the secret would forget a revocation that a rotation owes.
 
     A version that was replaced by hand is no obstacle: its operator changes the third party too.
@@ -152,7 +145,7 @@ def check_nothing_owed(secret: SecretRecord) -> None:
         )
 
 
-def unrevoked_versions(secret: SecretRecord) -> list[int]:
+def unrevoked_versions(secret: secrets.SecretRecord) -> list[int]:
     """Return the versions that a hook's third party may still accept, with the primary."""
     numbers = {owed.version for owed in secret.revocations}
     if hook_of(secret) and secret.primary.revoked is None:
@@ -161,8 +154,8 @@ def unrevoked_versions(secret: SecretRecord) -> list[int]:
 
 
 def with_hook_changed(
-    view: View, before: SecretRecord, after: SecretRecord, operation: str
-) -> SecretRecord:
+    view: View, before: secrets.SecretRecord, after: secrets.SecretRecord, operation: str
+) -> secrets.SecretRecord:
     """Return `after` with its primary version listed for the hook that only `before` has."""
     hook, number = hook_of(before), after.primary.number
     if hook == hook_of(after) or view.format < FORMAT_3:
@@ -172,8 +165,8 @@ def with_hook_changed(
 
 
 def with_primary_replaced(
-    view: View, before: SecretRecord, after: SecretRecord, operation: str
-) -> SecretRecord:
+    view: View, before: secrets.SecretRecord, after: secrets.SecretRecord, operation: str
+) -> secrets.SecretRecord:
     """Return `after` with its new primary no longer owed, and the one of `before` owed."""
     if view.format < FORMAT_3:
         return after
@@ -189,7 +182,9 @@ def with_primary_replaced(
     return _with_listed(after, before.primary.number, hook, operation) if hook else after
 
 
-def with_successor_confirmed(secret: SecretRecord, rotation: RotationRecord) -> SecretRecord:
+def with_successor_confirmed(
+    secret: secrets.SecretRecord, rotation: secrets.RotationRecord
+) -> secrets.SecretRecord:
     """Return `secret` after the hook confirmed a rotation: what it owes is due without delay."""
     if secret.primary.number != rotation.version:
         return secret
@@ -202,14 +197,18 @@ def with_successor_confirmed(secret: SecretRecord, rotation: RotationRecord) -> 
     return msgspec.structs.replace(secret, revocations=revocations)
 
 
-def with_revocation(secret: SecretRecord, owed: OwedRevocation) -> SecretRecord:
+def with_revocation(
+    secret: secrets.SecretRecord, owed: secrets.OwedRevocation
+) -> secrets.SecretRecord:
     """Return `secret` with a revocation added, or replaced."""
     others = without_revocation(secret, owed.version, owed.hook).revocations
     revocations = tuple(sorted((*others, owed), key=lambda one: (one.version, one.hook)))
     return msgspec.structs.replace(secret, revocations=revocations)
 
 
-def without_revocation(secret: SecretRecord, number: int, hook: str | None = None) -> SecretRecord:
+def without_revocation(
+    secret: secrets.SecretRecord, number: int, hook: str | None = None
+) -> secrets.SecretRecord:
     """Return `secret` without the revocation of a version by `hook`; None: by any hook."""
     revocations = tuple(
         owed
@@ -220,12 +219,12 @@ def without_revocation(secret: SecretRecord, number: int, hook: str | None = Non
 
 
 def with_revoked(
-    secret: SecretRecord,
+    secret: secrets.SecretRecord,
     number: VersionNumber,
     hook: str,
-    revoked: Revoked | None,
+    revoked: secrets.Revoked | None,
     other_passwords: Sequence[str],
-) -> SecretRecord:
+) -> secrets.SecretRecord:
     """Return `secret` after a revocation.
 
     `revoked`: None if the hook was not called, because a version in use has the same value.
@@ -244,7 +243,10 @@ def with_revoked(
 
 
 def state_steps(
-    view: View, stored: Stored[RotationRecord], move: WriteState, secret: SecretRecord | None = None
+    view: View,
+    stored: Stored[secrets.RotationRecord],
+    move: WriteState,
+    secret: secrets.SecretRecord | None = None,
 ) -> list[Step]:
     """Return the steps that write a rotation's new state.
 
@@ -272,50 +274,55 @@ def state_steps(
 
 
 def _with_listed(
-    secret: SecretRecord, number: VersionNumber, hook: str, operation: str
-) -> SecretRecord:
+    secret: secrets.SecretRecord, number: VersionNumber, hook: str, operation: str
+) -> secrets.SecretRecord:
     """Return `secret` with a revocation that no rotation has taken on."""
-    return with_revocation(secret, OwedRevocation(number, hook, operation, is_by_hand=True))
+    return with_revocation(secret, secrets.OwedRevocation(number, hook, operation, is_by_hand=True))
 
 
-def _is_listed(secret: SecretRecord, number: int, hook: str) -> bool:
+def _is_listed(secret: secrets.SecretRecord, number: int, hook: str) -> bool:
     return any((one.version, one.hook) == (number, hook) for one in secret.revocations)
 
 
 def _with_handed_over(
-    secret: SecretRecord, rotation: RotationRecord, owed: OwedRevocation, move: WriteState
-) -> SecretRecord:
+    secret: secrets.SecretRecord,
+    rotation: secrets.RotationRecord,
+    owed: secrets.OwedRevocation,
+    move: WriteState,
+) -> secrets.SecretRecord:
     if owed.is_rollback and rotation.rollout is None:
         # Its value was never a version; as one it is listed and retained like any other.
         secret = with_new_version(secret, rotation, rotation.started_at)
         never_issued = msgspec.structs.replace(
-            secret.versions[-1], state=VersionState.RETIRED, taken_back=True
+            secret.versions[-1], state=secrets.VersionState.RETIRED, taken_back=True
         )
         secret = with_version(secret, never_issued)
     error = move.hook_error or owed.error
     return with_revocation(secret, msgspec.structs.replace(owed, error=error))
 
 
-def _revocation_of(rotation: RotationRecord, secret: SecretRecord) -> OwedRevocation | None:
+def _revocation_of(
+    rotation: secrets.RotationRecord, secret: secrets.SecretRecord
+) -> secrets.OwedRevocation | None:
     """Return the revocation that an open rotation has yet to carry out, or None."""
     if not rotation.hook or rotation.version is None:
         return None
-    owed = OwedRevocation(rotation.previous, rotation.hook, rotation.id)
+    owed = secrets.OwedRevocation(rotation.previous, rotation.hook, rotation.id)
     attempted = msgspec.structs.replace(
         owed, attempts=rotation.attempts, next_try_at=rotation.next_try_at
     )
-    if rotation.step is RotationStep.RETIRE:
+    if rotation.step is secrets.RotationStep.RETIRE:
         owed = msgspec.structs.replace(attempted, successor=rotation.version, error=rotation.error)
-    elif rotation.step is RotationStep.ROLLBACK:
+    elif rotation.step is secrets.RotationStep.ROLLBACK:
         owed = msgspec.structs.replace(
             attempted, version=rotation.version, successor=rotation.previous, is_rollback=True
         )
-    elif rotation.step not in {RotationStep.CONFIRM, RotationStep.REVERT}:
+    elif rotation.step not in {secrets.RotationStep.CONFIRM, secrets.RotationStep.REVERT}:
         return None
     return None if owed.version == secret.primary.number else owed
 
 
-def _has_usable_successor(secret: SecretRecord, owed: OwedRevocation) -> bool:
+def _has_usable_successor(secret: secrets.SecretRecord, owed: secrets.OwedRevocation) -> bool:
     """Return whether the successor is primary, or replaced and not revoked yet.
 
     A rollback takes only the primary, because a hook may make it the account's only password.
@@ -329,18 +336,20 @@ def _has_usable_successor(secret: SecretRecord, owed: OwedRevocation) -> bool:
 
 
 def _state_without_successor(
-    secret: SecretRecord, owed: OwedRevocation, running: RotationRecord | None
+    secret: secrets.SecretRecord,
+    owed: secrets.OwedRevocation,
+    running: secrets.RotationRecord | None,
 ) -> RevocationState:
     if hook_of(secret) != owed.hook:
         return RevocationState.NEEDS_HOOK
-    ending = {RotationStep.RETIRE, RotationStep.ROLLBACK}
+    ending = {secrets.RotationStep.RETIRE, secrets.RotationStep.ROLLBACK}
     if secret.queued is not None or (running is not None and running.step not in ending):
         return RevocationState.WAITING
     return RevocationState.NEEDS_ROTATION
 
 
-def _is_changing_credential(rotation: RotationRecord) -> bool:
+def _is_changing_credential(rotation: secrets.RotationRecord) -> bool:
     """Return whether the third party has a new credential that another call might remove."""
-    if rotation.step is RotationStep.PREPARE:
+    if rotation.step is secrets.RotationStep.PREPARE:
         return rotation.attempts > 0
-    return rotation.step not in {RotationStep.GENERATE, RotationStep.RETIRE}
+    return rotation.step not in {secrets.RotationStep.GENERATE, secrets.RotationStep.RETIRE}

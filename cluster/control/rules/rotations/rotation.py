@@ -21,6 +21,7 @@ import msgspec
 
 from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.recovery.restored import explain_rotation_wait, is_awaited
+from strongroom.cluster.control.rules.secrets import versions
 from strongroom.cluster.control.rules.secrets.generators import Recipe
 from strongroom.cluster.control.rules.secrets.ownership import (
     STOPPED_BY_OTHERS,
@@ -32,48 +33,34 @@ from strongroom.cluster.control.rules.secrets.version_uptake import (
     find_paused_by_program,
     has_failed_program,
 )
-from strongroom.cluster.control.rules.secrets.versions import (
-    find_version,
-    follows_primary,
-    in_overlap,
-    pinned_by,
-    pinned_versions,
-    previous_primary,
-)
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import FORMER_MANAGER, SecretId, ServiceId
 from strongroom.cluster.seal.keyring import FORMAT_3
+from strongroom.cluster.store.records import secrets
 from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutTarget, TargetState
 from strongroom.cluster.store.records.members import NodeState
-from strongroom.cluster.store.records.secrets import (
-    RotationRecord,
-    RotationStep,
-    SecretRecord,
-    SecretVersion,
-    VersionState,
-)
 from strongroom.cluster.store.records.services import ServiceSpec, TaskRecord, TaskState
 from strongroom.cluster.store.steps import Remove
 from strongroom.cluster.store.view import Stored, View
 
-_NEEDING_BOTH = frozenset({RotationStep.CONFIRM, RotationStep.REVERT})
+_NEEDING_BOTH = frozenset({secrets.RotationStep.CONFIRM, secrets.RotationStep.REVERT})
 
 
-def rotations_of(view: View, secret_id: SecretId) -> list[Stored[RotationRecord]]:
+def rotations_of(view: View, secret_id: SecretId) -> list[Stored[secrets.RotationRecord]]:
     """Return the rotations of a secret, the newest last."""
     found = view.rotations_of(secret_id)
     return sorted(found, key=lambda stored: (stored.record.started_at, stored.record.id))
 
 
-def open_rotation(view: View, secret_id: SecretId) -> Stored[RotationRecord] | None:
+def open_rotation(view: View, secret_id: SecretId) -> Stored[secrets.RotationRecord] | None:
     """Return the unfinished rotation of a secret, or None; there is at most one."""
     running = (s for s in rotations_of(view, secret_id) if s.record.finished_at is None)
     return next(running, None)
 
 
-def latest_rotation(view: View, secret_id: SecretId) -> RotationRecord | None:
+def latest_rotation(view: View, secret_id: SecretId) -> secrets.RotationRecord | None:
     """Return the unfinished rotation of a secret, else the latest finished one, or None."""
     found = rotations_of(view, secret_id)
     if not found:
@@ -82,7 +69,7 @@ def latest_rotation(view: View, secret_id: SecretId) -> RotationRecord | None:
     return next(running, found[-1].record)
 
 
-def hook_knows_version(view: View, secret: SecretRecord, number: int) -> bool:
+def hook_knows_version(view: View, secret: secrets.SecretRecord, number: int) -> bool:
     """Return whether the secret's hook received a version in the last rotation."""
     last = latest_rotation(view, SecretId(secret.id))
     return (
@@ -102,14 +89,14 @@ def needed_by_rotations(view: View, secret_id: SecretId) -> frozenset[int]:
 
 
 def new_rotation(
-    secret: SecretRecord,
+    secret: secrets.SecretRecord,
     operation: str,
     now_s: float,
     by: str,
     made: Recipe | None = None,
     *,
     request_id: str = "",
-) -> RotationRecord:
+) -> secrets.RotationRecord:
     """Return a new rotation of a secret. Raises InvalidRequest without `made` and a schedule.
 
     `made`: how to generate the value; None: as the schedule says. `request_id`: empty for a
@@ -122,7 +109,7 @@ def new_rotation(
             f"secret {secret.name!r} has no stored generator; name one: "
             "--generate password, hex, rsa, ed25519 or ssh-ed25519"
         )
-    return RotationRecord(
+    return secrets.RotationRecord(
         id=operation,
         secret_id=SecretId(secret.id),
         name=secret.name,
@@ -136,12 +123,12 @@ def new_rotation(
     )
 
 
-def candidate_removal(view: View, rotation: RotationRecord) -> list[Remove]:
+def candidate_removal(view: View, rotation: secrets.RotationRecord) -> list[Remove]:
     """Return the step that removes the new value, if it exists and never became a version."""
     if rotation.version is None or rotation.rollout is not None:
         return []
     secret = view.secrets.get(rotation.secret_id)
-    if secret is not None and find_version(secret.record, rotation.version) is not None:
+    if secret is not None and versions.find_version(secret.record, rotation.version) is not None:
         return []
     found = view.secret_values.version(rotation.secret_id, rotation.version)
     return [Remove(found)] if found is not None else []
@@ -180,7 +167,7 @@ _STAYS: Final = "the third party may still accept the new credential"
 class Facts:
     """The facts from which a step is decided."""
 
-    secret: SecretRecord | None
+    secret: secrets.SecretRecord | None
     moving: bool
     """Whether a rollout of the secret has yet to reach a node that is up."""
     reached: bool
@@ -236,7 +223,7 @@ class Call:
 class WriteState:
     """Write `record`; `drop`: also remove the new value, which was never issued."""
 
-    record: RotationRecord
+    record: secrets.RotationRecord
     drop: bool = False
     is_revoked: bool = False
     """Whether the hook has just carried out the rotation's revocation."""
@@ -250,7 +237,7 @@ _ON_NO_TASK: Final = Wait("no task has the primary version")
 Move = Wait | Generate | Push | Revert | Call | WriteState
 
 
-def next_move(rotation: RotationRecord, facts: Facts, now_s: float) -> Move:
+def next_move(rotation: secrets.RotationRecord, facts: Facts, now_s: float) -> Move:
     """Return the next move of an unfinished rotation."""
     if facts.secret is None:
         return WriteState(_failed(rotation, "the secret was removed", now_s))
@@ -260,29 +247,29 @@ def next_move(rotation: RotationRecord, facts: Facts, now_s: float) -> Move:
 
 
 def _move_of_step(
-    rotation: RotationRecord, secret: SecretRecord, facts: Facts, now_s: float
+    rotation: secrets.RotationRecord, secret: secrets.SecretRecord, facts: Facts, now_s: float
 ) -> Move:
     match rotation.step:
-        case RotationStep.GENERATE:
+        case secrets.RotationStep.GENERATE:
             return Generate() if _is_unchanged(rotation, secret) else _superseded(rotation, now_s)
-        case RotationStep.PREPARE:
+        case secrets.RotationStep.PREPARE:
             return _prepare(rotation, secret, now_s)
-        case RotationStep.PUSH:
+        case secrets.RotationStep.PUSH:
             return Push() if _is_unchanged(rotation, secret) else _roll_back(rotation, BY_HAND)
-        case RotationStep.CONFIRM:
+        case secrets.RotationStep.CONFIRM:
             return _confirm(rotation, secret, facts, now_s)
-        case RotationStep.RETIRE:
+        case secrets.RotationStep.RETIRE:
             return _retire(rotation, secret, facts, now_s)
-        case RotationStep.REVERT:
+        case secrets.RotationStep.REVERT:
             return _revert(rotation, secret, now_s)
-        case RotationStep.ROLLBACK:
+        case secrets.RotationStep.ROLLBACK:
             return _rollback(rotation, secret, facts, now_s)
-        case RotationStep.DONE | RotationStep.FAILED:
+        case secrets.RotationStep.DONE | secrets.RotationStep.FAILED:
             return Wait("it is over")
     assert_never(rotation.step)
 
 
-def with_attempt(rotation: RotationRecord, now_s: float) -> RotationRecord:
+def with_attempt(rotation: secrets.RotationRecord, now_s: float) -> secrets.RotationRecord:
     """Return the rotation with another attempt, to be written before the hook is called."""
     attempts = rotation.attempts + 1
     return msgspec.structs.replace(
@@ -290,7 +277,7 @@ def with_attempt(rotation: RotationRecord, now_s: float) -> RotationRecord:
     )
 
 
-def attempted_at_s(rotation: RotationRecord) -> float | None:
+def attempted_at_s(rotation: secrets.RotationRecord) -> float | None:
     """Return when the last attempt of the current step began, or None."""
     if not rotation.attempts:
         return None
@@ -304,65 +291,71 @@ def back_off_s(attempts: int) -> float:
     return min(FIRST_BACK_OFF_S * 2.0**doublings, LONGEST_BACK_OFF_S)
 
 
-def after_success(rotation: RotationRecord, now_s: float) -> WriteState:
+def after_success(rotation: secrets.RotationRecord, now_s: float) -> WriteState:
     """Return what follows after the hook succeeded in the current step."""
     match rotation.step:
-        case RotationStep.PREPARE:
-            return WriteState(_at(rotation, RotationStep.PUSH))
-        case RotationStep.CONFIRM:
-            return WriteState(_at(rotation, RotationStep.RETIRE))
-        case RotationStep.RETIRE:
-            return WriteState(_over(rotation, RotationStep.DONE, "", now_s), is_revoked=True)
+        case secrets.RotationStep.PREPARE:
+            return WriteState(_at(rotation, secrets.RotationStep.PUSH))
+        case secrets.RotationStep.CONFIRM:
+            return WriteState(_at(rotation, secrets.RotationStep.RETIRE))
+        case secrets.RotationStep.RETIRE:
+            return WriteState(
+                _over(rotation, secrets.RotationStep.DONE, "", now_s), is_revoked=True
+            )
         case _:
             return replace(_dropped(rotation, rotation.error, now_s), is_revoked=True)
 
 
 def after_failure(
-    rotation: RotationRecord, why: str, now_s: float, *, is_final: bool = False
+    rotation: secrets.RotationRecord, why: str, now_s: float, *, is_final: bool = False
 ) -> WriteState:
     """Return what follows after the hook failed: another attempt, or the rollback.
 
     `is_final`: the third party refuses the new credential, so another attempt would not help.
     """
-    if rotation.step is RotationStep.ROLLBACK:
+    if rotation.step is secrets.RotationStep.ROLLBACK:
         if rotation.attempts < ATTEMPTS:
             return WriteState(rotation)
         error = f"{rotation.error}; taking it back failed too ({why}); {_STAYS}"
         return replace(_dropped(rotation, error, now_s), hook_error=f"rollback: {why}")
     noted = msgspec.structs.replace(rotation, error=f"{rotation.step.value}: {why}")
-    if (rotation.attempts < ATTEMPTS and not is_final) or rotation.step is RotationStep.RETIRE:
+    if (
+        rotation.attempts < ATTEMPTS and not is_final
+    ) or rotation.step is secrets.RotationStep.RETIRE:
         return WriteState(noted)
-    if rotation.step is RotationStep.CONFIRM:
-        return WriteState(_at(noted, RotationStep.REVERT, noted.error))
+    if rotation.step is secrets.RotationStep.CONFIRM:
+        return WriteState(_at(noted, secrets.RotationStep.REVERT, noted.error))
     return _roll_back(noted, noted.error)
 
 
-def after_abort(rotation: RotationRecord, why: str, now_s: float) -> WriteState:
+def after_abort(rotation: secrets.RotationRecord, why: str, now_s: float) -> WriteState:
     """Return what follows if an operator or the next rotation ends this one."""
     match rotation.step:
-        case RotationStep.GENERATE:
+        case secrets.RotationStep.GENERATE:
             return WriteState(_failed(rotation, why, now_s))
-        case RotationStep.PREPARE | RotationStep.PUSH:
+        case secrets.RotationStep.PREPARE | secrets.RotationStep.PUSH:
             return _roll_back(rotation, why)
-        case RotationStep.CONFIRM:
-            return WriteState(_at(rotation, RotationStep.REVERT, why))
-        case RotationStep.RETIRE:
+        case secrets.RotationStep.CONFIRM:
+            return WriteState(_at(rotation, secrets.RotationStep.REVERT, why))
+        case secrets.RotationStep.RETIRE:
             stays = f"version {rotation.previous} may still be accepted by the third party"
             return WriteState(_failed(rotation, f"{why}; {stays}", now_s))
-        case RotationStep.ROLLBACK:
+        case secrets.RotationStep.ROLLBACK:
             return _dropped(rotation, f"{rotation.error or why}; {_STAYS}", now_s)
-        case RotationStep.REVERT | RotationStep.DONE | RotationStep.FAILED:
+        case secrets.RotationStep.REVERT | secrets.RotationStep.DONE | secrets.RotationStep.FAILED:
             return WriteState(rotation)
     assert_never(rotation.step)
 
 
-def with_new_version(secret: SecretRecord, rotation: RotationRecord, now_s: float) -> SecretRecord:
+def with_new_version(
+    secret: secrets.SecretRecord, rotation: secrets.RotationRecord, now_s: float
+) -> secrets.SecretRecord:
     """Return the secret with the rotation's version among its versions, active and not primary."""
     if rotation.version is None:
         return secret
-    version = SecretVersion(
+    version = secrets.SecretVersion(
         rotation.version,
-        VersionState.ACTIVE,
+        secrets.VersionState.ACTIVE,
         rotation.size,
         now_s,
         rotation.started_by,
@@ -373,33 +366,37 @@ def with_new_version(secret: SecretRecord, rotation: RotationRecord, now_s: floa
     return msgspec.structs.replace(secret, versions=(*secret.versions, version))
 
 
-def _is_unchanged(rotation: RotationRecord, secret: SecretRecord) -> bool:
+def _is_unchanged(rotation: secrets.RotationRecord, secret: secrets.SecretRecord) -> bool:
     """Return whether the version before the rotation is still primary."""
     return secret.primary.number == rotation.previous
 
 
-def _prepare(rotation: RotationRecord, secret: SecretRecord, now_s: float) -> Move:
+def _prepare(rotation: secrets.RotationRecord, secret: secrets.SecretRecord, now_s: float) -> Move:
     if not _is_unchanged(rotation, secret):
         return _roll_back(rotation, BY_HAND)
     return _call(rotation, HookAction.PREPARE, now_s)
 
 
-def _confirm(rotation: RotationRecord, secret: SecretRecord, facts: Facts, now_s: float) -> Move:
+def _confirm(
+    rotation: secrets.RotationRecord, secret: secrets.SecretRecord, facts: Facts, now_s: float
+) -> Move:
     if secret.primary.number != rotation.version:
         why = _REPLACED
         if facts.is_stopped_by_others:
             why = f"the new version was rolled back: {describe_overruling(secret.name)}"
-        return WriteState(_at(rotation, RotationStep.ROLLBACK, why))
+        return WriteState(_at(rotation, secrets.RotationStep.ROLLBACK, why))
     if not facts.reached:
         return _NOT_REACHED
     if rotation.hook:
         if facts.waits_for_first_task:
             return _ON_NO_TASK
         return _call(rotation, HookAction.CONFIRM, now_s)
-    return WriteState(_over(rotation, RotationStep.DONE, "", now_s))
+    return WriteState(_over(rotation, secrets.RotationStep.DONE, "", now_s))
 
 
-def _retire(rotation: RotationRecord, secret: SecretRecord, facts: Facts, now_s: float) -> Move:
+def _retire(
+    rotation: secrets.RotationRecord, secret: secrets.SecretRecord, facts: Facts, now_s: float
+) -> Move:
     if secret.primary.number == rotation.previous:
         if facts.has_failed_program and not rotation.attempts:
             return _roll_back(rotation, BY_HAND)
@@ -408,13 +405,13 @@ def _retire(rotation: RotationRecord, secret: SecretRecord, facts: Facts, now_s:
         return WriteState(_failed(rotation, f"{why}; check which of the two it accepts", now_s))
     if facts.waits_for_program:
         return Wait("a restarted program fails with the new version")
-    previous = find_version(secret, rotation.previous)
-    if previous is None or previous.state is VersionState.RETIRED:
+    previous = versions.find_version(secret, rotation.previous)
+    if previous is None or previous.state is secrets.VersionState.RETIRED:
         return _call(rotation, HookAction.RETIRE, now_s)
     if rotation.previous in facts.pinned:
         why = f"version {rotation.previous} is pinned by a service: its credential was not retired"
-        return WriteState(_over(rotation, RotationStep.DONE, why, now_s))
-    if in_overlap(previous, now_s):
+        return WriteState(_over(rotation, secrets.RotationStep.DONE, why, now_s))
+    if versions.in_overlap(previous, now_s):
         return Wait(f"version {rotation.previous} is still active", previous.retire_at)
     # It may still be active for a node that is down, which delays neither confirm nor retire.
     if facts.reached or previous.exposed_at is not None:
@@ -422,59 +419,65 @@ def _retire(rotation: RotationRecord, secret: SecretRecord, facts: Facts, now_s:
     return _NOT_REACHED
 
 
-def _revert(rotation: RotationRecord, secret: SecretRecord, now_s: float) -> Move:
-    previous = find_version(secret, rotation.previous)
+def _revert(rotation: secrets.RotationRecord, secret: secrets.SecretRecord, now_s: float) -> Move:
+    previous = versions.find_version(secret, rotation.previous)
     if secret.primary.number != rotation.version or previous is None or previous.destroyed:
-        return WriteState(_at(rotation, RotationStep.ROLLBACK, rotation.error))
+        return WriteState(_at(rotation, secrets.RotationStep.ROLLBACK, rotation.error))
     if is_exposed(secret, previous.number) and rotation.error != GIVEN_UP:
         return WriteState(_failed(rotation, f"{rotation.error}; {_NOT_BACK}", now_s))
     return Revert()
 
 
-def _rollback(rotation: RotationRecord, secret: SecretRecord, facts: Facts, now_s: float) -> Move:
+def _rollback(
+    rotation: secrets.RotationRecord, secret: secrets.SecretRecord, facts: Facts, now_s: float
+) -> Move:
     if not rotation.hook:
         return _dropped(rotation, rotation.error, now_s)
     if rotation.rollout is not None and rotation.version is not None:
-        version = find_version(secret, rotation.version)
-        if version is not None and version.state is VersionState.PRIMARY:
+        version = versions.find_version(secret, rotation.version)
+        if version is not None and version.state is secrets.VersionState.PRIMARY:
             why = f"version {version.number} was made primary by hand; check the third party"
             return WriteState(_failed(rotation, f"{rotation.error}; {why}", now_s))
         if rotation.version in facts.pinned and facts.stores_revocations:
             return WriteState(_failed(rotation, rotation.error, now_s))
         if facts.moving or facts.waits_for_first_task or rotation.version in facts.pinned:
             return Wait(f"version {rotation.version} is still in use")
-        if version is not None and in_overlap(version, now_s):
+        if version is not None and versions.in_overlap(version, now_s):
             return Wait(f"version {rotation.version} is still active", version.retire_at)
     return _call(rotation, HookAction.ROLLBACK, now_s)
 
 
-def _call(rotation: RotationRecord, action: HookAction, now_s: float) -> Move:
+def _call(rotation: secrets.RotationRecord, action: HookAction, now_s: float) -> Move:
     if now_s < rotation.next_try_at:
         return Wait("the next attempt is not due", rotation.next_try_at)
     return Call(action)
 
 
-def _roll_back(rotation: RotationRecord, why: str) -> WriteState:
-    return WriteState(_at(rotation, RotationStep.ROLLBACK, why))
+def _roll_back(rotation: secrets.RotationRecord, why: str) -> WriteState:
+    return WriteState(_at(rotation, secrets.RotationStep.ROLLBACK, why))
 
 
-def _superseded(rotation: RotationRecord, now_s: float) -> WriteState:
+def _superseded(rotation: secrets.RotationRecord, now_s: float) -> WriteState:
     return WriteState(_failed(rotation, BY_HAND, now_s))
 
 
-def _at(rotation: RotationRecord, step: RotationStep, error: str = "") -> RotationRecord:
+def _at(
+    rotation: secrets.RotationRecord, step: secrets.RotationStep, error: str = ""
+) -> secrets.RotationRecord:
     return msgspec.structs.replace(rotation, step=step, attempts=0, next_try_at=0.0, error=error)
 
 
-def _over(rotation: RotationRecord, step: RotationStep, error: str, now_s: float) -> RotationRecord:
+def _over(
+    rotation: secrets.RotationRecord, step: secrets.RotationStep, error: str, now_s: float
+) -> secrets.RotationRecord:
     return msgspec.structs.replace(_at(rotation, step, error), finished_at=now_s)
 
 
-def _failed(rotation: RotationRecord, why: str, now_s: float) -> RotationRecord:
-    return _over(rotation, RotationStep.FAILED, why, now_s)
+def _failed(rotation: secrets.RotationRecord, why: str, now_s: float) -> secrets.RotationRecord:
+    return _over(rotation, secrets.RotationStep.FAILED, why, now_s)
 
 
-def _dropped(rotation: RotationRecord, why: str, now_s: float) -> WriteState:
+def _dropped(rotation: secrets.RotationRecord, why: str, now_s: float) -> WriteState:
     """Return the end of a rolled-back rotation; a value that was never pushed is removed."""
     return WriteState(_failed(rotation, why, now_s), drop=rotation.rollout is None)
 
@@ -484,7 +487,7 @@ _NEEDS_IT: frozenset[TargetState] = frozenset(
 )
 
 
-def facts_for(view: View, rotation: RotationRecord) -> Facts:
+def facts_for(view: View, rotation: secrets.RotationRecord) -> Facts:
     """Return the facts for the next move of a rotation."""
     stored = view.secrets.get(rotation.secret_id)
     found = view.rollouts.get(rotation.rollout) if rotation.rollout is not None else None
@@ -520,18 +523,23 @@ def affected_tasks(view: View, secret_id: SecretId) -> list[tuple[TaskRecord, Se
             task = stored.record
             held = view.holds.spec(task)
             spec = held.spec if held is not None else service.record.spec
-            if task.state is TaskState.RUNNING and follows_primary(secret_id, spec):
+            if task.state is TaskState.RUNNING and versions.follows_primary(secret_id, spec):
                 found.append((task, spec))
     return sorted(found, key=lambda one: one[0].id)
 
 
-def waits_for_first_task(view: View, secret: SecretRecord, rotation: RotationRecord) -> bool:
+def waits_for_first_task(
+    view: View, secret: secrets.SecretRecord, rotation: secrets.RotationRecord
+) -> bool:
     """Return whether a rotation must not go on to revoke, because no task has the primary version.
 
     "Every node that is up" is also true if none is, and the programs of a node that counts as down
     may still run. An urgent rotation does not wait, nor does the revocation of an exposed version.
     """
-    revoked = {RotationStep.CONFIRM: rotation.previous, RotationStep.ROLLBACK: rotation.version}
+    revoked = {
+        secrets.RotationStep.CONFIRM: rotation.previous,
+        secrets.RotationStep.ROLLBACK: rotation.version,
+    }
     number = revoked.get(rotation.step)
     if not rotation.hook or number is None or rotation.overlap_s == 0 or is_exposed(secret, number):
         return False
@@ -541,7 +549,7 @@ def waits_for_first_task(view: View, secret: SecretRecord, rotation: RotationRec
     if secret.owner_decides:
         foreign = Ownership(view).foreign(secret, (task.service_id for task in tasks))
         tasks = [task for task in tasks if task.service_id not in foreign]
-    if rotation.step is RotationStep.ROLLBACK:
+    if rotation.step is secrets.RotationStep.ROLLBACK:
         return any(_has_version(view, task, secret, number) for task in tasks)
     # About a task that failed on a node that is up, the rollout's policy has decided.
     rollout = view.rollouts.get(rotation.rollout or "")
@@ -553,7 +561,7 @@ def waits_for_first_task(view: View, secret: SecretRecord, rotation: RotationRec
     return any((task.service_id, task.node_id) not in failed for task in tasks)
 
 
-def waits_for_program(view: View, secret: SecretRecord, number: int) -> bool:
+def waits_for_program(view: View, secret: secrets.SecretRecord, number: int) -> bool:
     """Return whether a version stays valid because a restarted program fails with the primary.
 
     Once the rotation has ended, only the version that it replaced does, so a program that never
@@ -565,12 +573,12 @@ def waits_for_program(view: View, secret: SecretRecord, number: int) -> bool:
         return False
     if view.format < FORMAT_3 or is_exposed(secret, number):
         return False
-    running, left = open_rotation(view, SecretId(secret.id)), previous_primary(secret)
+    running, left = open_rotation(view, SecretId(secret.id)), versions.previous_primary(secret)
     is_open = running is not None and running.record.rollout == rollout.id
     return is_open or (left is not None and left.number == number)
 
 
-def undoes_held_rotation(view: View, secret: SecretRecord, number: int) -> bool:
+def undoes_held_rotation(view: View, secret: secrets.SecretRecord, number: int) -> bool:
     """Return whether a rollback to a version makes the hook undo the rotation that a failed program
     holds: it then checks that version, and revokes the new one."""
     running = open_rotation(view, SecretId(secret.id))
@@ -578,7 +586,7 @@ def undoes_held_rotation(view: View, secret: SecretRecord, number: int) -> bool:
     return is_way_back and waits_for_program(view, secret, number)
 
 
-def _has_version(view: View, task: TaskRecord, secret: SecretRecord, number: int) -> bool:
+def _has_version(view: View, task: TaskRecord, secret: secrets.SecretRecord, number: int) -> bool:
     status = view.task_statuses.get(task.id)
     mounted = status.record.mounted if status is not None else ()
     return any((one.secret_id, one.version) == (secret.id, number) for one in mounted)
@@ -589,7 +597,7 @@ def pinned_now(view: View, secret_id: SecretId) -> frozenset[int]:
     return frozenset(number for _, number in _pins(view, secret_id))
 
 
-def pinned_against_revocation(view: View, secret: SecretRecord) -> frozenset[int]:
+def pinned_against_revocation(view: View, secret: secrets.SecretRecord) -> frozenset[int]:
     """Return the pinned versions whose revocation waits for the pin.
 
     The pin of a foreign service does not count if the owner decides, or the version is exposed.
@@ -606,11 +614,11 @@ def pinned_against_revocation(view: View, secret: SecretRecord) -> frozenset[int
 def _pins(view: View, secret_id: SecretId) -> Iterator[tuple[str, int]]:
     """Yield the id of each service that pins a version, with that version."""
     for stored in view.services_referring_to(secret_id):
-        for number in pinned_versions(secret_id, [stored.record]):
+        for number in versions.pinned_versions(secret_id, [stored.record]):
             yield stored.record.id, number
     for rollout in (one.record for one in view.rollouts.values()):
         if rollout.finished_at is None:
-            for number in pinned_by(secret_id, (one.spec for one in rollout.held_specs)):
+            for number in versions.pinned_by(secret_id, (one.spec for one in rollout.held_specs)):
                 yield rollout.service_id or "", number
 
 

@@ -14,22 +14,15 @@ from strongroom.cluster.control.rules.rotations.revocations import owed_revocati
 from strongroom.cluster.control.rules.rotations.rotation import latest_rotation
 from strongroom.cluster.protocol.ids import ID_SIZE, SecretId, format_id
 from strongroom.cluster.seal.keyring import FORMAT_3
+from strongroom.cluster.store.records import secrets
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import NameRecord, name_id
-from strongroom.cluster.store.records.secrets import (
-    OwedRevocation,
-    RotationRecord,
-    RotationStep,
-    SecretRecord,
-    SecretVersion,
-    VersionState,
-)
 from strongroom.cluster.store.steps import Create, Replace, Step
 from strongroom.cluster.store.view import View
 
 LISTED: Final = NameRecord(id=name_id(Kind.CLUSTER, "revocations-listed"), owner="")
 """Marks a store that needs no search. Managers of earlier releases ignore it."""
-_CONFIRMED: Final = frozenset({RotationStep.RETIRE, RotationStep.DONE})
+_CONFIRMED: Final = frozenset({secrets.RotationStep.RETIRE, secrets.RotationStep.DONE})
 
 
 def listing_steps(view: View) -> Iterator[Step]:
@@ -61,7 +54,7 @@ def _has_hooks(view: View) -> bool:
     return any(hook_of(stored.record) for stored in view.secrets_scheduled())
 
 
-def _with_unlisted(view: View, secret: SecretRecord) -> SecretRecord:
+def _with_unlisted(view: View, secret: secrets.SecretRecord) -> secrets.SecretRecord:
     hook, last = hook_of(secret), latest_rotation(view, SecretId(secret.id))
     listed = {owed.version for owed in owed_revocations(view, secret)}
     is_confirmed = (
@@ -73,22 +66,26 @@ def _with_unlisted(view: View, secret: SecretRecord) -> SecretRecord:
     for version in secret.versions:
         if version.number not in listed and _may_be_accepted(version, last):
             operation = _operation_id(secret, version, last)
-            owed = OwedRevocation(
+            owed = secrets.OwedRevocation(
                 version.number, hook, operation, successor, is_by_hand=not is_confirmed
             )
             secret = with_revocation(secret, owed)
     return secret
 
 
-def _may_be_accepted(version: SecretVersion, last: RotationRecord | None) -> bool:
+def _may_be_accepted(version: secrets.SecretVersion, last: secrets.RotationRecord | None) -> bool:
     """Return whether a replaced version still has its value, and a reason to be revoked."""
-    if version.state is VersionState.PRIMARY or version.destroyed or version.revoked is not None:
+    if (
+        version.state is secrets.VersionState.PRIMARY
+        or version.destroyed
+        or version.revoked is not None
+    ):
         return False
     is_exposed = version.exposed_at is not None
-    return version.state is VersionState.ACTIVE or is_exposed or _was_left_by(last, version)
+    return version.state is secrets.VersionState.ACTIVE or is_exposed or _was_left_by(last, version)
 
 
-def _was_left_by(rotation: RotationRecord | None, version: SecretVersion) -> bool:
+def _was_left_by(rotation: secrets.RotationRecord | None, version: secrets.SecretVersion) -> bool:
     """Return whether a rotation ended without revoking the version that it replaced."""
     return (
         rotation is not None
@@ -99,7 +96,11 @@ def _was_left_by(rotation: RotationRecord | None, version: SecretVersion) -> boo
     )
 
 
-def _operation_id(secret: SecretRecord, version: SecretVersion, last: RotationRecord | None) -> str:
+def _operation_id(
+    secret: secrets.SecretRecord,
+    version: secrets.SecretVersion,
+    last: secrets.RotationRecord | None,
+) -> str:
     if last is not None and _was_left_by(last, version):
         return last.id
     digest = hashlib.sha256(f"revoke/{secret.id}/{version.number}".encode()).digest()

@@ -15,12 +15,8 @@ from enum import StrEnum
 from typing import Final, assert_never
 
 from strongroom.cluster.host.system import Entropy
+from strongroom.cluster.pki import generated_keys
 from strongroom.cluster.pki.csr import ed25519_key, rsa_key
-from strongroom.cluster.pki.generated_keys import (
-    derive_pem_public_key,
-    derive_ssh_public_key,
-    generate_ssh_key,
-)
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
@@ -157,15 +153,15 @@ class Recipe:
             case Generator.ED25519:
                 return ed25519_key()
             case Generator.SSH_ED25519:
-                return generate_ssh_key()
+                return generated_keys.generate_ssh_key()
         assert_never(self.generator)
 
     def derive_public_key(self, value: SecretBytes) -> str:
         """Return the public half of a value from `make`, or "" if it is not a key."""
         if self.generator is Generator.SSH_ED25519:
-            return derive_ssh_public_key(value)
+            return generated_keys.derive_ssh_public_key(value)
         is_key = self.generator in {Generator.RSA, Generator.ED25519}
-        return derive_pem_public_key(value) if is_key else ""
+        return generated_keys.derive_pem_public_key(value) if is_key else ""
 
 
 def recipe(generator: str, length: int = 0) -> Recipe:

@@ -10,12 +10,7 @@ from enum import Enum, auto
 
 from strongroom.cluster.control.rules.secrets.versions import previous_primary
 from strongroom.cluster.protocol import notices
-from strongroom.cluster.store.records.deliveries import (
-    RolloutRecord,
-    RolloutState,
-    RolloutTarget,
-    TargetState,
-)
+from strongroom.cluster.store.records import deliveries
 from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.view import View
 
@@ -58,20 +53,22 @@ def is_routine(secret: SecretRecord, changed_at: float) -> bool:
     return left.retire_at is None or left.retire_at > changed_at
 
 
-def is_taking_up(target: RolloutTarget) -> bool:
+def is_taking_up(target: deliveries.RolloutTarget) -> bool:
     """Return whether a target has its files, and the rollout waits for its programs."""
-    return target.state is TargetState.RELEASED and target.healthy_since is not None
+    return target.state is deliveries.TargetState.RELEASED and target.healthy_since is not None
 
 
-def has_failed_program(target: RolloutTarget) -> bool:
+def has_failed_program(target: deliveries.RolloutTarget) -> bool:
     """Return whether a target has its files, and a program failed with them."""
-    return target.state is TargetState.FAILED and target.error == notices.RESTART_FAILED
+    return target.state is deliveries.TargetState.FAILED and target.error == notices.RESTART_FAILED
 
 
-def find_paused_by_program(view: View, secret_id: str) -> RolloutRecord | None:
+def find_paused_by_program(view: View, secret_id: str) -> deliveries.RolloutRecord | None:
     """Return the secret's rollout if it is paused and a restarted program has failed."""
     for rollout in (stored.record for stored in view.rollouts.values()):
-        is_paused = rollout.secret_id == secret_id and rollout.state is RolloutState.PAUSED
+        is_paused = (
+            rollout.secret_id == secret_id and rollout.state is deliveries.RolloutState.PAUSED
+        )
         if is_paused and any(map(has_failed_program, rollout.targets)):
             return rollout
     return None

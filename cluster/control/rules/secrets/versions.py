@@ -22,12 +22,7 @@ from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, VersionNotFound
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
-from strongroom.cluster.store.records.secrets import (
-    SecretRecord,
-    SecretVersion,
-    VersionedRecord,
-    VersionState,
-)
+from strongroom.cluster.store.records import secrets
 from strongroom.cluster.store.records.services import ServiceRecord, ServiceSpec
 
 MAX_OVERLAP_S: Final = 366 * 86_400.0
@@ -63,7 +58,7 @@ def expiry_of(terms: VersionTerms, now_s: float) -> float | None:
 
 
 def overlap_of(
-    terms: VersionTerms, left: SecretVersion, expires_at: float | None, now_s: float
+    terms: VersionTerms, left: secrets.SecretVersion, expires_at: float | None, now_s: float
 ) -> float | None:
     """Return the requested overlap, or None for the secret's own.
 
@@ -77,7 +72,9 @@ def overlap_of(
     return terms.overlap_s
 
 
-def changed_terms(secret: SecretRecord, terms: VersionTerms, now_s: float) -> SecretRecord:
+def changed_terms(
+    secret: secrets.SecretRecord, terms: VersionTerms, now_s: float
+) -> secrets.SecretRecord:
     """Return `secret` with new terms; the expiry applies to its primary. Raises InvalidRequest."""
     if check_terms(terms) == NO_TERMS:
         raise InvalidRequest(
@@ -131,14 +128,14 @@ def _parsed(text: str) -> float:
 MAX_KEEP: Final = 50
 DESTROYED_KEPT: Final = 50
 """The most versions without a value whose metadata stays in the record."""
-_WITH_VALUE: Final = frozenset({VersionState.ACTIVE, VersionState.RETIRED})
+_WITH_VALUE: Final = frozenset({secrets.VersionState.ACTIVE, secrets.VersionState.RETIRED})
 
 
 @dataclass(frozen=True, slots=True)
 class RetireResult:
     """A secret after `retire_due`, with the versions that changed."""
 
-    record: SecretRecord
+    record: secrets.SecretRecord
     retired: tuple[VersionNumber, ...] = ()
     destroyed: tuple[VersionNumber, ...] = ()
     """The caller removes their values."""
@@ -151,11 +148,11 @@ def first_version(
     expires_at: float | None = None,
     *,
     request_id: str = "",
-) -> SecretVersion:
+) -> secrets.SecretVersion:
     """Return version 1 as primary."""
-    return SecretVersion(
+    return secrets.SecretVersion(
         VersionNumber(1),
-        VersionState.PRIMARY,
+        secrets.VersionState.PRIMARY,
         size,
         now_s,
         created_by,
@@ -165,7 +162,7 @@ def first_version(
 
 
 def rotated(
-    secret: SecretRecord,
+    secret: secrets.SecretRecord,
     size: int,
     now_s: float,
     created_by: str,
@@ -174,16 +171,16 @@ def rotated(
     expires_at: float | None = None,
     request_id: str = "",
     first_version: int = 1,
-) -> SecretRecord:
+) -> secrets.SecretRecord:
     """Return `secret` with a new primary version; the caller stores its value.
 
     `overlap_s`: how long the previous version stays active; None: the secret's own overlap, or
     none if that version is exposed; `first_version`: of the cluster's record.
     """
     number = max(secret.next_number, first_version)
-    newest = SecretVersion(
+    newest = secrets.SecretVersion(
         VersionNumber(number),
-        VersionState.ACTIVE,
+        secrets.VersionState.ACTIVE,
         size,
         now_s,
         created_by,
@@ -196,14 +193,14 @@ def rotated(
 
 
 def made_primary(
-    secret: SecretRecord,
+    secret: secrets.SecretRecord,
     number: int,
     now_s: float,
     *,
     overlap_s: float | None = None,
     taken_back: bool = False,
     request_id: str = "",
-) -> SecretRecord:
+) -> secrets.SecretRecord:
     """Return `secret` with an existing version as primary; the previous primary becomes active.
 
     `overlap_s` as in `rotated`; `taken_back`: the previous primary did not work; `request_id`: of
@@ -213,11 +210,11 @@ def made_primary(
     turn = 1 + max(version.left_turn for version in secret.versions)
     retire_at = _retire_at(secret, left, now_s, overlap_s)
 
-    def after(version: SecretVersion) -> SecretVersion:
+    def after(version: secrets.SecretVersion) -> secrets.SecretVersion:
         if version.number == number:
             return msgspec.structs.replace(
                 version,
-                state=VersionState.PRIMARY,
+                state=secrets.VersionState.PRIMARY,
                 retire_at=None,
                 left_turn=0,
                 taken_back=False,
@@ -226,7 +223,7 @@ def made_primary(
         if version.number == left.number:
             return msgspec.structs.replace(
                 version,
-                state=VersionState.ACTIVE,
+                state=secrets.VersionState.ACTIVE,
                 retire_at=retire_at,
                 left_turn=turn,
                 taken_back=taken_back,
@@ -238,30 +235,32 @@ def made_primary(
     return msgspec.structs.replace(secret, versions=versions, updated_at=now_s)
 
 
-def find_version(secret: VersionedRecord, number: int) -> SecretVersion | None:
+def find_version(secret: secrets.VersionedRecord, number: int) -> secrets.SecretVersion | None:
     """Return a version's metadata, or None if the secret does not list it."""
     return next((version for version in secret.versions if version.number == number), None)
 
 
-def with_version(secret: SecretRecord, changed: SecretVersion) -> SecretRecord:
+def with_version(
+    secret: secrets.SecretRecord, changed: secrets.SecretVersion
+) -> secrets.SecretRecord:
     """Return `secret` with new metadata for one of its versions."""
     versions = tuple(changed if one.number == changed.number else one for one in secret.versions)
     return msgspec.structs.replace(secret, versions=versions)
 
 
-def in_overlap(version: SecretVersion, now_s: float) -> bool:
+def in_overlap(version: secrets.SecretVersion, now_s: float) -> bool:
     """Return whether a version is active, and the overlap that it was given has not ended."""
     ends_at = version.retire_at
-    return version.state is VersionState.ACTIVE and ends_at is not None and now_s < ends_at
+    return version.state is secrets.VersionState.ACTIVE and ends_at is not None and now_s < ends_at
 
 
 def with_overlaps_ended(
-    secret: SecretRecord, now_s: float, numbers: Collection[int] | None = None
-) -> SecretRecord:
+    secret: secrets.SecretRecord, now_s: float, numbers: Collection[int] | None = None
+) -> secrets.SecretRecord:
     """Return `secret` with its active versions, or those among `numbers`, due now."""
     versions = tuple(
         msgspec.structs.replace(version, retire_at=now_s)
-        if version.state is VersionState.ACTIVE
+        if version.state is secrets.VersionState.ACTIVE
         and (version.retire_at is None or now_s < version.retire_at)
         and (numbers is None or version.number in numbers)
         else version
@@ -270,7 +269,7 @@ def with_overlaps_ended(
     return msgspec.structs.replace(secret, versions=versions)
 
 
-def passed_over(secret: SecretRecord, number: int) -> SecretRecord:
+def passed_over(secret: secrets.SecretRecord, number: int) -> secrets.SecretRecord:
     """Return `secret` with a version that no rollback leads back to, unless it is named."""
     versions = tuple(
         msgspec.structs.replace(version, taken_back=True) if version.number == number else version
@@ -279,7 +278,9 @@ def passed_over(secret: SecretRecord, number: int) -> SecretRecord:
     return msgspec.structs.replace(secret, versions=versions)
 
 
-def rollback_target(secret: SecretRecord, number: int | None = None) -> SecretVersion:
+def rollback_target(
+    secret: secrets.SecretRecord, number: int | None = None
+) -> secrets.SecretVersion:
     """Return the version that a rollback makes primary: `number`, or the one that was primary last
     and was not rolled back.
 
@@ -295,7 +296,7 @@ def rollback_target(secret: SecretRecord, number: int | None = None) -> SecretVe
             f"secret {secret.name!r} has no version {number}; "
             f"see `strongroom secret versions {secret.name}`"
         )
-    if version.state is VersionState.PRIMARY:
+    if version.state is secrets.VersionState.PRIMARY:
         raise Conflict(f"version {number} of secret {secret.name!r} is already primary")
     if version.destroyed:
         raise Conflict(_destroyed(secret, number))
@@ -307,7 +308,7 @@ def rollback_target(secret: SecretRecord, number: int | None = None) -> SecretVe
     return version
 
 
-def repair_command(secret: SecretRecord) -> str:
+def repair_command(secret: secrets.SecretRecord) -> str:
     """Return the command that replaces a primary version which was revoked; "" if it was not."""
     if secret.primary.revoked is None:
         return ""
@@ -315,27 +316,27 @@ def repair_command(secret: SecretRecord) -> str:
     return f"strongroom secret rotate {secret.name} {'--generate' if hook_of(secret) else 'FILE'}"
 
 
-def may_have_revoked(secret: SecretRecord) -> bool:
+def may_have_revoked(secret: secrets.SecretRecord) -> bool:
     """Return whether a hook has revoked, or will revoke, versions that a rollback could choose."""
     kept = (version for version in secret.versions if not version.destroyed)
     return bool(hook_of(secret)) or any(version.revoked is not None for version in kept)
 
 
-def active_count(secret: SecretRecord) -> int:
+def active_count(secret: secrets.SecretRecord) -> int:
     """Return how many versions are active beside the primary."""
-    return sum(version.state is VersionState.ACTIVE for version in secret.versions)
+    return sum(version.state is secrets.VersionState.ACTIVE for version in secret.versions)
 
 
-def previous_primary(secret: SecretRecord) -> SecretVersion | None:
+def previous_primary(secret: secrets.SecretRecord) -> secrets.SecretVersion | None:
     """Return the version that was primary before the current one, or None."""
     left = (version for version in secret.versions if version.left_turn)
     return max(left, key=lambda version: version.left_turn, default=None)
 
 
-def may_retire(secret: SecretRecord) -> bool:
+def may_retire(secret: secrets.SecretRecord) -> bool:
     """Return whether `retire_due` may change something, now or later. Cheap."""
     # Called for every secret, and looking up members of an enumeration is slow.
-    active, retired = VersionState.ACTIVE, VersionState.RETIRED
+    active, retired = secrets.VersionState.ACTIVE, secrets.VersionState.RETIRED
     kept = 0
     for version in secret.versions:
         if version.state is active:
@@ -346,7 +347,7 @@ def may_retire(secret: SecretRecord) -> bool:
 
 
 def retire_due(
-    secret: SecretRecord,
+    secret: secrets.SecretRecord,
     now_s: float,
     needed: Collection[int],
     keep: int | None = None,
@@ -361,12 +362,12 @@ def retire_due(
     retired = {
         version.number
         for version in secret.versions
-        if version.state is VersionState.ACTIVE
+        if version.state is secrets.VersionState.ACTIVE
         and version.number not in needed
         and (version.retire_at is None or version.retire_at <= now_s)
     }
     before = [
-        msgspec.structs.replace(version, state=VersionState.RETIRED, request_id="")
+        msgspec.structs.replace(version, state=secrets.VersionState.RETIRED, request_id="")
         if version.number in retired
         else version
         for version in secret.versions
@@ -383,12 +384,12 @@ def retire_due(
     return RetireResult(record, tuple(sorted(retired)), tuple(sorted(destroyed)))
 
 
-def next_due(secret: SecretRecord, now_s: float) -> float | None:
+def next_due(secret: secrets.SecretRecord, now_s: float) -> float | None:
     """Return the next `retire_at` of an active version after `now_s`, or None."""
     moments = (
         version.retire_at
         for version in secret.versions
-        if version.state is VersionState.ACTIVE and version.retire_at is not None
+        if version.state is secrets.VersionState.ACTIVE and version.retire_at is not None
     )
     return min((at for at in moments if at > now_s), default=None)
 
@@ -415,7 +416,9 @@ def pinned_by(secret_id: str, specs: Iterable[ServiceSpec]) -> frozenset[int]:
     )
 
 
-def needed_by_specs(secret: SecretRecord, services: Iterable[ServiceRecord]) -> frozenset[int]:
+def needed_by_specs(
+    secret: secrets.SecretRecord, services: Iterable[ServiceRecord]
+) -> frozenset[int]:
     """Return the versions that specs need: the pinned ones, and, if no overlap is set, the one
     before the primary that a reference with `previous` uses."""
     secret_id = SecretId(secret.id)
@@ -438,7 +441,7 @@ def follows_primary(secret_id: SecretId, spec: ServiceSpec) -> bool:
 
 
 def _retire_at(
-    secret: SecretRecord, left: SecretVersion, now_s: float, overlap_s: float | None
+    secret: secrets.SecretRecord, left: secrets.SecretVersion, now_s: float, overlap_s: float | None
 ) -> float | None:
     if overlap_s is not None:
         return now_s + overlap_s
@@ -451,7 +454,7 @@ def _retire_at(
     return end if left.expires_at is None else max(now_s, min(end, left.expires_at))
 
 
-def _last_primary(secret: SecretRecord) -> SecretVersion:
+def _last_primary(secret: secrets.SecretRecord) -> secrets.SecretVersion:
     left = (one for one in secret.versions if one.left_turn and not one.taken_back)
     last = max(left, key=lambda version: version.left_turn, default=None)
     if last is None:
@@ -461,7 +464,7 @@ def _last_primary(secret: SecretRecord) -> SecretVersion:
     return last
 
 
-def _destroyed(secret: SecretRecord, number: int) -> str:
+def _destroyed(secret: secrets.SecretRecord, number: int) -> str:
     advice = "rotate to a new value"
     if not may_have_revoked(secret):
         advice += (
@@ -471,17 +474,17 @@ def _destroyed(secret: SecretRecord, number: int) -> str:
     return f"the value of version {number} of secret {secret.name!r} is destroyed; {advice}"
 
 
-def _beyond(versions: Iterable[SecretVersion], keep: int) -> set[VersionNumber]:
+def _beyond(versions: Iterable[secrets.SecretVersion], keep: int) -> set[VersionNumber]:
     """Return the retired versions whose values are beyond the `keep` that were primary last.
 
     Versions that were rolled back go first, so that they do not displace working ones.
     """
-    retired = [v for v in versions if v.state is VersionState.RETIRED and not v.destroyed]
+    retired = [v for v in versions if v.state is secrets.VersionState.RETIRED and not v.destroyed]
     retired.sort(key=lambda one: (not one.taken_back, one.left_turn, one.number), reverse=True)
     return {version.number for version in retired[keep:]}
 
 
-def _trimmed(versions: list[SecretVersion]) -> tuple[SecretVersion, ...]:
+def _trimmed(versions: list[secrets.SecretVersion]) -> tuple[secrets.SecretVersion, ...]:
     destroyed = [version for version in versions if version.destroyed]
     destroyed.sort(key=lambda version: (version.left_turn, version.number))
     forgotten = {version.number for version in destroyed[:-DESTROYED_KEPT]}

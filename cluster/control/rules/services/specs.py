@@ -8,36 +8,17 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from strongroom.cluster.control.rules.services.constraints import (
-    check_constraints,
-    check_preferences,
-)
+from strongroom.cluster.control.rules.services import constraints
 from strongroom.cluster.control.rules.services.user_ids import Ids
 from strongroom.cluster.protocol.addresses import parse_loopback_url
-from strongroom.cluster.protocol.api.service_specs import (
-    MAX_REFERENCES,
-    HealthDraft,
-    OnChangeDraft,
-    ReferenceDraft,
-    ServiceDraft,
-    UpdateDraft,
-)
+from strongroom.cluster.protocol.api import service_specs
 from strongroom.cluster.protocol.errors import InvalidName, InvalidReference, InvalidRequest
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber, check_name, check_target
 from strongroom.cluster.protocol.labels import check_labels
 from strongroom.cluster.protocol.service_ids import check_id
 from strongroom.cluster.protocol.wire import CERTIFICATE_TARGETS
+from strongroom.cluster.store.records import services
 from strongroom.cluster.store.records.secrets import ConfigRecord, VersionedRecord, VersionState
-from strongroom.cluster.store.records.services import (
-    FailureAction,
-    Health,
-    LeaseLoss,
-    OnChange,
-    SecretReference,
-    ServiceSpec,
-    UpdatePolicy,
-    inserted_reference,
-)
 
 MAX_COMMAND_PARTS: Final = 32
 MAX_COMMAND_BYTES: Final = 4096
@@ -68,7 +49,7 @@ MIN_LEASE_S: Final = 30.0
 MAX_LEASE_S: Final = 24 * 3600.0
 
 
-def checked_lease(source: str, on_loss: LeaseLoss, lease_s: float | None) -> float | None:
+def checked_lease(source: str, on_loss: services.LeaseLoss, lease_s: float | None) -> float | None:
     """Return the lease of a reference to `source`: how long its file may stay without a manager.
 
     Raises InvalidReference outside the limits, and if the loss of the lease would have no effect.
@@ -76,7 +57,7 @@ def checked_lease(source: str, on_loss: LeaseLoss, lease_s: float | None) -> flo
     """
     if lease_s is None:
         return None
-    if on_loss is not LeaseLoss.WIPE:
+    if on_loss is not services.LeaseLoss.WIPE:
         raise InvalidReference(
             f"the reference to {source!r} has a lease and keeps its file when that is lost; "
             "add on-lease-loss=wipe, or omit the lease"
@@ -97,7 +78,7 @@ MAX_RETRIES: Final = 100
 MIN_REPLACE_S: Final = 10.0
 
 
-def checked_health(body: HealthDraft | None) -> Health | None:
+def checked_health(body: service_specs.HealthDraft | None) -> services.Health | None:
     """Return a health check as it is stored. Raises InvalidRequest."""
     if body is None:
         return None
@@ -114,7 +95,7 @@ def checked_health(body: HealthDraft | None) -> Health | None:
         check_command(body.command, "a health check")
     if body.url:
         parse_loopback_url(body.url)
-    return Health(
+    return services.Health(
         command=tuple(body.command),
         url=body.url,
         process=body.process,
@@ -125,7 +106,9 @@ def checked_health(body: HealthDraft | None) -> Health | None:
     )
 
 
-def checked_update(policy: UpdatePolicy | UpdateDraft) -> UpdatePolicy:
+def checked_update(
+    policy: services.UpdatePolicy | service_specs.UpdateDraft,
+) -> services.UpdatePolicy:
     """Return an update policy as it is stored. Raises InvalidRequest."""
     for what, tasks in (("parallelism", policy.parallelism), ("canary", policy.canary)):
         if not 0 <= tasks <= MAX_TASKS:
@@ -133,13 +116,13 @@ def checked_update(policy: UpdatePolicy | UpdateDraft) -> UpdatePolicy:
     _check_range("delay of an update", policy.delay_s, 0.0, LONGEST_S)
     _check_range("monitor time of an update", policy.monitor_s, 0.0, LONGEST_S)
     _check_range("patience of an update", policy.patience_s, 1.0, LONGEST_S)
-    return UpdatePolicy(
+    return services.UpdatePolicy(
         parallelism=policy.parallelism,
         delay_s=policy.delay_s,
         canary=policy.canary,
         monitor_s=policy.monitor_s,
         patience_s=policy.patience_s,
-        on_failure=FailureAction(policy.on_failure),
+        on_failure=services.FailureAction(policy.on_failure),
     )
 
 
@@ -159,16 +142,19 @@ _MAX_MODE: Final = 0o777
 _ISSUED: Final = frozenset({VersionState.PRIMARY, VersionState.ACTIVE})
 
 
-FindSource = Callable[[ReferenceDraft], VersionedRecord | None]
+FindSource = Callable[[service_specs.ReferenceDraft], VersionedRecord | None]
 """Returns the secret or config that a reference names, or None if it does not exist or the caller
 may not use it."""
 
 
-def spec_of(body: ServiceDraft, ids: Ids, find_source: FindSource) -> ServiceSpec:
+def spec_of(
+    body: service_specs.ServiceDraft, ids: Ids, find_source: FindSource
+) -> services.ServiceSpec:
     """Return the spec for a request body. Raises InvalidReference, InvalidRequest, InvalidName."""
-    if len(body.references) > MAX_REFERENCES:
+    if len(body.references) > service_specs.MAX_REFERENCES:
         raise InvalidReference(
-            f"a service takes at most {MAX_REFERENCES} references to secrets and configs"
+            f"a service takes at most {service_specs.MAX_REFERENCES} references to "
+            "secrets and configs"
         )
     if body.replicas is None and not body.global_:
         raise InvalidRequest("replicas are null only for a global service; set `global`, or 1")
@@ -180,10 +166,10 @@ def spec_of(body: ServiceDraft, ids: Ids, find_source: FindSource) -> ServiceSpe
         if isinstance(source, ConfigRecord) and source.template is not None:
             _check_inserted(source, references, sources)
     _check_targets(references, reserved=CERTIFICATE_TARGETS if body.certificate else ())
-    return ServiceSpec(
+    return services.ServiceSpec(
         references=references,
-        constraints=check_constraints(body.constraints),
-        placement_prefs=check_preferences(body.placement_prefs),
+        constraints=constraints.check_constraints(body.constraints),
+        placement_prefs=constraints.check_preferences(body.placement_prefs),
         replicas=None if body.global_ else body.replicas,
         uid=ids.uid,
         gid=ids.gid,
@@ -198,7 +184,9 @@ def spec_of(body: ServiceDraft, ids: Ids, find_source: FindSource) -> ServiceSpe
     )
 
 
-def check_usable(reference: SecretReference, secret: VersionedRecord | None) -> VersionedRecord:
+def check_usable(
+    reference: services.SecretReference, secret: VersionedRecord | None
+) -> VersionedRecord:
     """Return `secret` if the reference can use it. Raises InvalidReference, which says why not."""
     if secret is None or secret.id != reference.secret_id:
         kind = "config" if reference.config else "secret"
@@ -218,7 +206,9 @@ def check_usable(reference: SecretReference, secret: VersionedRecord | None) -> 
     return secret
 
 
-def _reference(body: ReferenceDraft, find_source: FindSource) -> SecretReference:
+def _reference(
+    body: service_specs.ReferenceDraft, find_source: FindSource
+) -> services.SecretReference:
     check_name(body.source)
     if body.config and (body.previous or body.version != "primary"):
         raise InvalidReference(
@@ -231,8 +221,8 @@ def _reference(body: ReferenceDraft, find_source: FindSource) -> SecretReference
                 check_id(name, owner)
     except InvalidRequest as error:
         raise InvalidReference(error.message) from None
-    on_lease_loss = LeaseLoss(body.on_lease_loss)
-    reference = SecretReference(
+    on_lease_loss = services.LeaseLoss(body.on_lease_loss)
+    reference = services.SecretReference(
         secret_id=SecretId(secret.id if secret is not None else ""),
         source=body.source,
         target=_target(body.target or body.source),
@@ -253,7 +243,7 @@ def _reference(body: ReferenceDraft, find_source: FindSource) -> SecretReference
 
 def _check_inserted(
     template: ConfigRecord,
-    references: tuple[SecretReference, ...],
+    references: tuple[services.SecretReference, ...],
     sources: Sequence[VersionedRecord | None],
 ) -> None:
     """Raise InvalidReference if a template inserts what the service does not have, or a template.
@@ -264,7 +254,7 @@ def _check_inserted(
     inserted += [("config", name) for name in template.template_configs]
     missing: list[str] = []
     for kind, name in inserted:
-        reference = inserted_reference(references, name, config=kind == "config")
+        reference = services.inserted_reference(references, name, config=kind == "config")
         if reference is None:
             missing.append(f"--{kind} {name}")
             continue
@@ -281,7 +271,7 @@ def _check_inserted(
         )
 
 
-def _check_previous(reference: SecretReference) -> None:
+def _check_previous(reference: services.SecretReference) -> None:
     if reference.version is not None:
         raise InvalidReference(
             f"the reference to {reference.source!r} pins a version, which has none before it; "
@@ -320,7 +310,9 @@ def _version(version: int | str) -> VersionNumber | None:
     return VersionNumber(version)
 
 
-def _check_targets(references: tuple[SecretReference, ...], *, reserved: Sequence[str]) -> None:
+def _check_targets(
+    references: tuple[services.SecretReference, ...], *, reserved: Sequence[str]
+) -> None:
     seen: set[str] = set()
     for target in (target for reference in references for target in reference.targets):
         if target in reserved:
@@ -330,7 +322,7 @@ def _check_targets(references: tuple[SecretReference, ...], *, reserved: Sequenc
         seen.add(target)
 
 
-def _on_change(body: OnChangeDraft | None) -> OnChange | None:
+def _on_change(body: service_specs.OnChangeDraft | None) -> services.OnChange | None:
     if body is None:
         return None
     if bool(body.signal) is bool(body.command):
@@ -338,8 +330,10 @@ def _on_change(body: OnChangeDraft | None) -> OnChange | None:
     if not 0 < body.timeout_s <= MAX_TIMEOUT_S:
         raise InvalidRequest(f"the timeout of on_change is at most {MAX_TIMEOUT_S:.0f} seconds")
     if body.signal:
-        return OnChange(signal=_signal(body.signal), timeout_s=body.timeout_s)
-    return OnChange(command=check_command(body.command, "on_change"), timeout_s=body.timeout_s)
+        return services.OnChange(signal=_signal(body.signal), timeout_s=body.timeout_s)
+    return services.OnChange(
+        command=check_command(body.command, "on_change"), timeout_s=body.timeout_s
+    )
 
 
 def _signal(text: str) -> str:

@@ -10,16 +10,11 @@ from strongroom.cluster.control.policy import Principal, in_reach
 from strongroom.cluster.control.rules.delivery.delivery import Needs, explain_unplaceable
 from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.ids import ServiceId
+from strongroom.cluster.store import signing
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import name_id
 from strongroom.cluster.store.records.services import ServiceRecord, TaskRecord
 from strongroom.cluster.store.records.signing import SigningPolicyRecord
-from strongroom.cluster.store.signing import (
-    secrets_held,
-    secrets_referred_to,
-    services_under,
-    team_signatures,
-)
 from strongroom.cluster.store.view import View
 
 
@@ -38,8 +33,8 @@ def preview_withdrawal(view: View, principal: Principal, ids: Collection[str]) -
     for team in {team for stored in withdrawn for team in stored.record.teams}:
         signatures = view.signatures_of_team(team)
         others = (one for one in signatures if one.id not in ids)
-        remaining[team] = set(team_signatures(team, others).signed)
-        lost[team] = set(team_signatures(team, signatures).signed) - remaining[team]
+        remaining[team] = set(signing.team_signatures(team, others).signed)
+        lost[team] = set(signing.team_signatures(team, signatures).signed) - remaining[team]
     affected: dict[str, _Affected] = {}
     for stored in view.signing_policies.intact():
         if teams := {team for team in stored.record.teams if lost.get(team)}:
@@ -56,7 +51,7 @@ def preview_withdrawal(view: View, principal: Principal, ids: Collection[str]) -
 
 def preview_policy(view: View, policy: SigningPolicyRecord, added: set[str]) -> api.Impact:
     """Return, for an admin, the services that need signatures of the `added` teams."""
-    signed = {t: set(team_signatures(t, view.signatures_of_team(t)).signed) for t in added}
+    signed = {t: set(signing.team_signatures(t, view.signatures_of_team(t)).signed) for t in added}
 
     def loses_files(team: str, digests: Sequence[str]) -> bool:
         return signed[team].isdisjoint(digests)
@@ -74,10 +69,10 @@ def preview_policy(view: View, policy: SigningPolicyRecord, added: set[str]) -> 
 
 def _bound_by(view: View, policy: SigningPolicyRecord) -> Iterator[ServiceRecord]:
     """Yield the services that have a policy's name, or that refer to or still hold its secret."""
-    for service in services_under(view, policy):
-        names = set(secrets_referred_to(service))
+    for service in signing.services_under(view, policy):
+        names = set(signing.secrets_referred_to(service))
         for task in _tasks(view, service):
-            names.update(secrets_held(view, service.id, task.node_id))
+            names.update(signing.secrets_held(view, service.id, task.node_id))
         ids = {name_id(Kind.SECRET, name) for name in names}
         if policy.subject_kind is Kind.SERVICE or policy.id in ids:
             yield service

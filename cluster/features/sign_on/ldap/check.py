@@ -22,12 +22,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from strongroom.cluster.control.duties.reconcile_loop import (
-    DutyHolder,
-    Pause,
-    ReconcileLoop,
-    changes_of,
-)
+from strongroom.cluster.control.duties import reconcile_loop
 from strongroom.cluster.control.policy import Action, Resource
 from strongroom.cluster.features.sign_on.admission import choose_role, has_required_group
 from strongroom.cluster.features.sign_on.ldap.failures import list_expired
@@ -116,16 +111,16 @@ def apply_verdict(
 class DirectoryDuty:
     """Checks the operators against the directory, and removes old counts of failed logins."""
 
-    def __init__(self, holder: DutyHolder) -> None:
+    def __init__(self, holder: reconcile_loop.DutyHolder) -> None:
         self._holder = holder
         self._servers: Servers | None = None
 
     async def run(self) -> None:
         """Check repeatedly until cancelled."""
-        concerns = changes_of(Kind.SIGN_ON, Kind.TEAM)
-        await ReconcileLoop(self._holder.store.view, concerns, self.check).run()
+        concerns = reconcile_loop.changes_of(Kind.SIGN_ON, Kind.TEAM)
+        await reconcile_loop.ReconcileLoop(self._holder.store.view, concerns, self.check).run()
 
-    async def check(self) -> Pause:
+    async def check(self) -> reconcile_loop.Pause:
         """Check everybody once, and return the pause before the next check."""
         store = self._holder.store
         stored = store.view.sign_on.get(SIGN_ON_ID)
@@ -139,7 +134,7 @@ class DirectoryDuty:
             await store.update(partial(self._write_result, sign_on, failure, doubts))
         while list_expired(store.view, self._holder.clock.now_s()):
             await store.update(self._write_sweep)
-        return Pause(CHECK_S, SETTLE_S)
+        return reconcile_loop.Pause(CHECK_S, SETTLE_S)
 
     async def _check_everybody(self, sign_on: SignOnRecord, servers: Servers) -> tuple[str, ...]:
         """Apply the verdicts, and return the doubts."""

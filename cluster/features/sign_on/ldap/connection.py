@@ -14,15 +14,8 @@ from typing import Final, Self
 
 import sansldap
 
+from strongroom.cluster.features.sign_on.ldap import searches
 from strongroom.cluster.features.sign_on.ldap.names import Server, escape_for_server
-from strongroom.cluster.features.sign_on.ldap.searches import (
-    Condition,
-    Entry,
-    Match,
-    ResponseTooLarge,
-    SearchFailed,
-    ServerFailed,
-)
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 CONNECT_S: Final = 4.0
@@ -64,7 +57,9 @@ class Decoder:
             # sansldap drops a message that is truncated inside, which would hide an entry.
             (message,) = self.session.receive(encoded)
         except (sansldap.LDAPError, ValueError, LookupError, TypeError, RecursionError):
-            raise ServerFailed("it ended the session, or its response cannot be read") from None
+            raise searches.ServerFailed(
+                "it ended the session, or its response cannot be read"
+            ) from None
         return message, size
 
 
@@ -74,13 +69,13 @@ def _message_size(received: bytearray) -> int | None:
         return None
     tag, length = received[:2]
     if tag != _SEQUENCE or length == _LONG_FORM or length > _LONG_FORM + _MAX_LENGTH_BYTES:
-        raise ServerFailed(_NOT_LDAP)
+        raise searches.ServerFailed(_NOT_LDAP)
     header = 2 + max(0, length - _LONG_FORM)
     if len(received) < header:
         return None
     size = header + (int.from_bytes(received[2:header]) if length > _LONG_FORM else length)
     if size > RESPONSE_BYTES:
-        raise ResponseTooLarge(_TOO_LARGE)
+        raise searches.ResponseTooLarge(_TOO_LARGE)
     return size
 
 
@@ -105,7 +100,7 @@ class Connection(asyncio.Protocol):
         except BaseException as error:
             connection.close()
             if isinstance(error, OSError):
-                raise ServerFailed(_describe_error(error)) from None
+                raise searches.ServerFailed(_describe_error(error)) from None
             raise
         return connection
 
@@ -120,13 +115,15 @@ class Connection(asyncio.Protocol):
         self._decoder.session.extended_request(sansldap.ExtendedOperations.LDAP_START_TLS.value)
         response = (await self._exchange())[-1]
         if not isinstance(response, sansldap.ExtendedResponse) or response.result.result_code:
-            raise ServerFailed("it does not offer StartTLS, and passwords are never sent without")
+            raise searches.ServerFailed(
+                "it does not offer StartTLS, and passwords are never sent without"
+            )
         self._transport = await loop.start_tls(
             self._transport, self, context, server_hostname=server.host
         )
         if self._decoder.pending:
             # Anybody on the path can have sent these bytes; they would pass for the next response.
-            raise ServerFailed("it sent data before TLS began")
+            raise searches.ServerFailed("it sent data before TLS began")
 
     def close(self) -> None:
         """End the connection at once."""
@@ -156,21 +153,21 @@ class Connection(asyncio.Protocol):
         response = (await self._exchange())[-1]
         self._has_answered_bind = True
         if not isinstance(response, sansldap.BindResponse):
-            raise ServerFailed(_NOT_LDAP)
+            raise searches.ServerFailed(_NOT_LDAP)
         code = response.result.result_code
         if code and code not in _REFUSED_BINDS:
-            raise ServerFailed(f"a bind ended with {_describe_result(code)}")
+            raise searches.ServerFailed(f"a bind ended with {_describe_result(code)}")
         return not code
 
     async def search(
         self,
         base: str,
-        conditions: Sequence[Condition],
+        conditions: Sequence[searches.Condition],
         attributes: Sequence[str] = (),
         *,
         subtree: bool = True,
         limit: int = 0,
-    ) -> list[Entry]:
+    ) -> list[searches.Entry]:
         """Return the entries that meet each condition, up to a `limit`; none without `base`.
 
         Raises SearchFailed if the server did not return them all, as at its size limit.
@@ -185,38 +182,38 @@ class Connection(asyncio.Protocol):
         )
         *found, done = await self._exchange()
         if not isinstance(done, sansldap.SearchResultDone):
-            raise ServerFailed(_NOT_LDAP)
+            raise searches.ServerFailed(_NOT_LDAP)
         entries = [_read_entry(one) for one in found if isinstance(one, sansldap.SearchResultEntry)]
         code, codes = done.result.result_code, sansldap.LDAPResultCode
         is_enough = 0 < limit <= len(entries) and code == codes.SIZE_LIMIT_EXCEEDED
         if code and code != codes.NO_SUCH_OBJECT and not is_enough:
-            raise SearchFailed(f"a search ended with {_describe_result(code)}")
+            raise searches.SearchFailed(f"a search ended with {_describe_result(code)}")
         return entries
 
     async def _exchange(self) -> list[sansldap.LDAPMessage]:
         """Send the session's request, and return the messages of its response."""
         if self._why_closed or self._transport is None or self._transport.is_closing():
-            raise ServerFailed(self._why_closed or "it closed the connection")
+            raise searches.ServerFailed(self._why_closed or "it closed the connection")
         self._transport.write(self._decoder.session.data_to_send())
         try:
             async with asyncio.timeout(RESPONSE_S):
                 return await self._receive()
         except TimeoutError as error:
-            raise ServerFailed(_describe_error(error)) from None
+            raise searches.ServerFailed(_describe_error(error)) from None
 
     async def _receive(self) -> list[sansldap.LDAPMessage]:
         messages, total = [], 0
         while True:
             while (taken := self._decoder.take_message()) is None:
                 if self._why_closed:
-                    raise ServerFailed(self._why_closed)
+                    raise searches.ServerFailed(self._why_closed)
                 self._arrived.clear()
                 await self._arrived.wait()
             message, size = taken
             messages.append(message)
             total += size
             if total > RESPONSE_BYTES:
-                raise ServerFailed(_TOO_LARGE)
+                raise searches.ServerFailed(_TOO_LARGE)
             if not isinstance(message, sansldap.SearchResultEntry | sansldap.SearchResultReference):
                 return messages
 
@@ -230,21 +227,23 @@ def is_filter(text: str) -> bool:
     return True
 
 
-def _make_filter(condition: Condition) -> sansldap.LDAPFilter:
+def _make_filter(condition: searches.Condition) -> sansldap.LDAPFilter:
     if isinstance(condition, str):
         return sansldap.LDAPFilter.from_string(condition)
     filters = [_make_test(match) for match in condition]
     return filters[0] if len(filters) == 1 else sansldap.FilterOr(list(filters))
 
 
-def _make_test(match: Match) -> sansldap.LDAPFilter:
+def _make_test(match: searches.Match) -> sansldap.LDAPFilter:
     name, value, is_negated = match
     test = sansldap.FilterPresent(name) if value is None else sansldap.FilterEquality(name, value)
     return sansldap.FilterNot(test) if is_negated else test
 
 
-def _read_entry(message: sansldap.SearchResultEntry) -> Entry:
-    return Entry(message.object_name, {one.name.lower(): one.values for one in message.attributes})
+def _read_entry(message: sansldap.SearchResultEntry) -> searches.Entry:
+    return searches.Entry(
+        message.object_name, {one.name.lower(): one.values for one in message.attributes}
+    )
 
 
 def _describe_result(code: sansldap.LDAPResultCode) -> str:

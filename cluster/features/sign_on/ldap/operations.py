@@ -21,39 +21,21 @@ from strongroom.cluster.control.issuing import Issuer, Request
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import RequestContext, Requests, Result
 from strongroom.cluster.control.rules.formats import require_format
-from strongroom.cluster.features.sign_on.admission import (
-    Admission,
-    check_requirements,
-    choose_role,
-    get_sign_on,
-)
+from strongroom.cluster.features.sign_on import admission
 from strongroom.cluster.features.sign_on.identity import SignedOn, choose_name, find_operator
-from strongroom.cluster.features.sign_on.ldap import failures
+from strongroom.cluster.features.sign_on.ldap import failures, review
 from strongroom.cluster.features.sign_on.ldap.check import list_signed_on
 from strongroom.cluster.features.sign_on.ldap.domains import fetch_by_login_name
 from strongroom.cluster.features.sign_on.ldap.groups import add_spellings, collect_spellings
 from strongroom.cluster.features.sign_on.ldap.names import normalise_dn
 from strongroom.cluster.features.sign_on.ldap.preview import preview_changes
 from strongroom.cluster.features.sign_on.ldap.reader import Account, Reader, Servers
-from strongroom.cluster.features.sign_on.ldap.review import (
-    ADD_FLAG,
-    REVIEW_S,
-    review_groups,
-    review_settings,
-)
 from strongroom.cluster.features.sign_on.ldap.settings import ISSUER, make_record, verify_servers
 from strongroom.cluster.features.sign_on.ldap.states.reader import AccountState
 from strongroom.cluster.features.sign_on.operations import SignOn
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import directory as api
 from strongroom.cluster.protocol.api.sign_on import LoginEnrolment, SignOnSettings
-from strongroom.cluster.protocol.errors import (
-    Conflict,
-    InvalidRequest,
-    NotFound,
-    PermissionDenied,
-    TooManyRequests,
-    Unavailable,
-)
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_3, FORMAT_4
 from strongroom.cluster.store.records.cluster import SignOnRecord
@@ -84,7 +66,7 @@ class DirectorySignOn:
 
     def __init__(self, requests: Requests, issuer: Issuer, sign_on: SignOn) -> None:
         self._requests = requests
-        self._admission = Admission(requests, issuer)
+        self._admission = admission.Admission(requests, issuer)
         self._sign_on = sign_on
         self._servers: Servers | None = None
         self._calls = asyncio.Semaphore(CALLS_AT_ONCE)
@@ -109,7 +91,7 @@ class DirectorySignOn:
             await verify_servers(record, directory, now_s)
             changes, problems = await asyncio.gather(
                 preview_changes(servers, record, view, operators, now_s),
-                review_settings(servers, record, view, operators, now_s),
+                review.review_settings(servers, record, view, operators, now_s),
             )
         return await self._sign_on.store(context, record, changes + problems, dry_run=body.dry_run)
 
@@ -121,9 +103,9 @@ class DirectorySignOn:
             advice = "use a distinguished name that `strongroom sign-on test NAME` shows"
             return {"warnings": [f"the group {group[:MAX_NAME]!r} matches nobody; {advice}"]}
         try:
-            async with asyncio.timeout(REVIEW_S):
-                problems = await review_groups(servers, [dn], self._requests.clock.now_s())
-        except (TimeoutError, Unavailable):
+            async with asyncio.timeout(review.REVIEW_S):
+                problems = await review.review_groups(servers, [dn], self._requests.clock.now_s())
+        except (TimeoutError, errors.Unavailable):
             advice = "see `strongroom status`"
             return {"warnings": [f"the directory cannot be asked about the group {dn}; {advice}"]}
         return {"warnings": [problem.message for problem in problems]}
@@ -139,18 +121,20 @@ class DirectorySignOn:
             _, found = await fetch_by_login_name(reader, user)
             wanted = f"with this {settings.name_attribute} below {settings.base}"
             if not found and await reader.full.fetch_by_name(user):
-                raise NotFound(f"the entry {wanted} has a class that is not read; {ADD_FLAG}")
+                raise errors.NotFound(
+                    f"the entry {wanted} has a class that is not read; {review.ADD_FLAG}"
+                )
             if not found:
-                raise NotFound(
+                raise errors.NotFound(
                     f"the reader finds nobody {wanted}; check the name and the reader's rights"
                 )
             if len(found) > 1 and found[0].subject == found[1].subject:
-                raise Conflict(
+                raise errors.Conflict(
                     f"{found[0].dn!r} and {found[1].dn!r} have the same id, so neither can sign "
                     "on; change one, or choose another --id-attribute"
                 )
             if len(found) > 1:
-                raise Conflict(
+                raise errors.Conflict(
                     f"{len(found)} people {wanted}, such as {found[0].dn!r} and {found[1].dn!r}, "
                     "so none of them can sign on; rename one, or narrow --base"
                 )
@@ -161,7 +145,7 @@ class DirectorySignOn:
             url, account, state, groups = await servers.read(self._requests.clock.now_s(), look_up)
         who = self._identify(account, groups, b"")
         operator, refusal = self._predict(sign_on.record, servers, account, who)
-        role = choose_role(sign_on.record, who.groups)
+        role = admission.choose_role(sign_on.record, who.groups)
         record = OperatorRecord(id=operator or "", role=role, created_at=0.0, groups=who.groups)
         person: api.DirectoryPerson = {
             "server": url,
@@ -186,9 +170,9 @@ class DirectorySignOn:
         try:
             stored = find_operator(view, who)
             operator = choose_name(view, who) if stored is None else stored.record.id
-            check_requirements(sign_on, who)
+            admission.check_requirements(sign_on, who)
             failures.check_limits(view, limit, self._requests.clock.now_s())
-        except (PermissionDenied, TooManyRequests) as error:
+        except (errors.PermissionDenied, errors.TooManyRequests) as error:
             return operator, error.message
         return operator, ""
 
@@ -228,7 +212,7 @@ class DirectorySignOn:
             )
             limits[key] = servers.settings.max_failures
             await store.update(lambda view: failures.count_attempt(view, limits, now_s))
-        except TooManyRequests as error:
+        except errors.TooManyRequests as error:
             self._note_refusal(peer_ip, account, error.message.partition(";")[0])
             raise
         if account is None:
@@ -252,15 +236,15 @@ class DirectorySignOn:
         try:
             async with self._calls:
                 yield
-        except Unavailable as error:
+        except errors.Unavailable as error:
             log.warning("directory.unavailable", reason=error.message)
-            raise Unavailable(
+            raise errors.Unavailable(
                 "the directory cannot be used; ask an admin to run `strongroom sign-on test NAME`"
             ) from None
 
     def _refuse(self, peer_ip: str, account: Account | None, reason: str) -> NoReturn:
         self._note_refusal(peer_ip, account, reason)
-        raise PermissionDenied(_REFUSED)
+        raise errors.PermissionDenied(_REFUSED)
 
     def _note_refusal(self, peer_ip: str, account: Account | None, reason: str) -> None:
         detail = f"{reason}: {account.normal_dn[:MAX_NAME]}" if account else reason
@@ -277,9 +261,9 @@ class DirectorySignOn:
         )
 
     def _get_servers(self) -> tuple[Stored[SignOnRecord], Servers]:
-        stored = get_sign_on(self._requests.store.view)
+        stored = admission.get_sign_on(self._requests.store.view)
         if stored.record.directory is None:
-            raise NotFound(
+            raise errors.NotFound(
                 "no directory is connected; people sign on at an identity provider, with "
                 "`strongroom operator login` and without --user"
             )
@@ -296,7 +280,7 @@ def _get_settings(stored: Stored[SignOnRecord]) -> SignOnRecord:
 
 def _check_name(name: str) -> None:
     if not name.strip() or len(name) > MAX_NAME or not name.isprintable():
-        raise InvalidRequest(f"a user name takes 1 to {MAX_NAME} printable characters")
+        raise errors.InvalidRequest(f"a user name takes 1 to {MAX_NAME} printable characters")
 
 
 @asynccontextmanager
@@ -305,4 +289,4 @@ async def _deadline() -> AsyncIterator[None]:
         async with asyncio.timeout(DEADLINE_S):
             yield
     except TimeoutError:
-        raise Unavailable("the directory is too slow; try again later") from None
+        raise errors.Unavailable("the directory is too slow; try again later") from None

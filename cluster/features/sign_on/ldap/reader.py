@@ -15,24 +15,9 @@ from typing import TYPE_CHECKING, TypeVar
 
 from msgspec.structs import replace
 
+from strongroom.cluster.features.sign_on.ldap import names, searches
 from strongroom.cluster.features.sign_on.ldap.memberships import POSIX_GROUP, Memberships
-from strongroom.cluster.features.sign_on.ldap.names import (
-    Server,
-    escape_for_server,
-    is_within,
-    normalise_dn,
-    parent_of,
-    parse_server,
-)
 from strongroom.cluster.features.sign_on.ldap.presets import PRESETS, choose_people
-from strongroom.cluster.features.sign_on.ldap.searches import (
-    ANY_ENTRY,
-    Condition,
-    Entry,
-    Match,
-    SearchFailed,
-    ServerFailed,
-)
 from strongroom.cluster.features.sign_on.ldap.states.reader import StateReader
 from strongroom.cluster.features.sign_on.ldap.subjects import make_subject, read_subject
 from strongroom.cluster.pki.ca_files import tls_context
@@ -51,7 +36,7 @@ T = TypeVar("T")
 class Account:
     """A person's entry."""
 
-    entry: Entry
+    entry: searches.Entry
     dn: str
     """As the server wrote it."""
     normal_dn: str
@@ -74,8 +59,11 @@ class Reader:
         self._now_s = now_s
         self._people = choose_people(settings)
         self._id_attribute = settings.id_attribute or self._preset.id_attribute
-        self._keys = [[Match(self._id_attribute)], [Match(settings.name_attribute)]]
-        self._with_members = [Match(name) for name in self._preset.member_attributes]
+        self._keys = [
+            [searches.Match(self._id_attribute)],
+            [searches.Match(settings.name_attribute)],
+        ]
+        self._with_members = [searches.Match(name) for name in self._preset.member_attributes]
         self._memberships = Memberships(connection, settings)
         self._by_dn: dict[str, Account | None] = {}
 
@@ -90,7 +78,9 @@ class Reader:
 
     async def fetch_by_name(self, name: str) -> list[Account]:
         """Return the people whom the server takes this name for, or who share that person's id."""
-        found = await self.fetch_accounts([Match(self.settings.name_attribute, name.encode())])
+        found = await self.fetch_accounts(
+            [searches.Match(self.settings.name_attribute, name.encode())]
+        )
         return await self._add_twins(found)
 
     async def fetch_by_subject(self, subject: str) -> Account | None:
@@ -98,14 +88,18 @@ class Reader:
         value = read_subject(self.settings, subject)
         if value is None:
             return None
-        found = await self._add_twins(await self.fetch_accounts([Match(self._id_attribute, value)]))
+        found = await self._add_twins(
+            await self.fetch_accounts([searches.Match(self._id_attribute, value)])
+        )
         return found[0] if len(found) == 1 else None
 
     async def _add_twins(self, found: list[Account]) -> list[Account]:
         """Add another entry with a person's id, even outside the filter: it may be an operator."""
         if not self.settings.id_attribute or len(found) != 1:
             return found
-        same_id = [Match(self._id_attribute, found[0].entry.get_values(self._id_attribute)[0])]
+        same_id = [
+            searches.Match(self._id_attribute, found[0].entry.get_values(self._id_attribute)[0])
+        ]
         return await self._fetch_accounts(self.settings.base, [*self._keys, same_id], limit=2)
 
     async def fetch_by_dn(self, dn: str) -> Account | None:
@@ -115,32 +109,39 @@ class Reader:
             self._by_dn[dn] = next(iter(found), None)
         return self._by_dn[dn]
 
-    async def fetch_accounts(self, matches: Sequence[Match], limit: int = 0) -> list[Account]:
+    async def fetch_accounts(
+        self, matches: Sequence[searches.Match], limit: int = 0
+    ) -> list[Account]:
         """Return the people who meet one of the matches."""
         return await self._fetch_accounts(self.settings.base, [*self._people, matches], limit=limit)
 
     async def _fetch_accounts(
-        self, base: str, conditions: Sequence[Condition], *, subtree: bool = True, limit: int = 0
+        self,
+        base: str,
+        conditions: Sequence[searches.Condition],
+        *,
+        subtree: bool = True,
+        limit: int = 0,
     ) -> list[Account]:
         keys = (self._id_attribute, self.settings.name_attribute, *self._preset.person_keys)
         wanted = list(dict.fromkeys((*keys, *self.states.attributes)))
         found = await self.connection.search(base, conditions, wanted, subtree=subtree, limit=limit)
         return [self._read_account(entry) for entry in found]
 
-    def _read_account(self, entry: Entry) -> Account:
+    def _read_account(self, entry: searches.Entry) -> Account:
         try:
             (value,) = entry.get_values(self._id_attribute)
             subject = make_subject(self.settings, value)
         except ValueError:
-            raise SearchFailed(
+            raise searches.SearchFailed(
                 f"the reader cannot read {self._id_attribute} as one id; check its rights, or "
                 "choose another --id-attribute"
             ) from None
         # Of several names always the same one, whichever was typed.
         name = min(entry.get_values(self.settings.name_attribute), default=b"")
-        normal_dn = normalise_dn(entry.dn)
+        normal_dn = names.normalise_dn(entry.dn)
         if normal_dn is None:
-            raise SearchFailed("an entry's name cannot be read")
+            raise searches.SearchFailed("an entry's name cannot be read")
         why_disabled = self.states.why_ended(entry)
         return Account(
             entry, entry.dn, normal_dn, subject, name.decode(errors="replace"), why_disabled
@@ -150,24 +151,26 @@ class Reader:
         """Return the normalised DNs of a person's groups, of `known`, and of the groups above."""
         return await self._memberships.fetch(account.entry, known)
 
-    async def fetch_entry(self, dn: str, attributes: Sequence[str] = ()) -> Entry | None:
+    async def fetch_entry(self, dn: str, attributes: Sequence[str] = ()) -> searches.Entry | None:
         """Return an entry, if the reader finds it."""
-        found = await self.connection.search(dn, ANY_ENTRY, attributes, subtree=False)
+        found = await self.connection.search(dn, searches.ANY_ENTRY, attributes, subtree=False)
         return next(iter(found), None)
 
     async def check_searchable(self) -> None:
         """Raise SearchFailed if the server fails the simplest search too."""
         await self.sees(self.settings.base)
 
-    async def sees(self, dn: str, *conditions: Condition) -> bool:
+    async def sees(self, dn: str, *conditions: searches.Condition) -> bool:
         """Return whether the reader finds an entry, and it meets the conditions."""
-        return bool(await self.connection.search(dn, conditions or ANY_ENTRY, subtree=False))
+        return bool(
+            await self.connection.search(dn, conditions or searches.ANY_ENTRY, subtree=False)
+        )
 
-    async def sees_people(self, base: str, *conditions: Condition) -> bool:
+    async def sees_people(self, base: str, *conditions: searches.Condition) -> bool:
         """Return whether the reader finds a person below `base`, by name and by id."""
         return await self._sees_any(base, *self._people, *self._keys, *conditions)
 
-    async def _sees_any(self, base: str, *conditions: Condition) -> bool:
+    async def _sees_any(self, base: str, *conditions: searches.Condition) -> bool:
         return bool(await self.connection.search(base, conditions, limit=1))
 
     # A reader without rights gets success and no entries. So absence counts only where the reader
@@ -175,17 +178,19 @@ class Reader:
 
     async def proves_person_gone(self, dn: str, groups: Collection[str]) -> bool:
         """Return whether a person who is not found has left; last seen at `dn`, in `groups`."""
-        unit = parent_of(dn)
-        if not is_within(dn, self.settings.base):
+        unit = names.parent_of(dn)
+        if not names.is_within(dn, self.settings.base):
             unit = self.settings.base  # an admin has set another base since
         if await self.sees_people(unit) or await self._is_empty(unit):
             return True
-        if await self.sees(dn, *ANY_ENTRY, *self._keys) and await self.sees_people(
+        if await self.sees(dn, *searches.ANY_ENTRY, *self._keys) and await self.sees_people(
             self.settings.base
         ):
             return True  # the entry is visible, but the settings do not take it for a person
         # Groups continue to list a hidden entry, but Active Directory takes a deleted one out.
-        if not groups or await self._memberships.fetch(Entry(escape_for_server(dn), {})):
+        if not groups or await self._memberships.fetch(
+            searches.Entry(names.escape_for_server(dn), {})
+        ):
             return False
         if self.settings.full_schema and not await self._has_listing_group(groups):
             return False
@@ -205,16 +210,16 @@ class Reader:
         """Return whether the reader would have found a membership of this group."""
         base = self.settings.group_base
         any_group = [*self._with_members, POSIX_GROUP]
-        if not is_within(group, base):
+        if not names.is_within(group, base):
             return await self._sees_any(base, any_group)
         # The only POSIX group may have lost its last member, so other groups prove nothing.
-        if await self.sees(group, [Match("structuralObjectClass", POSIX_GROUP.value)]):
+        if await self.sees(group, [searches.Match("structuralObjectClass", POSIX_GROUP.value)]):
             return not self.settings.full_schema or await self._may_search(group, "memberUid")
         if await self.sees(group, [POSIX_GROUP]) and await self._may_search(group, "member"):
             return True
         if await self.sees(group):
             return await self._sees_any(base, self._with_members)
-        unit = parent_of(group)
+        unit = names.parent_of(group)
         return await self._sees_any(unit, any_group) or await self._is_empty(unit)
 
     async def _may_search(self, dn: str, attribute: str) -> bool:
@@ -222,7 +227,9 @@ class Reader:
         return await self.sees(dn, f"(|({attribute}=*)(!({attribute}=*)))")
 
     async def _is_empty(self, unit: str) -> bool:
-        found = await self.connection.search(unit, ANY_ENTRY, ["hasSubordinates"], subtree=False)
+        found = await self.connection.search(
+            unit, searches.ANY_ENTRY, ["hasSubordinates"], subtree=False
+        )
         return any(b"FALSE" in entry.get_values("hasSubordinates") for entry in found)
 
 
@@ -233,7 +240,7 @@ class Servers:
         """Raises InvalidRequest for a URL or certificates that cannot be read."""
         self.settings = settings
         self.authorities = authorities
-        self._servers = [parse_server(url) for url in settings.urls]
+        self._servers = [names.parse_server(url) for url in settings.urls]
         self._context = tls_context(authorities)
 
     @classmethod
@@ -251,13 +258,13 @@ class Servers:
                 with closing(await self._open(server)) as connection:
                     await self._bind_reader(connection)
                     return await work(Reader(connection, self.settings, now_s))
-            except ServerFailed as error:
+            except searches.ServerFailed as error:
                 failures.append(f"{server.url}: {error}")
                 self._servers.remove(server)
                 self._servers.append(server)
         raise _unavailable(failures)
 
-    async def _open(self, server: Server) -> "Connection":
+    async def _open(self, server: names.Server) -> "Connection":
         # sansldap takes time and memory, which managers without a directory do not need.
         from strongroom.cluster.features.sign_on.ldap.connection import Connection
 
@@ -266,7 +273,7 @@ class Servers:
     async def _bind_reader(self, connection: "Connection") -> None:
         password = SecretBytes(self.settings.reader_password)
         if not await connection.bind(self.settings.reader, password):
-            raise ServerFailed("it refuses the reader's name or password")
+            raise searches.ServerFailed("it refuses the reader's name or password")
 
     async def accepts(self, dn: str, password: SecretBytes) -> bool:
         """Return whether a password is a person's. Raises Unavailable.
@@ -277,7 +284,7 @@ class Servers:
         try:
             with closing(await self._open(server)) as connection:
                 return await connection.bind(dn, password)
-        except ServerFailed as error:
+        except searches.ServerFailed as error:
             raise _unavailable([f"{server.url}: {error}"]) from None
 
 

@@ -8,14 +8,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from strongroom.cluster.features.sign_on.authorities import check_authorities
+from strongroom.cluster.features.sign_on.ldap import review
 from strongroom.cluster.features.sign_on.ldap.names import normalise_dn
 from strongroom.cluster.features.sign_on.ldap.presets import PRESETS
 from strongroom.cluster.features.sign_on.ldap.reader import Reader, Servers
-from strongroom.cluster.features.sign_on.ldap.review import (
-    explain_missing_group,
-    list_access_groups,
-    review_groups,
-)
 from strongroom.cluster.features.sign_on.ldap.searches import Match, SearchFailed
 from strongroom.cluster.features.sign_on.operations import check_ttl
 from strongroom.cluster.protocol.api.directory import DirectoryDraft
@@ -105,7 +101,7 @@ async def verify_servers(sign_on: SignOnRecord, directory: Directory, now_s: flo
 
     async def verify_server(server: Servers) -> None:
         await server.read(now_s, partial(_verify_entries, sign_on))
-        problems = await review_groups(server, sign_on.required_groups, now_s)
+        problems = await review.review_groups(server, sign_on.required_groups, now_s)
         unread = [problem for problem in problems if problem.locks_members_out]
         if unread and len(unread) == len(sign_on.required_groups):
             raise InvalidRequest(unread[0].message)
@@ -131,8 +127,8 @@ async def _verify_entries(sign_on: SignOnRecord, reader: Reader) -> None:
             await reader.fetch_accounts([Match(directory.id_attribute)], limit=1)
         except SearchFailed as error:
             raise InvalidRequest(f"at {reader.url}, {error}") from None
-    for group in list_access_groups(sign_on):
-        if why_missing := await explain_missing_group(reader, group):
+    for group in review.list_access_groups(sign_on):
+        if why_missing := await review.explain_missing_group(reader, group):
             raise InvalidRequest(why_missing)
 
 

@@ -4,13 +4,7 @@ from typing import Final
 
 from strongroom.cluster.client import cautions
 from strongroom.cluster.features.ui.client import PageClient
-from strongroom.cluster.features.ui.forms.form import (
-    Entries,
-    Form,
-    Outcome,
-    Submission,
-    require_offer,
-)
+from strongroom.cluster.features.ui.forms import form
 from strongroom.cluster.features.ui.forms.offers import Offers
 from strongroom.cluster.protocol.api import exposure as api
 from strongroom.cluster.protocol.api.declaration import ApiRequest
@@ -34,13 +28,13 @@ def _state(exposure: api.NodeExposure) -> str:
     return f"{exposure['id']}.{hash(previewed)}"
 
 
-def _request_exposure(entries: Entries) -> ApiRequest[api.NodeExposure]:
+def _request_exposure(entries: form.Entries) -> ApiRequest[api.NodeExposure]:
     """Return the request for the node's secrets, without the history of their deliveries."""
     return api.show_node_exposure(check_name(entries.text("node")), max_bytes=0)
 
 
-def _view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
-    require_offer(offers.is_admin())
+def _view(client: PageClient, offers: Offers, entries: form.Entries) -> dict[str, object]:
+    form.require_offer(offers.is_admin())
     exposure = client.send(_request_exposure(entries))
     return {
         "exposure": exposure,
@@ -51,12 +45,12 @@ def _view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, obj
     }
 
 
-def _words(entries: Entries) -> list[str]:
+def _words(entries: form.Entries) -> list[str]:
     rotate = ["--rotate"] if entries.text("rotate") == "yes" else []
     return ["node", "evict", entries.text("node"), *rotate]
 
 
-def _evict(submission: Submission) -> Outcome:
+def _evict(submission: form.Submission) -> form.Outcome:
     entries = submission.entries
     exposure = submission.connection.send(_request_exposure(entries))
     name = exposure["name"]
@@ -66,7 +60,7 @@ def _evict(submission: Submission) -> Outcome:
     report = submission.change(api.evict_node(entries.text("node"), body=body))
     warnings = [*cautions.of_damage(report), *cautions.of_removed_secrets(exposure)]
     warnings += cautions.of_lost_records(report)
-    return Outcome(f"Node {name} evicted", warnings=warnings, eviction=report)
+    return form.Outcome(f"Node {name} evicted", warnings=warnings, eviction=report)
 
 
-FORMS: Final = (Form("evict", "/nodes", _view, _words, _evict),)
+FORMS: Final = (form.Form("evict", "/nodes", _view, _words, _evict),)

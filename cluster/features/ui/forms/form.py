@@ -8,15 +8,10 @@ from typing import Final, NamedTuple, TypeVar
 from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.features.ui.forms.offers import Offers
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.api.exposure import EvictionReport
 from strongroom.cluster.protocol.api.rotations import RotationStarted
-from strongroom.cluster.protocol.errors import (
-    ClusterError,
-    InvalidRequest,
-    MalformedMessage,
-    PermissionDenied,
-)
 from strongroom.cluster.protocol.labels import check_labels
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
@@ -27,7 +22,7 @@ WHOLE_FORM: Final = ""
 _DIGITS: Final = 9
 
 
-class FieldError(InvalidRequest):
+class FieldError(errors.InvalidRequest):
     """An error that the form shows beside a field."""
 
     def __init__(self, name: str, message: str) -> None:
@@ -36,17 +31,17 @@ class FieldError(InvalidRequest):
 
 
 @contextmanager
-def beside(name: str, *kinds: type[ClusterError], about: str = "") -> Iterator[None]:
+def beside(name: str, *kinds: type[errors.ClusterError], about: str = "") -> Iterator[None]:
     """Assign errors of these kinds, by default InvalidRequest, to a field.
 
     `about`: only errors whose message contains this text.
     """
     try:
         yield
-    except (FieldError, MalformedMessage):  # the latter is no fault of an entry
+    except (FieldError, errors.MalformedMessage):  # the latter is no fault of an entry
         raise
-    except ClusterError as error:
-        if not isinstance(error, kinds or InvalidRequest) or about not in error.message:
+    except errors.ClusterError as error:
+        if not isinstance(error, kinds or errors.InvalidRequest) or about not in error.message:
             raise
         raise FieldError(name, error.message) from None
 
@@ -161,4 +156,4 @@ class Form(NamedTuple):
 def require_offer(is_offered: bool) -> None:
     """Raise PermissionDenied in place of a form that the managers would refuse."""
     if not is_offered:
-        raise PermissionDenied
+        raise errors.PermissionDenied

@@ -2,14 +2,7 @@
 
 from typing import Final, NamedTuple
 
-from strongroom.cluster.client import cautions, rotation_report
-from strongroom.cluster.client.rollout_report import (
-    describe_failed_program,
-    describe_no_tasks,
-    describe_reach,
-    is_way_back_safe,
-    list_not_notified,
-)
+from strongroom.cluster.client import cautions, rollout_report, rotation_report
 from strongroom.cluster.features.ui import lost_files
 from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.features.ui.forms.form import Outcome
@@ -68,7 +61,7 @@ def progress_of(client: PageClient, outcome: Outcome) -> dict[str, object]:
 
 def describe_rollout(rollout: RolloutProgress, reached: str = "arrived on") -> Line:
     """Return how far a change has come, and the next step if it has stopped."""
-    total, nodes = rollout["total"], describe_reach(rollout)
+    total, nodes = rollout["total"], rollout_report.describe_reach(rollout)
     state, reason = rollout.get("state", "finished"), rollout.get("reason")
     if not rollout["done"]:
         so_far = f"{reached} {nodes} so far"
@@ -78,17 +71,19 @@ def describe_rollout(rollout: RolloutProgress, reached: str = "arrived on") -> L
     if state == "paused":
         resume = f"continue it with `strongroom rollout resume {rollout['id']}`"
         back = f", or roll it back with `strongroom rollout rollback {rollout['id']}`"
-        back = back if is_way_back_safe(rollout) else ""
-        why = describe_failed_program(rollout) or f"{reason}; {resume}{back}"
+        back = back if rollout_report.is_way_back_safe(rollout) else ""
+        why = rollout_report.describe_failed_program(rollout) or f"{reason}; {resume}{back}"
         return Line("bad", f"the rollout is paused on {nodes}: {why}")
     if state != "finished":
         ended = "was rolled back" if state == "rolled_back" else f"ended as {state} on {nodes}"
         return Line("bad", f"the rollout {ended}: {reason}")
     if reason:
         return Line("warn", f"{reached} {nodes}; {reason}; these follow when they reconnect")
-    if outstanding := list_not_notified(rollout):
+    if outstanding := rollout_report.list_not_notified(rollout):
         return Line("warn", "; ".join([f"{reached} {nodes}", *outstanding]))
-    return Line("good", f"{reached} {nodes}" if total else describe_no_tasks(rollout))
+    return Line(
+        "good", f"{reached} {nodes}" if total else rollout_report.describe_no_tasks(rollout)
+    )
 
 
 def describe_rotation(

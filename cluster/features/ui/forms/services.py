@@ -12,27 +12,13 @@ from strongroom.cluster.cli.service_settings import list_settings, restored_spec
 from strongroom.cluster.client.service_changes import references_of, update_request
 from strongroom.cluster.features.ui import lost_files
 from strongroom.cluster.features.ui.client import PageClient
-from strongroom.cluster.features.ui.forms.form import (
-    Entries,
-    FieldError,
-    Form,
-    Outcome,
-    Submission,
-    beside,
-    require_offer,
-)
+from strongroom.cluster.features.ui.forms import form
 from strongroom.cluster.features.ui.forms.offers import Offers
 from strongroom.cluster.features.ui.listing import Searchable
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import services as api
 from strongroom.cluster.protocol.api.secrets import Secret, list_secrets
 from strongroom.cluster.protocol.api.service_specs import Reference, ReferenceDraft, ServiceDraft
-from strongroom.cluster.protocol.errors import (
-    AlreadyExists,
-    InvalidName,
-    InvalidReference,
-    PermissionDenied,
-    ServiceNotFound,
-)
 from strongroom.cluster.protocol.ids import check_name, check_service_name, check_target
 
 CHOICES: Final = 500
@@ -44,8 +30,8 @@ def _list_usable(offers: Offers, secrets: Sequence[Secret]) -> list[str]:
     return [secret["name"] for secret in secrets if offers.may("use", secret["labels"])]
 
 
-def _new_view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
-    require_offer(offers.may_create())
+def _new_view(client: PageClient, offers: Offers, entries: form.Entries) -> dict[str, object]:
+    form.require_offer(offers.may_create())
     listing = _SECRETS.search(client, "secret", {"name": entries.text("find")}, list_secrets)
     names = _list_usable(offers, listing.rows)
     return {
@@ -56,15 +42,15 @@ def _new_view(client: PageClient, offers: Offers, entries: Entries) -> dict[str,
     }
 
 
-def _chosen_secrets(entries: Entries) -> list[str]:
+def _chosen_secrets(entries: form.Entries) -> list[str]:
     return list(dict.fromkeys((*entries.lines("secret"), *entries.lines("more_secrets"))))
 
 
-def _is_global(entries: Entries) -> bool:
+def _is_global(entries: form.Entries) -> bool:
     return entries.text("mode") == "global"
 
 
-def _new_words(entries: Entries) -> list[str]:
+def _new_words(entries: form.Entries) -> list[str]:
     return [
         *("service", "create", entries.text("name") or "NAME"),
         *(word for name in _chosen_secrets(entries) for word in ("--secret", name)),
@@ -74,9 +60,9 @@ def _new_words(entries: Entries) -> list[str]:
     ]
 
 
-def _create(submission: Submission) -> Outcome:
+def _create(submission: form.Submission) -> form.Outcome:
     entries = submission.entries
-    with beside("name"):
+    with form.beside("name"):
         name = check_service_name(entries.required("name", "enter a name"))
     body = ServiceDraft(
         name=name,
@@ -89,51 +75,53 @@ def _create(submission: Submission) -> Outcome:
     elif (replicas := entries.number("replicas")) is not None:
         body = ServiceDraft(global_=False, replicas=replicas).over(body)
     with (
-        beside("labels", PermissionDenied),
-        beside("name", AlreadyExists),
-        beside("replicas", about="replicas"),
-        beside("constraints", about="constraint"),
-        beside("secret", InvalidReference),
+        form.beside("labels", errors.PermissionDenied),
+        form.beside("name", errors.AlreadyExists),
+        form.beside("replicas", about="replicas"),
+        form.beside("constraints", about="constraint"),
+        form.beside("secret", errors.InvalidReference),
     ):
         response = submission.change(api.create_service(body=body))
-    return Outcome(f"Service {name} created", service=name, rollout=response["rollout"])
+    return form.Outcome(f"Service {name} created", service=name, rollout=response["rollout"])
 
 
 def _state(service: api.Service) -> str:
     return f"{service['id']}.{service['spec_number']}"
 
 
-def _service_view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
+def _service_view(client: PageClient, offers: Offers, entries: form.Entries) -> dict[str, object]:
     service = client.send(api.inspect_service(check_service_name(entries.text("service"))))
-    require_offer(offers.may("control", service["spec"]["labels"]))
+    form.require_offer(offers.may("control", service["spec"]["labels"]))
     lost_on = lost_files.fetch_holders(client, service=service["name"])
     return {"service": service, "seen": _state(service), "lost_on": lost_on}
 
 
-def _fetch_service(submission: Submission) -> api.Service:
-    with beside("service"):
+def _fetch_service(submission: form.Submission) -> api.Service:
+    with form.beside("service"):
         name = check_service_name(submission.entries.required("service", "choose a service"))
     return submission.connection.send(api.inspect_service(name))
 
 
-def _unchanged_service(submission: Submission) -> api.Service:
+def _unchanged_service(submission: form.Submission) -> api.Service:
     service = _fetch_service(submission)
     submission.require_unchanged(f"service {service['name']}", _state(service))
     return service
 
 
 def _set_references(
-    submission: Submission, service: api.Service, references: Sequence[ReferenceDraft]
+    submission: form.Submission, service: api.Service, references: Sequence[ReferenceDraft]
 ) -> api.ServiceChanged:
     changes = ServiceDraft(name=service["name"], references=references)
     return submission.change(update_request(service, changes))
 
 
-def _attach_view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
-    require_offer(offers.may_create())
+def _attach_view(client: PageClient, offers: Offers, entries: form.Entries) -> dict[str, object]:
+    form.require_offer(offers.may_create())
     listed = client.send(api.list_services(limit=CHOICES))["services"]
     service = None
-    with suppress(InvalidName, ServiceNotFound, PermissionDenied):  # `_attach` reports these
+    with suppress(
+        errors.InvalidName, errors.ServiceNotFound, errors.PermissionDenied
+    ):  # `_attach` reports these
         service = client.send(api.inspect_service(check_service_name(entries.text("service"))))
     return {
         "secrets": _list_usable(offers, client.send(list_secrets(limit=CHOICES))["secrets"]),
@@ -143,27 +131,27 @@ def _attach_view(client: PageClient, offers: Offers, entries: Entries) -> dict[s
     }
 
 
-def _occupant(service: api.Service, entries: Entries) -> Reference | None:
+def _occupant(service: api.Service, entries: form.Entries) -> Reference | None:
     """Return the service's reference to a secret that has the form's file name."""
     target = entries.text("target") or entries.text("secret")
     references = service["spec"]["references"]
     return next((one for one in references if one["target"] == target and not one["config"]), None)
 
 
-def _attach_words(entries: Entries) -> list[str]:
+def _attach_words(entries: form.Entries) -> list[str]:
     reference = entries.text("secret") or "SECRET"
     if target := entries.text("target"):
         reference = f"source={reference},target={target}"
     return ["service", "update", entries.text("service") or "SERVICE", "--secret-add", reference]
 
 
-def _attach(submission: Submission) -> Outcome:
+def _attach(submission: form.Submission) -> form.Outcome:
     entries = submission.entries
-    with beside("secret"):
+    with form.beside("secret"):
         secret = check_name(entries.required("secret", "choose a secret"))
-    with beside("target"):
+    with form.beside("target"):
         target = check_target(entries.text("target") or secret)
-    with beside("service", ServiceNotFound, PermissionDenied):
+    with form.beside("service", errors.ServiceNotFound, errors.PermissionDenied):
         service = _fetch_service(submission)
     name, references = service["name"], references_of(service["spec"])
     added = ReferenceDraft(source=secret, target=entries.text("target")).without_defaults()
@@ -173,38 +161,38 @@ def _attach(submission: Submission) -> Outcome:
         submission.require_unchanged(f"service {name}", _state(service))
         references = [added if one.target == target else one for one in references]
     else:
-        raise FieldError(
+        raise form.FieldError(
             "target",
             f"service {name} already has secret {occupant['source']} in the file {target}; enter "
             "another file name, or confirm below that you replace it",
         )
     with (
-        beside("service", PermissionDenied),
-        beside("secret", InvalidReference),
-        beside("target", InvalidReference, about="the target"),
+        form.beside("service", errors.PermissionDenied),
+        form.beside("secret", errors.InvalidReference),
+        form.beside("target", errors.InvalidReference, about="the target"),
     ):
         response = _set_references(submission, service, references)
     heading = f"Secret {secret} attached to service {name}"
-    return Outcome(heading, secret=secret, service=name, rollout=response["rollout"])
+    return form.Outcome(heading, secret=secret, service=name, rollout=response["rollout"])
 
 
-def _detach_words(entries: Entries) -> list[str]:
+def _detach_words(entries: form.Entries) -> list[str]:
     target = entries.text("target") or "FILE"
     return ["service", "update", entries.text("service"), "--secret-rm", target]
 
 
-def _detach(submission: Submission) -> Outcome:
+def _detach(submission: form.Submission) -> form.Outcome:
     service = _unchanged_service(submission)
     target = submission.entries.required("target", "choose a secret")
     references = references_of(service["spec"])
     # As `--secret-rm`, which takes the name of a file or of a secret.
     gone = [one for one in references if not one.config and target in {one.target, one.source}]
     if not gone:
-        raise FieldError("target", "choose one of the service's secrets")
-    with beside("target", InvalidReference):
+        raise form.FieldError("target", "choose one of the service's secrets")
+    with form.beside("target", errors.InvalidReference):
         staying = [one for one in references if one not in gone]
         response = _set_references(submission, service, staying)
-    return Outcome(
+    return form.Outcome(
         f"Secret {gone[0].source} detached from service {service['name']}",
         service=service["name"],
         rollout=response["rollout"],
@@ -212,7 +200,7 @@ def _detach(submission: Submission) -> Outcome:
     )
 
 
-def _roll_back_view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
+def _roll_back_view(client: PageClient, offers: Offers, entries: form.Entries) -> dict[str, object]:
     shown = _service_view(client, offers, entries)
     service = cast("api.Service", shown["service"])
     previous = service.get("previous_spec")
@@ -222,27 +210,27 @@ def _roll_back_view(client: PageClient, offers: Offers, entries: Entries) -> dic
     }
 
 
-def _roll_back_words(entries: Entries) -> list[str]:
+def _roll_back_words(entries: form.Entries) -> list[str]:
     return ["service", "rollback", entries.text("service")]
 
 
-def _roll_back(submission: Submission) -> Outcome:
+def _roll_back(submission: form.Submission) -> form.Outcome:
     name = _unchanged_service(submission)["name"]
     response = submission.change(api.roll_back_service(name))
     heading = f"Service {name} rolled back"
-    return Outcome(heading, service=name, rollout=response["rollout"], reached="applied on")
+    return form.Outcome(heading, service=name, rollout=response["rollout"], reached="applied on")
 
 
-def _remove_view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
+def _remove_view(client: PageClient, offers: Offers, entries: form.Entries) -> dict[str, object]:
     shown = _service_view(client, offers, entries)
     return {**shown, "tasks": client.send(api.list_tasks(entries.text("service")))["tasks"]}
 
 
-def _remove_words(entries: Entries) -> list[str]:
+def _remove_words(entries: form.Entries) -> list[str]:
     return ["service", "rm", entries.text("service")]
 
 
-def _remove(submission: Submission) -> Outcome:
+def _remove(submission: form.Submission) -> form.Outcome:
     name = _unchanged_service(submission)["name"]
     submission.require_confirmed("remove this service", name)
     submission.change(api.remove_service(name))
@@ -250,13 +238,15 @@ def _remove(submission: Submission) -> Outcome:
         "its nodes are told to delete its files; a node that is cut off does so when it reconnects",
         "its secrets stay in the store, and their pages show which nodes still have them",
     ]
-    return Outcome(f"Service {name} removed", service=name, notes=notes, removed_from="services")
+    return form.Outcome(
+        f"Service {name} removed", service=name, notes=notes, removed_from="services"
+    )
 
 
 FORMS: Final = (
-    Form("new-service", "/services", _new_view, _new_words, _create),
-    Form("attach", "/services", _attach_view, _attach_words, _attach),
-    Form("detach", "/services", _service_view, _detach_words, _detach),
-    Form("roll-back-service", "/services", _roll_back_view, _roll_back_words, _roll_back),
-    Form("remove-service", "/services", _remove_view, _remove_words, _remove),
+    form.Form("new-service", "/services", _new_view, _new_words, _create),
+    form.Form("attach", "/services", _attach_view, _attach_words, _attach),
+    form.Form("detach", "/services", _service_view, _detach_words, _detach),
+    form.Form("roll-back-service", "/services", _roll_back_view, _roll_back_words, _roll_back),
+    form.Form("remove-service", "/services", _remove_view, _remove_words, _remove),
 )

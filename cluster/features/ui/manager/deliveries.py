@@ -8,15 +8,8 @@ from strongroom.cluster.control.operations.exposure import newest_receipts
 from strongroom.cluster.control.pages import Paging, page_through
 from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach, scopes_of
 from strongroom.cluster.control.requests import Requests
-from strongroom.cluster.control.rules.delivery.receipt_limits import (
-    fitting_rows,
-    json_size,
-    newest_of_each,
-)
-from strongroom.cluster.control.rules.delivery.receipts import (
-    must_rotate,
-    receipts_response,
-)
+from strongroom.cluster.control.rules.delivery import receipt_limits
+from strongroom.cluster.control.rules.delivery.receipts import must_rotate, receipts_response
 from strongroom.cluster.protocol.api import exposure as api
 from strongroom.cluster.protocol.ids import SecretId
 from strongroom.cluster.protocol.labels import carries
@@ -95,10 +88,14 @@ class Deliveries:
         if max_bytes is None:
             rows = receipts_response(view, listed, principal)
         else:
-            cells = newest_of_each(listed, lambda one: (one.secret_id, one.node_name))
+            cells = receipt_limits.newest_of_each(
+                listed, lambda one: (one.secret_id, one.node_name)
+            )
             # In each secret's own list, the first row has no comma.
-            room = max_bytes - json_size(response) + sum(map(bool, shown)) - 1
-            rows = fitting_rows(view, listed, room, needed=cells, principal=principal)
+            room = max_bytes - receipt_limits.json_size(response) + sum(map(bool, shown)) - 1
+            rows = receipt_limits.fitting_rows(
+                view, listed, room, needed=cells, principal=principal
+            )
         by_id = {secret["id"]: secret for secret in page.entries}
         for row in rows:
             by_id[row["secret_id"]]["receipts"].append(row)

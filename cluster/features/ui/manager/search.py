@@ -11,16 +11,9 @@ from dataclasses import dataclass
 from heapq import nlargest, nsmallest
 from typing import Final, Generic, TypeVar, assert_never
 
+from strongroom.cluster.control import policy
 from strongroom.cluster.control.operations.configs import CONFIGS
 from strongroom.cluster.control.operations.nodes import node_response
-from strongroom.cluster.control.policy import (
-    Action,
-    Principal,
-    Resource,
-    in_reach,
-    scopes_of,
-    sees_all,
-)
 from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.control.rules import responses
 from strongroom.cluster.control.rules.delivery.receipts import must_rotate
@@ -37,11 +30,11 @@ from strongroom.cluster.store.view import Table, View
 
 R = TypeVar("R", SecretRecord, ConfigRecord, ServiceRecord, NodeRecord)
 
-_ACTIONS: Final[Mapping[api.SearchKind, Action]] = {
-    "secret": Action.SECRET_LIST,
-    "config": Action.CONFIG_LIST,
-    "service": Action.SERVICE_LIST,
-    "node": Action.NODE_LIST,
+_ACTIONS: Final[Mapping[api.SearchKind, policy.Action]] = {
+    "secret": policy.Action.SECRET_LIST,
+    "config": policy.Action.CONFIG_LIST,
+    "service": policy.Action.SERVICE_LIST,
+    "node": policy.Action.NODE_LIST,
 }
 
 
@@ -114,9 +107,11 @@ class Search:
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
 
-    def find(self, principal: Principal, kind: api.SearchKind, query: Query) -> api.SearchResult:
+    def find(
+        self, principal: policy.Principal, kind: api.SearchKind, query: Query
+    ) -> api.SearchResult:
         """Return a page of the objects that match. Raises InvalidRequest for a wrong order."""
-        self._requests.check(principal, _ACTIONS[kind], Resource(kind))
+        self._requests.check(principal, _ACTIONS[kind], policy.Resource(kind))
         view = self._requests.store.view
         match kind:
             case "secret":
@@ -139,13 +134,13 @@ class Search:
 
 
 def _visible(
-    table: Table[R], principal: Principal, labels_of: Callable[[R], Mapping[str, str]]
+    table: Table[R], principal: policy.Principal, labels_of: Callable[[R], Mapping[str, str]]
 ) -> list[R]:
-    if sees_all(principal):
+    if policy.sees_all(principal):
         # In the order of memory, which is read several times faster than that of the names.
         return [stored.record for stored in table.values()]
-    records = (stored.record for stored in table.by_name(scopes=scopes_of(principal)))
-    return [one for one in records if in_reach(principal, labels_of(one))]
+    records = (stored.record for stored in table.by_name(scopes=policy.scopes_of(principal)))
+    return [one for one in records if policy.in_reach(principal, labels_of(one))]
 
 
 def _labels(record: SecretRecord | ConfigRecord | NodeRecord) -> Mapping[str, str]:
@@ -156,7 +151,7 @@ def _service_labels(service: ServiceRecord) -> Mapping[str, str]:
     return service.spec.labels
 
 
-def _secrets(view: View, principal: Principal, now_s: float) -> _Searched[SecretRecord]:
+def _secrets(view: View, principal: policy.Principal, now_s: float) -> _Searched[SecretRecord]:
     with_deadlines = (stored.record for stored in view.secrets_with_deadlines())
     rotating = (stored.record for stored in (*view.secrets_scheduled(), *view.secrets_owing()))
     pending = (one for one in rotating if reports.has_findings(view, one, now_s))
@@ -183,12 +178,12 @@ def _secrets(view: View, principal: Principal, now_s: float) -> _Searched[Secret
     )
 
 
-def _configs(view: View, principal: Principal) -> _Searched[ConfigRecord]:
+def _configs(view: View, principal: policy.Principal) -> _Searched[ConfigRecord]:
     configs = _visible(view.configs, principal, _labels)
     return _Searched(configs, _labels, {}, {"changed": lambda config: config.updated_at})
 
 
-def _services(view: View, principal: Principal) -> _Searched[ServiceRecord]:
+def _services(view: View, principal: policy.Principal) -> _Searched[ServiceRecord]:
     services = _visible(view.services, principal, _service_labels)
     troubled = {one.id: _shortage(view, one) for one in services if short_of_tasks(view, one)}
     for status in (stored.record for stored in view.task_statuses.intact()):
@@ -203,7 +198,7 @@ def _shortage(view: View, service: ServiceRecord) -> str:
     return "node down" if placed >= (service.spec.replicas or 1) else "lacks tasks"
 
 
-def _nodes(view: View, principal: Principal) -> _Searched[NodeRecord]:
+def _nodes(view: View, principal: policy.Principal) -> _Searched[NodeRecord]:
     nodes = [one for one in _visible(view.nodes, principal, _labels) if one.revoked_at is None]
     statuses = {stored.record.id: stored.record for stored in view.node_statuses.values()}
     fine = {one.id for one in statuses.values() if one.state is NodeState.READY and not one.rival}

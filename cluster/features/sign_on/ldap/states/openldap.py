@@ -5,14 +5,8 @@ from typing import Final
 
 from strongroom.cluster.features.sign_on.ldap.names import is_within, normalise_dn
 from strongroom.cluster.features.sign_on.ldap.searches import Entry, Match, SearchFailed
-from strongroom.cluster.features.sign_on.ldap.states import marks, reasons
+from strongroom.cluster.features.sign_on.ldap.states import marks, reasons, values
 from strongroom.cluster.features.sign_on.ldap.states.entries import Entries
-from strongroom.cluster.features.sign_on.ldap.states.values import (
-    is_on,
-    read_number,
-    read_text,
-    read_time,
-)
 
 _OWN_POLICY: Final = "pwdPolicySubentry"
 ATTRIBUTES: Final = (_OWN_POLICY, "pwdLastSuccess", "pwdChangedTime")
@@ -29,26 +23,26 @@ Rule = Callable[[Entry, Entry, float], str]
 
 def _why_idle(entry: Entry, policy: Entry, now_s: float) -> str:
     since = "pwdLastSuccess" if entry.get_values("pwdLastSuccess") else "pwdChangedTime"
-    is_idle = 0 < read_number(policy, "pwdMaxIdle") < now_s - read_time(entry, since)
-    return reasons.INACTIVE if is_idle and is_on(policy, "pwdLockout") else ""
+    is_idle = 0 < values.read_number(policy, "pwdMaxIdle") < now_s - values.read_time(entry, since)
+    return reasons.INACTIVE if is_idle and values.is_on(policy, "pwdLockout") else ""
 
 
 def _why_blocked(entry: Entry, policy: Entry, now_s: float) -> str:
-    locked_s = now_s - read_time(entry, "pwdAccountLockedTime")
-    is_locked = 0 <= locked_s < (read_number(policy, "pwdLockoutDuration") or float("inf"))
-    is_delayed = now_s < read_time(entry, "pwdAccountTmpLockoutEnd", 0)
-    if is_on(policy, "pwdLockout") and (is_locked or is_delayed):
+    locked_s = now_s - values.read_time(entry, "pwdAccountLockedTime")
+    is_locked = 0 <= locked_s < (values.read_number(policy, "pwdLockoutDuration") or float("inf"))
+    is_delayed = now_s < values.read_time(entry, "pwdAccountTmpLockoutEnd", 0)
+    if values.is_on(policy, "pwdLockout") and (is_locked or is_delayed):
         return reasons.LOCKED_OUT
-    if is_on(policy, "pwdMustChange") and is_on(entry, "pwdReset"):
+    if values.is_on(policy, "pwdMustChange") and values.is_on(entry, "pwdReset"):
         return ""  # the server accepts such a password at any age
-    max_age_s = read_number(policy, "pwdMaxAge")
-    overdue_s = now_s - read_time(entry, "pwdChangedTime") - max_age_s
+    max_age_s = values.read_number(policy, "pwdMaxAge")
+    overdue_s = now_s - values.read_time(entry, "pwdChangedTime") - max_age_s
     if not max_age_s or overdue_s <= 0:
         return ""
-    logins_left = read_number(policy, "pwdGraceAuthNLimit") - len(
+    logins_left = values.read_number(policy, "pwdGraceAuthNLimit") - len(
         entry.get_values("pwdGraceUseTime")
     )
-    is_too_late = 0 < read_number(policy, "pwdGraceExpiry") < overdue_s
+    is_too_late = 0 < values.read_number(policy, "pwdGraceExpiry") < overdue_s
     return reasons.PASSWORD_EXPIRED if logins_left <= 0 or is_too_late else ""
 
 
@@ -81,7 +75,7 @@ class OpenLdap:
         return await self._apply(_why_blocked, entry)
 
     async def _apply(self, rule: Rule, entry: Entry) -> str:
-        own = read_text(entry, _OWN_POLICY)
+        own = values.read_text(entry, _OWN_POLICY)
         by_policy = {
             dn: rule(entry, await self._entries.fetch(dn, _POLICY), self._now_s)
             for dn in ([own] if own else await self._fetch_policies())
