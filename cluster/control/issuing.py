@@ -149,7 +149,7 @@ def trust_bundle(view: View) -> TrustBundle:
 
 def workload_anchors(view: View) -> tuple[bytes, ...]:
     """Return the anchors with which services verify each other (DER), the active one first."""
-    anchors = (stored.record.anchor for stored in authorities.authorities_of(view, "workload"))
+    anchors = (stored.record.anchor for stored in authorities.list_for_role(view, "workload"))
     return tuple(anchor for anchor in anchors if anchor)
 
 
@@ -187,14 +187,14 @@ def newest_two(known: tuple[str, ...], new: str) -> tuple[str, ...]:
 
 
 def _active(view: View, role: str) -> Stored[AuthorityRecord]:
-    found = authorities.authorities_of(view, role)
+    found = authorities.list_for_role(view, role)
     if not found or not found[0].record.active:
         raise Conflict(f"the cluster has no active {role} authority; see `strongroom status`")
     return found[0]
 
 
 def _certificates(view: View, role: str) -> tuple[bytes, ...]:
-    return tuple(stored.record.certificate for stored in authorities.authorities_of(view, role))
+    return tuple(stored.record.certificate for stored in authorities.list_for_role(view, role))
 
 
 def _texts(ders: Sequence[bytes]) -> list[str]:

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from strongroom.cluster.control.operations.keys import list_self_unlocking
 from strongroom.cluster.control.policy import Principal, Role, sees_all
 from strongroom.cluster.control.rules.findings import about, unhealthy, weak
+from strongroom.cluster.control.rules.rights import waiting_rights
 from strongroom.cluster.control.rules.rights.leftovers import get_operator_name, list_leftovers
-from strongroom.cluster.control.rules.rights.waiting_rights import list_waiting_rights
 from strongroom.cluster.dispatcher.lost_reports import LostReports
 from strongroom.cluster.manager.object_findings import MAX_NAMED
 from strongroom.cluster.protocol.api.rights import Leftover
@@ -22,7 +22,7 @@ from strongroom.cluster.store.view import View
 
 def rights_that_wait(view: View, principal: Principal) -> Iterator[Finding]:
     """Yield the rights that a restore or a recovery has suspended."""
-    if _sees_rights(principal) and (rights := list_waiting_rights(view)):
+    if _sees_rights(principal) and (rights := waiting_rights.list_all(view)):
         kinds = Counter(right["kind"] for right in rights)
         counts = ", ".join(f"{kind}: {number}" for kind, number in kinds.items())
         flag = " --admin-socket" if principal.role is Role.LOCAL_ROOT else ""

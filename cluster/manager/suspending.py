@@ -29,4 +29,4 @@ async def suspend_and_list_rights(
 ) -> list[Right]:
     """Suspend all rights but `unlock_key`; return them with the commands that give them back."""
     await commit_in_batches(store, waiting_rights.suspend_rights(store.view, now_s, unlock_key))
-    return waiting_rights.list_waiting_rights(store.view)
+    return waiting_rights.list_all(store.view)

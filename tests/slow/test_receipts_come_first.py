@@ -15,7 +15,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from strongroom.cluster.control.rules.delivery.receipts import held_versions, is_live
-from strongroom.cluster.control.rules.secrets.versions import find_version
+from strongroom.cluster.control.rules.secrets import versions
 from strongroom.cluster.protocol.api.exposure import Eviction
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import ClusterError
@@ -80,7 +80,7 @@ def check_marks(world: World, evicted: Sequence[str]) -> None:
         assert stored is not None
         number = VersionNumber(version)
         if node_id in ids and is_live(stored.record, number):
-            found = find_version(stored.record, number)
+            found = versions.find(stored.record, number)
             assert found is not None
             assert found.exposed_at is not None
 

@@ -24,29 +24,9 @@ from strongroom.cluster.control.policy import Action, Resource
 from strongroom.cluster.control.rules.recovery import restored
 from strongroom.cluster.control.rules.rollouts.rollouts import AT_ONCE, PolicyChange, new_primary
 from strongroom.cluster.control.rules.rotations import revocations, schedules
+from strongroom.cluster.control.rules.rotations import rotation as rotation_rules
 from strongroom.cluster.control.rules.rotations.queueing import dequeue, end_for_next
 from strongroom.cluster.control.rules.rotations.retention import retire_if_crowded, value_removals
-from strongroom.cluster.control.rules.rotations.rotation import (
-    LONGEST_BACK_OFF_S,
-    Call,
-    Generate,
-    Move,
-    Push,
-    Revert,
-    Wait,
-    WriteState,
-    after_abort,
-    after_failure,
-    after_success,
-    attempted_at_s,
-    facts_for,
-    new_rotation,
-    next_move,
-    next_time,
-    open_rotation,
-    with_attempt,
-    with_new_version,
-)
 from strongroom.cluster.control.rules.secrets.generators import recipe
 from strongroom.cluster.control.rules.secrets.versions import made_primary
 from strongroom.cluster.hook.contract import CredentialRefused, HookAction
@@ -76,20 +56,22 @@ class RotationMoves:
     caller: HookCaller
     maker: GeneratorPool
 
-    async def carry_out(self, stored: Stored[secrets.RotationRecord], move: Move) -> None:
+    async def carry_out(
+        self, stored: Stored[secrets.RotationRecord], move: rotation_rules.Move
+    ) -> None:
         """Make one move. Raises StaleVersion and AlreadyExists if another write came first."""
         match move:
-            case Generate():
+            case rotation_rules.Generate():
                 await self._generate(stored)
-            case Push():
+            case rotation_rules.Push():
                 await self._push(stored)
-            case Revert():
+            case rotation_rules.Revert():
                 await self._revert(stored)
-            case Call(action):
+            case rotation_rules.Call(action):
                 await self._call(stored, action)
-            case WriteState():
+            case rotation_rules.WriteState():
                 await self.write_state(stored, move)
-            case Wait():
+            case rotation_rules.Wait():
                 return
             case _:
                 assert_never(move)
@@ -125,9 +107,11 @@ class RotationMoves:
         try:
             room = retire_if_crowded(view, secret.record, now_s)
         except errors.Conflict as full:
-            await self.write_state(stored, after_abort(stored.record, full.message, now_s))
+            await self.write_state(
+                stored, rotation_rules.after_abort(stored.record, full.message, now_s)
+            )
             return
-        grown = with_new_version(room.record, stored.record, now_s)
+        grown = rotation_rules.with_new_version(room.record, stored.record, now_s)
         after = made_primary(
             grown,
             stored.record.version or 0,
@@ -177,7 +161,7 @@ class RotationMoves:
 
     async def _call(self, stored: Stored[secrets.RotationRecord], action: HookAction) -> None:
         """Record the attempt, call the hook, and record the result."""
-        begun = with_attempt(stored.record, self.holder.clock.now_s())
+        begun = rotation_rules.with_attempt(stored.record, self.holder.clock.now_s())
         told = f"hook {begun.hook} is told {action.value} of version {begun.version}"
         await self.commit([Replace(stored, begun)], begun, told)
         new = begun.version or VersionNumber(0)
@@ -210,19 +194,19 @@ class RotationMoves:
         rotation: secrets.RotationRecord,
         request: CallRequest,
         outcome: CallOutcome | errors.HookFailed,
-    ) -> tuple[WriteState, secrets.SecretRecord | None]:
+    ) -> tuple[rotation_rules.WriteState, secrets.SecretRecord | None]:
         """Return the rotation's next state, and the secret's record if the call changed it."""
         now_s = self.holder.clock.now_s()
         if isinstance(outcome, errors.HookFailed):
             is_final = isinstance(outcome, CredentialRefused)
-            move = after_failure(rotation, outcome.message, now_s, is_final=is_final)
+            move = rotation_rules.after_failure(rotation, outcome.message, now_s, is_final=is_final)
             has_given_up = move.record.step is not rotation.step
             if request.action is HookAction.PREPARE and has_given_up and not is_final:
                 return move, schedules.with_retry(
                     self._secret(rotation).record, rotation, now_s, self.entropy
                 )
             return move, None
-        move = after_success(rotation, now_s)
+        move = rotation_rules.after_success(rotation, now_s)
         if self.holder.store.view.format < FORMAT_3:
             return move, None
         secret = self._secret(rotation).record
@@ -233,7 +217,9 @@ class RotationMoves:
         move = replace(move, record=msgspec.structs.replace(move.record, login=outcome.check))
         return move, revocations.with_successor_confirmed(secret, rotation)
 
-    async def write_state(self, stored: Stored[secrets.RotationRecord], move: WriteState) -> None:
+    async def write_state(
+        self, stored: Stored[secrets.RotationRecord], move: rotation_rules.WriteState
+    ) -> None:
         """Write a rotation's new state."""
         if move.record != stored.record:
             steps = revocations.state_steps(self.holder.store.view, stored, move)
@@ -380,7 +366,7 @@ class RotationDuty:
         if rotation.secret_id in self._running or rotation.id in self._broken:
             return
         move = self._next_move(rotation)
-        if isinstance(move, Wait):
+        if isinstance(move, rotation_rules.Wait):
             self._look_by(move.until)
             return
         lane = _Lane.URGENT if rotation.overlap_s == 0 else _Lane.ROTATION
@@ -404,19 +390,21 @@ class RotationDuty:
         A first attempt goes before that rotation's next move, a repeated one after it.
         """
         view = self._store.view
-        running = open_rotation(view, SecretId(secret.id))
-        for owed in sorted(
-            revocations.owed_revocations(view, secret), key=lambda one: one.attempts
-        ):
+        running = rotation_rules.get_open(view, SecretId(secret.id))
+        for owed in sorted(revocations.list_owed(view, secret), key=lambda one: one.attempts):
             if running is not None and running.record.id == owed.operation:
                 continue
-            if running and owed.attempts and not isinstance(self._next_move(running.record), Wait):
+            if (
+                running
+                and owed.attempts
+                and not isinstance(self._next_move(running.record), rotation_rules.Wait)
+            ):
                 return None
-            state = revocations.revocation_state(view, secret, owed, now_s)
+            state = revocations.state_of(view, secret, owed, now_s)
             if state not in {revocations.RevocationState.DUE, revocations.RevocationState.FAILING}:
                 continue  # the end of an overlap changes the secret's record, which begins a round
             # A later time was written by a clock that was ahead.
-            if not now_s < owed.next_try_at <= now_s + LONGEST_BACK_OFF_S:
+            if not now_s < owed.next_try_at <= now_s + rotation_rules.LONGEST_BACK_OFF_S:
                 return owed
             self._look_by(owed.next_try_at)
         return None
@@ -455,9 +443,11 @@ class RotationDuty:
         rotations = self._store.view.rotations.values()
         return [stored for stored in rotations if stored.record.finished_at is None]
 
-    def _next_move(self, rotation: secrets.RotationRecord) -> Move:
-        now_s = self._times.now_s(rotation.id, attempted_at_s(rotation))
-        return next_move(rotation, facts_for(self._store.view, rotation), now_s)
+    def _next_move(self, rotation: secrets.RotationRecord) -> rotation_rules.Move:
+        now_s = self._times.now_s(rotation.id, rotation_rules.attempted_at_s(rotation))
+        return rotation_rules.next_move(
+            rotation, rotation_rules.facts_for(self._store.view, rotation), now_s
+        )
 
     # --- starting -------------------------------------------------------------------------------
 
@@ -519,7 +509,10 @@ class RotationDuty:
     ) -> Stored[secrets.SecretRecord] | None:
         """Return the secret if it has no open rotation; first end one that need not be awaited."""
         view = self._store.view
-        stored, running = view.secrets.get(secret_id), open_rotation(view, SecretId(secret_id))
+        stored, running = (
+            view.secrets.get(secret_id),
+            rotation_rules.get_open(view, SecretId(secret_id)),
+        )
         if stored is None or secret_id in self._running:
             return None
         if running is None:
@@ -532,7 +525,7 @@ class RotationDuty:
     def _with_next_time(
         self, secret: secrets.SecretRecord, schedule: secrets.RotationSchedule, now_s: float
     ) -> secrets.SecretRecord:
-        next_at = next_time(schedule.every_s, now_s, self._entropy)
+        next_at = rotation_rules.next_time(schedule.every_s, now_s, self._entropy)
         later = msgspec.structs.replace(schedule, next_at=next_at)
         return msgspec.structs.replace(secret, schedule=later, updated_at=now_s)
 
@@ -547,7 +540,9 @@ class RotationDuty:
             return False
         del self._starts_at[secret.id]
         after = self._with_next_time(secret, schedule, now_s)
-        rotation = new_rotation(secret, self._entropy.id(), now_s, schedules.BY_SCHEDULE)
+        rotation = rotation_rules.new_rotation(
+            secret, self._entropy.id(), now_s, schedules.BY_SCHEDULE
+        )
         await self._moves.commit(
             [Replace(stored, after), Create(rotation)],
             rotation,

@@ -51,7 +51,7 @@ class Authorities:
                 return Decision((), {"id": running.record.id, "role": role, "started": False})
             require_format(view, FORMAT_2, "the rotation of an authority")
             signing = next(
-                (one for one in authorities.authorities_of(view, role) if one.record.active), None
+                (one for one in authorities.list_for_role(view, role) if one.record.active), None
             )
             if signing is None:
                 raise Conflict(f"the cluster has no active {role} authority to replace")
@@ -71,14 +71,14 @@ class Authorities:
             "authorities": [
                 {**_authority_response(stored.record), **self._rotation(view, stored.record, alive)}
                 for role in _ROLES
-                for stored in authorities.authorities_of(view, role)
+                for stored in authorities.list_for_role(view, role)
             ]
         }
 
     def anchors(self, principal: Principal) -> api.AnchorList:
         """Return the trusted control authorities as self-signed certificates, in PEM."""
         self._requests.check(principal, Action.STATUS_READ, Resource(Kind.AUTHORITY.value))
-        found = authorities.authorities_of(self._requests.store.view, "control")
+        found = authorities.list_for_role(self._requests.store.view, "control")
         keys = (Authority.from_der(one.record.certificate, one.record.private_key) for one in found)
         anchors = (trust_anchor(authority, self._entropy) for authority in keys)
         return {"anchors": [anchor.public_bytes(Encoding.PEM).decode() for anchor in anchors]}
@@ -102,7 +102,7 @@ class Authorities:
 
     def _new(self, view: View, role: str) -> AuthorityRecord:
         """Return a new authority under the cluster's root."""
-        (root,) = authorities.authorities_of(view, "root")
+        (root,) = authorities.list_for_role(view, "root")
         authority = new_intermediate(
             Authority.from_der(root.record.certificate, root.record.private_key),
             "workload" if role == authorities.WORKLOAD else "control",

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from strongroom.cluster.control.callers import serial_text
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
-from strongroom.cluster.control.rules.identity.authorities import CONTROL, WORKLOAD, authorities_of
+from strongroom.cluster.control.rules.identity import authorities
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.pki import ca
 from strongroom.cluster.store.records.cluster import AuthorityRecord
@@ -67,9 +67,9 @@ def _find_due(view: View, clock: Clock) -> list[tuple[Stored[AuthorityRecord], A
     """Return the intermediates that are due, each with the root."""
     return [
         (stored, root.record)
-        for root in authorities_of(view, "root")[:1]
-        for role in (CONTROL, WORKLOAD)
-        for stored in authorities_of(view, role)
+        for root in authorities.list_for_role(view, "root")[:1]
+        for role in (authorities.CONTROL, authorities.WORKLOAD)
+        for stored in authorities.list_for_role(view, role)
         if _is_due(stored.record, root.record, clock)
     ]
 

@@ -22,7 +22,7 @@ import msgspec
 
 from strongroom.cluster.control.policy import Principal, Role, hook_of, in_reach
 from strongroom.cluster.control.rules.delivery.receipts import is_live, must_rotate
-from strongroom.cluster.control.rules.secrets.versions import find_version
+from strongroom.cluster.control.rules.secrets import versions as version_rules
 from strongroom.cluster.protocol.api.secrets import ExposureWarning
 from strongroom.cluster.protocol.errors import IntegrityError, VersionNotFound
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
@@ -265,6 +265,8 @@ def _obsolete(
     """Yield the inherited records whose version is gone, so that repetitions do not add up."""
     for one in records:
         stored = view.secrets.get(one.record.secret_id)
-        version = find_version(stored.record, one.record.version) if stored is not None else None
+        version = (
+            version_rules.find(stored.record, one.record.version) if stored is not None else None
+        )
         if one.record.inherited and (version is None or version.destroyed):
             yield one

@@ -36,7 +36,7 @@ from strongroom.cluster.control.rules.exposure import (
 from strongroom.cluster.control.rules.placement.task_history import Ending, history_steps
 from strongroom.cluster.control.rules.recovery.nodes_ahead import drop_claim
 from strongroom.cluster.control.rules.recovery.restored import may_lack_receipts
-from strongroom.cluster.control.rules.secrets.versions import find_version, with_overlaps_ended
+from strongroom.cluster.control.rules.secrets import versions as version_rules
 from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol import ids
 from strongroom.cluster.protocol.api import nodes as api
@@ -412,7 +412,7 @@ def _unmarked(
 
 
 def _lacks_mark(secret: SecretRecord, number: ids.VersionNumber) -> bool:
-    version = find_version(secret, number)
+    version = version_rules.find(secret, number)
     return version is not None and not version.destroyed and version.exposed_at is None
 
 
@@ -426,7 +426,7 @@ def _marked(
         for version in secret.versions
     )
     marked = msgspec.structs.replace(secret, versions=versions, updated_at=now_s)
-    return with_overlaps_ended(marked, now_s, numbers)
+    return version_rules.with_overlaps_ended(marked, now_s, numbers)
 
 
 def scheduled_primary(

@@ -19,10 +19,10 @@ import msgspec
 from strongroom.cluster.control.pages import WHOLE, Page, Paging, page_of, page_through
 from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach, scopes_of
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
+from strongroom.cluster.control.rules import responses
 from strongroom.cluster.control.rules.formats import require_format, require_service_format
 from strongroom.cluster.control.rules.placement.placement import shortage_reason
 from strongroom.cluster.control.rules.placement.task_history import ended_tasks_response
-from strongroom.cluster.control.rules.responses import service_response, tasks_response
 from strongroom.cluster.control.rules.rights.reserved_labels import check_given_labels
 from strongroom.cluster.control.rules.rollouts import rollouts
 from strongroom.cluster.control.rules.services import held_containers, user_ids
@@ -232,7 +232,7 @@ class Services:
                 request_id=context.request_id,
             )
             require_service_format(view, record)
-            rollout = rollouts.update_rollout(
+            rollout = rollouts.create_for_update(
                 view, None, record, self._entropy.id(), context.principal.name
             )
             steps: list[Step] = [
@@ -364,7 +364,7 @@ class Services:
             held := held_containers.describe_missing_service(view, name)
         ):
             raise errors.ServiceNotFound(held)
-        return tasks_response(view, get_service(view, name).record)
+        return responses.describe_tasks(view, get_service(view, name).record)
 
     def list_tasks(self, principal: Principal, name: str) -> api.TaskList:
         """Return a service's tasks, those that ended recently, and what waits for a node or for
@@ -376,7 +376,7 @@ class Services:
             "tasks": tasks,
             "ended": ended_tasks_response(view, ServiceId(service.id)),
             "waiting": shortage_reason(view, service),
-            "held": held_containers.held_containers_response(view, name),
+            "held": held_containers.describe_for_service(view, name),
         }
 
     def list(
@@ -395,7 +395,7 @@ class Services:
             paging,
             prefix,
             lambda one: in_reach(principal, one.spec.labels) and carries(one.spec.labels, labels),
-            lambda stored: service_response(view, stored.record),
+            lambda stored: responses.describe_service(view, stored.record),
             scopes_of(principal),
         )
 
@@ -405,7 +405,7 @@ class Services:
         self._requests.check(principal, Action.SERVICE_INSPECT, service_resource(view, name))
         service = get_service(view, name).record
         return {
-            **service_response(view, service),
+            **responses.describe_service(view, service),
             **signed_by_field(view, service),
             "waiting": shortage_reason(view, service),
             "owner_labels": _owner_labels(view, service),
@@ -433,7 +433,7 @@ class Services:
         )
         require_service_format(view, after)
         by = context.principal.name
-        rollout = rollouts.update_rollout(view, before, after, self._entropy.id(), by, change)
+        rollout = rollouts.create_for_update(view, before, after, self._entropy.id(), by, change)
         steps: list[Step] = [
             Replace(stored, after),
             Create(rollout),

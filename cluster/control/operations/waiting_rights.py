@@ -46,7 +46,7 @@ class WaitingRights:
     def list(self, principal: Principal) -> api.WaitingRightList:
         """Return the rights that wait."""
         self._requests.check(principal, Action.RIGHT_LIST, Resource(_KIND))
-        return {"rights": waiting_rights.list_waiting_rights(self._requests.store.view)}
+        return {"rights": waiting_rights.list_all(self._requests.store.view)}
 
     async def decide(
         self, context: RequestContext, right_id: str, *, admits: bool
@@ -56,7 +56,7 @@ class WaitingRights:
 
         def decide(view: View) -> Decision[api.DecidedRight]:
             right = next(
-                (one for one in waiting_rights.list_waiting_rights(view) if one["id"] == right_id),
+                (one for one in waiting_rights.list_all(view) if one["id"] == right_id),
                 None,
             )
             if right is None:

@@ -6,7 +6,7 @@ from strongroom.cluster.control.operations.rollouts import RolloutStatus
 from strongroom.cluster.control.operations.services import Services, get_service, service_resource
 from strongroom.cluster.control.policy import Action, Principal, in_reach
 from strongroom.cluster.control.requests import RequestContext, Requests
-from strongroom.cluster.control.rules.responses import service_response
+from strongroom.cluster.control.rules import responses
 from strongroom.cluster.features.docker_api import lookup, shapes
 from strongroom.cluster.features.docker_api.filters import Filters
 from strongroom.cluster.features.docker_api.router import DockerRouter
@@ -79,7 +79,7 @@ def _translate(
     view = requests.store.view
     # First, because the translation's errors say something about the present spec.
     requests.check(principal, Action.SERVICE_UPDATE, service_resource(view, name))
-    present = service_response(view, get_service(view, name).record)
+    present = responses.describe_service(view, get_service(view, name).record)
     lookup.check_version(version, present["spec_number"])
 
     def find_id(source: str, config: bool) -> str | None:

@@ -17,7 +17,7 @@ from strongroom.cluster.backup.lost import LostVersions
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize, hook_of
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests
 from strongroom.cluster.control.rules.recovery import restored
-from strongroom.cluster.control.rules.rotations.rotation import open_rotation
+from strongroom.cluster.control.rules.rotations import rotation
 from strongroom.cluster.dispatcher.lost_reports import LostReports
 from strongroom.cluster.hook.database import RoleServer, describe_stray_role
 from strongroom.cluster.hook.directory import HookDirectory
@@ -111,7 +111,7 @@ class LostCredentials:
                 continue
             secret_id = SecretId(stored.record.id)
             numbers = [version.number for version in stored.record.versions]
-            running = open_rotation(store.view, secret_id)
+            running = rotation.get_open(store.view, secret_id)
             if running is not None and running.record.version is not None:
                 numbers.append(running.record.version)
             for number in numbers:

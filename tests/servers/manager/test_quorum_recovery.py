@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.config import Config
-from strongroom.cluster.control.rules.rights.waiting_rights import list_waiting_rights
+from strongroom.cluster.control.rules.rights import waiting_rights as rights_rules
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.engine_start import (
     SQLITE_FILE,
@@ -106,7 +106,7 @@ async def test_survivor_continues_alone_and_old_members_refuse_to_serve(two: Two
         assert store.view.names.get(name_id(Kind.MANAGER, "m2")) is None
         assert store.view.join_tokens.values() == ()
         assert [key.name for key in store.cluster.unlock_keys] == ["first"]
-        waiting_rights = [one["id"] for one in list_waiting_rights(store.view)]
+        waiting_rights = [one["id"] for one in rights_rules.list_all(store.view)]
         assert waiting_rights == [
             "sign-on",
             "team/red/group/dev",

@@ -13,7 +13,7 @@ import pytest
 from strongroom.cluster.control.operations.upgrade import ALIVE_PREFIX
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
-from strongroom.cluster.control.rules.responses import service_response
+from strongroom.cluster.control.rules import responses
 from strongroom.cluster.features.ui.commands import Commands
 from strongroom.cluster.manager.object_findings import MAX_NAMED
 from strongroom.cluster.protocol.api.secrets import VersionTerms
@@ -277,7 +277,9 @@ async def test_a_failing_service_is_named_to_its_team_and_counted_for_others(
     assert await unhealthy(founded, operator("bo", Role.DEPLOYER, team="blue")) == [finding]
     (count,) = await unhealthy(founded, RED)
     assert count.endswith(f"{counted}: 1; an admin sees which")
-    listed = [service_response(founded.store.view, one)["tasks_failing"] for one in (fine, shop)]
+    listed = [
+        responses.describe_service(founded.store.view, one)["tasks_failing"] for one in (fine, shop)
+    ]
     assert listed == [0, failing]
 
 

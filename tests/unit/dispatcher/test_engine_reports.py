@@ -3,10 +3,8 @@
 import msgspec
 import pytest
 
-from strongroom.cluster.control.rules.services.held_containers import (
-    held_findings,
-    manual_start_findings,
-)
+from strongroom.cluster.control.rules.services import held_containers
+from strongroom.cluster.control.rules.services.held_containers import manual_start_findings
 from strongroom.cluster.protocol.errors import ClusterError, ServiceNotFound
 from strongroom.cluster.protocol.wire import ENGINE_REPORTS, EngineReport, HeldContainer, Welcome
 from strongroom.cluster.seal.keyring import FORMAT_2
@@ -21,7 +19,7 @@ MISSPELT = HeldContainer("pay-web-1", "pay_web", "paymnets", "service paymnets d
 
 def findings(lab: DispatchLab, principal=ADMIN, unstored=None) -> list[str]:
     found = [
-        *held_findings(lab.view, principal, unstored or {}),
+        *held_containers.findings(lab.view, principal, unstored or {}),
         *manual_start_findings(lab.view, principal, unstored or {}),
     ]
     return [one["why"] for one in found]

@@ -5,8 +5,9 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
+from strongroom.cluster.control.rules import responses
 from strongroom.cluster.control.rules.delivery.receipts import receipts_response
-from strongroom.cluster.control.rules.responses import not_notified, tasks_response
+from strongroom.cluster.control.rules.responses import not_notified
 from strongroom.cluster.dispatcher.assignments import assignments_of
 from strongroom.cluster.features.events.operations import EventFilter, Events
 from strongroom.cluster.protocol import wire
@@ -173,7 +174,7 @@ async def test_program_that_was_not_notified_is_shown_until_it_is(lab: DispatchL
             talk.link.say(OnChangeResult(service_id, (lab.key_of("db"),), error))
             await until(lab, lambda found, error=error: found.on_change_error == error)
             (service,) = (stored.record for stored in lab.view.services.values())
-            (task,) = tasks_response(lab.view, service)
+            (task,) = responses.describe_tasks(lab.view, service)
             assert task["error"] == (error and f"not notified of its files: {error}")
             assert not_notified(lab.view) == bool(error)
         stream = await events.open(
@@ -192,7 +193,7 @@ async def test_containers_that_see_the_files_are_named(lab: DispatchLab) -> None
         talk.link.say(wire.VolumeReport(service_id, (use,)))
         await until(lab, lambda found: bool(found.volumes))
         (service,) = (stored.record for stored in lab.view.services.values())
-        (task,) = tasks_response(lab.view, service)
+        (task,) = responses.describe_tasks(lab.view, service)
         shown = {"name": "shop_db", "containers": ["3f2a9c81d0e4"], "error": "the tmpfs is full"}
         assert task["volumes"] == [shown]
         assert task["error"] == "volume shop_db: the tmpfs is full"
@@ -312,7 +313,7 @@ async def test_health_is_shown_with_each_task(lab: DispatchLab) -> None:
     await lab.settle(lab.duty())
 
     def shown() -> tuple[object, ...]:
-        (task,) = tasks_response(lab.view, red.record)
+        (task,) = responses.describe_tasks(lab.view, red.record)
         return task["health"], task["health_detail"], task["health_since"]
 
     assert shown() == ("unknown", "", None)
@@ -332,5 +333,5 @@ async def test_task_of_a_service_without_a_check_has_no_health(lab: DispatchLab)
     await lab.join("one")
     red = await lab.service("red")
     await lab.settle(lab.duty())
-    (task,) = tasks_response(lab.view, red.record)
+    (task,) = responses.describe_tasks(lab.view, red.record)
     assert task["health"] == ""

@@ -7,10 +7,8 @@ import pytest
 
 from strongroom.cluster.control.rules.placement import placement, returned_nodes
 from strongroom.cluster.control.rules.placement.task_history import KEPT_TASKS
-from strongroom.cluster.control.rules.services.held_containers import (
-    held_findings,
-    without_files_findings,
-)
+from strongroom.cluster.control.rules.services import held_containers
+from strongroom.cluster.control.rules.services.held_containers import without_files_findings
 from strongroom.cluster.dispatcher import kept_files
 from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
@@ -136,4 +134,4 @@ async def test_program_without_files_is_named_to_those_who_see_its_service(lab):
         assert findings(DEPLOYER) == [
             "programs that run without their files: 1; an admin sees which"
         ]
-        assert not list(held_findings(lab.view, ADMIN, {}))
+        assert not list(held_containers.findings(lab.view, ADMIN, {}))

@@ -5,8 +5,8 @@ import pytest
 
 from strongroom.cluster.backup.lost import LostVersions, findings
 from strongroom.cluster.control.operations.rollouts import RolloutStatus
+from strongroom.cluster.control.rules import responses
 from strongroom.cluster.control.rules.recovery.restored import is_paused
-from strongroom.cluster.control.rules.responses import tasks_response
 from strongroom.cluster.dispatcher import lost_reports
 from strongroom.cluster.dispatcher.lost_reports import LostReports
 from strongroom.cluster.features.hook_programs.lost_credentials import LostCredentials
@@ -165,7 +165,7 @@ async def test_task_says_that_retained_files_keep_its_health_unknown(lab: Dispat
     await begin_incarnation(lab)
 
     def health() -> tuple[str, str]:
-        (task,) = tasks_response(lab.view, lab.view.service_by_name("red").record)
+        (task,) = responses.describe_tasks(lab.view, lab.view.service_by_name("red").record)
         return task["health"], task["health_detail"]
 
     async with connected(lab, node_id, held(lab, "db", 2)) as talk:

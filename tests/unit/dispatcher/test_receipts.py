@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from strongroom.cluster.control.callers import LOCAL_ROOT
-from strongroom.cluster.control.rules.responses import tasks_response
+from strongroom.cluster.control.rules import responses
 from strongroom.cluster.dispatcher.receipts import CHANGES_PER_WRITE
 from strongroom.cluster.manager.object_findings import services_without_room
 from strongroom.cluster.protocol import wire
@@ -58,7 +58,7 @@ async def test_warning_of_a_full_mount_is_shown_after_the_upgrade(
         result = wire.ServiceResult(service_id, (lab.key_of("db"),), "", 1, warning)
         await lab.receipts.acknowledge(node_id, wire.Ack(PAIR, (result,)), {})
         (service,) = (stored.record for stored in lab.view.services.values())
-        (task,) = tasks_response(lab.view, service)
+        (task,) = responses.describe_tasks(lab.view, service)
         assert task["error"] == (kept if warning else "")
         assert any(services_without_room(lab.view, LOCAL_ROOT)) == bool(kept and warning)
 

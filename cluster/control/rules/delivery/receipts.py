@@ -10,7 +10,7 @@ from typing import Final
 
 from strongroom.cluster.control.policy import Principal, in_reach
 from strongroom.cluster.control.rules.recovery.restored import REPORTED
-from strongroom.cluster.control.rules.secrets.versions import find_version
+from strongroom.cluster.control.rules.secrets import versions
 from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol import ids
 from strongroom.cluster.protocol.api.exposure import Receipt
@@ -99,7 +99,7 @@ def version_state(secret: secrets.VersionedRecord | None, number: ids.VersionNum
     """Return a version's state, also if its secret no longer lists it."""
     if secret is None:
         return REMOVED
-    version = find_version(secret, number)
+    version = versions.find(secret, number)
     if version is None or version.destroyed:
         return DESTROYED
     return version.state.value
@@ -107,7 +107,7 @@ def version_state(secret: secrets.VersionedRecord | None, number: ids.VersionNum
 
 def is_live(secret: secrets.VersionedRecord | None, number: ids.VersionNumber) -> bool:
     """Return whether a version is in use."""
-    version = None if secret is None else find_version(secret, number)
+    version = None if secret is None else versions.find(secret, number)
     return version is not None and version.state in LIVE
 
 
@@ -211,7 +211,7 @@ def is_source_damaged(view: View, receipt: ReceiptRecord) -> bool:
 
 
 def _state_of(secret: secrets.VersionedRecord | None, receipt: ReceiptRecord) -> str:
-    if receipt.service_id == REPORTED and not (secret and find_version(secret, receipt.version)):
+    if receipt.service_id == REPORTED and not (secret and versions.find(secret, receipt.version)):
         return LOST
     return version_state(secret, receipt.version)
 

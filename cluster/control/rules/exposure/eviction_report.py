@@ -9,14 +9,10 @@ from typing import Final
 
 from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.exposure.exposed_parts import PART_ADVICE, find_entries
+from strongroom.cluster.control.rules.rotations import revocations as revocation_rules
 from strongroom.cluster.control.rules.rotations import rotation
 from strongroom.cluster.control.rules.rotations.reports import describe_revocation
 from strongroom.cluster.control.rules.rotations.retention import needed_versions
-from strongroom.cluster.control.rules.rotations.revocations import (
-    RevocationState,
-    owed_revocations,
-    revocation_state,
-)
 from strongroom.cluster.control.rules.rotations.schedules import waits_for_node
 from strongroom.cluster.control.rules.secrets.versions import in_overlap
 from strongroom.cluster.protocol.api.exposure import SecretOutcome
@@ -32,7 +28,11 @@ MUST_ROTATE: Final = "must be rotated"
 NOTHING: Final = "nothing to do"
 _NAMED: Final = 5
 _AUTOMATIC: Final = frozenset(
-    {RevocationState.DUE, RevocationState.FAILING, RevocationState.WAITING}
+    {
+        revocation_rules.RevocationState.DUE,
+        revocation_rules.RevocationState.FAILING,
+        revocation_rules.RevocationState.WAITING,
+    }
 )
 
 _Remaining = tuple[VersionNumber, str, str]
@@ -101,7 +101,7 @@ def _primary(view: View, secret: SecretRecord, now_s: float) -> tuple[str, str]:
         return MUST_ROTATE, PART_ADVICE
     if secret.schedule is None:
         return MUST_ROTATE, "run `strongroom secret rotate` with a new value"
-    latest = rotation.latest_rotation(view, SecretId(secret.id))
+    latest = rotation.get_latest(view, SecretId(secret.id))
     is_due = secret.schedule.next_at is not None and secret.schedule.next_at <= now_s
     is_due = is_due and not waits_for_node(view, secret)
     if is_due or secret.queued is not None or (latest is not None and latest.finished_at is None):
@@ -117,15 +117,15 @@ def _replaced_versions(
 ) -> Iterator[_Remaining]:
     """Yield those of `numbers` that are no longer primary and may still work."""
     secret_id = SecretId(secret.id)
-    owed = owed_revocations(view, secret)
+    owed = revocation_rules.list_owed(view, secret)
     pinned, needed = rotation.pinned_now(view, secret_id), needed_versions(view, secret)
-    is_rotating = rotation.open_rotation(view, secret_id) is not None
+    is_rotating = rotation.get_open(view, secret_id) is not None
     listed = {version.number: version for version in secret.versions}
     for number in numbers:
         version = listed.get(number)
         if revocations := [one for one in owed if one.version == number]:
             for revocation in revocations:
-                state = revocation_state(view, secret, revocation, now_s)
+                state = revocation_rules.state_of(view, secret, revocation, now_s)
                 reason = describe_revocation(secret, revocation, state)
                 outcome = ROTATING if state in _AUTOMATIC else MUST_ROTATE
                 yield number, outcome, f"version {number} must still be revoked: {reason}"

@@ -9,7 +9,7 @@ from typing import TypeAlias
 
 from strongroom.cluster.control.rules.exposure.eviction_report import MUST_ROTATE
 from strongroom.cluster.control.rules.recovery.restored import REPORTED, is_new_version
-from strongroom.cluster.control.rules.secrets.versions import find_version
+from strongroom.cluster.control.rules.secrets import versions
 from strongroom.cluster.protocol.api.exposure import SecretOutcome
 from strongroom.cluster.protocol.ids import ManagerId, NodeId, SecretId, VersionNumber
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
@@ -58,7 +58,7 @@ def exposed_by_receipt(view: View, receipt: ReceiptRecord) -> set[VersionNumber]
     backup's primary version takes its place, so that the secret is rotated.
     """
     stored = view.secrets.get_intact(receipt.secret_id) if receipt.service_id == REPORTED else None
-    if stored is None or find_version(stored.record, receipt.version) is not None:
+    if stored is None or versions.find(stored.record, receipt.version) is not None:
         return {receipt.version}
     return {receipt.version} | {
         version.number

@@ -48,7 +48,7 @@ _LOADING: Final = 0.2
 through renewals load their files within it."""
 
 
-def authorities_of(view: View, role: str) -> list[Stored[AuthorityRecord]]:
+def list_for_role(view: View, role: str) -> list[Stored[AuthorityRecord]]:
     """Return the trusted authorities of a role, the one that signs first."""
     found = (stored for stored in view.authorities.values() if stored.record.role == role)
     return sorted(found, key=lambda stored: (not stored.record.active, stored.record.id))
@@ -56,7 +56,7 @@ def authorities_of(view: View, role: str) -> list[Stored[AuthorityRecord]]:
 
 def find_rotation(view: View, role: str) -> Stored[AuthorityRecord] | None:
     """Return the new authority of a role while it replaces the old one."""
-    found = authorities_of(view, role)
+    found = list_for_role(view, role)
     return next((one for one in found if one.record.step is not AuthorityStep.NONE), None)
 
 
@@ -74,7 +74,7 @@ def first_steps(old: Stored[AuthorityRecord], new: AuthorityRecord, now_s: float
 
 def next_steps(view: View, new: Stored[AuthorityRecord], now_s: float) -> list[Step]:
     """Return the steps that end the current step of a rotation and begin the next."""
-    others = [one for one in authorities_of(view, new.record.role) if one is not new]
+    others = [one for one in list_for_role(view, new.record.role) if one is not new]
     match new.record.step:
         case AuthorityStep.TRUST:
             after = msgspec.structs.replace(

@@ -168,7 +168,7 @@ def choose_unlock_key_name(view: View, preferred: str) -> str:
     return next(name for number in count(1) if (name := f"restored-{number}") not in taken)
 
 
-def list_waiting_rights(view: View) -> list[Right]:
+def list_all(view: View) -> list[Right]:
     """Return the rights that wait in the store, operators first: other rights need them."""
     operators = (stored.record for stored in view.operators.values() if stored.record.waits)
     rights = [_show_operator(view, one) for one in sorted(operators, key=lambda one: one.id)]

@@ -349,7 +349,7 @@ def new_primary(
         # Its rollout did not prove it. With a hook it is nevertheless what the third party knows.
         after = versions.passed_over(after, left)
     after = with_primary_replaced(view, stored.record, after, rollout_id)
-    rollout = rotation_rollout(view, stored.record, after, rollout_id, by, change)
+    rollout = create_for_rotation(view, stored.record, after, rollout_id, by, change)
     steps: tuple[Step, ...] = (Replace(stored, after), Create(rollout), *supersede(view, rollout))
     return NewPrimary(rollout, steps)
 
@@ -359,7 +359,7 @@ _PROVEN: Final = frozenset(
 )
 
 
-def rotation_rollout(
+def create_for_rotation(
     view: View,
     before: SecretRecord,
     after: SecretRecord,
@@ -409,7 +409,7 @@ def rotation_rollout(
 def find_rollback_version(view: View, rollout: deliveries.RolloutRecord) -> VersionNumber | None:
     """Return the version before a rotation if programs can safely return to it, else None."""
     secret = view.secrets.get(rollout.secret_id or "")
-    before = versions.find_version(secret.record, rollout.before_version or 0) if secret else None
+    before = versions.find(secret.record, rollout.before_version or 0) if secret else None
     if secret is None or before is None or before.destroyed or before.exposed_at is not None:
         return None
     # Earlier formats record no revocation, and a failed program does not delay one.
@@ -421,11 +421,11 @@ def find_rollback_version(view: View, rollout: deliveries.RolloutRecord) -> Vers
 def is_before_revoked(view: View, rollout: deliveries.RolloutRecord) -> bool:
     """Return whether the rollback of a rotation would return to a version that was revoked."""
     secret = view.secrets.get(rollout.secret_id or "")
-    before = versions.find_version(secret.record, rollout.before_version or 0) if secret else None
+    before = versions.find(secret.record, rollout.before_version or 0) if secret else None
     return before is not None and before.revoked is not None
 
 
-def update_rollout(
+def create_for_update(
     view: View,
     before: ServiceRecord | None,
     after: ServiceRecord,

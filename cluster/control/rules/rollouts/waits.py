@@ -26,7 +26,7 @@ def list_nodes_down(view: View, rollout: RolloutRecord) -> list[str]:
     return _names(view, [target for target in lacking if not _is_ready(view, target)])
 
 
-def explain_wait(view: View, rollout: RolloutRecord) -> str:
+def explain(view: View, rollout: RolloutRecord) -> str:
     """Return every reason why the rollout has not finished."""
     return "; ".join(_find_reasons(view, rollout)) or "the managers take its next step"
 

@@ -11,10 +11,9 @@ from typing import Final, assert_never
 from strongroom.cluster.control.policy import Principal, Role, hook_of, in_reach
 from strongroom.cluster.control.rules.findings import about, fix, unhealthy, weak
 from strongroom.cluster.control.rules.recovery.restored import explain_automatic_wait
-from strongroom.cluster.control.rules.rotations import revocations
-from strongroom.cluster.control.rules.rotations.rotation import facts_for, open_rotation
+from strongroom.cluster.control.rules.rotations import revocations, rotation
 from strongroom.cluster.control.rules.rotations.schedules import waits_for_node
-from strongroom.cluster.control.rules.secrets.versions import find_version, repair_command
+from strongroom.cluster.control.rules.secrets import versions
 from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api import rotations as api
 from strongroom.cluster.protocol.api.status import Finding
@@ -67,7 +66,7 @@ def backlog_response(view: View, secret: SecretRecord, now_s: float) -> api.Rota
         "overdue": _overdue_since(secret, now_s) is not None,
         "revocations": [
             _revocation_response(view, secret, owed, now_s)
-            for owed in revocations.owed_revocations(view, secret)
+            for owed in revocations.list_owed(view, secret)
         ],
         "revoked": [
             {
@@ -193,7 +192,7 @@ def _findings_of(view: View, secret: SecretRecord, now_s: float) -> Iterator[Fin
         )
         when = "Remove them from the account. To see them again"
         yield finding | {"fixes": [fix(when, "secret", "rotation", name)]}
-    if repair := repair_command(secret):
+    if repair := versions.repair_command(secret):
         yield unhealthy(
             Code.PRIMARY_REVOKED,
             f"version {secret.primary.number} of secret {name} is primary although it was revoked",
@@ -204,8 +203,8 @@ def _findings_of(view: View, secret: SecretRecord, now_s: float) -> Iterator[Fin
 
 def _revocation_findings(view: View, secret: SecretRecord, now_s: float) -> Iterator[Finding]:
     subject = about("secret", secret.name)
-    running = open_rotation(view, SecretId(secret.id))
-    if running is not None and facts_for(view, running.record).waits_for_first_task:
+    running = rotation.get_open(view, SecretId(secret.id))
+    if running is not None and rotation.facts_for(view, running.record).waits_for_first_task:
         yield weak(
             Code.REVOCATION_OWED,
             f"the rotation of secret {secret.name} revokes nothing until a task has version "
@@ -214,8 +213,8 @@ def _revocation_findings(view: View, secret: SecretRecord, now_s: float) -> Iter
             step="see `strongroom node ls`, or revoke now with `strongroom secret rotate "
             f"{secret.name} --generate --overlap 0s`",
         )
-    for owed in revocations.owed_revocations(view, secret):
-        state = revocations.revocation_state(view, secret, owed, now_s)
+    for owed in revocations.list_owed(view, secret):
+        state = revocations.state_of(view, secret, owed, now_s)
         is_own = running is not None and running.record.id == owed.operation
         if not (is_own and state in _ORDINARY):
             why = (
@@ -232,7 +231,7 @@ def _overdue_since(secret: SecretRecord, now_s: float) -> float | None:
 
 
 def _describe_delay(view: View, secret: SecretRecord) -> str:
-    running = open_rotation(view, SecretId(secret.id))
+    running = rotation.get_open(view, SecretId(secret.id))
     if running is None and (waits := explain_automatic_wait(view, secret)):
         return waits
     if running is None and not revocations.has_room_to_fail(secret):
@@ -256,7 +255,7 @@ def _describe_delay(view: View, secret: SecretRecord) -> str:
 def _revocation_response(
     view: View, secret: SecretRecord, owed: OwedRevocation, now_s: float
 ) -> api.OwedRevocation:
-    state = revocations.revocation_state(view, secret, owed, now_s)
+    state = revocations.state_of(view, secret, owed, now_s)
     due_at = {
         revocations.RevocationState.OVERLAP: _overlap_end(secret, owed),
         revocations.RevocationState.FAILING: owed.next_try_at or None,
@@ -272,5 +271,5 @@ def _revocation_response(
 
 
 def _overlap_end(secret: SecretRecord, owed: OwedRevocation) -> float | None:
-    version = find_version(secret, owed.version)
+    version = versions.find(secret, owed.version)
     return version.retire_at if version is not None else None

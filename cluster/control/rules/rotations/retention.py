@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.control.rules.findings import about, unhealthy, weak
-from strongroom.cluster.control.rules.rotations.revocations import owed_revocations
+from strongroom.cluster.control.rules.rotations import revocations
 from strongroom.cluster.control.rules.rotations.rotation import needed_by_rotations
 from strongroom.cluster.control.rules.secrets.versions import (
     RetireResult,
@@ -63,7 +63,7 @@ def retire_unneeded(
     view: View, secret: SecretRecord, now_s: float, keep: int | None = None
 ) -> RetireResult:
     """Return `retire_due` of a secret, without what is needed or must be passed to a hook."""
-    owed = owed_revocations(view, secret)
+    owed = revocations.list_owed(view, secret)
     retained = {number for one in owed for number in (one.version, one.successor) if number}
     return retire_due(secret, now_s, needed_versions(view, secret), keep, retained)
 

@@ -21,18 +21,8 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.control.policy import hook_of
-from strongroom.cluster.control.rules.rotations.rotation import (
-    WriteState,
-    candidate_removal,
-    is_rolling_out,
-    open_rotation,
-    pinned_against_revocation,
-    rotations_of,
-    waits_for_first_task,
-    waits_for_program,
-    with_new_version,
-)
-from strongroom.cluster.control.rules.secrets.versions import find_version, in_overlap, with_version
+from strongroom.cluster.control.rules.rotations import rotation as rotation_rules
+from strongroom.cluster.control.rules.secrets import versions
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.seal.keyring import FORMAT_3
@@ -63,34 +53,38 @@ class RevocationState(StrEnum):
     """As `NEEDS_ROTATION`, and the secret no longer has that hook."""
 
 
-def owed_revocations(view: View, secret: secrets.SecretRecord) -> list[secrets.OwedRevocation]:
+def list_owed(view: View, secret: secrets.SecretRecord) -> list[secrets.OwedRevocation]:
     """Return the revocations that are owed, by version, with that of the open rotation."""
-    running = open_rotation(view, SecretId(secret.id))
+    running = rotation_rules.get_open(view, SecretId(secret.id))
     own = _revocation_of(running.record, secret) if running is not None else None
     listed = (secret if own is None else with_revocation(secret, own)).revocations
     return [owed for owed in listed if owed.version != secret.primary.number]
 
 
-def revocation_state(
+def state_of(
     view: View, secret: secrets.SecretRecord, owed: secrets.OwedRevocation, now_s: float
 ) -> RevocationState:
     """Return whether a revocation is due, or what it waits for."""
     secret_id = SecretId(secret.id)
-    stored = open_rotation(view, secret_id)
+    stored = rotation_rules.get_open(view, secret_id)
     running = stored.record if stored is not None else None
     is_own = running is not None and running.id == owed.operation
-    version = find_version(secret, owed.version)
-    if owed.version in pinned_against_revocation(view, secret):
+    version = versions.find(secret, owed.version)
+    if owed.version in rotation_rules.pinned_against_revocation(view, secret):
         return RevocationState.PINNED
     if owed.successor is None or not (is_own or _has_usable_successor(secret, owed)):
         return _state_without_successor(secret, owed, running)
-    if version is not None and in_overlap(version, now_s):
+    if version is not None and versions.in_overlap(version, now_s):
         return RevocationState.OVERLAP
-    if not owed.is_rollback and waits_for_program(view, secret, owed.version):
+    if not owed.is_rollback and rotation_rules.waits_for_program(view, secret, owed.version):
         return RevocationState.NEEDS_PROGRAM
-    is_in_use = owed.is_rollback and version is not None and is_rolling_out(view, secret_id)
+    is_in_use = (
+        owed.is_rollback and version is not None and rotation_rules.is_rolling_out(view, secret_id)
+    )
     waits_for_rotation = running is not None and (
-        waits_for_first_task(view, secret, running) if is_own else _is_changing_credential(running)
+        rotation_rules.waits_for_first_task(view, secret, running)
+        if is_own
+        else _is_changing_credential(running)
     )
     if is_in_use or waits_for_rotation:
         return RevocationState.WAITING
@@ -99,10 +93,10 @@ def revocation_state(
 
 def active_versions(view: View, secret: secrets.SecretRecord, hook: str, now_s: float) -> list[int]:
     """Return the versions that the third party must go on accepting when `hook` is called."""
-    pinned = pinned_against_revocation(view, secret)
+    pinned = rotation_rules.pinned_against_revocation(view, secret)
     not_begun = {
         owed.version
-        for owed in owed_revocations(view, secret)
+        for owed in list_owed(view, secret)
         if owed.hook == hook and not owed.is_rollback and not owed.attempts
     }
     if _is_listed(secret, secret.primary.number, hook):
@@ -116,7 +110,7 @@ def active_versions(view: View, secret: secrets.SecretRecord, hook: str, now_s: 
         and (
             version.number in not_begun
             or (has_hook and version.state is secrets.VersionState.PRIMARY)
-            or (has_hook and (version.number in pinned or in_overlap(version, now_s)))
+            or (has_hook and (version.number in pinned or versions.in_overlap(version, now_s)))
         )
     ]
 
@@ -172,7 +166,7 @@ def with_primary_replaced(
         return after
     hook, number = hook_of(before), after.primary.number
     issuers = {owed.hook for owed in after.revocations if owed.version == number}
-    running = open_rotation(view, SecretId(after.id))
+    running = rotation_rules.get_open(view, SecretId(after.id))
     if running is not None and running.record.version == number:
         issuers.add(running.record.hook)
     after = without_revocation(after, number)
@@ -236,16 +230,16 @@ def with_revoked(
         owed = next(lost, None) if hook != hook_of(secret) else None
         return after if owed is None else _with_listed(after, number, hook, owed.operation)
     after = msgspec.structs.replace(after, other_passwords=tuple(other_passwords))
-    version = find_version(after, number)
+    version = versions.find(after, number)
     if version is None:
         return after
-    return with_version(after, msgspec.structs.replace(version, revoked=revoked))
+    return versions.with_version(after, msgspec.structs.replace(version, revoked=revoked))
 
 
 def state_steps(
     view: View,
     stored: Stored[secrets.RotationRecord],
-    move: WriteState,
+    move: rotation_rules.WriteState,
     secret: secrets.SecretRecord | None = None,
 ) -> list[Step]:
     """Return the steps that write a rotation's new state.
@@ -258,7 +252,11 @@ def state_steps(
     steps: list[Step] = [Replace(stored, after)]
     is_value_unused = move.drop
     if after.finished_at is not None:
-        others = (one for one in rotations_of(view, before.secret_id) if one.record.id != after.id)
+        others = (
+            one
+            for one in rotation_rules.rotations_of(view, before.secret_id)
+            if one.record.id != after.id
+        )
         steps += [Remove(one) for one in others if one.record.finished_at is not None]
     if found is not None and view.format >= FORMAT_3:
         secret = secret or found.record
@@ -270,7 +268,7 @@ def state_steps(
         steps.append(Replace(found, secret))
     elif found is not None and secret is not None:
         steps.append(Replace(found, secret))
-    return [*steps, *(candidate_removal(view, before) if is_value_unused else ())]
+    return [*steps, *(rotation_rules.candidate_removal(view, before) if is_value_unused else ())]
 
 
 def _with_listed(
@@ -288,15 +286,15 @@ def _with_handed_over(
     secret: secrets.SecretRecord,
     rotation: secrets.RotationRecord,
     owed: secrets.OwedRevocation,
-    move: WriteState,
+    move: rotation_rules.WriteState,
 ) -> secrets.SecretRecord:
     if owed.is_rollback and rotation.rollout is None:
         # Its value was never a version; as one it is listed and retained like any other.
-        secret = with_new_version(secret, rotation, rotation.started_at)
+        secret = rotation_rules.with_new_version(secret, rotation, rotation.started_at)
         never_issued = msgspec.structs.replace(
             secret.versions[-1], state=secrets.VersionState.RETIRED, taken_back=True
         )
-        secret = with_version(secret, never_issued)
+        secret = versions.with_version(secret, never_issued)
     error = move.hook_error or owed.error
     return with_revocation(secret, msgspec.structs.replace(owed, error=error))
 

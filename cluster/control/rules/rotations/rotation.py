@@ -54,13 +54,13 @@ def rotations_of(view: View, secret_id: SecretId) -> list[Stored[secrets.Rotatio
     return sorted(found, key=lambda stored: (stored.record.started_at, stored.record.id))
 
 
-def open_rotation(view: View, secret_id: SecretId) -> Stored[secrets.RotationRecord] | None:
+def get_open(view: View, secret_id: SecretId) -> Stored[secrets.RotationRecord] | None:
     """Return the unfinished rotation of a secret, or None; there is at most one."""
     running = (s for s in rotations_of(view, secret_id) if s.record.finished_at is None)
     return next(running, None)
 
 
-def latest_rotation(view: View, secret_id: SecretId) -> secrets.RotationRecord | None:
+def get_latest(view: View, secret_id: SecretId) -> secrets.RotationRecord | None:
     """Return the unfinished rotation of a secret, else the latest finished one, or None."""
     found = rotations_of(view, secret_id)
     if not found:
@@ -71,7 +71,7 @@ def latest_rotation(view: View, secret_id: SecretId) -> secrets.RotationRecord |
 
 def hook_knows_version(view: View, secret: secrets.SecretRecord, number: int) -> bool:
     """Return whether the secret's hook received a version in the last rotation."""
-    last = latest_rotation(view, SecretId(secret.id))
+    last = get_latest(view, SecretId(secret.id))
     return (
         last is not None
         and last.hook == hook_of(secret)
@@ -81,7 +81,7 @@ def hook_knows_version(view: View, secret: secrets.SecretRecord, number: int) ->
 
 def needed_by_rotations(view: View, secret_id: SecretId) -> frozenset[int]:
     """Return the versions that a rotation may restore or must pass to its hook."""
-    running = open_rotation(view, secret_id)
+    running = get_open(view, secret_id)
     if running is None or running.record.step not in _NEEDING_BOTH:
         return frozenset()
     numbers = {running.record.previous, running.record.version}
@@ -128,7 +128,7 @@ def candidate_removal(view: View, rotation: secrets.RotationRecord) -> list[Remo
     if rotation.version is None or rotation.rollout is not None:
         return []
     secret = view.secrets.get(rotation.secret_id)
-    if secret is not None and versions.find_version(secret.record, rotation.version) is not None:
+    if secret is not None and versions.find(secret.record, rotation.version) is not None:
         return []
     found = view.secret_values.version(rotation.secret_id, rotation.version)
     return [Remove(found)] if found is not None else []
@@ -405,7 +405,7 @@ def _retire(
         return WriteState(_failed(rotation, f"{why}; check which of the two it accepts", now_s))
     if facts.waits_for_program:
         return Wait("a restarted program fails with the new version")
-    previous = versions.find_version(secret, rotation.previous)
+    previous = versions.find(secret, rotation.previous)
     if previous is None or previous.state is secrets.VersionState.RETIRED:
         return _call(rotation, HookAction.RETIRE, now_s)
     if rotation.previous in facts.pinned:
@@ -420,7 +420,7 @@ def _retire(
 
 
 def _revert(rotation: secrets.RotationRecord, secret: secrets.SecretRecord, now_s: float) -> Move:
-    previous = versions.find_version(secret, rotation.previous)
+    previous = versions.find(secret, rotation.previous)
     if secret.primary.number != rotation.version or previous is None or previous.destroyed:
         return WriteState(_at(rotation, secrets.RotationStep.ROLLBACK, rotation.error))
     if is_exposed(secret, previous.number) and rotation.error != GIVEN_UP:
@@ -434,7 +434,7 @@ def _rollback(
     if not rotation.hook:
         return _dropped(rotation, rotation.error, now_s)
     if rotation.rollout is not None and rotation.version is not None:
-        version = versions.find_version(secret, rotation.version)
+        version = versions.find(secret, rotation.version)
         if version is not None and version.state is secrets.VersionState.PRIMARY:
             why = f"version {version.number} was made primary by hand; check the third party"
             return WriteState(_failed(rotation, f"{rotation.error}; {why}", now_s))
@@ -573,7 +573,7 @@ def waits_for_program(view: View, secret: secrets.SecretRecord, number: int) -> 
         return False
     if view.format < FORMAT_3 or is_exposed(secret, number):
         return False
-    running, left = open_rotation(view, SecretId(secret.id)), versions.previous_primary(secret)
+    running, left = get_open(view, SecretId(secret.id)), versions.previous_primary(secret)
     is_open = running is not None and running.record.rollout == rollout.id
     return is_open or (left is not None and left.number == number)
 
@@ -581,7 +581,7 @@ def waits_for_program(view: View, secret: secrets.SecretRecord, number: int) -> 
 def undoes_held_rotation(view: View, secret: secrets.SecretRecord, number: int) -> bool:
     """Return whether a rollback to a version makes the hook undo the rotation that a failed program
     holds: it then checks that version, and revokes the new one."""
-    running = open_rotation(view, SecretId(secret.id))
+    running = get_open(view, SecretId(secret.id))
     is_way_back = running is not None and running.record.previous == number
     return is_way_back and waits_for_program(view, secret, number)
 
@@ -614,7 +614,7 @@ def pinned_against_revocation(view: View, secret: secrets.SecretRecord) -> froze
 def _pins(view: View, secret_id: SecretId) -> Iterator[tuple[str, int]]:
     """Yield the id of each service that pins a version, with that version."""
     for stored in view.services_referring_to(secret_id):
-        for number in versions.pinned_versions(secret_id, [stored.record]):
+        for number in versions.list_pinned(secret_id, [stored.record]):
             yield stored.record.id, number
     for rollout in (one.record for one in view.rollouts.values()):
         if rollout.finished_at is None:

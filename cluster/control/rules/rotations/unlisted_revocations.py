@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from strongroom.cluster.control.policy import hook_of
-from strongroom.cluster.control.rules.rotations.revocations import owed_revocations, with_revocation
-from strongroom.cluster.control.rules.rotations.rotation import latest_rotation
+from strongroom.cluster.control.rules.rotations import revocations
+from strongroom.cluster.control.rules.rotations import rotation as rotation_rules
 from strongroom.cluster.protocol.ids import ID_SIZE, SecretId, format_id
 from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records import secrets
@@ -55,8 +55,8 @@ def _has_hooks(view: View) -> bool:
 
 
 def _with_unlisted(view: View, secret: secrets.SecretRecord) -> secrets.SecretRecord:
-    hook, last = hook_of(secret), latest_rotation(view, SecretId(secret.id))
-    listed = {owed.version for owed in owed_revocations(view, secret)}
+    hook, last = hook_of(secret), rotation_rules.get_latest(view, SecretId(secret.id))
+    listed = {owed.version for owed in revocations.list_owed(view, secret)}
     is_confirmed = (
         last is not None
         and last.step in _CONFIRMED
@@ -69,7 +69,7 @@ def _with_unlisted(view: View, secret: secrets.SecretRecord) -> secrets.SecretRe
             owed = secrets.OwedRevocation(
                 version.number, hook, operation, successor, is_by_hand=not is_confirmed
             )
-            secret = with_revocation(secret, owed)
+            secret = revocations.with_revocation(secret, owed)
     return secret
 
 

@@ -11,7 +11,7 @@ from typing import Final
 
 from strongroom.cluster.control.callers import grants_of
 from strongroom.cluster.control.policy import Principal, Role, level_on
-from strongroom.cluster.control.rules.secrets.versions import find_version, previous_primary
+from strongroom.cluster.control.rules.secrets import versions
 from strongroom.cluster.protocol.ids import ServiceId
 from strongroom.cluster.store.indexes import label_of
 from strongroom.cluster.store.records.deliveries import RolloutRecord
@@ -32,7 +32,7 @@ def describe_overruling(name: str) -> str:
 
 def is_exposed(secret: SecretRecord, number: int | None) -> bool:
     """Return whether an evicted node, or a former manager, had the value of a version."""
-    version = find_version(secret, number) if number is not None else None
+    version = versions.find(secret, number) if number is not None else None
     return version is not None and version.exposed_at is not None
 
 
@@ -42,7 +42,7 @@ def owner_decides(secret: SecretRecord, before: int | None = None) -> bool:
     They do by the secret's setting, and whenever the change replaces an exposed version. `before`:
     the version that tasks keep until their turn.
     """
-    left = previous_primary(secret)
+    left = versions.previous_primary(secret)
     is_left_exposed = left is not None and left.exposed_at is not None
     return secret.owner_decides or is_left_exposed or is_exposed(secret, before)
 

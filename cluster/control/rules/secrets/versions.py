@@ -235,7 +235,7 @@ def made_primary(
     return msgspec.structs.replace(secret, versions=versions, updated_at=now_s)
 
 
-def find_version(secret: secrets.VersionedRecord, number: int) -> secrets.SecretVersion | None:
+def find(secret: secrets.VersionedRecord, number: int) -> secrets.SecretVersion | None:
     """Return a version's metadata, or None if the secret does not list it."""
     return next((version for version in secret.versions if version.number == number), None)
 
@@ -288,7 +288,7 @@ def rollback_target(
     """
     if number is None:
         return _last_primary(secret)
-    version = find_version(secret, number)
+    version = find(secret, number)
     if version is None:
         if 0 < number < secret.next_number:
             raise Conflict(_destroyed(secret, number))
@@ -401,7 +401,7 @@ def specs_of(service: ServiceRecord) -> Iterable[ServiceSpec]:
         yield service.previous_spec
 
 
-def pinned_versions(secret_id: SecretId, services: Iterable[ServiceRecord]) -> frozenset[int]:
+def list_pinned(secret_id: SecretId, services: Iterable[ServiceRecord]) -> frozenset[int]:
     """Return the versions of a secret that current or previous specs of `services` pin."""
     return pinned_by(secret_id, (spec for service in services for spec in specs_of(service)))
 
@@ -423,7 +423,7 @@ def needed_by_specs(
     before the primary that a reference with `previous` uses."""
     secret_id = SecretId(secret.id)
     known = tuple(services)
-    pinned = pinned_versions(secret_id, known)
+    pinned = list_pinned(secret_id, known)
     before = secret.before_primary
     if before is None or before.retire_at is not None:
         return pinned

@@ -74,7 +74,7 @@ def parse_constraint(text: str) -> Constraint:
     return Constraint(found["field"] or "labels", label, found["operator"] == "==", found["value"])
 
 
-def check_constraints(texts: Iterable[str]) -> tuple[str, ...]:
+def check(texts: Iterable[str]) -> tuple[str, ...]:
     """Return the constraints in normalised form. Raises InvalidRequest."""
     parsed = tuple(str(parse_constraint(text)) for text in texts)
     if len(parsed) > MAX_CONSTRAINTS:

@@ -32,7 +32,7 @@ class _Held(NamedTuple):
     start: HeldStart
 
 
-def held_containers_response(view: View, service: str) -> list[HeldContainer]:
+def describe_for_service(view: View, service: str) -> list[HeldContainer]:
     """Return the containers that are held for a service's name, on any node."""
     return [
         {
@@ -58,7 +58,7 @@ def describe_missing_service(view: View, service: str) -> str:
     )
 
 
-def held_findings(view: View, principal: Principal, unstored: Unstored) -> Iterator[Finding]:
+def findings(view: View, principal: Principal, unstored: Unstored) -> Iterator[Finding]:
     """Yield a finding for each service with held containers, then the count of the rest."""
     held = _list_held(view, unstored)
     visible: dict[str, list[_Held]] = {}

@@ -168,7 +168,7 @@ def spec_of(
     _check_targets(references, reserved=CERTIFICATE_TARGETS if body.certificate else ())
     return services.ServiceSpec(
         references=references,
-        constraints=constraints.check_constraints(body.constraints),
+        constraints=constraints.check(body.constraints),
         placement_prefs=constraints.check_preferences(body.placement_prefs),
         replicas=None if body.global_ else body.replicas,
         uid=ids.uid,

@@ -19,7 +19,7 @@ import msgspec
 from strongroom.cluster.control.policy import Action, Principal, in_reach
 from strongroom.cluster.control.rules.findings import about, weak
 from strongroom.cluster.control.rules.formats import require_format
-from strongroom.cluster.control.rules.services.constraints import check_constraints
+from strongroom.cluster.control.rules.services import constraints
 from strongroom.cluster.protocol.api.service_specs import ServiceDraft
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
@@ -114,7 +114,7 @@ def action_for(usual: Action, body: ServiceDraft, before: ServiceSpec | None = N
     account = had if body.account is None else body.account
     if before is None or account != had:
         return Action.SERVICE_ACCOUNT if account else usual
-    is_wider = not set(before.constraints) <= set(check_constraints(body.constraints))
+    is_wider = not set(before.constraints) <= set(constraints.check(body.constraints))
     return Action.SERVICE_ACCOUNT if account and is_wider else usual
 
 

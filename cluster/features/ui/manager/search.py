@@ -117,14 +117,14 @@ class Search:
             case "secret":
                 now_s = self._requests.clock.now_s()
                 secrets, result = _secrets(view, principal, now_s).select(query)
-                result["secrets"] = [responses.secret_response(view, principal, s) for s in secrets]
+                result["secrets"] = [responses.describe_secret(view, principal, s) for s in secrets]
             case "config":
                 configs, result = _configs(view, principal).select(query)
                 stored = (view.configs[one.id] for one in configs)
                 result["configs"] = [CONFIGS.metadata(view, principal, one) for one in stored]
             case "service":
                 services, result = _services(view, principal).select(query)
-                result["services"] = [responses.service_response(view, one) for one in services]
+                result["services"] = [responses.describe_service(view, one) for one in services]
             case "node":
                 nodes, result = _nodes(view, principal).select(query)
                 result["nodes"] = [node_response(view, one) for one in nodes]

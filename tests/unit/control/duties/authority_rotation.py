@@ -10,9 +10,9 @@ from strongroom.cluster.control.duties.authorities import AuthorityDuty
 from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.operations.authorities import Authorities
 from strongroom.cluster.control.policy import Principal, Role
+from strongroom.cluster.control.rules.identity import authorities
 from strongroom.cluster.control.rules.identity.authorities import (
     CONTROL,
-    authorities_of,
     find_rotation,
     members_to_renew,
 )
@@ -102,7 +102,7 @@ class Rotation:
 
     def forged(self, kind: Kind) -> Held:
         """Return what somebody makes who has copied the authority that signs now."""
-        (old, *_) = authorities_of(self.lab.view, CONTROL)
+        (old, *_) = authorities.list_for_role(self.lab.view, CONTROL)
         authority = Authority.from_der(old.record.certificate, old.record.private_key)
         key = new_key()
         leaf = issue_leaf(

@@ -11,12 +11,9 @@ from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.operations.enrolment import Enrolment
 from strongroom.cluster.control.operations.managers import ManagerAddresses
 from strongroom.cluster.control.policy import Role
+from strongroom.cluster.control.rules.identity import authorities
 from strongroom.cluster.control.rules.identity import authorities as rules
-from strongroom.cluster.control.rules.identity.authorities import (
-    CONTROL,
-    authorities_of,
-    must_renew,
-)
+from strongroom.cluster.control.rules.identity.authorities import CONTROL, must_renew
 from strongroom.cluster.control.rules.recovery.admission import NodeCertificate
 from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -44,7 +41,7 @@ async def test_all_keep_contact_and_the_thief_of_the_old_authority_has_none(
     rotation.meet(rotation.held["node"], manager)
     answer = await rotation.authorities.rotate(rotation.lab.context(), CONTROL)
     await rotation.finish()
-    (only,) = authorities_of(rotation.lab.view, CONTROL)
+    (only,) = authorities.list_for_role(rotation.lab.view, CONTROL)
     assert only.record.id == answer.body["id"]
     with pytest.raises(InvalidRequest, match="test handshake"):
         rotation.meet(node)

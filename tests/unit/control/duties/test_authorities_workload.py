@@ -12,12 +12,9 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from strongroom.cluster.control.duties.authorities import AuthorityDuty
 from strongroom.cluster.control.operations.authorities import Authorities
 from strongroom.cluster.control.operations.enrolment import ServiceCertificates
+from strongroom.cluster.control.rules.identity import authorities
 from strongroom.cluster.control.rules.identity import authorities as rules
-from strongroom.cluster.control.rules.identity.authorities import (
-    WORKLOAD,
-    authorities_of,
-    find_rotation,
-)
+from strongroom.cluster.control.rules.identity.authorities import WORKLOAD, find_rotation
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.pki.ca import Authority, issue_leaf
 from strongroom.cluster.pki.csr import check_received, key_to_pem, make_csr, new_key
@@ -131,7 +128,7 @@ async def test_services_trust_each_other_in_every_step_and_the_thief_in_none_aft
     rotation: Rotation,
 ) -> None:
     lab = rotation.lab
-    (old,) = authorities_of(lab.view, WORKLOAD)
+    (old,) = authorities.list_for_role(lab.view, WORKLOAD)
     leaf, key = forged(lab, old.record)
     assert accepts(rotation.held[rotation.nodes[0]].anchors, leaf)
     new = await rotation.start()
@@ -140,7 +137,7 @@ async def test_services_trust_each_other_in_every_step_and_the_thief_in_none_aft
         assert 0 < await rotation.duty.round() <= SETTLE_S, "it waits for three nodes"
         await rotation.renew_all()
         await rotation.settled_round()
-    (only,) = authorities_of(lab.view, WORKLOAD)
+    (only,) = authorities.list_for_role(lab.view, WORKLOAD)
     assert (only.record.id, only.record.active, rotation.step()) == (new, True, "")
     for certificate in rotation.held.values():
         assert not accepts(certificate.anchors, leaf)
@@ -152,7 +149,7 @@ async def test_services_trust_each_other_in_every_step_and_the_thief_in_none_aft
 async def test_stolen_authority_stays_trusted_if_it_is_not_removed(
     rotation: Rotation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    (old,) = authorities_of(rotation.lab.view, WORKLOAD)
+    (old,) = authorities.list_for_role(rotation.lab.view, WORKLOAD)
     leaf, _ = forged(rotation.lab, old.record)
     await rotation.start()
     monkeypatch.setattr(
@@ -203,7 +200,7 @@ async def test_a_second_request_names_the_rotation_that_runs(rotation: Rotation)
     new = await rotation.start()
     again = await rotation.authorities.rotate(rotation.lab.context(), WORKLOAD)
     assert (again.body["id"], again.body["started"]) == (new, False)
-    assert len(authorities_of(rotation.lab.view, WORKLOAD)) == 2
+    assert len(authorities.list_for_role(rotation.lab.view, WORKLOAD)) == 2
 
 
 async def test_only_admins_start_it_and_only_for_a_known_role(rotation: Rotation) -> None:

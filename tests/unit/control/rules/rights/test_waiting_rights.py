@@ -5,10 +5,8 @@ import pytest
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.operations.waiting_rights import WaitingRights
 from strongroom.cluster.control.policy import Role
-from strongroom.cluster.control.rules.rights.waiting_rights import (
-    list_waiting_rights,
-    suspend_members,
-)
+from strongroom.cluster.control.rules.rights import waiting_rights
+from strongroom.cluster.control.rules.rights.waiting_rights import suspend_members
 from strongroom.cluster.manager.restoring import removals
 from strongroom.cluster.manager.suspending import commit_in_batches
 from strongroom.cluster.protocol.api.operators import OperatorDraft
@@ -82,6 +80,6 @@ async def test_restore_ends_the_certificates_of_those_who_waited_in_the_backup(l
 async def test_operator_who_had_not_enrolled_needs_a_new_token(lab):
     await add(lab, "erin")
     await suspend(lab)
-    commands = {right["id"]: right["command"] for right in list_waiting_rights(lab.view)}
+    commands = {right["id"]: right["command"] for right in waiting_rights.list_all(lab.view)}
     assert commands["operator/erin"][:3] == ["operator", "add", "erin"]
     await add(lab, "erin")

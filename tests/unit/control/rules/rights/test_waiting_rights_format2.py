@@ -14,10 +14,8 @@ from strongroom.cluster.control.operations.keys import (
 )
 from strongroom.cluster.control.operations.teams import Teams
 from strongroom.cluster.control.operations.waiting_rights import WaitingRights
-from strongroom.cluster.control.rules.rights.waiting_rights import (
-    choose_unlock_key_name,
-    list_waiting_rights,
-)
+from strongroom.cluster.control.rules.rights import waiting_rights
+from strongroom.cluster.control.rules.rights.waiting_rights import choose_unlock_key_name
 from strongroom.cluster.control.rules.rights.waiting_rights_format2 import PARKED_KEYS_ID
 from strongroom.cluster.features.secret_access.operations import AccessReport
 from strongroom.cluster.manager.suspending import suspend_and_list_rights
@@ -78,7 +76,7 @@ def new_key(lab, name):
 
 
 def waiting(lab):
-    return [right["id"] for right in list_waiting_rights(lab.view)]
+    return [right["id"] for right in waiting_rights.list_all(lab.view)]
 
 
 def in_force(lab):

@@ -5,12 +5,9 @@ from collections import Counter
 
 from msgspec.structs import replace
 
+from strongroom.cluster.control.rules.rollouts import rollouts
 from strongroom.cluster.control.rules.rollouts.progress import begin_rollback, due_s, released, step
-from strongroom.cluster.control.rules.rollouts.rollouts import (
-    facts_of,
-    rotation_rollout,
-    update_rollout,
-)
+from strongroom.cluster.control.rules.rollouts.rollouts import facts_of
 from strongroom.cluster.control.rules.rollouts.windows import Changed, RolloutWindow
 from strongroom.cluster.protocol.notices import COMMAND_RUNS, RESTART_FAILED, RESTARTING
 from strongroom.cluster.store.records.deliveries import RolloutState, TargetState
@@ -70,12 +67,14 @@ class World:
         db = replace(db, versions=(replace(db.versions[0], left_turn=1), db.primary))
         self.put(replace(db, owner_decides=draw.random() < 0.5))
         if draw.random() < 0.7:
-            self.put(rotation_rollout(self.view, secret("db", 1), self.secret, "r", "test"))
+            self.put(
+                rollouts.create_for_rotation(self.view, secret("db", 1), self.secret, "r", "test")
+            )
         else:
             before = self.view.services[SERVICES[0]].record
             after = replace(before, spec=replace(before.spec, uid=7), spec_number=2)
             self.put(after)
-            self.put(update_rollout(self.view, before, after, "r", "test"))
+            self.put(rollouts.create_for_update(self.view, before, after, "r", "test"))
 
     @property
     def secret(self):

@@ -2,9 +2,9 @@
 
 import pytest
 
+from strongroom.cluster.control.rules.services import constraints as constraint_rules
 from strongroom.cluster.control.rules.services.constraints import (
     MAX_PREFERENCES,
-    check_constraints,
     check_preferences,
     parse_constraint,
     unfit,
@@ -36,7 +36,7 @@ NODE = NodeRecord(id="n" * 26, name="n1", labels={"zone": "a", "gpu": ""}, creat
 )
 def test_constraints_say_what_they_mean(text: str, holds: bool) -> None:
     assert parse_constraint(text).holds(NODE) is holds
-    (normalised,) = check_constraints([text])
+    (normalised,) = constraint_rules.check([text])
     assert parse_constraint(normalised).holds(NODE) is holds
 
 
