@@ -33,7 +33,7 @@ class AgentParts:
     may_serve: MayServe
     get_connection_failure: Callable[[], str]
     plugin_socket: socket.socket | None
-    """Held by the supervisor for the container engine."""
+    """Kept open by the supervisor for the container engine."""
 
 
 class VolumeDriver:
@@ -62,7 +62,7 @@ class VolumeDriver:
         return ()
 
     def report_engine(self, _link: int, /) -> wire.EngineReport | None:
-        """Return the held containers, unless that was reported over a link already."""
+        """Return the blocked containers, unless that was reported over a link already."""
         return None
 
     def find_notices(self) -> dict[str, set[str]]:

@@ -81,8 +81,8 @@ class TrustHandover:
         self, cluster: ProvenCluster, token: JoinToken, old: AgentIdentity | None, name: str
     ) -> tuple[AgentIdentity, tuple[int, str]]:
         pending = self._next.pending_request()
-        claimed = name if old is None else old.id.subject
-        body = api.TrustRequest(token=token.format(), csr=pending.csr, node_id=claimed)
+        stated_name = name if old is None else old.id.subject
+        body = api.TrustRequest(token=token.format(), csr=pending.csr, node_id=stated_name)
         try:
             response = cluster.send(api.spend_trust_token(body=body))
         except errors.PermissionDenied as error:

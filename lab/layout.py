@@ -71,12 +71,12 @@ class Layout:
 
     @property
     def lock(self) -> Path:
-        """Held while a lab runs; marks the state directory as the lab's."""
+        """Locked while a lab runs; marks the state directory as the lab's."""
         return self.state / MARKER
 
     @property
     def runtime_lock(self) -> Path:
-        """Held while a lab runs; beside the runtime directory, which is unmounted and removed."""
+        """Locked while a lab runs; beside the runtime directory, which is unmounted and removed."""
         return self.runtime.with_name(f"{self.runtime.name}.lock")
 
     @property

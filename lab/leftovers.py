@@ -34,10 +34,10 @@ def only_lab(layout: Layout) -> Iterator[None]:
     _refuse_strange(layout.runtime)
     # Two checkouts have two state directories, but by default one runtime directory.
     layout.runtime_lock.parent.mkdir(parents=True, exist_ok=True)
-    with _held(layout.runtime_lock):
+    with _taken(layout.runtime_lock):
         try:
             _create_state(layout.state)
-            with _held(layout.lock):
+            with _taken(layout.lock):
                 yield
         finally:
             layout.runtime_lock.unlink(missing_ok=True)
@@ -51,7 +51,7 @@ def _create_state(state: Path) -> None:
 
 
 @contextmanager
-def _held(file: Path) -> Iterator[None]:
+def _taken(file: Path) -> Iterator[None]:
     """Hold a lock file; raise LabError with the pid of the lab that holds it already."""
     descriptor = os.open(file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o644)
     try:

@@ -1,9 +1,9 @@
 """What the person at the terminal reads, and the tally of what was observed.
 
-Prints and counts; runs nothing. A claim is OK, DIFFERS, or NOT SHOWN with a reason.
+Prints and counts; runs nothing. A check is OK, DIFFERS, or NOT SHOWN with a reason.
 
 A step is told in full, `briefly` (only what is wrong), or `condensed` to one screen (what it
-marks with `highlight`, and one line for all claims that hold). The same commands and checks run in
+marks with `highlight`, and one line for all checks that hold). The same commands and checks run in
 full and condensed.
 """
 
@@ -30,14 +30,14 @@ _KEPT_LINES = 24
 _KEPT_ON_ONE_SCREEN = 2
 """Of a highlighted output: a slow machine prints more lines of progress."""
 _INDENT = 12
-"""Of a claim, behind its verdict."""
+"""Of a check, behind its verdict."""
 _OUTPUT_INDENT = "    "
 _CONTROL = "control: "
-"""Begins the claim of a control."""
+"""Begins the check of a control."""
 
 
 class Verdict(StrEnum):
-    """What came of a claim."""
+    """What came of a check."""
 
     OK = "OK"
     DIFFERS = "DIFFERS"
@@ -49,10 +49,10 @@ _COLOURS = {Verdict.OK: "32", Verdict.DIFFERS: "31;1", Verdict.NOT_SHOWN: "33"}
 
 @dataclass(frozen=True, slots=True)
 class Observation:
-    """One claim of a step, and what was seen."""
+    """One check of a step, and what was seen."""
 
     step: str
-    claim: str
+    check: str
     verdict: Verdict
     seen: str
 
@@ -71,7 +71,7 @@ class Narrator:
         self._highlighted = False
         self._directories: Mapping[str, Path] = {}
         self._withheld: list[str] = []
-        """The details that a condensed step has left out, in case a claim differs."""
+        """The details that a condensed step has left out, in case a check differs."""
         self.observations: list[Observation] = []
 
     def step(self, title: str, text: str) -> None:
@@ -95,7 +95,7 @@ class Narrator:
 
     @contextmanager
     def condensed(self, directories: Mapping[str, Path]) -> Iterator[None]:
-        """Print only highlights and claims that are not OK; then count those that are.
+        """Print only highlights and checks that are not OK; then count those that are.
 
         `directories`: by the variables that stand for them in commands.
         """
@@ -105,9 +105,9 @@ class Narrator:
             yield
         finally:
             self._condensed, self._directories = False, {}
-        held = [one.claim for one in self.observations[earlier:] if one.verdict is Verdict.OK]
-        if held:
-            self._line(self._format_verdict(Verdict.OK, _count_checks(held)))
+        passed = [one.check for one in self.observations[earlier:] if one.verdict is Verdict.OK]
+        if passed:
+            self._line(self._format_verdict(Verdict.OK, _count_checks(passed)))
 
     @contextmanager
     def highlight(self, *, when: bool = True) -> Iterator[None]:
@@ -185,25 +185,25 @@ class Narrator:
         """Point at what matters in the output."""
         self.say(f"Look at: {text}")
 
-    def observe(self, claim: str, *, seen: object, expected: object = True) -> bool:
-        """Record a claim: what was seen must equal what was expected."""
+    def observe(self, check: str, *, seen: object, expected: object = True) -> bool:
+        """Record a check: what was seen must equal what was expected."""
         agrees = seen == expected
         told = "" if expected is True else repr(seen)
         if not agrees:
             told = f"expected {expected!r}, observed {seen!r}"
-        self._record(claim, Verdict.OK if agrees else Verdict.DIFFERS, told)
+        self._record(check, Verdict.OK if agrees else Verdict.DIFFERS, told)
         return agrees
 
-    def not_shown(self, claim: str, reason: str) -> None:
-        """Record a claim that this machine cannot show."""
-        self._record(claim, Verdict.NOT_SHOWN, reason)
+    def not_shown(self, check: str, reason: str) -> None:
+        """Record a check that this machine cannot show."""
+        self._record(check, Verdict.NOT_SHOWN, reason)
 
     def failed(self, reason: str) -> None:
         """Record that a step could not be carried out."""
         self._record("the step runs to its end", Verdict.DIFFERS, reason)
 
     def summary(self, *, repeats_not_shown: bool = True) -> None:
-        """Print the table of all steps, and the claims that are not OK."""
+        """Print the table of all steps, and the checks that are not OK."""
         self._line()
         self._line(self._painted("── What was observed ".ljust(self._width, "─"), "1"))
         for step in self.steps:
@@ -233,8 +233,8 @@ class Narrator:
             return 1
         return 3 if Verdict.NOT_SHOWN in verdicts else 0
 
-    def _record(self, claim: str, verdict: Verdict, seen: str) -> None:
-        observation = Observation(self._step, claim, verdict, adapt_commands(seen))
+    def _record(self, check: str, verdict: Verdict, seen: str) -> None:
+        observation = Observation(self._step, check, verdict, adapt_commands(seen))
         self.observations.append(observation)
         if verdict is Verdict.DIFFERS and self._withheld:
             self._line("\n".join(self._withheld))
@@ -247,11 +247,11 @@ class Narrator:
             self._line(self._format_observation(observation))
 
     def _format_observation(self, one: Observation) -> str:
-        return self._format_verdict(one.verdict, one.claim + (f": {one.seen}" if one.seen else ""))
+        return self._format_verdict(one.verdict, one.check + (f": {one.seen}" if one.seen else ""))
 
     def _format_verdict(self, verdict: Verdict, told: str) -> str:
         word = self._painted(f"{verdict:<9}", _COLOURS[verdict])
-        if self._is_terminal:  # programs that read a claim want it on one line
+        if self._is_terminal:  # programs that read a check want it on one line
             told = f"\n{'':{_INDENT}}".join(_wrapped(told, self._width - _INDENT))
         return f"  {word} {told}"
 
@@ -282,9 +282,9 @@ class Narrator:
         return shlex.quote(word)
 
 
-def _count_checks(claims: Sequence[str]) -> str:
-    controls = sum(claim.startswith(_CONTROL) for claim in claims)
-    counts = {"check": len(claims) - controls, "control": controls}
+def _count_checks(checks: Sequence[str]) -> str:
+    controls = sum(check.startswith(_CONTROL) for check in checks)
+    counts = {"check": len(checks) - controls, "control": controls}
     told = [f"{count} {noun}{'s' * (count > 1)}" for noun, count in counts.items() if count]
     return f"{' and '.join(told)} held"
 

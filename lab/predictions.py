@@ -36,7 +36,7 @@ class Predictions:
 
     def answer(self, question: Question, observations: Sequence[Observation]) -> None:
         """Print the answer, but only if the step's observations prove it."""
-        proven = {seen.claim for seen in observations if seen.verdict is Verdict.OK}
+        proven = {seen.check for seen in observations if seen.verdict is Verdict.OK}
         if any(seen.verdict is Verdict.DIFFERS for seen in observations):
             self._narrator.emphasise("No answer: the step did not go as it should.")
         elif not proven.issuperset(question.evidence):

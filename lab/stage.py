@@ -268,7 +268,7 @@ class Question:
     answer: str
     """The choice that the evidence proves."""
     evidence: tuple[str, ...]
-    """The step's claims that must be OK before the answer is told."""
+    """The step's checks that must be OK before the answer is told."""
     explanation: str
     can_be_shown: Callable[[Lab], bool] = lambda lab: not lab.capabilities.delivery
     """Whether a guess is worth asking for on this machine."""

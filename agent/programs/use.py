@@ -90,7 +90,7 @@ class UseReports:
             contained = dict(self._find_containers(set(present.values()).__contains__))
             for i, name in present.items():
                 uses[i] = wire.Use.RUNNING if name in contained else self._find_use(i, users)
-            deprived = sorted(set(self._find_without_files(users)))[: wire.MAX_HELD_CONTAINERS]
+            deprived = sorted(set(self._find_without_files(users)))[: wire.MAX_BLOCKED_CONTAINERS]
         else:
             uses |= {i: self._find_given_use(name) for i, name in present.items()}
         return wire.UseReport(request.number, uses, tuple(deprived))

@@ -77,7 +77,7 @@ class Connection:
         self._socket = accepted
         self._endpoint = endpoint
         self._reader = RequestReader(allows_http=endpoint.answer_http is not None)
-        self._held = ExitStack()
+        self._resources = ExitStack()
         self._pipelined = b""
         self._unsent = _NOTHING
         self._stays_open = False
@@ -108,7 +108,7 @@ class Connection:
     def close(self) -> None:
         """Release the descriptors; what is not sent yet is lost."""
         self._unsent = _NOTHING
-        self._held.close()
+        self._resources.close()
         self._socket.close()
 
     def _receive(self, *, may_keep: bool) -> None:
@@ -147,7 +147,7 @@ class Connection:
         if self.peer is not None:
             self.peer.require_running()
         elif self._stays_open:
-            self.peer = self._held.enter_context(attested(self._socket, self._endpoint.peers))
+            self.peer = self._resources.enter_context(attested(self._socket, self._endpoint.peers))
         else:
             with attested(self._socket, self._endpoint.peers):
                 pass

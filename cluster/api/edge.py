@@ -176,7 +176,7 @@ class Edge:
         if not wait_s:
             yield
             return
-        with self._waiting.held(principal, busy):
+        with self._waiting.occupy(principal, busy):
             async with self.store.majority.required():
                 yield
 

@@ -153,7 +153,9 @@ def show_rollout(rollout: rollouts.RolloutProgress) -> None:
 def _show_team(team: teams.TeamDetails) -> None:
     """Show members, groups and grants as the flags take them."""
     levels = {"members": team["members"], "groups": team["groups"], "grants": team["grants"]}
-    as_flags = {key: [f"{one}:{how}" for one, how in held.items()] for key, held in levels.items()}
+    as_flags = {
+        key: [f"{one}:{how}" for one, how in grants.items()] for key, grants in levels.items()
+    }
     print_fields({**team, **as_flags})
 
 

@@ -1,4 +1,4 @@
-"""`strongroom service ps`: the tasks of services, with their files and held containers."""
+"""`strongroom service ps`: the tasks of services, with their files and blocked containers."""
 
 from argparse import Namespace
 from collections.abc import Iterator, Sequence
@@ -11,7 +11,7 @@ from strongroom.cluster.client.output import Columns, cell, print_json, say
 from strongroom.cluster.protocol.api import services as api
 
 
-class _TaskWithHeld(api.Task):
+class _TaskWithBlocked(api.Task):
     """A task as the command prints it: with the containers that wait for its files."""
 
     held: NotRequired[list[api.HeldContainer]]
@@ -90,24 +90,26 @@ def _describe_node(row: _Row) -> str | None:
 
 
 def _all_tasks(response: api.TaskList) -> list[api.Task]:
-    """Return the tasks, an entry for each other node with held containers, and the ended tasks."""
+    """Return the tasks, an entry for each other node with blocked containers, and ended tasks."""
     by_node: dict[str, list[api.HeldContainer]] = {}
     for one in response.get("held") or ():
         by_node.setdefault(one["node_id"], []).append(one)
     placed = {task.get("node_id") for task in response["tasks"]}
-    others = [_not_placed(held[0]) for node_id, held in by_node.items() if node_id not in placed]
+    others = [
+        _not_placed(blocked[0]) for node_id, blocked in by_node.items() if node_id not in placed
+    ]
     tasks = [
-        _add_held(one, by_node.get(one.get("node_id", ""), []))
+        _add_blocked(one, by_node.get(one.get("node_id", ""), []))
         for one in (*response["tasks"], *others)
     ]
     return [*tasks, *response["ended"]]
 
 
-def _not_placed(held: api.HeldContainer) -> _TaskWithHeld:
-    """Return the entry of a node that has held containers of a service, but no task."""
+def _not_placed(blocked: api.HeldContainer) -> _TaskWithBlocked:
+    """Return the entry of a node that has blocked containers of a service, but no task."""
     return {
-        "node": held["node"],
-        "node_id": held["node_id"],
+        "node": blocked["node"],
+        "node_id": blocked["node_id"],
         "node_state": "ready",
         "desired_state": "not placed",
         "reason": "",
@@ -122,18 +124,18 @@ def _not_placed(held: api.HeldContainer) -> _TaskWithHeld:
     }
 
 
-def _add_held(task: api.Task, held: list[api.HeldContainer]) -> api.Task:
-    if not held:
+def _add_blocked(task: api.Task, blocked: list[api.HeldContainer]) -> api.Task:
+    if not blocked:
         return task
-    names = list(dict.fromkeys(one["container"] for one in held if one.get("container")))
+    names = list(dict.fromkeys(one["container"] for one in blocked if one.get("container")))
     if len(names) > 1:
         subject = f"containers {', '.join(names)} are"
     else:
-        subject = f"container {names[0]} is" if names else f"volume {held[0].get('volume')} is"
+        subject = f"container {names[0]} is" if names else f"volume {blocked[0].get('volume')} is"
     error = task.get("error")
-    then = f"{error}; {subject} held" if error else f"{subject} held: {held[0].get('reason')}"
-    with_held: _TaskWithHeld = {**task, "held": held, "error": then}
-    return with_held
+    then = f"{error}; {subject} held" if error else f"{subject} held: {blocked[0].get('reason')}"
+    with_blocked: _TaskWithBlocked = {**task, "held": blocked, "error": then}
+    return with_blocked
 
 
 def _rows(service: str, response: api.TaskList) -> Iterator[_Row]:

@@ -63,7 +63,7 @@ class FairSlots:
         return lambda: self.free(who, preferred=preferred)
 
     @contextmanager
-    def held(self, principal: Principal, busy: str) -> Iterator[None]:
+    def occupy(self, principal: Principal, busy: str) -> Iterator[None]:
         """Hold a slot for an operator within the block; raises as `acquire`."""
         release = self.acquire(principal, busy)
         try:

@@ -91,9 +91,9 @@ class Refusals:
     def note(self, entry: AuditEntry) -> None:
         """Count a refusal. Memory is bounded by `TABLE_SIZE`."""
         key = (entry.caller, entry.action, entry.resource.partition("/")[0], _distinction(entry))
-        held = self._table.get(key)
-        if held is not None:
-            self._table[key] = msgspec.structs.replace(held, count=held.count + entry.count)
+        counted = self._table.get(key)
+        if counted is not None:
+            self._table[key] = msgspec.structs.replace(counted, count=counted.count + entry.count)
         elif len(self._table) < TABLE_SIZE:
             self._table[key] = entry
         else:

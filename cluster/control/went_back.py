@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from strongroom.cluster.control.policy import Action
 from strongroom.cluster.control.rules.exposure.lost_writes import MARGIN_S, Loss, last_seen_s
-from strongroom.cluster.control.rules.recovery.nodes_ahead import Ahead, write_claim
+from strongroom.cluster.control.rules.recovery.nodes_ahead import Ahead, write_report
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.audit import AuditEntry
@@ -41,10 +41,10 @@ async def suspend_if_ahead(store: SealedStore, node_id: str, find: Find, now_s: 
             loss = find(view, node.record, now_s)
         if loss is None:
             return None
-        claim = Ahead(*loss, shared_until_s=last_seen_s(view, node.record, now_s) - MARGIN_S)
+        report = Ahead(*loss, shared_until_s=last_seen_s(view, node.record, now_s) - MARGIN_S)
         steps: list[Step] = [
             Replace(node, replace(node.record, serials=(), public_keys=(), join=None)),
-            write_claim(view, node_id, claim),
+            write_report(view, node_id, report),
         ]
         if (status := view.node_statuses.get_intact(node_id)) is not None:
             steps.append(Replace(status, replace(status.record, state=NodeState.DOWN, since=now_s)))

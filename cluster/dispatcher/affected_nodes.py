@@ -53,28 +53,32 @@ def affected_nodes(
     for before, after in rollouts:
         if isinstance(one := after or before, RolloutRecord) and one.secret_id not in compared:
             yield Kind.ROLLOUT, set(_nodes_released(view, before, after))
-    if claiming := set(_nodes_with_claims(view, change)):
-        yield Kind.TASK, claiming
+    if with_former_tasks := set(_nodes_with_former_tasks(view, change)):
+        yield Kind.TASK, with_former_tasks
 
 
-def _nodes_with_claims(view: View, change: ViewChange) -> Iterator[NodeId]:
+def _nodes_with_former_tasks(view: View, change: ViewChange) -> Iterator[NodeId]:
     """Yield the nodes that keep files without a task, and those that may have that task now."""
     histories: list[Record | None] = []
     for kind, record_id, before, after in change.changed:
         if kind is Kind.TASK_HISTORY:
             histories += before, after
         elif kind is Kind.NODE_STATUS:
-            histories += (one.record for one in view.histories_claimed_by(NodeId(record_id)))
+            histories += (
+                one.record for one in view.histories_with_former_task_of(NodeId(record_id))
+            )
     kept = view.histories_with_kept_files()
     if kept and any(one.kind in _RESTRICTING for one in change.changed):
-        yield from (ended.node_id for one in kept for ended in one.record.open_claims())
+        yield from (ended.node_id for one in kept for ended in one.record.open_former_tasks())
     for history in histories:
         if isinstance(history, services.TaskHistoryRecord):
-            claims = [
-                one for one in history.open_claims() if one.claim is not services.ClaimState.ABSENT
+            former_tasks = [
+                one
+                for one in history.open_former_tasks()
+                if one.files_state is not services.FormerTaskState.ABSENT
             ]
-            tasks = view.tasks_of_service(ServiceId(history.id)) if claims else ()
-            yield from (ended.node_id for ended in claims)
+            tasks = view.tasks_of_service(ServiceId(history.id)) if former_tasks else ()
+            yield from (ended.node_id for ended in former_tasks)
             yield from (task.record.node_id for task in tasks)
 
 
@@ -105,10 +109,14 @@ def _compared(
     differs: dict[tuple[str, int | None, int | None, int | None], bool] = {}
     nodes: set[NodeId] = set()
     for task, service in tasks:
-        held, old, new = now.spec(task), then.version(task, secret_id), now.version(task, secret_id)
-        key = (service.id, None if held is None else held.number, old, new)
+        earlier, old, new = (
+            now.spec(task),
+            then.version(task, secret_id),
+            now.version(task, secret_id),
+        )
+        key = (service.id, None if earlier is None else earlier.number, old, new)
         if key not in differs:
-            spec = service.spec if held is None else held.spec
+            spec = service.spec if earlier is None else earlier.spec
             differs[key] = _files(spec, before, old) != _files(spec, after, new)
         if differs[key] or has_lost_files(task.node_id):
             nodes.add(task.node_id)
@@ -116,14 +124,14 @@ def _compared(
 
 
 def _files(
-    spec: services.ServiceSpec, secret: SecretRecord, held: VersionNumber | None
+    spec: services.ServiceSpec, secret: SecretRecord, earlier: VersionNumber | None
 ) -> list[object]:
     references = (one for one in spec.references if one.secret_id == secret.id)
-    return [file for one in references for file in files_of(one, secret, one.version or held)]
+    return [file for one in references for file in files_of(one, secret, one.version or earlier)]
 
 
 def _holds_before(view: View, change: ViewChange, secret_id: SecretId) -> RolloutHolds:
-    """Return what the rollouts of a secret held back before a change."""
+    """Return what the rollouts of a secret kept back before a change."""
     rollouts: dict[str, Record | None] = {s.record.id: s.record for s in view.rollouts.values()}
     # A rollout may change twice in one listing; its first change has the state before.
     rollouts |= {one.id: one.before for one in reversed(change.changed) if one.kind is Kind.ROLLOUT}

@@ -18,7 +18,7 @@ from strongroom.cluster.control.rules.delivery.delivery import Path, find_refusa
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.ids import NodeId, VersionNumber
 from strongroom.cluster.store.records import services
-from strongroom.cluster.store.records.deliveries import HeldSpec
+from strongroom.cluster.store.records.deliveries import EarlierSpec
 from strongroom.cluster.store.records.secrets import ConfigRecord, VersionedRecord, VersionState
 from strongroom.cluster.store.view import View
 
@@ -115,15 +115,15 @@ class Assigned:
     """
 
     _last: dict[
-        str, tuple[services.ServiceRecord, HeldSpec | None, Sources, wire.ServiceAssignment]
+        str, tuple[services.ServiceRecord, EarlierSpec | None, Sources, wire.ServiceAssignment]
     ] = field(default_factory=dict)
 
     def find(
-        self, service: services.ServiceRecord, held: HeldSpec | None, sources: Sources
+        self, service: services.ServiceRecord, earlier: EarlierSpec | None, sources: Sources
     ) -> wire.ServiceAssignment | None:
         """Return the assignment computed from exactly these records, or None."""
         last = self._last.get(service.id)
-        if last is None or last[0] is not service or last[1] is not held:
+        if last is None or last[0] is not service or last[1] is not earlier:
             return None
         same = len(last[2]) == len(sources) and all(
             one[0] is other[0] and one[1] == other[1]
@@ -134,14 +134,14 @@ class Assigned:
     def put(
         self,
         service: services.ServiceRecord,
-        held: HeldSpec | None,
+        earlier: EarlierSpec | None,
         sources: Sources,
         assignment: wire.ServiceAssignment,
     ) -> None:
         """Cache an assignment; a full cache is cleared first."""
         if len(self._last) >= MAX_CACHED and service.id not in self._last:
             self._last.clear()
-        self._last[service.id] = (service, held, sources, assignment)
+        self._last[service.id] = (service, earlier, sources, assignment)
 
 
 def assignments_of(
@@ -169,13 +169,13 @@ def assignments_of(
 def _assignment(
     view: View, task: services.TaskRecord, service: services.ServiceRecord, known: Assigned
 ) -> wire.ServiceAssignment:
-    held = view.holds.spec(task)
-    spec = held.spec if held is not None else service.spec
+    earlier = view.holds.spec(task)
+    spec = earlier.spec if earlier is not None else service.spec
     sources = tuple(_source(view, task, reference) for reference in spec.references)
-    found = known.find(service, held, sources)
+    found = known.find(service, earlier, sources)
     if found is None:
-        found = _computed(service, held, sources)
-        known.put(service, held, sources, found)
+        found = _computed(service, earlier, sources)
+        known.put(service, earlier, sources, found)
     return found
 
 
@@ -191,9 +191,9 @@ def _source(
 
 
 def _computed(
-    service: services.ServiceRecord, held: HeldSpec | None, sources: Sources
+    service: services.ServiceRecord, earlier: EarlierSpec | None, sources: Sources
 ) -> wire.ServiceAssignment:
-    spec = held.spec if held is not None else service.spec
+    spec = earlier.spec if earlier is not None else service.spec
     # Computed once for each template, however many targets it has.
     templates = {
         secret.id: secret
@@ -214,7 +214,7 @@ def _computed(
         name=service.name,
         uid=spec.uid,
         gid=spec.gid,
-        spec_number=held.number if held is not None else service.spec_number,
+        spec_number=earlier.number if earlier is not None else service.spec_number,
         files=tuple(sorted(files, key=lambda file: file.target)),
         on_change_signal=on_change.signal if on_change else "",
         on_change_command=on_change.command if on_change else (),
@@ -234,7 +234,7 @@ def files_of(
     secret: VersionedRecord | None,
     wanted: VersionNumber | None,
 ) -> Iterable[wire.FileSpec]:
-    """Yield the files of a reference; `wanted`: the version it is pinned to or held at."""
+    """Yield the files of a reference; `wanted`: the version it is pinned to or kept at."""
     if secret is None:
         return
     version = resolve(secret, wanted)

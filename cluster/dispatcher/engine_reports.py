@@ -1,8 +1,8 @@
-"""Stores what an agent reports of its container engine: held containers, and whether it can start
-them. Programs that run without their files are stored with the held containers.
+"""Stores what an agent reports of its container engine: blocked containers, and whether it can
+start them. Programs that run without their files are stored with the blocked containers.
 
-The report is part of the node's status, not of a task's: a held container may name a service that
-is not placed on the node, or does not exist. Any node can claim this, so it is only shown.
+The report is part of the node's status, not of a task's: a blocked container may name a service
+that is not placed on the node, or does not exist. Any node can report this, so it is only shown.
 """
 
 from dataclasses import dataclass
@@ -11,9 +11,9 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.protocol.ids import NodeId
-from strongroom.cluster.protocol.wire import MAX_HELD_CONTAINERS, EngineReport, UseReport
+from strongroom.cluster.protocol.wire import MAX_BLOCKED_CONTAINERS, EngineReport, UseReport
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records.members import EngineState, HeldStart
+from strongroom.cluster.store.records.members import BlockedStart, EngineState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import View
@@ -27,33 +27,33 @@ _WITHOUT_FILES: Final = "it runs without its files"
 class EngineNote:
     """The last report of one session. Before format 3 of the store, it exists only here."""
 
-    _held: tuple[HeldStart, ...] = ()
-    _without_files: tuple[HeldStart, ...] = ()
+    _blocked: tuple[BlockedStart, ...] = ()
+    _without_files: tuple[BlockedStart, ...] = ()
     _cannot_start: str = ""
 
     @property
     def state(self) -> EngineState | None:
         """What is stored; None if the agent has reported nothing of note."""
-        held = (*self._held, *self._without_files)
-        return EngineState(held, self._cannot_start) if held or self._cannot_start else None
+        blocked = (*self._blocked, *self._without_files)
+        return EngineState(blocked, self._cannot_start) if blocked or self._cannot_start else None
 
     def take_programs(self, report: UseReport) -> None:
         """Replace the programs that run without their files, within the same limits as `take`."""
         self._without_files = tuple(
-            HeldStart(one.program[:_NAME_LENGTH], "", one.service[:_NAME_LENGTH], _WITHOUT_FILES)
-            for one in report.without_files[:MAX_HELD_CONTAINERS]
+            BlockedStart(one.program[:_NAME_LENGTH], "", one.service[:_NAME_LENGTH], _WITHOUT_FILES)
+            for one in report.without_files[:MAX_BLOCKED_CONTAINERS]
         )
 
     def take(self, report: EngineReport) -> None:
         """Replace the last report, within limits that no node can exceed."""
-        self._held = tuple(
-            HeldStart(
+        self._blocked = tuple(
+            BlockedStart(
                 one.container[:_NAME_LENGTH],
                 one.volume[:_NAME_LENGTH],
                 one.service[:_NAME_LENGTH],
                 one.reason[:_REASON_LENGTH],
             )
-            for one in report.held[:MAX_HELD_CONTAINERS]
+            for one in report.held[:MAX_BLOCKED_CONTAINERS]
         )
         self._cannot_start = report.cannot_start[:_REASON_LENGTH]
 

@@ -1,6 +1,6 @@
 """Receives the list of a node's files, which a restored store compares with its receipts.
 
-The list is the node's own claim, also of a node that waits for admission and may have been evicted
+The list is the node's own word, also of a node that waits for admission and may have been evicted
 since the backup. So its size and duration are limited, and only well-formed ids and names are
 taken. The request is an empty message, and the only thing that such a node receives.
 """

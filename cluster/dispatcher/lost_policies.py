@@ -3,7 +3,7 @@
 A policy that was set after the backup is known only to the agents. Without it, their files would go
 to any image. So a node is sent the teams that it reports from another incarnation, until the store
 designates them too. They are sent under that old incarnation, so the agent reports them again in
-its next session, and the store need not remember anything. A node can claim any policy; that only
+its next session, and the store need not remember anything. A node can report any policy; that only
 restricts the node itself.
 """
 

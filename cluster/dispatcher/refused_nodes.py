@@ -44,8 +44,8 @@ async def hear_refused(
     node = (view.nodes.get(node_id) or stored).record
     return (
         NOT_ACCEPTED
-        if nodes_ahead.get_open_claim(view, node) is None
-        else nodes_ahead.explain_claim(node.name)
+        if nodes_ahead.get_open_report(view, node) is None
+        else nodes_ahead.explain_report(node.name)
     )
 
 

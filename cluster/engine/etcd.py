@@ -265,7 +265,7 @@ class EtcdEngine:
         )
 
     async def close(self) -> None:
-        """See `Engine.close`. Duties held here end when their leases expire."""
+        """See `Engine.close`. Duties won here end when their leases expire."""
         self._campaigns.close()
         self._calls.close()
         await self._channel.close()

@@ -100,7 +100,7 @@ def _record(request_id: bytes, value: bytes, lease: int) -> pb.RequestOp:
 
 def _stored(compare: interface.Compare) -> bytes:
     return (
-        etcd_channel.CAMPAIGN if isinstance(compare, interface.Held) else etcd_channel.DATA
+        etcd_channel.CAMPAIGN if isinstance(compare, interface.StillElected) else etcd_channel.DATA
     ) + compare.key
 
 

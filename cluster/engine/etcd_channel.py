@@ -127,7 +127,7 @@ class EtcdChannel:
     """One gRPC channel over the member's unix socket."""
 
     def __init__(self, socket_path: Path) -> None:
-        # Held while the channel lives, because it connects again after etcd restarted.
+        # Kept while the channel lives, because it connects again after etcd restarted.
         self._address = ExitStack()
         address = self._address.enter_context(short_address(socket_path))
         self._channel = grpc.aio.insecure_channel(f"unix:{address}", options=OPTIONS)

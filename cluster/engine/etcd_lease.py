@@ -19,7 +19,7 @@ import structlog
 from strongroom.cluster.engine import etcd_channel
 from strongroom.cluster.engine import etcd_pb2 as pb
 from strongroom.cluster.engine.etcd_watch import watch
-from strongroom.cluster.engine.interface import REQUEST_TTL_S, Held, prefix_end
+from strongroom.cluster.engine.interface import REQUEST_TTL_S, StillElected, prefix_end
 from strongroom.cluster.host.system import Clock
 
 log = structlog.get_logger()
@@ -91,13 +91,13 @@ async def revoke(channel: etcd_channel.EtcdChannel, lease: int) -> None:
 
 
 class EtcdDuty:
-    """A held duty: it counts as lost at the latest when its lease may have expired."""
+    """A duty that was won: it counts as lost at the latest when its lease may have expired."""
 
     def __init__(
         self,
         channel: etcd_channel.EtcdChannel,
         clock: Clock,
-        guard: Held,
+        guard: StillElected,
         lease: int,
         ttl_s: int,
         sent_s: float,
@@ -114,7 +114,7 @@ class EtcdDuty:
 
     def confirm(self, revision: int) -> None:
         """Record the revision at which the duty's key was written."""
-        self.guard = Held(self.guard.key, revision)
+        self.guard = StillElected(self.guard.key, revision)
 
     @property
     def is_over(self) -> bool:
@@ -177,7 +177,7 @@ class EtcdCampaigns:
     def __init__(self, channel: etcd_channel.EtcdChannel, clock: Clock) -> None:
         self._channel = channel
         self._clock = clock
-        self._held: set[EtcdDuty] = set()
+        self._duties: set[EtcdDuty] = set()
 
     @staticmethod
     def listing() -> pb.RangeRequest:
@@ -196,7 +196,7 @@ class EtcdCampaigns:
             try:
                 duty = await self._try(name, holder, ttl, take_over=take_over)
                 if duty is not None:
-                    self._held = {held for held in self._held if not held.is_over} | {duty}
+                    self._duties = {won for won in self._duties if not won.is_over} | {duty}
                     return duty
                 await self._vacancy(name)
             except grpc.aio.AioRpcError:
@@ -214,7 +214,7 @@ class EtcdCampaigns:
         sent_s = self._clock.boottime_s()
         lease = await grant(self._channel, ttl_s)
         # Renewals begin now: on slow disks the lease could end before the key is written.
-        duty = EtcdDuty(self._channel, self._clock, Held(name, 0), lease, ttl_s, sent_s)
+        duty = EtcdDuty(self._channel, self._clock, StillElected(name, 0), lease, ttl_s, sent_s)
         revision = None
         try:
             revision = await self._take(name, holder, lease, seen)
@@ -261,5 +261,5 @@ class EtcdCampaigns:
 
     def close(self) -> None:
         """Stop renewing the leases of all duties."""
-        for duty in self._held:
+        for duty in self._duties:
             duty.stop()

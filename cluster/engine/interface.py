@@ -52,15 +52,15 @@ class Unchanged(msgspec.Struct, frozen=True, gc=False):
     mod_revision: int
 
 
-class Held(Unchanged, frozen=True):
-    """Holds while the campaign named by `key` is held as it was at `mod_revision`.
+class StillElected(Unchanged, frozen=True):
+    """Holds while the campaign named by `key` has the winner that it had at `mod_revision`.
 
     Made only by `Leadership.guard`. Campaigns have a separate keyspace: `key` is not a key of the
     store.
     """
 
 
-Compare = Absent | Unchanged | Held
+Compare = Absent | Unchanged | StillElected
 
 
 def holds(compare: Compare, entry: Entry | None) -> bool:

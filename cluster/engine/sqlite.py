@@ -40,7 +40,7 @@ class SqliteEngine:
         self._read_thread = ThreadPoolExecutor(1, "store-read")
         self._changed = asyncio.Event()
         self._closed = False
-        self._held: set[_Duty] = set()
+        self._duties: set[_Duty] = set()
         self._resigned: dict[bytes, int] = {}
         """The revision of each duty's record that a full disk has left behind, by name."""
 
@@ -206,11 +206,11 @@ class SqliteEngine:
                 revision = await asyncio.shield(taking)
             except asyncio.CancelledError:
                 if (revision := await taking) is not None:
-                    await self.give_up(_Duty(self, interface.Held(key, revision)))
+                    await self.give_up(_Duty(self, interface.StillElected(key, revision)))
                 raise
             if revision is not None:
-                duty = _Duty(self, interface.Held(key, revision))
-                self._held.add(duty)
+                duty = _Duty(self, interface.StillElected(key, revision))
+                self._duties.add(duty)
                 return duty
             await self._wait(changed)
 
@@ -220,7 +220,7 @@ class SqliteEngine:
         Repeated while another program has locked the store: nobody else could take the duty before
         the next start. On a full disk, the next campaign deletes the record.
         """
-        self._held.discard(duty)
+        self._duties.discard(duty)
         drop = partial(self._file.drop_duty, duty.guard.key, duty.guard.mod_revision)
         dropped = False
         while not dropped:
@@ -272,7 +272,7 @@ class SqliteEngine:
         if self._closed:
             return
         self._closed = True
-        for duty in self._held:
+        for duty in self._duties:
             duty.end()
         self._wake()
         await asyncio.to_thread(self._shut_down)
@@ -285,9 +285,9 @@ class SqliteEngine:
 
 
 class _Duty:
-    """A duty held in this process."""
+    """A duty that was won in this process."""
 
-    def __init__(self, engine: SqliteEngine, guard: interface.Held) -> None:
+    def __init__(self, engine: SqliteEngine, guard: interface.StillElected) -> None:
         self._engine = engine
         self.guard = guard
         self._ended = asyncio.Event()

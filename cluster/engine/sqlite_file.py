@@ -124,7 +124,7 @@ def current_entry(db: sqlite3.Connection, key: bytes) -> interface.Entry | None:
 
 def compared_entry(db: sqlite3.Connection, compare: interface.Compare) -> interface.Entry | None:
     """Return the current entry that a compare checks."""
-    if not isinstance(compare, interface.Held):
+    if not isinstance(compare, interface.StillElected):
         return current_entry(db, compare.key)
     row = db.execute("SELECT holder, revision FROM duty WHERE name = ?", (compare.key,)).fetchone()
     return None if row is None else interface.Entry(compare.key, row[0].encode(), row[1], row[1])

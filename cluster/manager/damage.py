@@ -32,7 +32,7 @@ CAMPAIGN_TTL_S: Final = 5.0
 POLL_S: Final = 1.0
 PAGE: Final = "docs/how-to/audit.md#integrity"
 MAX_NAMED: Final = 5
-_WITH_CLAIMED_NAME: Final = (Kind.SECRET, Kind.CONFIG, Kind.SERVICE, Kind.NODE, Kind.MANAGER)
+_WITH_NAME_ENTRY: Final = (Kind.SECRET, Kind.CONFIG, Kind.SERVICE, Kind.NODE, Kind.MANAGER)
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +109,7 @@ def damage_findings(
 def _is_wholly_damaged(view: View, kind: str) -> bool:
     if kind == Kind.SECRET_VALUE:
         return view.secret_values.is_wholly_damaged
-    return kind in _WITH_CLAIMED_NAME and view.table(Kind(kind)).is_wholly_damaged
+    return kind in _WITH_NAME_ENTRY and view.table(Kind(kind)).is_wholly_damaged
 
 
 def _damaged_names(view: View, kind: str) -> Iterator[str]:
@@ -122,7 +122,9 @@ def _damaged_names(view: View, kind: str) -> Iterator[str]:
                 for version in source.record.versions:
                     if view.secret_values.is_version_damaged(source.record.id, version.number):
                         yield f"version {version.number} of {source.record.name}"
-        elif kind in _WITH_CLAIMED_NAME:
+        elif kind in _WITH_NAME_ENTRY:
             table = view.table(Kind(kind))
-            claims = (stored.record for stored in view.names.intact())
-            yield from (claim.name for claim in claims if table.is_damaged(claim.owner))
+            name_entries = (stored.record for stored in view.names.intact())
+            yield from (
+                name_entry.name for name_entry in name_entries if table.is_damaged(name_entry.owner)
+            )

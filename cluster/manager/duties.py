@@ -278,7 +278,7 @@ class Duties:
         try:
             await self._perform(leadership)
         finally:
-            # After any error: duties that are held but not performed would be done by no manager.
+            # After any error: duties that were won but not performed would be done by no manager.
             with contextlib.suppress(ClusterError):
                 await leadership.resign()
 

@@ -32,7 +32,7 @@ class JoinAttempt:
     """One run of the command on the joining manager."""
 
     def __init__(self, config: Config, changing: asyncio.Lock) -> None:
-        """`changing`: held by whatever changes the manager's state."""
+        """`changing`: locked by whatever changes the manager's state."""
         self._config = config
         self.background = Background(changing)
         self.abandoned = asyncio.Event()

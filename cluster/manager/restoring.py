@@ -255,6 +255,6 @@ def removals(view: View) -> Iterator[Step]:
             gone = replaced(manager.record, state=ManagerState.REMOVED, serials=(), pending=None)
             yield Replace(manager, gone)
     yield from waiting_rights.suspend_members(view, retains_serials=False)
-    for claim in view.names.values():
-        if claim.record.id.startswith(name_id(Kind.MANAGER, "")):
-            yield Remove(claim)
+    for name_entry in view.names.values():
+        if name_entry.record.id.startswith(name_id(Kind.MANAGER, "")):
+            yield Remove(name_entry)

@@ -207,7 +207,7 @@ class RootKeyDuty:
         if rotation is None:
             return RECHECK_S
         match rotation.step:
-            case cluster.RootKeyStep.SHARE if not self._is_held(rotation):
+            case cluster.RootKeyStep.SHARE if not self._has_new_key(rotation):
                 await self._shares.make(self._made)
                 return POLL_S
             case cluster.RootKeyStep.SHARE if keys.managers_without_new_key(view):
@@ -232,7 +232,7 @@ class RootKeyDuty:
                 )
         return 0.0
 
-    def _is_held(self, rotation: cluster.RootKeyRotation) -> bool:
+    def _has_new_key(self, rotation: cluster.RootKeyRotation) -> bool:
         """Return whether a manager that runs has the new root key, and can hand it on."""
         alive = self._holder.alive()
         return any(

@@ -49,7 +49,7 @@ NOTICES: Final = "notices"
 """Capability: a manager knows which parts of an OnChangeResult's error are no failure."""
 MAX_INVENTORY_PARTS: Final = 128
 """Limit of the Inventory messages for one request."""
-MAX_HELD_CONTAINERS: Final = 64
+MAX_BLOCKED_CONTAINERS: Final = 64
 """Limit of the containers in an EngineReport."""
 MAX_HELD_PARTS: Final = 64
 """Limit of the Held messages after a Hello."""
@@ -376,7 +376,7 @@ class VolumeReport(msgspec.Struct, frozen=True, tag="volumes"):
     volumes: tuple[VolumeUse, ...]
 
 
-class HeldContainer(msgspec.Struct, frozen=True, array_like=True):
+class BlockedContainer(msgspec.Struct, frozen=True, array_like=True):
     """A container that does not run because one of its volumes was refused."""
 
     container: str
@@ -388,14 +388,14 @@ class HeldContainer(msgspec.Struct, frozen=True, array_like=True):
 
 
 class EngineReport(msgspec.Struct, frozen=True, tag="engine"):
-    """Reports the node's held containers; sent in each session and when it changes.
+    """Reports the node's blocked containers; sent in each session and when it changes.
 
     Sent only to a manager whose Welcome lists `ENGINE_REPORTS`.
     """
 
-    held: tuple[HeldContainer, ...] = ()
+    held: tuple[BlockedContainer, ...] = ()
     cannot_start: str = ""
-    """Why the agent cannot start held containers; empty if it can, or has no volumes."""
+    """Why the agent cannot start blocked containers; empty if it can, or has no volumes."""
 
 
 class Use(StrEnum):

@@ -82,7 +82,7 @@ class Batcher:
         self._filled = asyncio.Event()
         self._lanes = [_Lane(self, ChainHead(manager_id, boot, number)) for number in range(LANES)]
         self.turn = asyncio.Lock()
-        """Held by the lane that sends."""
+        """Locked by the lane that sends."""
         self._closed = False
 
     async def submit(self, write: Pending) -> int:

@@ -22,7 +22,7 @@ import msgspec
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId, TaskId, VersionNumber
 from strongroom.cluster.store.records.deliveries import (
     DeliveryRecord,
-    HeldSpec,
+    EarlierSpec,
     ReceiptRecord,
     RolloutRecord,
     RolloutState,
@@ -238,8 +238,8 @@ def includes_new_tasks(rollout: RolloutRecord) -> bool:
     return rollout.canary_passed and rollout.state is RolloutState.RUNNING
 
 
-def held_number(rollout: RolloutRecord, target: RolloutTarget | None) -> int | None:
-    """Return the version or spec number that a task is held at; None: it gets the change."""
+def earlier_number_of(rollout: RolloutRecord, target: RolloutTarget | None) -> int | None:
+    """Return the version or spec number that a task is kept at; None: it gets the change."""
     good = rollout.before_version or rollout.before_spec_number
     if target is None:
         return None if includes_new_tasks(rollout) else good
@@ -255,8 +255,8 @@ class _Open:
     rollout: RolloutRecord
     targets: dict[TaskId, RolloutTarget]
 
-    def held(self, task: TaskId) -> int | None:
-        return held_number(self.rollout, self.targets.get(task))
+    def earlier_number(self, task: TaskId) -> int | None:
+        return earlier_number_of(self.rollout, self.targets.get(task))
 
 
 class RolloutHolds:
@@ -266,7 +266,8 @@ class RolloutHolds:
         self._of_secret: dict[SecretId, _Open] = {}
         self._of_service: dict[ServiceId, _Open] = {}
         self._holding = defaultdict[SecretId, set[ServiceId]](set)
-        """Services with a held spec that refers to a secret; every line of a list needs them."""
+        """Services with an earlier spec that refers to a secret; every line of a list needs
+        them."""
         for rollout in rollouts:
             self.put(rollout)
 
@@ -313,40 +314,42 @@ class RolloutHolds:
                 del self._holding[secret_id]
 
     def version(self, task: TaskRecord, secret_id: SecretId) -> VersionNumber | None:
-        """Return the version of a secret that a task is held at; None: the primary."""
+        """Return the version of a secret that a task is kept at; None: the primary."""
         entry = self._of_secret.get(secret_id)
-        number = entry.held(TaskId(task.id)) if entry is not None else None
+        number = entry.earlier_number(TaskId(task.id)) if entry is not None else None
         return VersionNumber(number) if number is not None else None
 
-    def spec(self, task: TaskRecord) -> HeldSpec | None:
-        """Return the spec that a task is held at; None: the service's current spec."""
+    def spec(self, task: TaskRecord) -> EarlierSpec | None:
+        """Return the spec that a task is kept at; None: the service's current spec."""
         entry = self._of_service.get(task.service_id)
-        number = entry.held(TaskId(task.id)) if entry is not None else None
+        number = entry.earlier_number(TaskId(task.id)) if entry is not None else None
         if entry is None or number is None:
             return None
-        return next((held for held in entry.rollout.held_specs if held.number == number), None)
+        return next(
+            (earlier for earlier in entry.rollout.held_specs if earlier.number == number), None
+        )
 
-    def held_specs(self) -> Iterator[tuple[ServiceId, HeldSpec]]:
-        """Yield every held spec of the open rollouts."""
+    def earlier_specs(self) -> Iterator[tuple[ServiceId, EarlierSpec]]:
+        """Yield every earlier spec of the open rollouts."""
         for service_id, entry in self._of_service.items():
-            for held in entry.rollout.held_specs:
-                yield service_id, held
+            for earlier in entry.rollout.held_specs:
+                yield service_id, earlier
 
-    def held_uids(self) -> dict[str, frozenset[int]]:
-        """Return the uids of held specs, which tasks may still run with, by service id."""
+    def earlier_uids(self) -> dict[str, frozenset[int]]:
+        """Return the uids of earlier specs, which tasks may still run with, by service id."""
         uids: dict[str, frozenset[int]] = {}
-        for service_id, held in self.held_specs():
-            uids[service_id] = uids.get(service_id, frozenset()) | {held.spec.uid}
+        for service_id, earlier in self.earlier_specs():
+            uids[service_id] = uids.get(service_id, frozenset()) | {earlier.spec.uid}
         return uids
 
     def services_holding(self, secret_id: SecretId) -> frozenset[ServiceId]:
-        """Return the services with a held spec that refers to a secret."""
+        """Return the services with an earlier spec that refers to a secret."""
         return frozenset(self._holding.get(secret_id, ()))
 
 
 def _referred(rollout: RolloutRecord) -> set[SecretId]:
-    """Return the secrets and configs that a rollout's held specs refer to."""
-    return {one.secret_id for held in rollout.held_specs for one in held.spec.references}
+    """Return the secrets and configs that a rollout's earlier specs refer to."""
+    return {one.secret_id for earlier in rollout.held_specs for one in earlier.spec.references}
 
 
 def nodes_moved(
@@ -357,7 +360,7 @@ def nodes_moved(
     before = before if before is not None and is_holding(before) else None
     after = after if after is not None and is_holding(after) else None
     old, new = _different(before, after)
-    then, now = _held(before, old), _held(after, new)
+    then, now = _earlier_numbers(before, old), _earlier_numbers(after, new)
     moved = {task[1] for task in then.keys() | now.keys() if then.get(task) != now.get(task)}
     return frozenset(moved), _default(before) != _default(after)
 
@@ -373,21 +376,21 @@ def _different(
     return [old[at] for at in places if at < len(old)], [new[at] for at in places]
 
 
-def _held(
+def _earlier_numbers(
     rollout: RolloutRecord | None, targets: Iterable[RolloutTarget]
 ) -> dict[tuple[ServiceId, NodeId], int]:
-    """Return the numbers that some targets of a rollout are held at."""
+    """Return the numbers that some targets of a rollout are kept at."""
     return {
         (target.service_id, target.node_id): number
         for target in targets
-        if rollout is not None and (number := held_number(rollout, target)) is not None
+        if rollout is not None and (number := earlier_number_of(rollout, target)) is not None
     }
 
 
 def _default(rollout: RolloutRecord | None) -> int | None:
     if rollout is None or not is_holding(rollout):
         return None
-    return held_number(rollout, None)
+    return earlier_number_of(rollout, None)
 
 
 class Use(NamedTuple):

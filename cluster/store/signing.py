@@ -57,10 +57,10 @@ def required_teams(view: View, service: ServiceRecord) -> list[str]:
 
 def services_under(view: View, policy: SigningPolicyRecord) -> list[ServiceRecord]:
     """Return the intact services that a policy may apply to, also by an earlier spec."""
-    claim = view.names.get_intact(policy.id)
-    if claim is None:
+    name_entry = view.names.get_intact(policy.id)
+    if name_entry is None:
         return []
-    owner = claim.record.owner
+    owner = name_entry.record.owner
     ids = {owner} if policy.subject_kind is Kind.SERVICE else view.service_ids_with_secret(owner)
     return [stored.record for stored in view.services.intact(frozenset(ids))]
 

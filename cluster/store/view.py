@@ -69,7 +69,7 @@ from strongroom.cluster.store.records.secrets import (
     VersionState,
 )
 from strongroom.cluster.store.records.services import (
-    ClaimState,
+    FormerTaskState,
     ServiceRecord,
     TaskHistoryRecord,
     TaskRecord,
@@ -162,9 +162,9 @@ def terms(record: Record) -> Iterable[Term]:  # noqa: C901, PLR0911, PLR0912  # 
 
 
 def _history_terms(history: TaskHistoryRecord) -> Iterable[Term]:
-    claims = history.open_claims()
-    yield from (("history.claim", ended.node_id) for ended in claims)
-    if any(ended.claim is not ClaimState.ABSENT for ended in claims):
+    former_tasks = history.open_former_tasks()
+    yield from (("history.former-task", ended.node_id) for ended in former_tasks)
+    if any(ended.files_state is not FormerTaskState.ABSENT for ended in former_tasks):
         yield "history.kept", ""
 
 
@@ -175,10 +175,10 @@ def _team_terms(team: TeamRecord) -> Iterable[Term]:
         yield from ((index, name) for name in names)
 
 
-def _name_terms(claim: NameRecord) -> Iterable[Term]:
-    if claim.taken_by:
-        yield "name.taken-by", claim.taken_by
-    if claim.kept is not None:
+def _name_terms(name_entry: NameRecord) -> Iterable[Term]:
+    if name_entry.taken_by:
+        yield "name.taken-by", name_entry.taken_by
+    if name_entry.kept is not None:
         yield "name.kept", ""
 
 
@@ -403,17 +403,19 @@ class View:
         """Return the tasks of a service."""
         return self.tasks.pick(self._indexes.get("task.service", service_id))
 
-    def has_claims_concerning(self, node_id: NodeId) -> bool:
-        """Return whether a node has an open claim, or may have the task that another one claims."""
-        own = self._indexes.get("history.claim", node_id)
+    def has_former_tasks_concerning(self, node_id: NodeId) -> bool:
+        """Return whether a node has a former task, or may have the replacement of another's."""
+        own = self._indexes.get("history.former-task", node_id)
         return bool(own or self._indexes.get("history.kept", ""))
 
-    def histories_claimed_by(self, node_id: NodeId) -> tuple[Stored[TaskHistoryRecord], ...]:
-        """Return the intact histories in which a node has an open claim."""
-        return self.task_histories.intact(self._indexes.get("history.claim", node_id))
+    def histories_with_former_task_of(
+        self, node_id: NodeId
+    ) -> tuple[Stored[TaskHistoryRecord], ...]:
+        """Return the intact histories in which a node has an open former task."""
+        return self.task_histories.intact(self._indexes.get("history.former-task", node_id))
 
     def histories_with_kept_files(self) -> tuple[Stored[TaskHistoryRecord], ...]:
-        """Return the intact histories with an open claim of a node that has returned."""
+        """Return the intact histories with an open former task of a node that has returned."""
         return self.task_histories.intact(self._indexes.get("history.kept", ""))
 
     def receipts_of_node(self, node_id: NodeId) -> tuple[Stored[ReceiptRecord], ...]:
@@ -438,7 +440,7 @@ class View:
         return self.receipts.pick(self._indexes.get("receipt.secret", secret_id))
 
     def services_referring_to(self, secret_id: SecretId) -> tuple[Stored[ServiceRecord], ...]:
-        """Return the services whose current, previous or held spec refers to a secret."""
+        """Return the services whose current, previous or earlier spec refers to a secret."""
         return self.services.pick(self.service_ids_with_secret(secret_id))
 
     def service_ids_with_secret(self, secret_id: str) -> frozenset[str]:

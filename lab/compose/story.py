@@ -18,7 +18,7 @@ from strongroom.lab.stage import BLUE, RED, SERVICES, Service, Step
 from strongroom.lab.steps import disk, failover, placing, rotation, unlocking
 
 NOT_SHOWN = {"blue was sent a signal"}
-"""Claims of the steps that containers cannot show."""
+"""Checks of the steps that containers cannot show."""
 _ATTACKER = ("python3", "-I", "/app/attacker.py")
 _FLAGS = {"nosuid", "nodev", "noexec", "noswap"}
 
@@ -80,8 +80,8 @@ def show_files(lab: ContainerLab) -> None:
     """Show the files and their mount, from both sides."""
     for service in SERVICES:
         seen, stored = lab.digest_in_place(service), lab.digest_of(lab.value_file(service.secret))
-        claim = f"{service.name} reads exactly what was stored"
-        lab.narrator.observe(claim, seen=bool(seen) and seen == stored)
+        check = f"{service.name} reads exactly what was stored"
+        lab.narrator.observe(check, seen=bool(seen) and seen == stored)
     _show_mount(lab, (*EXEC, RED.node), str(lab.mount_of(RED)), {"rw", *_FLAGS})
     # The engine drops nosuid, nodev and noexec on a read-only mount of a volume: only the agent's
     # side is promised. noswap is a property of the file system and holds for both.
@@ -137,8 +137,8 @@ def _as(lab: ContainerLab, service: Service, *words: str) -> Done:
     return lab.shell.attempt(*lab.exec_words(service, *_ATTACKER, *words))
 
 
-def _control(lab: ContainerLab, claim: str, told: str) -> None:
-    lab.narrator.observe(f"control: {claim}", seen=told.startswith("got in"))
+def _control(lab: ContainerLab, check: str, told: str) -> None:
+    lab.narrator.observe(f"control: {check}", seen=told.startswith("got in"))
 
 
 def search(lab: ContainerLab) -> None:

@@ -26,14 +26,14 @@ def hold(context: Context, count: int) -> list[ssl.SSLSocket]:
     host, _, port = context.endpoints[0].rpartition(":")
     control = [b64decode(der) for der in context.control]
     tls = client_context(control, context.chain_pem.encode(), context.key_pem.reveal())
-    held = []
+    opened = []
     for _ in range(count):
         with suppress(OSError):
             plain = socket.create_connection((host, int(port)), timeout=10)
             one = tls.wrap_socket(plain)
             one.sendall(_UNFINISHED)
-            held.append(one)
-    return held
+            opened.append(one)
+    return opened
 
 
 def is_open(connection: ssl.SSLSocket, patience_s: float) -> bool:
@@ -50,8 +50,8 @@ def is_open(connection: ssl.SSLSocket, patience_s: float) -> bool:
 def main(words: list[str]) -> int:
     """Hold what the manager lets one hold."""
     name, count, *holding = words
-    held = hold(ContextFiles(read_settings()).load(name), int(count))
-    still = sum(is_open(connection, _LOOK_S / len(held)) for connection in held)
+    opened = hold(ContextFiles(read_settings()).load(name), int(count))
+    still = sum(is_open(connection, _LOOK_S / len(opened)) for connection in opened)
     sys.stdout.write(f"{name} holds {still} of {count} connections\n")
     sys.stdout.flush()
     if holding:

@@ -42,7 +42,7 @@ class RaftosEngine:
     ) -> interface.Outcome:
         """See `Engine.transact`."""
         interface.check_transaction(request_id, compares, operations)
-        if any(isinstance(compare, interface.Held) for compare in compares):
+        if any(isinstance(compare, interface.StillElected) for compare in compares):
             raise NotExpressible("duties")
 
         def change(stored: Stored) -> interface.Outcome:

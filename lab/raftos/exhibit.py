@@ -99,9 +99,9 @@ async def _awaited(run: Run) -> Observed:
 
 def table(observed: Mapping[str, Observed]) -> str:
     """Return a row an observation, a column a kind."""
-    claims = next(iter(observed.values()))
+    first = next(iter(observed.values()))
     rows = [["", *observed]]
-    rows += [[claim, *(str(one[claim]) for one in observed.values())] for claim in claims]
+    rows += [[row, *(str(one[row]) for one in observed.values())] for row in first]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = ("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
     return "\n".join(lines) + "\n"

@@ -82,9 +82,9 @@ def _repair(lab: Lab) -> None:
     found = rotation(lab)
     lab.shell.run("strongroom", "secret", "ls")
     lab.narrator.look_at("the new version of twitter's credential. The warning is gone.")
-    claim = "the same rotation resumed automatically and finished"
+    check = "the same rotation resumed automatically and finished"
     same = (found["operation"], found["step"]) == (operation, "done")
-    lab.narrator.observe(claim, seen=same)
+    lab.narrator.observe(check, seen=same)
     lab.narrator.observe(
         "twitter's file holds a new credential", seen=lab.digest_in_place(TWITTER) != before
     )

@@ -96,8 +96,8 @@ def _rotate_the_rest(lab: Lab) -> None:
     lab.narrator.observe("nothing is left to rotate", seen="must be rotated" not in listed.said)
     lab.shell.run("strongroom", "node", "exposure", _NODE)
     exposure = lab.shell.ask("strongroom", "node", "exposure", _NODE)
-    claim = "versions that the node had and that are still in use"
-    lab.narrator.observe(claim, seen=exposure["live"], expected=0)
+    check = "versions that the node had and that are still in use"
+    lab.narrator.observe(check, seen=exposure["live"], expected=0)
 
 
 def _try(lab: Lab) -> None:

@@ -73,8 +73,8 @@ def _pull(lab: Lab) -> None:
     lab.wait_until("twitter noticed", lambda: output_of(lab, "twitter")[-1] == _WITHOUT, "twitter")
     lab.narrator.observe("twitter keeps running, and makes no calls", seen=True)
     lent_to_red = lab.digest_in_place(RED) == lab.digest_of(lab.value_file(RED.secret))
-    claim = "control: red's leased file is still there, because its node reaches the managers"
-    lab.narrator.observe(claim, seen=lent_to_red)
+    check = "control: red's leased file is still there, because its node reaches the managers"
+    lab.narrator.observe(check, seen=lent_to_red)
 
 
 def _rotate_meanwhile(lab: Lab) -> None:

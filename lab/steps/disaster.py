@@ -66,8 +66,8 @@ def _restore(lab: Lab) -> None:
         _move(lab, _MOVES, _SECOND)
         lab.wait_until(f"{_MOVES} has reported", lambda: bool(_lost(lab)), _SECOND, _MOVES)
         _second(lab, "backup", "lost")
-        claim = f"{_MOVES} has a newer version of"
-        lab.narrator.observe(claim, seen=_lost(lab), expected=[RED.secret])
+        check = f"{_MOVES} has a newer version of"
+        lab.narrator.observe(check, seen=_lost(lab), expected=[RED.secret])
         _admit(lab, _MOVES)
         lab.wait_until(
             f"{_MOVES} is ready", lambda: _MOVES in _ready(lab, *_WORDS), _SECOND, _MOVES
@@ -112,12 +112,12 @@ def _disobey(lab: Lab) -> None:
     before = str(lab.value_file(_newer(RED.secret)))
     wrong = str(lab.value_file(BLUE.secret))
     done = _rotate_in_vain(lab, "strongroom", "secret", "rotate", RED.secret, wrong)
-    claim = f"the first site rotates a secret, and {_MOVES} does not apply the change"
-    lab.narrator.observe(claim, seen=done.code == _STILL_WAITING and _reads(lab, before))
+    check = f"the first site rotates a secret, and {_MOVES} does not apply the change"
+    lab.narrator.observe(check, seen=done.code == _STILL_WAITING and _reads(lab, before))
     done = _rotate_in_vain(lab, *_WORDS, "secret", "rotate", TWITTER.secret, wrong)
     issued = lab.digest_of(lab.value_file(TWITTER.secret))
-    claim = f"the second site rotates a secret, and {_LOST} does not apply the change"
-    lab.narrator.observe(claim, seen=lab.digest_in_place(TWITTER) == issued)
+    check = f"the second site rotates a secret, and {_LOST} does not apply the change"
+    lab.narrator.observe(check, seen=lab.digest_in_place(TWITTER) == issued)
 
 
 def _end(lab: Lab) -> None:

@@ -66,8 +66,8 @@ def search_disks(
         return
     blind = lab.shell.look(*words, str(directory))
     proves_nothing = blind.code == 1 and "proves nothing" in blind.stdout
-    claim = "control: without the planted value, the search reports that it proves nothing"
-    lab.narrator.observe(claim, seen=proves_nothing)
+    check = "control: without the planted value, the search reports that it proves nothing"
+    lab.narrator.observe(check, seen=proves_nothing)
 
 
 STEP = Step(

@@ -23,7 +23,7 @@ class FileWatch:
 
     def __init__(self, lab: Lab, service: Service, wanted: bytes) -> None:
         self.seen_at: float | None = None
-        """When the file held `wanted`, on the steady clock."""
+        """When the file had `wanted`, on the steady clock."""
         self._path: Path | None = None
         if service.node in lab.processes:
             root = Path(f"/proc/{lab.processes[service.node].popen.pid}/root")

@@ -11,8 +11,8 @@ def _run(lab: Lab) -> None:
         return
     for service in SERVICES:
         seen, stored = lab.digest_in_place(service), lab.digest_of(lab.value_file(service.secret))
-        claim = f"{service.name} reads exactly what was stored"
-        lab.narrator.observe(claim, seen=bool(seen) and seen == stored)
+        check = f"{service.name} reads exactly what was stored"
+        lab.narrator.observe(check, seen=bool(seen) and seen == stored)
     if lab.capabilities.means is Means.SHARED:
         _show_shared_directory(lab)
     else:

@@ -81,8 +81,8 @@ def attempt(lab: Lab, attacker: Service, way: str, words: list[str], control: Co
     kept_out = done.code == 1 and done.stdout.startswith("kept out")
     lab.narrator.observe(f"{attacker.name} is kept out {way}", seen=kept_out)
     allowed = lab.shell.attempt(*control.prefix, *program, *(control.words or words))
-    claim = f"control: {control.who}, outside {attacker.name}'s sandbox, gets in {way}"
-    lab.narrator.observe(claim, seen=allowed.stdout.startswith("got in"))
+    check = f"control: {control.who}, outside {attacker.name}'s sandbox, gets in {way}"
+    lab.narrator.observe(check, seen=allowed.stdout.startswith("got in"))
 
 
 def _workload_socket(lab: Lab, service: Service) -> str:

@@ -44,12 +44,12 @@ def _rotate_and_kill(lab: Lab) -> None:
 def _judge_rotations(lab: Lab, told: list[str], last: str) -> None:
     versions = [int(found[1]) for line in told if (found := re.match(r"version (\d+) on", line))]
     expected = list(range(2, 2 + _ROTATIONS))
-    claim = "versions that the rotations acknowledged"
-    lab.narrator.observe(claim, seen=versions, expected=expected)
+    check = "versions that the rotations acknowledged"
+    lab.narrator.observe(check, seen=versions, expected=expected)
     shown = lab.shell.ask("strongroom", "secret", "inspect", BLUE.secret)
     stored = sorted(int(one["number"]) for one in shown["versions"])
-    claim = "versions stored: none lost, none applied twice"
-    lab.narrator.observe(claim, seen=stored, expected=[1, *expected])
+    check = "versions stored: none lost, none applied twice"
+    lab.narrator.observe(check, seen=stored, expected=[1, *expected])
     if lab.capabilities.delivery:
         return
     in_place = lab.digest_in_place(BLUE) == lab.digest_of(lab.value_file(last))
@@ -77,8 +77,8 @@ def _lose_majority(lab: Lab) -> None:
 def _wait_in_vain(lab: Lab, rotation: Running) -> None:
     lab.narrator.say("The command is waiting for a majority. The lab watches it for three seconds.")
     pause(3)
-    claim = "without a majority the rotation is not acknowledged"
-    lab.narrator.observe(claim, seen=rotation.is_running)
+    check = "without a majority the rotation is not acknowledged"
+    lab.narrator.observe(check, seen=rotation.is_running)
     if not lab.capabilities.delivery:
         unchanged = lab.digest_in_place(RED) == lab.digest_of(lab.value_file(RED.secret))
         lab.narrator.observe("red reads its secret as before", seen=unchanged)

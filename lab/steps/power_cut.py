@@ -23,8 +23,8 @@ def _cut_power(lab: Lab) -> None:
     for name in lab.managers:
         lab.processes.kill(name)
     done = lab.shell.attempt("strongroom", "secret", "ls")
-    claim = "no manager responds: the command's exit code is"
-    lab.narrator.observe(claim, seen=done.code, expected=_NO_MANAGER_CAN_ANSWER)
+    check = "no manager responds: the command's exit code is"
+    lab.narrator.observe(check, seen=done.code, expected=_NO_MANAGER_CAN_ANSWER)
     if lab.capabilities.delivery:
         return
     reads = [lab.digest_in_place(one) == lab.digest_of(_value(lab, one.secret)) for one in SERVICES]
@@ -38,8 +38,8 @@ def _value(lab: Lab, name: str) -> Path:
 def _start_locked(lab: Lab) -> None:
     start_locked(lab, missing(lab))
     done = lab.shell.attempt("strongroom", "secret", "ls")
-    claim = "still no manager responds: the command's exit code is"
-    lab.narrator.observe(claim, seen=done.code, expected=_NO_MANAGER_CAN_ANSWER)
+    check = "still no manager responds: the command's exit code is"
+    lab.narrator.observe(check, seen=done.code, expected=_NO_MANAGER_CAN_ANSWER)
     open_ports = sorted(set(ports.listening(lab.layout.ports)) - {lab.layout.third_party_port})
     lab.narrator.observe("ports on which a locked manager listens", seen=open_ports, expected=[])
 
@@ -83,15 +83,15 @@ def _thiefs_command(lab: Lab, loot: Path) -> list[str]:
 def _unlock(lab: Lab) -> None:
     key = lab.layout.unlock_key
     first, *others = lab.managers
-    claim = "one unlocked manager of three is not a majority, so it is not ready"
+    check = "one unlocked manager of three is not a majority, so it is not ready"
     if others:
         lab.shell.run(*unlock_words(lab, first), "--detach", stdin=key)
         socket = ["--admin-socket", str(lab.layout.admin_socket(first))]
         lab.shell.run("strongroom", "status", *socket)
         ready = lab.shell.ask("strongroom", "status", *socket)["ready"]
-        lab.narrator.observe(claim, seen=not ready)
+        lab.narrator.observe(check, seen=not ready)
     else:
-        lab.narrator.not_shown(claim, NEEDS_THREE_MANAGERS)
+        lab.narrator.not_shown(check, NEEDS_THREE_MANAGERS)
     for name in others or [first]:
         lab.shell.run(*unlock_words(lab, name), stdin=key)
     show_all_ready(lab)

@@ -29,8 +29,8 @@ def _write(lab: Lab) -> None:
         return
     told = _exhibit(lab, "together")
     (row,) = told.values()
-    claim = "raftos: writes without a response, of five concurrent writes"
-    lab.narrator.observe(claim, seen=int(row["raftos"]) < 5)
+    check = "raftos: writes without a response, of five concurrent writes"
+    lab.narrator.observe(check, seen=int(row["raftos"]) < 5)
     lab.narrator.observe("etcd acknowledges all five", seen=int(row["etcd"]), expected=5)
     acknowledged, read = _exhibit(lab, "large").values()
     lost = (acknowledged["raftos"], read["raftos"])
@@ -56,8 +56,8 @@ def judge_split(narrator: Narrator, told: Table) -> None:
         "control: with the majority counted correctly", seen=int(sides["repaired"]), expected=0
     )
     narrator.observe("etcd: sides that acknowledge", seen=int(sides["etcd"]), expected=0)
-    claim = "control: etcd continues once the partition has healed"
-    narrator.observe(claim, seen=after["etcd"] == "True")
+    check = "control: etcd continues once the partition has healed"
+    narrator.observe(check, seen=after["etcd"] == "True")
 
 
 def _vote(lab: Lab) -> None:
@@ -69,12 +69,12 @@ def _vote(lab: Lab) -> None:
 def judge_votes(narrator: Narrator, told: Table) -> None:
     """Record what the rows of the votes say, and what they should."""
     before, after = told.values()
-    claim = "control: without a restart, both vote once in a term"
-    narrator.observe(claim, seen=(before["raftos"], before["etcd"]), expected=("1", "1"))
-    claim = "raftos: candidates that got one node's vote after a restart"
-    narrator.observe(claim, seen=int(after["raftos"]), expected=2)
-    claim = "etcd: candidates that got one node's vote after a restart"
-    narrator.observe(claim, seen=int(after["etcd"]), expected=1)
+    check = "control: without a restart, both vote once in a term"
+    narrator.observe(check, seen=(before["raftos"], before["etcd"]), expected=("1", "1"))
+    check = "raftos: candidates that got one node's vote after a restart"
+    narrator.observe(check, seen=int(after["raftos"]), expected=2)
+    check = "etcd: candidates that got one node's vote after a restart"
+    narrator.observe(check, seen=int(after["etcd"]), expected=1)
 
 
 def _is_installed(lab: Lab) -> bool:

@@ -25,8 +25,8 @@ def _plant(lab: Lab) -> None:
     _needle(lab, "a-label", _LABEL)
     lab.shell.run("strongroom", "secret", "ls")
     listed = [one["name"] for one in lab.shell.ask("strongroom", "secret", "ls")]
-    claim = "an operator sees the names"
-    lab.narrator.observe(claim, seen=set(_SIZES) <= set(listed))
+    check = "an operator sees the names"
+    lab.narrator.observe(check, seen=set(_SIZES) <= set(listed))
 
 
 def _needle(lab: Lab, kind: str, text: str) -> None:
@@ -50,16 +50,16 @@ def _read_engine(lab: Lab) -> None:
         comparing two reads, how often they change. You cannot tell which kind is which, or who owns
         a record."""
     )
-    claim = "the engine holds no names or values in clear, only the fixed name of the keyring"
-    lab.narrator.observe(claim, seen=done.code == 0)
+    check = "the engine holds no names or values in clear, only the fixed name of the keyring"
+    lab.narrator.observe(check, seen=done.code == 0)
     lab.narrator.say(
         f"""The secrets' values have {", ".join(str(size) for size in _ALL_SIZES)} bytes. Sizes
         are rounded up to size classes, so five of the six look alike and only the large one stands
         out. The size class stays visible."""
     )
     values = re.search(r"^[0-9a-f]{16}  6  +(\d+) x 5, (\d+) x 1$", done.stdout, re.MULTILINE)
-    claim = "six records of one kind: five of one size, one of another"
-    lab.narrator.observe(claim, seen=values is not None)
+    check = "six records of one kind: five of one size, one of another"
+    lab.narrator.observe(check, seen=values is not None)
 
 
 def _search_disks(lab: Lab) -> None:
@@ -112,11 +112,11 @@ def _judge_wire(lab: Lab, told: str) -> None:
     )
     uses = {what.split()[-1] for what, size, _found in rows.values() if size}
     lab.narrator.observe("traffic was captured between clients and managers", seen="API" in uses)
-    claim = "traffic was captured between the managers"
+    check = "traffic was captured between the managers"
     if lab.storage.engine == "sqlite":
-        lab.narrator.not_shown(claim, NEEDS_THREE_MANAGERS)
+        lab.narrator.not_shown(check, NEEDS_THREE_MANAGERS)
     else:
-        lab.narrator.observe(claim, seen="engine" in uses)
+        lab.narrator.observe(check, seen="engine" in uses)
     clear = [what for what, _size, found in rows.values() if found != "nothing"]
     lab.narrator.observe(
         "manager ports on which the credential or its name is in clear", seen=clear, expected=[]

@@ -82,8 +82,8 @@ def _renew(lab: Lab) -> None:
     for end, whose in ((_CLIENT, RED), (_SERVER, _FAR)):
         serials = _serials(lab, end)
         lab.narrator.output(f"certificates of red on {whose.node}: {', '.join(serials)}")
-        claim = f"renewed during the requests: red on {whose.node}"
-        lab.narrator.observe(claim, seen=len(serials) > _RENEWALS)
+        check = f"renewed during the requests: red on {whose.node}"
+        lab.narrator.observe(check, seen=len(serials) > _RENEWALS)
     lab.narrator.observe("requests that failed", seen=_failed(lab), expected=[])
     running = [lab.processes[end].is_running for end in _ends()]
     lab.narrator.observe("nothing was restarted", seen=running, expected=[True, True])

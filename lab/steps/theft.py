@@ -39,8 +39,8 @@ def _ask(lab: Lab) -> None:
         return
     loot = str(_loot(lab))
     own = lab.shell.attempt(*_PROBE, loot, "issue", TWITTER.name, TWITTER.secret)
-    claim = "the thief gets the credential of twitter, which runs on that node"
-    lab.narrator.observe(claim, seen=own.code == 0)
+    check = "the thief gets the credential of twitter, which runs on that node"
+    lab.narrator.observe(check, seen=own.code == 0)
     other = lab.shell.attempt(*_PROBE, loot, "issue", RED.name, RED.secret)
     none = lab.shell.attempt(*_PROBE, loot, "issue", "no-such-service", "no-such-secret")
     lab.narrator.observe("the thief does not get red's secret (403)", seen=": 403 " in other.stdout)
@@ -83,8 +83,8 @@ def _rotate(lab: Lab) -> None:
     old, new = lab.value_file(TWITTER.secret), lab.value_file("twitter-credential.2")
     call = [LAB_PYTHON, lab.app("twitter.py")]
     taken = lab.shell.attempt(*call, str(old), lab.third_party_url, "--once")
-    claim = "the credential that the thief copied still works at the third party"
-    lab.narrator.observe(claim, seen=taken.code == 0)
+    check = "the credential that the thief copied still works at the third party"
+    lab.narrator.observe(check, seen=taken.code == 0)
     lab.shell.run(*lab.third_party("issue", socket, str(new)))
     lab.shell.run("strongroom", "secret", "rotate", TWITTER.secret, str(new))
     lab.shell.run(*lab.third_party("revoke", socket, "1"))

@@ -35,7 +35,7 @@ WITHOUT: Final = {
     "agent/mounts/certificate_installer.py::CertificateInstaller.resume": "its own file",
     "agent/programs/starts.py::load_starts": "a record of `exec`, which only root can write",
     "agent/cli/forks.py::_run_command": "the own agent's request, over a private socket pair",
-    "cluster/control/rules/recovery/nodes_ahead.py::get_claim": STORE,
+    "cluster/control/rules/recovery/nodes_ahead.py::get_report": STORE,
     "cluster/control/rules/recovery/nodes_ahead.py::get_revert": STORE,
     "agent/cli/exec.py::_asked": FRAMED,
     "agent/cli/ls.py::run": FRAMED,

@@ -96,10 +96,10 @@ def _place(arguments: argparse.Namespace) -> _Place | None:
             beside = Path(workload_socket).parent / SOCKET
             mounted_at = Path(mount_path)
             # A descriptor, not a path: another service may get the path before this process ends.
-            held = os.open(mounted_at, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+            directory_fd = os.open(mounted_at, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
             if arguments.label and _describe(arguments)["service_id"] != answer["service_id"]:
                 raise Refused("service_not_found", "the service was replaced; start this again")
-            files = Path(f"/proc/self/fd/{held}")
+            files = Path(f"/proc/self/fd/{directory_fd}")
             return _Place(files, arguments.socket or beside, (uid, gid), mounted_at)
         case _:
             raise ValueError("the agent's answer is not understood")

@@ -2,7 +2,7 @@
 
 Many programs run without their password if its file is missing, so a volume without all files of
 its service is refused, and so is one that an unsigned container names under a signing policy. A
-Mount and the start of held containers both use `find_refusal`.
+Mount and the start of blocked containers both use `find_refusal`.
 """
 
 from dataclasses import dataclass
@@ -15,7 +15,7 @@ from strongroom.agent.features.volume_plugin.volumes import Volume, Volumes
 
 CONNECT_WAIT_S: Final = 2.0
 """How long a Mount waits for an agent that is opening a session."""
-IS_HELD: Final = "is held"
+BLOCKED_MARK: Final = "is held"
 """Part of every refusal."""
 
 
@@ -77,7 +77,7 @@ class Admission:
                 "afterwards the agent starts the container; repeat your command if that is a"
                 " one-off or was not created"
             )
-        return f"volume {volume.name} {IS_HELD}: {reason}; {then}"
+        return f"volume {volume.name} {BLOCKED_MARK}: {reason}; {then}"
 
     def _explain_undelivered(self, volume: Volume) -> str:
         foreign = self.volumes.explain_foreign(volume)

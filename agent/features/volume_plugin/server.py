@@ -24,8 +24,8 @@ import h11
 from strongroom.agent import linux
 from strongroom.agent.bounded_log import BoundedLog
 from strongroom.agent.features.volume_plugin.admission import Admission
+from strongroom.agent.features.volume_plugin.blocked import BlockedContainers
 from strongroom.agent.features.volume_plugin.containers import Containers
-from strongroom.agent.features.volume_plugin.held import HeldContainers
 from strongroom.agent.features.volume_plugin.volume_sockets import VolumeSockets
 from strongroom.agent.features.volume_plugin.volumes import Volume, Volumes, demanded_labels, parse
 from strongroom.agent.local_http import REQUEST_LIMIT, encoded_response, read_request, server_side
@@ -60,7 +60,7 @@ class PluginServer:
         volumes: Volumes,
         containers: Containers,
         admission: Admission,
-        held: HeldContainers,
+        blocked: BlockedContainers,
         read_secret: ReadSecret,
         run_dir: Path,
         now: Callable[[], datetime],
@@ -71,7 +71,7 @@ class PluginServer:
         self._volumes = volumes
         self._containers = containers
         self._admission = admission
-        self._held = held
+        self._blocked = blocked
         self._read_secret = read_secret
         self._run_dir = run_dir
         self._now = now
@@ -161,9 +161,9 @@ class PluginServer:
             try:
                 answer = await self._mount(name, writer)
             except (errors.ClusterError, OSError):
-                self._held.note_refusal(name)
+                self._blocked.note_refusal(name)
                 raise
-            self._held.note_mount(name)
+            self._blocked.note_mount(name)
             return answer
         if call == "VolumeDriver.Remove":
             await self._sockets.close(_name(request))
@@ -172,7 +172,7 @@ class PluginServer:
         return {"Err": "", **self._calls[call](request)}
 
     def _activate(self, _request: _Request) -> _Answer:
-        self._held.note_engine()
+        self._blocked.note_engine()
         return {"Implements": ["VolumeDriver", "secretprovider"]}
 
     def _create(self, request: _Request) -> _Answer:
@@ -186,7 +186,7 @@ class PluginServer:
                 " --engine-socket /run/docker.sock"
             )
         self._volumes.create(volume, self._now())
-        self._held.note_engine()
+        self._blocked.note_engine()
         return {}
 
     def _get(self, request: _Request) -> _Answer:

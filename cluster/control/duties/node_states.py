@@ -1,6 +1,6 @@
 """The state of a node, as placement sees it.
 
-A status record names the manager that held the node's session. That manager marks its nodes down
+A status record names the manager that had the node's session. That manager marks its nodes down
 when they do not return, but it cannot if it has failed itself. So a node of a failed manager
 counts as unknown, and after `DOWN_AFTER_S` as down. A new holder of the duty does not rely on
 silence from before it began: it treats nodes that are down as unknown for `DOWN_AFTER_S` too.

@@ -243,7 +243,7 @@ class Planner:
         services = [one for i in ids if (one := self._services.records.get(i)) is not None]
         plan = Plan(
             services, nodes.records, nodes.states, tasks.values(), self._clock.now_s(),
-            nodes.shared_uids, self._services.held_uids,
+            nodes.shared_uids, self._services.earlier_uids,
         )  # fmt: skip
         competing = set(filter(self._services.competes, ids))
         plan.set_part(
@@ -253,7 +253,7 @@ class Planner:
             )
         )  # fmt: skip
         plan.set_health(self._to_move, task_history.nodes_to_avoid(view, self._clock.now_s(), ids))
-        plan.set_claims(task_history.nodes_with_claims(view, ids))
+        plan.set_returned_nodes(task_history.nodes_with_former_tasks(view, ids))
         plan.set_needs(
             {one.id: delivery.needs_of(view, one) for one in services}, nodes.checks_images
         )
@@ -330,17 +330,17 @@ class _Services:
     def __init__(self) -> None:
         self.records: dict[str, ServiceRecord] = {}
         self.global_ids: set[str] = set()
-        self.held_uids: Mapping[str, frozenset[int]] = {}
+        self.earlier_uids: Mapping[str, frozenset[int]] = {}
         self._uids: dict[str, frozenset[int]] = {}
         self._by_uid = defaultdict[int, set[str]](set)
 
     def refresh(self, view: View, service_ids: Iterable[str]) -> set[str]:
         """Take in services, and those whose held uids changed. Return them, and the services that
         had a uid in common with them."""
-        held = view.holds.held_uids()
-        changed = {*service_ids, *(i for i, _ in held.items() ^ self.held_uids.items())}
+        earlier_uids = view.holds.earlier_uids()
+        changed = {*service_ids, *(i for i, _ in earlier_uids.items() ^ self.earlier_uids.items())}
         found = self.with_same_uids(changed)
-        self.held_uids = held
+        self.earlier_uids = earlier_uids
         for service_id in changed:
             self._remove(service_id)
             if (stored := view.services.get(service_id)) is not None:
@@ -366,7 +366,9 @@ class _Services:
         self.records[service.id] = service
         if service.spec.replicas is None:
             self.global_ids.add(service.id)
-        self._uids[service.id] = frozenset((service.spec.uid, *self.held_uids.get(service.id, ())))
+        self._uids[service.id] = frozenset(
+            (service.spec.uid, *self.earlier_uids.get(service.id, ()))
+        )
         for uid in self._uids[service.id]:
             self._by_uid[uid].add(service.id)
 

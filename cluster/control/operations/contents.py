@@ -210,9 +210,14 @@ class Contents(Generic[R, Metadata]):
             )
         dropped = drop_rollbacks(principal, former)
         numbers = [version.number for version in stored.record.versions]
-        claim = view.names.get(name_id(kind, name))
-        claims = [Remove(claim)] if claim is not None else []
-        return [Remove(stored), *value_removals(view, content_id, numbers), *claims, *dropped]
+        name_entry = view.names.get(name_id(kind, name))
+        name_removals = [Remove(name_entry)] if name_entry is not None else []
+        return [
+            Remove(stored),
+            *value_removals(view, content_id, numbers),
+            *name_removals,
+            *dropped,
+        ]
 
 
 def _advise_handing_back(view: View, principal: Principal, record: VersionedRecord) -> str:

@@ -96,9 +96,9 @@ class ManagerRemoval:
                 return Decision((), {})
             removed = msgspec.structs.replace(stored.record, state=cluster.ManagerState.REMOVED)
             steps: list[Step] = [Replace(stored, removed)]
-            claim = view.names.get(name_id(Kind.MANAGER, removed.name))
-            if claim is not None and claim.record.owner == removed.id:
-                steps.append(Remove(claim))
+            name_entry = view.names.get(name_id(Kind.MANAGER, removed.name))
+            if name_entry is not None and name_entry.record.owner == removed.id:
+                steps.append(Remove(name_entry))
             return Decision(steps, {})
 
         resource = Resource(Kind.MANAGER.value, manager_id)

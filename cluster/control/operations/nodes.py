@@ -34,7 +34,7 @@ from strongroom.cluster.control.rules.exposure import (
     lost_exposure,
 )
 from strongroom.cluster.control.rules.placement.task_history import Ending, history_steps
-from strongroom.cluster.control.rules.recovery.nodes_ahead import drop_claim
+from strongroom.cluster.control.rules.recovery.nodes_ahead import drop_report
 from strongroom.cluster.control.rules.recovery.restored import may_lack_receipts
 from strongroom.cluster.control.rules.secrets import versions as version_rules
 from strongroom.cluster.host.system import iso_time
@@ -139,10 +139,10 @@ class Nodes:
                 endings = [Ending(task.record, reason, _ended(view, revoked.id)) for task in tasks]
                 steps += [*(Remove(task) for task in tasks), *history_steps(view, endings, now_s)]
             with suppress(IntegrityError):
-                claim = view.names.get(name_id(Kind.NODE, revoked.name))
-                if claim is not None and claim.record.owner == revoked.id:
-                    steps.append(Remove(claim))
-                steps += drop_claim(view, revoked.id)
+                name_entry = view.names.get(name_id(Kind.NODE, revoked.name))
+                if name_entry is not None and name_entry.record.owner == revoked.id:
+                    steps.append(Remove(name_entry))
+                steps += drop_report(view, revoked.id)
             return Decision(steps, {"id": revoked.id, "name": revoked.name})
 
         return await self._requests.run_once(context, Action.NODE_REMOVE, _resource(name), decide)

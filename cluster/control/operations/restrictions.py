@@ -166,8 +166,8 @@ def _tasks_with(view: View, secret: SecretRecord) -> Iterator[tuple[ServiceRecor
     for service in (one.record for one in view.services.intact(service_ids)):
         placed = (one.record for one in view.tasks_of_service(ServiceId(service.id)))
         for task in (*placed, *(one for one in kept if one.service_id == service.id)):
-            held = view.holds.spec(task)
-            references = (*service.spec.references, *(held.spec.references if held else ()))
+            earlier = view.holds.spec(task)
+            references = (*service.spec.references, *(earlier.spec.references if earlier else ()))
             if task.id in holding or any(one.secret_id == secret.id for one in references):
                 yield service, task.node_id
 

@@ -25,7 +25,7 @@ from strongroom.cluster.control.rules.placement.placement import shortage_reason
 from strongroom.cluster.control.rules.placement.task_history import ended_tasks_response
 from strongroom.cluster.control.rules.rights.reserved_labels import check_given_labels
 from strongroom.cluster.control.rules.rollouts import rollouts
-from strongroom.cluster.control.rules.services import held_containers, user_ids
+from strongroom.cluster.control.rules.services import blocked_containers, user_ids
 from strongroom.cluster.control.rules.services.specs import check_usable, spec_of
 from strongroom.cluster.control.rules.signing.signatures import signed_by_field
 from strongroom.cluster.host.system import Entropy, iso_time
@@ -56,14 +56,16 @@ more secrets."""
 def check_name_free(view: View, principal: Principal, name: str) -> None:
     """Raise AlreadyExists if the name is in use or reserved for others, with one message for both,
     and Conflict if the operator has too many names."""
-    claim = view.names.get(name_id(Kind.SERVICE, name))
-    kept = claim.record.kept if claim is not None else None
-    if claim is not None and (kept is None or not in_reach(principal, kept.labels, Level.CONTROL)):
+    name_entry = view.names.get(name_id(Kind.SERVICE, name))
+    kept = name_entry.record.kept if name_entry is not None else None
+    if name_entry is not None and (
+        kept is None or not in_reach(principal, kept.labels, Level.CONTROL)
+    ):
         raise errors.AlreadyExists(
             f"the service name {name!r} is taken by a service, or reserved after its removal; "
             f"choose another, or change that service with `strongroom service update {name}`"
         )
-    counted = claim is not None and claim.record.taken_by == principal.name
+    counted = name_entry is not None and name_entry.record.taken_by == principal.name
     if not counted and view.count_names(principal.name) >= MAX_NAMES:
         raise errors.Conflict(
             f"you have {MAX_NAMES:,} service names, the most for one operator; remove services and "
@@ -71,12 +73,12 @@ def check_name_free(view: View, principal: Principal, name: str) -> None:
         )
 
 
-def claim_name(view: View, principal: Principal, name: str, service_id: ServiceId) -> Step:
+def take_name(view: View, principal: Principal, name: str, service_id: ServiceId) -> Step:
     """Return the step that gives a new service its name; `check_name_free` has checked it."""
-    claim = view.names.get(name_id(Kind.SERVICE, name))
+    name_entry = view.names.get(name_id(Kind.SERVICE, name))
     counts_for = principal.name if view.format >= FORMAT_2 else ""
     record = NameRecord(id=name_id(Kind.SERVICE, name), owner=service_id, taken_by=counts_for)
-    return Create(record) if claim is None else Replace(claim, record)
+    return Create(record) if name_entry is None else Replace(name_entry, record)
 
 
 def reserve_name(
@@ -86,17 +88,17 @@ def reserve_name(
 
     `kept_since`: the time of the removal; None frees the name.
     """
-    claim = view.names.get(name_id(Kind.SERVICE, service.name))
-    if claim is None:
+    name_entry = view.names.get(name_id(Kind.SERVICE, service.name))
+    if name_entry is None:
         return []
     if kept_since is None or view.format < FORMAT_2:
-        return [Remove(claim)]
+        return [Remove(name_entry)]
     kept = msgspec.structs.replace(
-        claim.record,
+        name_entry.record,
         kept=KeptName(service.spec.labels, kept_since, service.spec.uid, service.spec.gid),
-        taken_by=claim.record.taken_by or principal.name,
+        taken_by=name_entry.record.taken_by or principal.name,
     )
-    return [Replace(claim, kept)]
+    return [Replace(name_entry, kept)]
 
 
 class ServiceNames:
@@ -125,35 +127,38 @@ class ServiceNames:
         check_service_name(name)
 
         def resources(view: View) -> list[Resource]:
-            service, claim = view.service_by_name(name), view.names.get(name_id(Kind.SERVICE, name))
-            labels = _labels(claim.record) if claim is not None else {}
+            service, name_entry = (
+                view.service_by_name(name),
+                view.names.get(name_id(Kind.SERVICE, name)),
+            )
+            labels = _labels(name_entry.record) if name_entry is not None else {}
             if service is not None:
                 labels = service.record.spec.labels
             return [Resource(Kind.SERVICE.value, name, labels)]
 
         def decide(view: View) -> Decision[api.NameReleased]:
-            claim = view.names.get(name_id(Kind.SERVICE, name))
-            if claim is None:
+            name_entry = view.names.get(name_id(Kind.SERVICE, name))
+            if name_entry is None:
                 raise errors.NotFound(f"no name {name!r} is kept; see `strongroom service names`")
-            if claim.record.kept is None:
+            if name_entry.record.kept is None:
                 raise errors.Conflict(f"the name {name!r} is in use; remove the service first")
-            return Decision([Remove(claim)], {"name": name})
+            return Decision([Remove(name_entry)], {"name": name})
 
         action = Action.SERVICE_GIVE_UP_NAME
         return await self._requests.run_once(context, action, resources, decide)
 
 
-def _labels(claim: NameRecord) -> dict[str, str]:
-    return claim.kept.labels if claim.kept is not None else {}
+def _labels(name_entry: NameRecord) -> dict[str, str]:
+    return name_entry.kept.labels if name_entry.kept is not None else {}
 
 
-def _reserved_name_response(claim: Stored[NameRecord]) -> api.ReservedName:
-    kept = claim.record.kept
+def _reserved_name_response(name_entry: Stored[NameRecord]) -> api.ReservedName:
+    kept = name_entry.record.kept
     return {
-        "name": claim.record.name,
-        "labels": _labels(claim.record),
+        "name": name_entry.record.name,
+        "labels": _labels(name_entry.record),
         "removed_at": iso_time(kept.since if kept is not None else None),
-        "taken_by": claim.record.taken_by,
+        "taken_by": name_entry.record.taken_by,
     }
 
 
@@ -220,7 +225,7 @@ class Services:
             service_id = ServiceId(self._entropy.id())
             ids = user_ids.first_ids(view, service_id, body)
             spec = spec_of(body, ids, lambda named: _usable(view, principal, named))
-            user_ids.check_unclaimed(view, principal, service_id, spec.uid, spec.gid)
+            user_ids.check_not_taken(view, principal, service_id, spec.uid, spec.gid)
             now_s = self._requests.clock.now_s()
             check_given_labels(view, principal, {}, spec.labels, now_s)
             record = ServiceRecord(
@@ -237,9 +242,9 @@ class Services:
             )
             steps: list[Step] = [
                 Create(record),
-                claim_name(view, principal, body.name, service_id),
+                take_name(view, principal, body.name, service_id),
                 Create(rollout),
-                *_claims(view, None, spec),
+                *_reserve_references(view, None, spec),
             ]
             return Decision(steps, _changed(record, rollout), status=201)
 
@@ -361,9 +366,9 @@ class Services:
         view = self._requests.store.view
         self._requests.check(principal, Action.SERVICE_TASKS, service_resource(view, name))
         if view.service_by_name(name) is None and (
-            held := held_containers.describe_missing_service(view, name)
+            blocked := blocked_containers.describe_missing_service(view, name)
         ):
-            raise errors.ServiceNotFound(held)
+            raise errors.ServiceNotFound(blocked)
         return responses.describe_tasks(view, get_service(view, name).record)
 
     def list_tasks(self, principal: Principal, name: str) -> api.TaskList:
@@ -376,7 +381,7 @@ class Services:
             "tasks": tasks,
             "ended": ended_tasks_response(view, ServiceId(service.id)),
             "waiting": shortage_reason(view, service),
-            "held": held_containers.describe_for_service(view, name),
+            "held": blocked_containers.describe_for_service(view, name),
         }
 
     def list(
@@ -420,7 +425,7 @@ class Services:
         change: rollouts.PolicyChange = rollouts.UNCHANGED,
     ) -> Decision[api.ServiceChanged]:
         before = stored.record
-        user_ids.check_unclaimed(view, context.principal, ServiceId(before.id), spec.uid, spec.gid)
+        user_ids.check_not_taken(view, context.principal, ServiceId(before.id), spec.uid, spec.gid)
         now_s = self._requests.clock.now_s()
         check_given_labels(view, context.principal, before.spec.labels, spec.labels, now_s)
         after = msgspec.structs.replace(
@@ -438,7 +443,7 @@ class Services:
             Replace(stored, after),
             Create(rollout),
             *rollouts.supersede(view, rollout),
-            *_claims(view, before.spec, spec),
+            *_reserve_references(view, before.spec, spec),
         ]
         return Decision(steps, _changed(after, rollout))
 
@@ -502,11 +507,15 @@ def check_reach(
             )
 
 
-def _claims(view: View, before: ServiceSpec | None, after: ServiceSpec) -> Iterable[Step]:
+def _reserve_references(
+    view: View, before: ServiceSpec | None, after: ServiceSpec
+) -> Iterable[Step]:
     """Yield a rewrite of each secret or config version that `after` refers to and `before` did
     not."""
-    held = {(r.secret_id, r.version) for r in before.references} if before is not None else set()
-    new = {r.secret_id for r in after.references if (r.secret_id, r.version) not in held}
+    before_versions = (
+        {(r.secret_id, r.version) for r in before.references} if before is not None else set()
+    )
+    new = {r.secret_id for r in after.references if (r.secret_id, r.version) not in before_versions}
     for secret_id in sorted(new):
         stored = view.source(secret_id)
         if stored is None:

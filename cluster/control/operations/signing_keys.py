@@ -1,8 +1,8 @@
 """Registers, lists and removes the public keys with which operators sign images.
 
 Registering needs no proof of the private key. A signature counts only for the teams of the operator
-who submits it, and they could sign the same image with a key of their own: claiming another's key
-gains nothing. A key still has only one owner, so that each signature has one signer.
+who submits it, and they could sign the same image with a key of their own: registering another's
+key gains nothing. A key still has only one owner, so that each signature has one signer.
 """
 
 from typing import Final

@@ -3,7 +3,7 @@
 A team says who is in it and what it grants. That is read with every request of its people
 (`cluster.control.callers`), so a change counts from their next request on.
 
-A project limits what carries a label. The limits are held by `cluster.control.requests`, in the
+A project limits what carries a label. The limits are enforced by `cluster.control.requests`, in the
 transaction of each operator's write. What managers do by themselves, such as a scheduled rotation,
 counts but is never refused.
 """

@@ -146,7 +146,7 @@ class AuditQuery:
         cannot be audited is refused.
         """
         busy = "too many requests read the audit on this manager; try again later"
-        with self._readers.held(principal, busy):
+        with self._readers.occupy(principal, busy):
             await self._record(principal, f"read {wanted}".rstrip())
             page = await self._found(wanted, newest=newest, cursor=cursor, limit=limit)
         return {**page, "checkpoint": _checkpoint_response(checkpoint_of(self._requests.store))}
@@ -183,7 +183,7 @@ class AuditQuery:
         engine cannot be read.
         """
         busy = "too many requests verify the audit on this manager; try again later"
-        with self._verifiers.held(principal, busy):
+        with self._verifiers.occupy(principal, busy):
             await self._record(principal, detail)
             async with self._verifying:
                 chains = await self._intact_summary()

@@ -60,7 +60,7 @@ class ServiceLogs:
         if not 0 <= tail <= LOG_LINES:
             raise InvalidRequest(f"the number of lines ranges from 0 to {LOG_LINES}")
         busy = "too many requests read logs on this manager; try again later"
-        with self._places.held(principal, busy):
+        with self._places.occupy(principal, busy):
             service = await self._record(principal, name, following=bool(after))
             return await self._read(service, tail, after, nodes)
 

@@ -271,7 +271,7 @@ class RolloutTarget(msgspec.Struct, frozen=True, array_like=True, omit_defaults=
     at: float = 0.0
     error: str = ""
     released_at: float | None = None
-    """When it was released to get the change; None: it is held at `before`."""
+    """When it was released to get the change; None: it is kept at `before`."""
     before: int | None = None
     """The version or spec number that it keeps until it is released; None: as in the rollout."""
     healthy_since: float | None = None
@@ -279,7 +279,7 @@ class RolloutTarget(msgspec.Struct, frozen=True, array_like=True, omit_defaults=
     if its programs had yet to take them up."""
 
 
-class HeldSpec(msgspec.Struct, frozen=True):
+class EarlierSpec(msgspec.Struct, frozen=True):
     """A spec that tasks keep until they are released."""
 
     number: int
@@ -314,7 +314,7 @@ class RolloutRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """For a new secret version: the last good version before it."""
     before_spec_number: int | None = None
     """For a service update: number of the last good spec before it, which is in `held_specs`."""
-    held_specs: tuple[HeldSpec, ...] = ()
+    held_specs: tuple[EarlierSpec, ...] = ()
     canary_passed: bool = False
     rested_since: float | None = None
     """Since when no released task is still in progress."""

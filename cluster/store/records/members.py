@@ -72,7 +72,7 @@ class LostVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether the node no longer has it; a third party may still accept it."""
 
 
-class HeldStart(msgspec.Struct, frozen=True):
+class BlockedStart(msgspec.Struct, frozen=True):
     """A container that does not run because a volume was refused, by its node's report."""
 
     container: str
@@ -87,9 +87,9 @@ class HeldStart(msgspec.Struct, frozen=True):
 class EngineState(msgspec.Struct, frozen=True, omit_defaults=True):
     """What a node reports of its container engine."""
 
-    held: tuple[HeldStart, ...] = ()
+    held: tuple[BlockedStart, ...] = ()
     cannot_start: str = ""
-    """Why the agent cannot start held containers."""
+    """Why the agent cannot start blocked containers."""
 
 
 class NodeStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):

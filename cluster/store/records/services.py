@@ -241,7 +241,7 @@ class EndedState(StrEnum):
     """Its node was not connected: files may remain until it returns or their lease ends."""
 
 
-class ClaimState(StrEnum):
+class FormerTaskState(StrEnum):
     """What became of the files of a task that ended because its node was down.
 
     The value is the end of the task's `reason`, which every release stores and shows. So these
@@ -259,7 +259,10 @@ class ClaimState(StrEnum):
         return f"node {node_name} {self.value}"
 
 
-_OPEN = {one.value: one for one in (ClaimState.ABSENT, ClaimState.RUNNING, ClaimState.UNKNOWN)}
+_OPEN = {
+    one.value: one
+    for one in (FormerTaskState.ABSENT, FormerTaskState.RUNNING, FormerTaskState.UNKNOWN)
+}
 
 
 class EndedTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
@@ -276,12 +279,12 @@ class EndedTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
     """Whether it ended because its health check kept failing on the node."""
 
     @property
-    def claim(self) -> ClaimState | None:
-        """The state of its claim to the files; None if it has none, or no longer."""
+    def files_state(self) -> FormerTaskState | None:
+        """The state of its files while the node may still need them; otherwise None."""
         return _OPEN.get(self.reason.removeprefix(f"node {self.node_name} "))
 
-    def with_claim(self, state: ClaimState) -> "EndedTask":
-        """Return the task with another state of its claim."""
+    def with_files_state(self, state: FormerTaskState) -> "EndedTask":
+        """Return the task with another state of its files."""
         return msgspec.structs.replace(self, reason=state.reason(self.node_name))
 
 
@@ -294,7 +297,7 @@ class TaskHistoryRecord(Record, frozen=True, kw_only=True):
     kind = Kind.TASK_HISTORY
     ended: tuple[EndedTask, ...] = ()
 
-    def open_claims(self) -> list[EndedTask]:
-        """Return the tasks with a claim; only the last task on each node can have one."""
+    def open_former_tasks(self) -> list[EndedTask]:
+        """Return the tasks whose files may still be needed: at most the last one on each node."""
         last = {one.node_id: one for one in reversed(self.ended)}
-        return [one for one in last.values() if one.claim is not None]
+        return [one for one in last.values() if one.files_state is not None]

@@ -78,7 +78,7 @@ class SharedStore:
         last = {c.entry.key: c for changes in self.history[: revision + 1] for c in changes}
         return {key: change.entry for key, change in last.items() if not change.deleted}
 
-    def end_duty(self, guard: api.Held) -> None:
+    def end_duty(self, guard: api.StillElected) -> None:
         if api.holds(guard, self.duties.get(guard.key)):
             del self.duties[guard.key]
             self.commit()
@@ -154,7 +154,7 @@ class SharedEngine:
         if (known := store.requests.get(request_id)) is not None:
             return known if isinstance(known, api.Committed) else api.CompareFailed(())
         found = tuple(
-            (store.duties if isinstance(one, api.Held) else store.entries).get(one.key)
+            (store.duties if isinstance(one, api.StillElected) else store.entries).get(one.key)
             for one in compares
         )
         if not all(map(api.holds, compares, found)):
@@ -228,7 +228,7 @@ class SharedEngine:
         )
         revision = store.commit()
         store.duties[key] = api.Entry(key, holder.encode(), revision, revision)
-        self._duties.append(_Duty(self, api.Held(key, revision), ttl_s))
+        self._duties.append(_Duty(self, api.StillElected(key, revision), ttl_s))
         return self._duties[-1]
 
     async def holders(self) -> dict[str, str]:
@@ -259,7 +259,7 @@ class SharedEngine:
 class _Duty:
     """Renewed three times per TTL, as `EtcdDuty` is."""
 
-    def __init__(self, engine: SharedEngine, guard: api.Held, ttl_s: float) -> None:
+    def __init__(self, engine: SharedEngine, guard: api.StillElected, ttl_s: float) -> None:
         self.guard = guard
         self._engine = engine
         self._ended = asyncio.Event()

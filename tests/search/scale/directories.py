@@ -81,7 +81,7 @@ class DirectoryMount(ServiceMount):
         self = cls(MountKind.GIVEN, service, path, _Owner(None, os.fstat(directory).st_gid))
         self._use(directory)
         self._proof = proof
-        self._held_generations().adopt()
+        self._require_generations().adopt()
         return self
 
 

@@ -352,7 +352,7 @@ def test_liar_gets_nothing_changes_nothing_and_delays_nobody(two_nodes):
 
 
 @pytest.mark.control(
-    "T-26", without="cluster/control/rules/recovery/nodes_ahead.py::get_open_claim"
+    "T-26", without="cluster/control/rules/recovery/nodes_ahead.py::get_open_report"
 )
 def test_liar_that_counts_as_awaited_holds_back_the_others(monkeypatch):
     def others_go_on():
@@ -363,7 +363,7 @@ def test_liar_that_counts_as_awaited_holds_back_the_others(monkeypatch):
             return follows_the_schedule(site)
 
     assert others_go_on()
-    monkeypatch.setattr(restored, "get_open_claim", lambda *_: None)
+    monkeypatch.setattr(restored, "get_open_report", lambda *_: None)
     assert not others_go_on()
 
 

@@ -26,4 +26,4 @@ def test_up_does_not_start_the_lab_image(lab: ContainerLab) -> None:
 
 def test_what_containers_cannot_show_is_known(lab: ContainerLab) -> None:
     observed = lab.narrator.observations
-    assert {one.claim for one in observed if one.verdict is Verdict.NOT_SHOWN} == NOT_SHOWN
+    assert {one.check for one in observed if one.verdict is Verdict.NOT_SHOWN} == NOT_SHOWN

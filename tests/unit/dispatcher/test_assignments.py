@@ -22,7 +22,7 @@ from strongroom.cluster.dispatcher.assignments import (
 )
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId, VersionNumber
-from strongroom.cluster.store.records.deliveries import HeldSpec, RolloutKind, RolloutRecord
+from strongroom.cluster.store.records.deliveries import EarlierSpec, RolloutKind, RolloutRecord
 from strongroom.cluster.store.records.kinds import Record
 from strongroom.cluster.store.records.members import NodeRecord
 from strongroom.cluster.store.records.secrets import ConfigRecord, SecretRecord
@@ -214,7 +214,7 @@ def test_a_cached_assignment_is_only_for_the_same_held_spec_and_sources(
     assignment = assignments_of(view(secret, BOTH), NODE)[SERVICE]
     known.put(record, None, sources, assignment)
     assert known.find(record, None, sources) is assignment
-    assert known.find(record, HeldSpec(1, record.spec), sources) is None
+    assert known.find(record, EarlierSpec(1, record.spec), sources) is None
     assert known.find(record, None, sources[:1]) is None
     assert known.find(record, None, ((secret, None), (secret, 2))) is None
 
@@ -247,7 +247,7 @@ def assigned_with(*records: Record, **spec: object) -> wire.ServiceAssignment:
 
 
 def test_a_held_task_gets_the_held_spec_but_loses_a_removed_account(secret: SecretRecord) -> None:
-    held = HeldSpec(1, ServiceSpec(references=(BOTH,), uid=7, account="postgres"))
+    held = EarlierSpec(1, ServiceSpec(references=(BOTH,), uid=7, account="postgres"))
     holding = replace(
         rollout(1), what=RolloutKind.SERVICE, secret_id=None, before_version=None,
         service_id=SERVICE, before_spec_number=1, held_specs=(held,),

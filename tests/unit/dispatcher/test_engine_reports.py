@@ -3,23 +3,23 @@
 import msgspec
 import pytest
 
-from strongroom.cluster.control.rules.services import held_containers
-from strongroom.cluster.control.rules.services.held_containers import manual_start_findings
+from strongroom.cluster.control.rules.services import blocked_containers
+from strongroom.cluster.control.rules.services.blocked_containers import manual_start_findings
 from strongroom.cluster.protocol.errors import ClusterError, ServiceNotFound
-from strongroom.cluster.protocol.wire import ENGINE_REPORTS, EngineReport, HeldContainer, Welcome
+from strongroom.cluster.protocol.wire import ENGINE_REPORTS, BlockedContainer, EngineReport, Welcome
 from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.members import NodeState
 from tests.harness.running_agent import until
 from tests.unit.control.lab import ADMIN, DEPLOYER
 from tests.unit.dispatcher.lab import DispatchLab
 
-ELSEWHERE = HeldContainer("shop-db-1", "shop_db", "db", "service db is not placed on this node")
-MISSPELT = HeldContainer("pay-web-1", "pay_web", "paymnets", "service paymnets does not exist")
+ELSEWHERE = BlockedContainer("shop-db-1", "shop_db", "db", "service db is not placed on this node")
+MISSPELT = BlockedContainer("pay-web-1", "pay_web", "paymnets", "service paymnets does not exist")
 
 
 def findings(lab: DispatchLab, principal=ADMIN, unstored=None) -> list[str]:
     found = [
-        *held_containers.findings(lab.view, principal, unstored or {}),
+        *blocked_containers.findings(lab.view, principal, unstored or {}),
         *manual_start_findings(lab.view, principal, unstored or {}),
     ]
     return [one["why"] for one in found]
@@ -81,7 +81,7 @@ async def test_manager_with_the_session_warns_before_the_upgrade_is_finished(lab
 
 async def test_node_fills_no_manager_with_held_containers(lab) -> None:
     node_id = await lab.join("n1")
-    huge = HeldContainer(*(letter * 10_000 for letter in "cvsr"))
+    huge = BlockedContainer(*(letter * 10_000 for letter in "cvsr"))
     async with lab.talk(node_id) as talk:
         talk.link.say(EngineReport((huge,) * 1_000, "e" * 10_000))
         await until(lambda: bool(findings(lab)))

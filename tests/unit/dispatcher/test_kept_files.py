@@ -7,8 +7,8 @@ import pytest
 
 from strongroom.cluster.control.rules.placement import placement, returned_nodes
 from strongroom.cluster.control.rules.placement.task_history import KEPT_TASKS
-from strongroom.cluster.control.rules.services import held_containers
-from strongroom.cluster.control.rules.services.held_containers import without_files_findings
+from strongroom.cluster.control.rules.services import blocked_containers
+from strongroom.cluster.control.rules.services.blocked_containers import without_files_findings
 from strongroom.cluster.dispatcher import kept_files
 from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
@@ -95,13 +95,13 @@ async def test_claim_from_before_a_restore_neither_gives_nor_takes(lab):
     for use in (Use.IDLE, Use.RUNNING):
         async with reporting(lab, home, Use.RUNNING), reporting(lab, other, use):
             assert placed(lab) == {other}
-            assert returned_nodes.reported_claims(lab.view)
+            assert returned_nodes.list_reported(lab.view)
 
 
 async def test_each_of_many_nodes_has_its_own_replacement(lab):
     count = KEPT_TASKS + 1
     nodes = await move(lab, count)
-    found = [returned_nodes.claims_of_node(lab.view, home)[0] for home in nodes[:count]]
+    found = [returned_nodes.list_of_node(lab.view, home)[0] for home in nodes[:count]]
     tasks = [task for claim in found for task in returned_nodes.find_replacements(lab.view, claim)]
     assert sorted(task.node_id for task in tasks) == sorted(nodes[count:])
 
@@ -134,4 +134,4 @@ async def test_program_without_files_is_named_to_those_who_see_its_service(lab):
         assert findings(DEPLOYER) == [
             "programs that run without their files: 1; an admin sees which"
         ]
-        assert not list(held_containers.findings(lab.view, ADMIN, {}))
+        assert not list(blocked_containers.findings(lab.view, ADMIN, {}))

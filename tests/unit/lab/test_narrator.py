@@ -18,13 +18,13 @@ WORDS = [f"word{number}" for number in range(60)]
 
 
 def told(columns: int) -> list[str]:
-    """Return the lines of a text, and of a claim, on a terminal of this width."""
+    """Return the lines of a text, and of a check, on a terminal of this width."""
     terminal, inside = pty.openpty()
     termios.tcsetwinsize(inside, (24, columns))
     with os.fdopen(inside, "w") as out:
         narrator = Narrator(out)
         narrator.step("a step", " ".join(WORDS))
-        narrator.not_shown("a claim", " ".join(WORDS))
+        narrator.not_shown("a check", " ".join(WORDS))
     shown = b""
     with os.fdopen(terminal, "rb", buffering=0) as person, suppress(OSError):
         while part := person.read(4_096):  # fails at the end: nobody has the terminal any more
@@ -39,13 +39,13 @@ def test_text_fits_the_terminal(columns: int, width: int) -> None:
     assert [word for line in lines for word in line.split()][: len(WORDS)] == WORDS
 
 
-def test_claim_stays_on_one_line_for_programs() -> None:
+def test_check_stays_on_one_line_for_programs() -> None:
     out = io.StringIO()
-    Narrator(out).not_shown("a claim", " ".join(WORDS))
-    assert out.getvalue() == f"  NOT SHOWN a claim: {' '.join(WORDS)}\n"
+    Narrator(out).not_shown("a check", " ".join(WORDS))
+    assert out.getvalue() == f"  NOT SHOWN a check: {' '.join(WORDS)}\n"
 
 
-def test_condensed_step_shows_its_details_only_when_a_claim_differs() -> None:
+def test_condensed_step_shows_its_details_only_when_a_check_differs() -> None:
     out = io.StringIO()
     narrator = Narrator(out)
     with narrator.condensed({"LAB": Path("/run/lab")}):
@@ -54,8 +54,8 @@ def test_condensed_step_shows_its_details_only_when_a_claim_differs() -> None:
             narrator.command(["ls", "/run/lab/a b", "/run/label"])
         narrator.observe("ready", seen=["m1", "m2"], expected=["m1", "m2"])
         assert out.getvalue() == "$ ls $LAB/'a b' /run/label\n"
-        narrator.observe("a claim", seen=False)
-    assert "a detail\n  OK        ready: ['m1', 'm2']\n  DIFFERS   a claim" in out.getvalue()
+        narrator.observe("a check", seen=False)
+    assert "a detail\n  OK        ready: ['m1', 'm2']\n  DIFFERS   a check" in out.getvalue()
 
 
 def test_condensed_step_counts_what_held_on_one_line() -> None:
@@ -64,8 +64,8 @@ def test_condensed_step_counts_what_held_on_one_line() -> None:
     with narrator.briefly():
         narrator.observe("of an earlier step", seen=True)
     with narrator.condensed({}), narrator.highlight():
-        for claim in ("kept out by file", "control: root gets in", "kept out by socket"):
-            narrator.observe(claim, seen=True)
+        for check in ("kept out by file", "control: root gets in", "kept out by socket"):
+            narrator.observe(check, seen=True)
         narrator.not_shown("a debugger", "no root")
     assert out.getvalue().splitlines() == [
         "  NOT SHOWN a debugger: no root",

@@ -14,19 +14,19 @@ QUESTION = Question("Can blue read it?", ("yes", "no"), "no", ("kept out",), "It
 
 @pytest.fixture
 def play(monkeypatch):
-    """Return what plays a step. A claim is observed as true or false, or with None not shown."""
+    """Return what plays a step. A check is observed as true or false, or with None not shown."""
 
-    def play_step(typed, claims, *, waits=True, can_be_shown=True):
+    def play_step(typed, checks, *, waits=True, can_be_shown=True):
         monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(typed)))
         out = io.StringIO()
         narrator = Narrator(out, waits=waits)
         predictions = Predictions(narrator)
         predictions.ask(QUESTION, can_be_shown=can_be_shown)
-        for claim, seen in claims.items():
+        for check, seen in checks.items():
             if seen is None:
-                narrator.not_shown(claim, "a reason")
+                narrator.not_shown(check, "a reason")
             else:
-                narrator.observe(claim, seen=seen)
+                narrator.observe(check, seen=seen)
         predictions.answer(QUESTION, narrator.observations)
         predictions.show_score()
         return out.getvalue(), narrator.exit_code
@@ -59,7 +59,7 @@ def test_no_guess_is_asked_of_a_script_or_where_no_answer_can_follow(play, optio
 
 
 @pytest.mark.parametrize(
-    "claims",
+    "checks",
     [
         {"kept out": None},
         {"kept out": False},
@@ -67,8 +67,8 @@ def test_no_guess_is_asked_of_a_script_or_where_no_answer_can_follow(play, optio
         {"other": True},
     ],
 )
-def test_what_was_not_observed_is_neither_answered_nor_scored(play, claims) -> None:
-    told, _code = play(b"b\n", claims)
+def test_what_was_not_observed_is_neither_answered_nor_scored(play, checks) -> None:
+    told, _code = play(b"b\n", checks)
     assert told.splitlines()[-1].startswith("No answer: ")
     assert "Answer" not in told
 

@@ -7,7 +7,7 @@ import msgspec
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId, VersionNumber
 from strongroom.cluster.store.indexes import RolloutHolds, nodes_moved
 from strongroom.cluster.store.records.deliveries import (
-    HeldSpec,
+    EarlierSpec,
     RolloutKind,
     RolloutRecord,
     RolloutState,
@@ -101,7 +101,7 @@ def update(rollout_id: str = "r1", *, references: tuple[SecretReference, ...]) -
         service_id=SERVICE,
         before_version=None,
         before_spec_number=7,
-        held_specs=(HeldSpec(7, ServiceSpec(references=references, uid=1234)),),
+        held_specs=(EarlierSpec(7, ServiceSpec(references=references, uid=1234)),),
     )
 
 
@@ -114,7 +114,7 @@ def test_a_held_spec_counts_with_its_uid_and_its_secrets() -> None:
     found = holds.spec(task(TWO))
     assert found is not None
     assert (found.number, holds.spec(task(ONE))) == (7, None)
-    assert holds.held_uids() == {SERVICE: {1234}}
+    assert holds.earlier_uids() == {SERVICE: {1234}}
     assert holds.services_holding(SECRET) == {SERVICE}
     assert holds.services_holding(SecretId("other")) == frozenset()
 

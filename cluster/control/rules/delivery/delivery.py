@@ -42,7 +42,7 @@ class Path(Enum):
     """Who asks."""
 
     PLACEMENT = auto()
-    """Also for the claim of a node that returns, and for the preview of a change."""
+    """Also for the former task of a node that returns, and for the preview of a change."""
     SESSION = auto()
     ISSUE = auto()
     CERTIFICATE = auto()
@@ -333,8 +333,8 @@ def needs_of(
     `task`: the confined secrets of the spec that a rollout holds it at count too.
     """
     confined = restrictions.confined_secrets(view, service.spec)
-    if task is not None and (held := view.holds.spec(task)) is not None:
-        confined += restrictions.confined_secrets(view, held.spec)
+    if task is not None and (earlier := view.holds.spec(task)) is not None:
+        confined += restrictions.confined_secrets(view, earlier.spec)
     has_policy = signing.has_policies(view) and _has_policy(
         view, service.name, signing.secrets_referred_to(service)
     )
@@ -345,7 +345,8 @@ def needs_of(
 def _needs_of_task(view: View, task: services.TaskRecord, agent: AgentFacts) -> Needs:
     """Return the needs of the spec that the task would be sent.
 
-    The present labels count also for a held spec, because labels are rights.
+    The present labels count also for an earlier spec that a rollout keeps, because labels are
+    rights.
     """
     is_damaged = _is_damaged(view, task.service_id)
     stored = view.services.get_intact(task.service_id)

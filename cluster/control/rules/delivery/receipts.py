@@ -196,8 +196,12 @@ def _is_known(view: View, principal: Principal, receipt: ReceiptRecord) -> bool:
     service = view.services.get(receipt.service_id)
     if service is not None:
         return in_reach(principal, service.record.spec.labels)
-    claim = view.names.get(name_id(Kind.SERVICE, receipt.service_name))
-    kept = claim.record.kept if claim and claim.record.owner == receipt.service_id else None
+    name_entry = view.names.get(name_id(Kind.SERVICE, receipt.service_name))
+    kept = (
+        name_entry.record.kept
+        if name_entry and name_entry.record.owner == receipt.service_id
+        else None
+    )
     return in_reach(principal, kept.labels if kept is not None else {})
 
 

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from strongroom.cluster.control.rules.delivery.receipts import KEPT_S
 from strongroom.cluster.control.rules.recovery.admission import NodeCertificate, with_current_outage
-from strongroom.cluster.control.rules.recovery.nodes_ahead import Evidence, get_claim, get_revert
+from strongroom.cluster.control.rules.recovery.nodes_ahead import Evidence, get_report, get_revert
 from strongroom.cluster.control.rules.recovery.restored import is_copy, is_inherited
 from strongroom.cluster.control.rules.secrets.versions import DESTROYED_KEPT
 from strongroom.cluster.protocol.ids import Incarnation, NodeId, SecretId
@@ -76,9 +76,9 @@ def find_in_certificate(
 def _find_late_return(view: View, node: NodeRecord) -> int:
     """Return the previous incarnation's first version number, if the admission of another node
     ended it; else 0."""
-    revert, claim = get_revert(view), get_claim(view, node.id)
+    revert, report = get_revert(view), get_report(view, node.id)
     previous = view.cluster[CLUSTER_ID].record.previous_incarnation
-    if revert is None or (claim is not None and claim.incarnation == previous):
+    if revert is None or (report is not None and report.incarnation == previous):
         return 0
     return revert.former_first_version
 

@@ -22,7 +22,7 @@ from typing import Final
 
 import msgspec
 
-from strongroom.cluster.control.rules.recovery.nodes_ahead import get_open_claim
+from strongroom.cluster.control.rules.recovery.nodes_ahead import get_open_report
 from strongroom.cluster.protocol.identity import Kind as IdentityKind
 from strongroom.cluster.protocol.identity import SpiffeId
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
@@ -111,7 +111,7 @@ def tasks_to_renew(view: View, now_s: float) -> list[TaskRecord]:
 def nodes_awaiting_admission(view: View) -> list[NodeRecord]:
     """Return the nodes that every step of a rotation waits for, without a time limit."""
     nodes = (stored.record for stored in view.nodes.values())
-    return [node for node in nodes if node.waits and get_open_claim(view, node) is None]
+    return [node for node in nodes if node.waits and get_open_report(view, node) is None]
 
 
 def members_to_renew(
@@ -138,7 +138,7 @@ def members_to_renew(
         *(
             one
             for one in nodes
-            if (one.serials or get_open_claim(view, one))
+            if (one.serials or get_open_report(view, one))
             and one.revoked_at is None
             and now_s < one.not_after + grace_s
             and not (one.renewed_in == mark and _uses_newest(view, one))

@@ -50,8 +50,8 @@ from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.store.records.members import NodeRecord, NodeState, NodeStatusRecord
 from strongroom.cluster.store.records.services import (
-    ClaimState,
     EndedState,
+    FormerTaskState,
     ServiceRecord,
     TaskRecord,
     TaskState,
@@ -264,11 +264,11 @@ def _taken(
     view: View, service: ServiceRecord, statuses: dict[str, NodeStatusRecord], here: set[str]
 ) -> set[str]:
     """Return the nodes where another service has the uid; `here`: where this one has a task."""
-    held = view.holds.held_uids()
-    uids = {service.spec.uid, *held.get(service.id, ())}
+    earlier_uids = view.holds.earlier_uids()
+    uids = {service.spec.uid, *earlier_uids.get(service.id, ())}
     found: set[str] = set()
     for other in (stored.record for stored in view.services.values()):
-        had = other.spec.uid in uids or not uids.isdisjoint(held.get(other.id, ()))
+        had = other.spec.uid in uids or not uids.isdisjoint(earlier_uids.get(other.id, ()))
         if not had or other.id == service.id:
             continue
         first = uid_seniority(other) < uid_seniority(service)
@@ -317,7 +317,7 @@ def place(
     now_s: float,
     shared_uids: Collection[str] = (),
     *,
-    held_uids: Mapping[str, Collection[int]] | None = None,
+    earlier_uids: Mapping[str, Collection[int]] | None = None,
     unhealthy: Mapping[str, str] | None = None,
     avoided: Mapping[str, Collection[str]] | None = None,
 ) -> Changes:
@@ -325,14 +325,14 @@ def place(
 
     - `states`: node id -> state; a node without an entry is unknown.
     - `shared_uids`: ids of nodes with given volumes, where several services may have one uid.
-    - `held_uids`: service id -> uids of previous specs that its tasks still run with.
+    - `earlier_uids`: service id -> uids of previous specs that its tasks still run with.
     - `unhealthy`: task id -> why the task should move to another node.
     - `avoided`: service id -> nodes where its tasks were unhealthy.
 
     Of the services' needs it knows only the labels; `Plan` takes them all.
     """
     by_id = {node.id: node for node in nodes}
-    plan = Plan(services, by_id, states, tasks, now_s, shared_uids, held_uids or {})
+    plan = Plan(services, by_id, states, tasks, now_s, shared_uids, earlier_uids or {})
     plan.set_health(unhealthy or {}, avoided or {})
     plan.set_needs({one.id: Needs(one.name, one.spec.labels) for one in services}, {})
     for _ in plan.steps():
@@ -392,14 +392,14 @@ class Plan:
         tasks: Iterable[TaskRecord],
         now_s: float,
         shared_uids: Collection[str],
-        held_uids: Mapping[str, Collection[int]],
+        earlier_uids: Mapping[str, Collection[int]],
     ) -> None:
         self._services = sorted(services, key=lambda service: (service.created_at, service.id))
         self._nodes = nodes
         self._states = states
         self._now_s = now_s
         self._shared_uids = shared_uids
-        self._held_uids = held_uids
+        self._earlier_uids = earlier_uids
         self._tasks: dict[str, list[TaskRecord]] = {}
         for task in sorted(tasks, key=lambda task: task.id):
             self._tasks.setdefault(task.service_id, []).append(task)
@@ -415,7 +415,7 @@ class Plan:
         self._endings: list[task_history.Ending] = []
         self._unhealthy: Mapping[str, str] = {}
         self._avoided: Mapping[str, Collection[str]] = {}
-        self._claimed: Mapping[str, Collection[str]] = {}
+        self._returned: Mapping[str, Collection[str]] = {}
         self._needs: Mapping[str, Needs] = {}
         self._checks_images: Mapping[str, bool | None] = {}
         self._skipped: list[Skipped] = []
@@ -463,9 +463,9 @@ class Plan:
         """Set what the health checks say; see `place`."""
         self._unhealthy, self._avoided = unhealthy, avoided
 
-    def set_claims(self, claimed: Mapping[str, Collection[str]]) -> None:
+    def set_returned_nodes(self, returned: Mapping[str, Collection[str]]) -> None:
         """Set, by service id, the nodes that lost a task while down and may still run it."""
-        self._claimed = claimed
+        self._returned = returned
 
     def set_needs(
         self, needs: Mapping[str, Needs], checks_images: Mapping[str, bool | None]
@@ -532,7 +532,7 @@ class Plan:
         chosen = self._choose(service, kept, candidates, lacking)
         missing = lacking - len(chosen)
         for task in kept.stranded[: max(len(kept.stranded) - missing, 0)]:
-            reason = ClaimState.ABSENT.reason(self._nodes[task.node_id].name)
+            reason = FormerTaskState.ABSENT.reason(self._nodes[task.node_id].name)
             self._drop(service, kept, self._ending(task, reason))
         for number, node in enumerate(chosen):
             self._place(service, node, self._why_here(service, kept, number))
@@ -585,11 +585,11 @@ class Plan:
     ) -> list[NodeRecord]:
         """Return at most `number` nodes for new tasks."""
         avoided = self._avoided.get(service.id, ())
-        held = [self._nodes[task.node_id] for task in (*kept.steady, *kept.unhealthy)]
-        claimed = candidates.intersection(self._claimed.get(service.id, ()))
-        chosen = self._records(claimed)[:number]
-        if claimed:
-            candidates = candidates - claimed
+        occupied = [self._nodes[task.node_id] for task in (*kept.steady, *kept.unhealthy)]
+        returned = candidates.intersection(self._returned.get(service.id, ()))
+        chosen = self._records(returned)[:number]
+        if returned:
+            candidates = candidates - returned
         # A node where it was unhealthy is better than none.
         for tried in (False, True):
             if len(chosen) >= number:
@@ -598,7 +598,7 @@ class Plan:
             if not service.spec.placement_prefs:
                 ids = self._least_loaded(ids, number - len(chosen))
             pool = self._records(ids)
-            order = best_first(pool, [*held, *chosen], service.spec.placement_prefs, self._rank)
+            order = best_first(pool, [*occupied, *chosen], service.spec.placement_prefs, self._rank)
             chosen.extend(islice(order, number - len(chosen)))
         return chosen
 
@@ -628,8 +628,8 @@ class Plan:
         if not untried or len(avoided) >= task_history.MAX_NODES_TRIED:
             return
         task = kept.unhealthy[0]
-        held = [self._nodes[t.node_id] for t in (*kept.steady, *kept.unhealthy[1:])]
-        node = next(best_first(untried, held, service.spec.placement_prefs, self._rank))
+        occupied = [self._nodes[t.node_id] for t in (*kept.steady, *kept.unhealthy[1:])]
+        node = next(best_first(untried, occupied, service.spec.placement_prefs, self._rank))
         ending = self._ending(task, self._unhealthy[task.id], unhealthy=True)
         self._drop(service, kept, ending)
         self._place(service, node, task_history.in_place_of(self._name(task), ending.reason))
@@ -662,9 +662,9 @@ class Plan:
             if surplus <= 0:
                 return
             by_node = {str(task.node_id): task for task in pool}
-            held = [self._nodes[task.node_id] for task in kept.all]
+            occupied = [self._nodes[task.node_id] for task in kept.all]
             nodes = [self._nodes[node_id] for node_id in by_node]
-            order = worst_first(nodes, held, service.spec.placement_prefs, self._rank)
+            order = worst_first(nodes, occupied, service.spec.placement_prefs, self._rank)
             gone = [by_node[node.id] for node in islice(order, surplus)]
             ids = {task.id for task in gone}
             pool[:] = [task for task in pool if task.id not in ids]
@@ -725,7 +725,7 @@ class Plan:
 
     def _uids_of(self, service: ServiceRecord) -> set[int]:
         """Return the uids its tasks may run with: during an update also the previous one."""
-        return {service.spec.uid, *self._held_uids.get(service.id, ())}
+        return {service.spec.uid, *self._earlier_uids.get(service.id, ())}
 
     def _state(self, node: NodeRecord) -> NodeState:
         return self._states.get(node.id, NodeState.UNKNOWN)

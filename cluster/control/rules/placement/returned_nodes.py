@@ -1,7 +1,7 @@
 """Decides about a task that moved because its node was down, once that node is back. Pure.
 
-Only files move with a task; its program stays where it was. So the ended task is a *claim* of its
-node, which the two agents' reports of use settle:
+Only files move with a task; its program stays where it was. So the ended task is a *former task* of
+its node, which the two agents' reports of use settle:
 
     returned node       replacement     result
     idle                any             the returned node loses the files
@@ -10,8 +10,9 @@ node, which the two agents' reports of use settle:
     all other cases                     the returned node keeps what it holds, until that changes
 
 The two agents may be at different managers. The returned node's manager writes that node's use into
-the service's history (`ClaimState`), and the replacement's manager decides. A claim also ends when
-the service could no longer be placed on the node, and never opens again. Source: ADR 0030.
+the service's history (`FormerTaskState`), and the replacement's manager decides. A former task also
+ends when the service could no longer be placed on the node, and never opens again. Source: ADR
+0030.
 """
 
 from collections.abc import Iterable, Iterator
@@ -38,7 +39,7 @@ from strongroom.cluster.store.view import Stored, View
 
 
 @dataclass(frozen=True, slots=True)
-class Claim:
+class FormerTask:
     """An ended task whose node may still need its files."""
 
     service: services.ServiceRecord
@@ -49,46 +50,46 @@ class Claim:
         """Return the task that the node would have again."""
         return services.new_task(ServiceId(self.service.id), self.ended.node_id, now_s, reason)
 
-    def history_with(self, state: services.ClaimState) -> services.TaskHistoryRecord:
-        """Return the service's history with another state of this claim."""
+    def history_with(self, state: services.FormerTaskState) -> services.TaskHistoryRecord:
+        """Return the service's history with another state of this task's files."""
         record = self.history.record
-        ended = (one.with_claim(state) if one is self.ended else one for one in record.ended)
+        ended = (one.with_files_state(state) if one is self.ended else one for one in record.ended)
         return msgspec.structs.replace(record, ended=tuple(ended))
 
 
-def claims_of_node(view: View, node_id: NodeId) -> list[Claim]:
-    """Return the open claims of a node."""
-    claims = _claims_in(view, view.histories_claimed_by(node_id))
-    return [claim for claim in claims if claim.ended.node_id == node_id]
+def list_of_node(view: View, node_id: NodeId) -> list[FormerTask]:
+    """Return the open former tasks of a node."""
+    former_tasks = _former_tasks_in(view, view.histories_with_former_task_of(node_id))
+    return [former for former in former_tasks if former.ended.node_id == node_id]
 
 
-def reported_claims(view: View) -> list[Claim]:
-    """Return the open claims of the nodes that have returned, and are ready."""
+def list_reported(view: View) -> list[FormerTask]:
+    """Return the open former tasks of the nodes that have returned, and are ready."""
     return [
-        claim
-        for claim in _claims_in(view, view.histories_with_kept_files())
-        if claim.ended.claim is not services.ClaimState.ABSENT
-        and (status := view.node_statuses.get_intact(claim.ended.node_id)) is not None
+        former
+        for former in _former_tasks_in(view, view.histories_with_kept_files())
+        if former.ended.files_state is not services.FormerTaskState.ABSENT
+        and (status := view.node_statuses.get_intact(former.ended.node_id)) is not None
         and status.record.state is NodeState.READY
     ]
 
 
 def kept_tasks(view: View) -> list[services.TaskRecord]:
     """Return the ended tasks whose files a ready node keeps, for previews of restrictions."""
-    return [claim.as_task() for claim in reported_claims(view)]
+    return [former.as_task() for former in list_reported(view)]
 
 
 def nodes_left_behind(view: View, rollout: RolloutRecord) -> list[str]:
-    """Return the names of the nodes whose claimed files lack the version of a rotation."""
+    """Return the names of the nodes whose kept files lack the version of a rotation."""
     histories = view.task_histories.intact(frozenset(one.service_id for one in rollout.targets))
     names = set()
-    for claim in _claims_in(view, histories):
-        node = view.nodes.get_intact(claim.ended.node_id)
+    for former in _former_tasks_in(view, histories):
+        node = view.nodes.get_intact(former.ended.node_id)
         if node is None or node.record.revoked_at is not None:
             continue
         held = {
             receipt.record.version
-            for receipt in view.receipts_of_task(ServiceId(claim.service.id), claim.ended.node_id)
+            for receipt in view.receipts_of_task(ServiceId(former.service.id), former.ended.node_id)
             if receipt.record.secret_id == rollout.secret_id and receipt.record.dropped_at is None
         }
         if held and rollout.version not in held:
@@ -96,30 +97,33 @@ def nodes_left_behind(view: View, rollout: RolloutRecord) -> list[str]:
     return sorted(names)
 
 
-def _claims_in(
+def _former_tasks_in(
     view: View, histories: Iterable[Stored[services.TaskHistoryRecord]]
-) -> Iterator[Claim]:
+) -> Iterator[FormerTask]:
     for history in histories:
         if (service := view.services.get_intact(history.record.id)) is not None:
-            yield from (Claim(service.record, history, one) for one in history.record.open_claims())
+            yield from (
+                FormerTask(service.record, history, one)
+                for one in history.record.open_former_tasks()
+            )
 
 
-def find_replacements(view: View, claim: Claim) -> list[services.TaskRecord]:
+def find_replacements(view: View, former: FormerTask) -> list[services.TaskRecord]:
     """Return the task that replaced the ended one; if that has moved on, all that may have."""
-    ended = claim.ended
-    tasks = [stored.record for stored in view.tasks_of_service(ServiceId(claim.service.id))]
-    if claim.service.spec.replicas == 1 and len(tasks) == 1 and tasks[0].created_at > ended.since:
+    ended = former.ended
+    tasks = [stored.record for stored in view.tasks_of_service(ServiceId(former.service.id))]
+    if former.service.spec.replicas == 1 and len(tasks) == 1 and tasks[0].created_at > ended.since:
         return tasks
     reason = task_history.in_place_of(
-        ended.node_name, ended.with_claim(services.ClaimState.ABSENT).reason
+        ended.node_name, ended.with_files_state(services.FormerTaskState.ABSENT).reason
     )
     named = [task for task in tasks if task.reason == reason and task.created_at >= ended.since]
     return named or [task for task in tasks if task.created_at >= ended.ended_at]
 
 
-def is_permitted(view: View, claim: Claim) -> bool:
+def is_permitted(view: View, former: FormerTask) -> bool:
     """Return whether the service could be placed on the node, and delivered there."""
-    service, task = claim.service, claim.as_task()
+    service, task = former.service, former.as_task()
     node, status = view.nodes.get(task.node_id), view.node_statuses.get(task.node_id)
     if node is None or status is None or view.tasks.get(task.id) is not None:
         return False
@@ -131,72 +135,72 @@ def is_permitted(view: View, claim: Claim) -> bool:
             delivery.needs_of(view, service, task), node.record, checks_images
         )
         or (status.record.mounts != "given" and _is_uid_taken(view, service, task.node_id))
-        or (is_complete and not find_replacements(view, claim))  # it was scaled down
+        or (is_complete and not find_replacements(view, former))  # it was scaled down
     )
 
 
 def _is_uid_taken(view: View, service: services.ServiceRecord, node_id: NodeId) -> bool:
-    held = view.holds.held_uids()
-    uids = {service.spec.uid, *held.get(service.id, ())}
+    earlier_uids = view.holds.earlier_uids()
+    uids = {service.spec.uid, *earlier_uids.get(service.id, ())}
     ids = frozenset(task.record.service_id for task in view.tasks_of_node(node_id))
     others = (stored.record for stored in view.services.intact(ids))
-    return any(not uids.isdisjoint((one.spec.uid, *held.get(one.id, ()))) for one in others)
+    return any(not uids.isdisjoint((one.spec.uid, *earlier_uids.get(one.id, ()))) for one in others)
 
 
 def decide_at_replacement(
-    view: View, claim: Claim, node_id: NodeId, use: Use, now_s: float
+    view: View, former: FormerTask, node_id: NodeId, use: Use, now_s: float
 ) -> list[Step]:
-    """Return the steps that settle a claim by the use on a replacement's node, if it does."""
-    replacements = {task.node_id: task for task in find_replacements(view, claim)}
+    """Return the steps that settle a former task by the use on a replacement's node, if it does."""
+    replacements = {task.node_id: task for task in find_replacements(view, former)}
     if (
         node_id not in replacements
-        or not is_permitted(view, claim)
-        or delivery.is_service_frozen(view, claim.service.id)
-        # The store may lack what ended the claim: a restore neither gives nor takes.
-        or is_inherited(view, claim.ended.ended_at)
+        or not is_permitted(view, former)
+        or delivery.is_service_frozen(view, former.service.id)
+        # The store may lack what ended the former task: a restore neither gives nor takes.
+        or is_inherited(view, former.ended.ended_at)
     ):
         return []
     if use is Use.RUNNING and len(replacements) == 1:
-        return [Replace(claim.history, claim.history_with(services.ClaimState.TAKEN_OVER))]
-    if use is not Use.IDLE or claim.ended.claim is not services.ClaimState.RUNNING:
+        return [Replace(former.history, former.history_with(services.FormerTaskState.TAKEN_OVER))]
+    if use is not Use.IDLE or former.ended.files_state is not services.FormerTaskState.RUNNING:
         return []
     ending = task_history.Ending(
-        replacements[node_id], f"its program still runs on {claim.ended.node_name}"
+        replacements[node_id], f"its program still runs on {former.ended.node_name}"
     )
     history = task_history.with_endings(
-        view, claim.history_with(services.ClaimState.CLOSED), [ending], now_s
+        view, former.history_with(services.FormerTaskState.CLOSED), [ending], now_s
     )
     reason = task_history.in_place_of(view.nodes[node_id].record.name, ending.reason)
     return [
-        Require(view.services[claim.service.id]),
-        Require(view.nodes[claim.ended.node_id]),
+        Require(view.services[former.service.id]),
+        Require(view.nodes[former.ended.node_id]),
         Remove(view.tasks[ending.task.id]),
-        Create(claim.as_task(now_s, reason)),
-        Replace(claim.history, history),
+        Create(former.as_task(now_s, reason)),
+        Replace(former.history, history),
     ]
 
 
 def findings(view: View, principal: Principal) -> Iterator[Finding]:
     """Yield for `status` the nodes that keep files without a task, and how to decide."""
-    claims = [claim for claim in reported_claims(view) if is_permitted(view, claim)]
-    visible = [claim for claim in claims if in_reach(principal, claim.service.spec.labels)]
-    named = sorted(visible, key=lambda claim: claim.service.name)[:SHORT_NAMED]
-    yield from (_describe(view, principal, claim) for claim in named)
-    if rest := len(claims) - len(named):
+    former_tasks = [former for former in list_reported(view) if is_permitted(view, former)]
+    visible = [former for former in former_tasks if in_reach(principal, former.service.spec.labels)]
+    named = sorted(visible, key=lambda former: former.service.name)[:SHORT_NAMED]
+    yield from (_describe(view, principal, former) for former in named)
+    if rest := len(former_tasks) - len(named):
         where = "see `strongroom service ls`" if visible[SHORT_NAMED:] else ASK_AN_ADMIN
         why = f"ended tasks whose nodes keep the files: {rest}{' more' if named else ''}"
         yield weak(Code.FILES_WITHOUT_TASK, why, about("service"), step=where)
 
 
-def _describe(view: View, principal: Principal, claim: Claim) -> Finding:
-    name, home = claim.service.name, claim.ended.node_name
-    uses = "uses" if claim.ended.claim is services.ClaimState.RUNNING else "may use"
+def _describe(view: View, principal: Principal, former: FormerTask) -> Finding:
+    name, home = former.service.name, former.ended.node_name
+    uses = "uses" if former.ended.files_state is services.FormerTaskState.RUNNING else "may use"
     why = (
         f"node {home} keeps the files of service {name}, which a program {uses}, but gets no new "
         "versions: the task moved while the node was down"
     )
-    others = view.nodes.intact(frozenset(task.node_id for task in find_replacements(view, claim)))
-    if others and in_reach(principal, claim.service.spec.labels, Level.CONTROL):
+    others = view.nodes.intact(frozenset(task.node_id for task in find_replacements(view, former)))
+    if others and in_reach(principal, former.service.spec.labels, Level.CONTROL):
         other, update = others[0].record.name, f"strongroom service update {name} --constraint-add"
         step = (
             f"if no program needs them on {other}, move the task back with `{update} "

@@ -22,7 +22,7 @@ from strongroom.cluster.store.view import View
 
 KEPT_TASKS: Final = 20
 """The most ended tasks kept for each service."""
-KEPT_CLAIMS: Final = 200
+KEPT_FORMER_TASKS: Final = 200
 """The most ended tasks that are kept beyond those, because their nodes may return with programs."""
 AVOID_S: Final = 3600.0
 """How long placement avoids a node where a service was unhealthy."""
@@ -68,12 +68,12 @@ def with_endings(
 ) -> services.TaskHistoryRecord:
     """Return a history with more tasks, within its limits."""
     ended = (*(_ended(view, ending, now_s) for ending in endings), *history.ended)
-    claims = {
+    former_tasks = {
         one
-        for one in msgspec.structs.replace(history, ended=ended).open_claims()
+        for one in msgspec.structs.replace(history, ended=ended).open_former_tasks()
         if (node := view.nodes.get(one.node_id)) is not None and node.record.revoked_at is None
     }
-    return msgspec.structs.replace(history, ended=_kept(ended, claims, now_s))
+    return msgspec.structs.replace(history, ended=_kept(ended, former_tasks, now_s))
 
 
 def in_place_of(node_name: str, reason: str) -> str:
@@ -81,10 +81,10 @@ def in_place_of(node_name: str, reason: str) -> str:
     return f"in place of {node_name}: {reason}"
 
 
-def nodes_with_claims(view: View, service_ids: Iterable[str]) -> dict[str, frozenset[str]]:
+def nodes_with_former_tasks(view: View, service_ids: Iterable[str]) -> dict[str, frozenset[str]]:
     """Return, by service id, the nodes that lost a task while down and may still run it."""
     return {
-        stored.record.id: frozenset(ended.node_id for ended in stored.record.open_claims())
+        stored.record.id: frozenset(ended.node_id for ended in stored.record.open_former_tasks())
         for stored in view.task_histories.intact(frozenset(service_ids))
     }
 
@@ -113,12 +113,14 @@ def ended_tasks_response(view: View, service_id: ServiceId) -> list[Task]:
 
 
 def _kept(
-    ended: Sequence[services.EndedTask], claims: Container[services.EndedTask], now_s: float
+    ended: Sequence[services.EndedTask], former_tasks: Container[services.EndedTask], now_s: float
 ) -> tuple[services.EndedTask, ...]:
-    """Return the entries to keep: those that placement uses, the newest, and open claims."""
+    """Return the entries to keep: those that placement uses, the newest, and open former tasks."""
     by_worth = sorted(range(len(ended)), key=lambda place: not _is_used(ended[place], now_s))
-    claimed = [place for place in by_worth[KEPT_TASKS:] if ended[place] in claims][:KEPT_CLAIMS]
-    return tuple(ended[place] for place in sorted((*by_worth[:KEPT_TASKS], *claimed)))
+    still_open = [place for place in by_worth[KEPT_TASKS:] if ended[place] in former_tasks][
+        :KEPT_FORMER_TASKS
+    ]
+    return tuple(ended[place] for place in sorted((*by_worth[:KEPT_TASKS], *still_open)))
 
 
 def _is_used(ended: services.EndedTask, now_s: float) -> bool:

@@ -46,12 +46,12 @@ def admitted_node(node: NodeRecord, certificate: NodeCertificate) -> NodeRecord:
     )
 
 
-def accept_claim(
+def accept_report(
     view: View, node: NodeRecord, now_s: float, draw_id: Callable[[], str]
 ) -> list[Step]:
     """Return the further steps of an admission, if the node waits because it was ahead."""
-    claim, replace = nodes_ahead.get_open_claim(view, node), msgspec.structs.replace
-    if claim is None:
+    report, replace = nodes_ahead.get_open_report(view, node), msgspec.structs.replace
+    if report is None:
         return []
     stored, steps = view.cluster[CLUSTER_ID], list[Step]()
     cluster = before = stored.record
@@ -68,8 +68,8 @@ def accept_claim(
     if (status := view.node_statuses.get_intact(node.id)) is not None:
         # Awaited from now on, so that no schedule replaces a file before the node has reported it.
         steps.append(Replace(status, replace(status.record, state=NodeState.UNKNOWN, since=now_s)))
-    accepted = replace(claim, first_version=cluster.first_version, admitted_at=now_s)
-    return [*steps, nodes_ahead.write_claim(view, node.id, accepted)]
+    accepted = replace(report, first_version=cluster.first_version, admitted_at=now_s)
+    return [*steps, nodes_ahead.write_report(view, node.id, accepted)]
 
 
 def check_not_replaced(node: NodeRecord, own_serials: Collection[str]) -> None:

@@ -1,9 +1,9 @@
 """What the store records of a node that is *ahead*: it has seen writes that the store lacks. Pure.
 
 That happens when a manager is reverted to a snapshot, and `dispatcher.went_back` notices it. But it
-is only the node's claim. So the node waits for admission, as after a restore, while for everything
-else it counts as down: it delays nothing that a silent node would not. An admin's admission accepts
-the claim, and begins a new incarnation in the same engine (`admission`).
+is only what the node reports. So the node waits for admission, as after a restore, while for
+everything else it counts as down: it delays nothing that a silent node would not. An admin's
+admission accepts the report, and begins a new incarnation in the same engine (`admission`).
 
 The records are NameRecords, as the pause of a restore is, because the way back from an upgrade is a
 snapshot of a store in an older format. Source: ADR 0034.
@@ -38,7 +38,7 @@ class Evidence(StrEnum):
 
 
 class Ahead(msgspec.Struct, frozen=True):
-    """A node's last claim."""
+    """A node's last report."""
 
     evidence: Evidence
     incarnation: str
@@ -57,25 +57,25 @@ class Revert(msgspec.Struct, frozen=True):
     former_first_version: int
 
 
-def get_claim(view: View, node_id: str) -> Ahead | None:
-    """Return a node's last claim, also if it was admitted since."""
-    stored = view.names.get_intact(_claim_id(node_id))
+def get_report(view: View, node_id: str) -> Ahead | None:
+    """Return a node's last report, also if it was admitted since."""
+    stored = view.names.get_intact(_report_id(node_id))
     return None if stored is None else msgspec.json.decode(stored.record.owner, type=Ahead)
 
 
-def get_open_claim(view: View, node: NodeRecord) -> Ahead | None:
-    """Return the claim because of which a node waits for admission, if that is why it does."""
-    claim = get_claim(view, node.id) if node.waits else None
-    return claim if claim is not None and not claim.first_version else None
+def get_open_report(view: View, node: NodeRecord) -> Ahead | None:
+    """Return the report because of which a node waits for admission, if that is why it does."""
+    report = get_report(view, node.id) if node.waits else None
+    return report if report is not None and not report.first_version else None
 
 
 def needs_incarnation(view: View, node: NodeRecord) -> bool:
-    """Return whether a node claims that this incarnation lost writes.
+    """Return whether a node reports that this incarnation lost writes.
 
     Then the store may have used the numbers of lost versions again, and no version replaces one.
     """
-    claim = get_open_claim(view, node)
-    return claim is not None and claim.incarnation == str(
+    report = get_open_report(view, node)
+    return report is not None and report.incarnation == str(
         view.cluster[CLUSTER_ID].record.incarnation
     )
 
@@ -95,20 +95,22 @@ def get_revert(view: View) -> Revert | None:
 
 def may_differ(view: View, node_id: str, version: SecretVersion) -> bool:
     """Return whether a node may have got other bytes under a version's number before a revert."""
-    claim = get_claim(view, node_id)
-    if claim is None or version.number == 1:  # the first version has a random id of its own
+    report = get_report(view, node_id)
+    if report is None or version.number == 1:  # the first version has a random id of its own
         return False
-    is_before_admission = not claim.first_version or version.number < claim.first_version
-    return is_before_admission and version.created_at > claim.shared_until_s
+    is_before_admission = not report.first_version or version.number < report.first_version
+    return is_before_admission and version.created_at > report.shared_until_s
 
 
 def predates_admission(view: View, node_id: str, version: SecretVersion) -> bool:
     """Return whether a version was created before an admin could know a node's lost versions."""
-    claim = get_claim(view, node_id)
-    return claim is not None and (not claim.first_version or version.created_at < claim.admitted_at)
+    report = get_report(view, node_id)
+    return report is not None and (
+        not report.first_version or version.created_at < report.admitted_at
+    )
 
 
-def explain_claim(name: str) -> str:
+def explain_report(name: str) -> str:
     """Return why the managers refuse a node that is ahead."""
     return (
         "this node has seen changes that the store lacks, and keeps its files; an admin must read "
@@ -116,9 +118,9 @@ def explain_claim(name: str) -> str:
     )
 
 
-def write_claim(view: View, node_id: str, claim: Ahead) -> Step:
-    """Return the step that records a node's claim."""
-    return _write(view, _claim_id(node_id), claim)
+def write_report(view: View, node_id: str, report: Ahead) -> Step:
+    """Return the step that records a node's report."""
+    return _write(view, _report_id(node_id), report)
 
 
 def write_revert(view: View, revert: Revert) -> Step:
@@ -126,13 +128,13 @@ def write_revert(view: View, revert: Revert) -> Step:
     return _write(view, _REVERT_ID, revert)
 
 
-def drop_claim(view: View, node_id: str) -> list[Step]:
-    """Return the steps that remove the claim of a node that is evicted."""
-    stored = view.names.get(_claim_id(node_id))
+def drop_report(view: View, node_id: str) -> list[Step]:
+    """Return the steps that remove the report of a node that is evicted."""
+    stored = view.names.get(_report_id(node_id))
     return [] if stored is None else [Remove(stored)]
 
 
-def _claim_id(node_id: str) -> str:
+def _report_id(node_id: str) -> str:
     return name_id(Kind.CLUSTER, f"ahead/{node_id}")
 
 

@@ -12,7 +12,7 @@ docs/how-to/backup.md#restore.
 
 from typing import Final
 
-from strongroom.cluster.control.rules.recovery.nodes_ahead import get_open_claim
+from strongroom.cluster.control.rules.recovery.nodes_ahead import get_open_report
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId, VersionNumber
 from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records import secrets
@@ -82,10 +82,10 @@ def is_replaced(view: View, secret: secrets.SecretRecord, lost_number: int) -> b
 def is_awaited(view: View, node_id: str) -> bool:
     """Return whether a node waits for admission, or has not reported to this incarnation yet.
 
-    A node that waits by its own claim is not awaited: any node could delay the others so.
+    A node that waits by its own report is not awaited: any node could delay the others so.
     """
     node = view.nodes.get_intact(node_id)
-    if node is None or node.record.revoked_at is not None or get_open_claim(view, node.record):
+    if node is None or node.record.revoked_at is not None or get_open_report(view, node.record):
         return False
     status = view.node_statuses.get_intact(node_id)
     return node.record.waits or (status is not None and status.record.state is NodeState.UNKNOWN)

@@ -39,10 +39,10 @@ def record_former_labels(view: View, principal: Principal, steps: Sequence[Step]
             continue
         removed = use_of(step.stored.record)[0].items() - use_of(step.record)[0].items()
         texts = {"=".join(label) for label in removed if label in principal.grants}
-        claim = view.names.get(name_id(step.record.kind, step.record.name)) if texts else None
-        if claim is not None:
-            former = tuple(sorted({*claim.record.former_labels, *texts}))
-            recorded.append(Replace(claim, replace(claim.record, former_labels=former)))
+        name_entry = view.names.get(name_id(step.record.kind, step.record.name)) if texts else None
+        if name_entry is not None:
+            former = tuple(sorted({*name_entry.record.former_labels, *texts}))
+            recorded.append(Replace(name_entry, replace(name_entry.record, former_labels=former)))
     return recorded
 
 
@@ -54,8 +54,8 @@ def find_remaining_reach(view: View, before: TeamRecord, after: TeamRecord) -> R
         for record in _in_reach(view, rights):
             labels = use_of(record)[0]
             level = level_on(rights, labels)
-            claim = view.names.get(name_id(record.kind, record.name))
-            former = claim.record.former_labels if claim is not None else ()
+            name_entry = view.names.get(name_id(record.kind, record.name))
+            former = name_entry.record.former_labels if name_entry is not None else ()
             had = {*labels.items(), *map(label_of, former)}
             if not any(level > rights.grants.get(label, Level.NONE) for label in had & lost):
                 continue

@@ -66,9 +66,9 @@ def suspend_members(view: View, *, retains_serials: bool) -> Iterator[Step]:
             serials = operator.serials if retains_serials else ()
             waiting = replace(operator, removed_at=NOT_ADMITTED, serials=serials, enrolment=None)
             yield Replace(stored, waiting)
-    for claim in view.names.values():
-        if claim.record.id.startswith(name_id(Kind.OPERATOR, "")):
-            yield Remove(claim)
+    for name_entry in view.names.values():
+        if name_entry.record.id.startswith(name_id(Kind.OPERATOR, "")):
+            yield Remove(name_entry)
 
 
 def suspend_rights(view: View, now_s: float, unlock_key: UnlockKeyEntry | None) -> list[Step]:

@@ -1,6 +1,6 @@
 """Stores waiting rights in a store of format 2, which has no fields for them. Pure.
 
-They are parked as JSON in the `owner` of name records that no object can claim. Every release
+They are parked as JSON in the `owner` of name records that no object can take. Every release
 seals, reseals, backs up and restores such a record, and releases before 0.4.0 never look it up. A
 new field would be dropped by their next write, and a new kind would be lost with its key epoch.
 

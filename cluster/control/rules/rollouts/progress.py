@@ -802,7 +802,7 @@ def _spec_back(
 
 def spec_before(rollout: deliveries.RolloutRecord) -> ServiceSpec:
     """Return the spec that an update's rollback restores."""
-    for held in rollout.held_specs:
-        if held.number == rollout.before_spec_number:
-            return held.spec
+    for earlier in rollout.held_specs:
+        if earlier.number == rollout.before_spec_number:
+            return earlier.spec
     raise InvariantViolation("a rollout of a service does not keep the spec before it")

@@ -126,9 +126,9 @@ class Facts:
 
     def spec_of(self, task: TaskRecord) -> ServiceSpec | None:
         """Return a task's current spec: its service's, or the one that a rollout keeps for it."""
-        held = self.holds.spec(task)
-        if held is not None:
-            return held.spec
+        earlier = self.holds.spec(task)
+        if earlier is not None:
+            return earlier.spec
         service = self.service.get(task.service_id)
         return service.spec if service is not None else None
 
@@ -233,15 +233,15 @@ def outdated(
 
 
 def desired_version(
-    reference: SecretReference, secret: VersionedRecord | None, held: VersionNumber | None = None
+    reference: SecretReference, secret: VersionedRecord | None, earlier: VersionNumber | None = None
 ) -> VersionNumber | None:
     """Return the version that a task should have, or None if the secret was removed.
 
-    `held`: the version that an open rollout keeps for the task.
+    `earlier`: the version that an open rollout keeps for the task.
     """
     if reference.version is not None or secret is None:
         return reference.version
-    return held or secret.primary.number
+    return earlier or secret.primary.number
 
 
 def _same_object(one: deliveries.RolloutRecord, other: deliveries.RolloutRecord) -> bool:
@@ -457,7 +457,7 @@ def create_for_update(
     )
     if before is None or policy is None:
         return rollout
-    left = deliveries.HeldSpec(before.spec_number, before.spec)
+    left = deliveries.EarlierSpec(before.spec_number, before.spec)
     good = _good_spec(open_one, left)
     own = {task.id: view.holds.spec(task) or left for task in tasks}
     kept = {one.number: one for one in (good, *own.values())}
@@ -527,8 +527,8 @@ def took_back_previous(view: View, service: ServiceRecord) -> bool:
 
 
 def _good_spec(
-    open_one: deliveries.RolloutRecord | None, left: deliveries.HeldSpec
-) -> deliveries.HeldSpec:
+    open_one: deliveries.RolloutRecord | None, left: deliveries.EarlierSpec
+) -> deliveries.EarlierSpec:
     if open_one is None or _is_proven(open_one):
         return left
     number = open_one.before_spec_number

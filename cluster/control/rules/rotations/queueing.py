@@ -5,7 +5,7 @@
     in `confirm`               is queued     ends it              waits
     waiting for its overlap    is queued     ends the overlap     ends it; the overlap goes on
     failing to retire          ends it       ends it              ends it
-    held by a failed program   ends it       ends it              ends it, unless a policy paused it
+    stalled: a program failed  ends it       ends it              ends it, unless a policy paused it
 
 A rotation is urgent if it gives no overlap. One that is ended leaves its revocation owed
 (`revocations`). Stores of a format before 3 can record neither this nor a queued request: there a
@@ -81,7 +81,7 @@ def admit_request(
         [Replace(stored, msgspec.structs.replace(secret, queued=queued))],
         queued.operation,
         QUEUED,
-        None if queued.overlap_s == 0 or (ahead and _is_held_by_program(view, ahead)) else ahead,
+        None if queued.overlap_s == 0 or (ahead and _is_stalled_by_program(view, ahead)) else ahead,
     )
 
 
@@ -122,7 +122,7 @@ def end_for_next(
     if running.step is secrets.RotationStep.RETIRE and running.error:
         return after_abort(running, running.error, now_s)
     is_urgent = secret.queued is not None and secret.queued.overlap_s == 0
-    gives_way = secret.queued is not None and _is_held_by_program(view, running)
+    gives_way = secret.queued is not None and _is_stalled_by_program(view, running)
     if view.format < FORMAT_3 or not (is_urgent or is_scheduled or gives_way):
         return None
     if running.step is secrets.RotationStep.RETIRE:
@@ -143,7 +143,7 @@ def end_on_request(view: View, running: secrets.RotationRecord, now_s: float) ->
     return after_abort(running, GIVEN_UP, now_s)
 
 
-def _is_held_by_program(view: View, running: secrets.RotationRecord) -> bool:
+def _is_stalled_by_program(view: View, running: secrets.RotationRecord) -> bool:
     """Return whether a rotation cannot go on while a restarted program fails."""
     rollout = find_paused_by_program(view, running.secret_id)
     if rollout is None:

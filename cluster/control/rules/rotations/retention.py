@@ -84,15 +84,15 @@ def needed_by_rollouts(view: View, secret: SecretRecord) -> frozenset[int]:
     """
     needed: set[int] = set()
     for rollout in (stored.record for stored in view.open_rollouts()):
-        needed |= pinned_by(secret.id, (held.spec for held in rollout.held_specs))
+        needed |= pinned_by(secret.id, (earlier.spec for earlier in rollout.held_specs))
         if rollout.secret_id != secret.id:
             continue
         if rollout.policy is None:
             left = previous_primary(secret)
             needed |= {left.number} if left is not None and left.retire_at is None else set()
         else:
-            held = {rollout.before_version, *map(attrgetter("before"), rollout.targets)}
-            needed |= {number for number in held if number is not None}
+            earlier = {rollout.before_version, *map(attrgetter("before"), rollout.targets)}
+            needed |= {number for number in earlier if number is not None}
     return frozenset(needed)
 
 

@@ -521,8 +521,8 @@ def affected_tasks(view: View, secret_id: SecretId) -> list[tuple[TaskRecord, Se
     for service in view.services_referring_to(secret_id):
         for stored in view.tasks_of_service(ServiceId(service.record.id)):
             task = stored.record
-            held = view.holds.spec(task)
-            spec = held.spec if held is not None else service.record.spec
+            earlier = view.holds.spec(task)
+            spec = earlier.spec if earlier is not None else service.record.spec
             if task.state is TaskState.RUNNING and versions.follows_primary(secret_id, spec):
                 found.append((task, spec))
     return sorted(found, key=lambda one: one[0].id)
@@ -578,7 +578,7 @@ def waits_for_program(view: View, secret: secrets.SecretRecord, number: int) -> 
     return is_open or (left is not None and left.number == number)
 
 
-def undoes_held_rotation(view: View, secret: secrets.SecretRecord, number: int) -> bool:
+def undoes_stalled_rotation(view: View, secret: secrets.SecretRecord, number: int) -> bool:
     """Return whether a rollback to a version makes the hook undo the rotation that a failed program
     holds: it then checks that version, and revokes the new one."""
     running = get_open(view, SecretId(secret.id))

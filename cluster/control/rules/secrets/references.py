@@ -170,7 +170,7 @@ def check_team_change(view: View, before: TeamRecord, after: TeamRecord) -> None
     were, will_be = find_parties(view), find_parties(view, after)
     lost: dict[str, tuple[ServiceRecord, VersionedRecord]] = {}
     judged: dict[tuple[frozenset[tuple[str, str]], ...], bool] = {}
-    for service, source in _held_by(view, before):
+    for service, source in _sources_used_by(view, before):
         labels = (frozenset(service.spec.labels.items()), frozenset(source.labels.items()))
         if labels not in judged:
             judged[labels] = _is_entitled(were, *labels) and not _is_entitled(will_be, *labels)
@@ -214,7 +214,9 @@ def _templates_inserting(view: View, service: ServiceRecord, source: VersionedRe
     return sorted(names)
 
 
-def _held_by(view: View, team: TeamRecord) -> Iterable[tuple[ServiceRecord, VersionedRecord]]:
+def _sources_used_by(
+    view: View, team: TeamRecord
+) -> Iterable[tuple[ServiceRecord, VersionedRecord]]:
     """Yield services with what they get, where a grant of the team concerns one of the two."""
     scopes = [{key: value} for key, value in map(label_of, team.grants)]
     for table in (view.secrets, view.configs):
@@ -223,9 +225,9 @@ def _held_by(view: View, team: TeamRecord) -> Iterable[tuple[ServiceRecord, Vers
                 yield service, source.record
     for stored in view.services.by_name(scopes=scopes):
         for reference in stored.record.spec.references:
-            held = view.source(reference.secret_id)
-            if held is not None:
-                yield stored.record, held.record
+            used = view.source(reference.secret_id)
+            if used is not None:
+                yield stored.record, used.record
 
 
 def _is_entitled(
@@ -269,10 +271,10 @@ def _rights(party: Principal) -> tuple[object, ...]:
 
 def holding_services(view: View, secret_id: SecretId) -> Iterable[ServiceRecord]:
     """Yield the services that get a secret now, or would again after a rollback of an update."""
-    held = view.holds.services_holding(secret_id)
+    with_earlier_spec = view.holds.services_holding(secret_id)
     for stored in view.services_referring_to(secret_id):
         service = stored.record
-        if _refers(service, secret_id) or ServiceId(service.id) in held:
+        if _refers(service, secret_id) or ServiceId(service.id) in with_earlier_spec:
             yield service
 
 

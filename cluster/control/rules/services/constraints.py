@@ -177,31 +177,38 @@ def check_preferences(texts: Iterable[str]) -> tuple[str, ...]:
 
 
 def best_first(
-    candidates: Iterable[NodeRecord], held: Iterable[NodeRecord], texts: Sequence[str], rank: Rank
+    candidates: Iterable[NodeRecord],
+    occupied: Iterable[NodeRecord],
+    texts: Sequence[str],
+    rank: Rank,
 ) -> Iterator[NodeRecord]:
     """Yield the nodes for a service's next tasks, the best first.
 
-    `held`: the nodes of its present tasks; yielded nodes are counted as well.
+    `occupied`: the nodes of its present tasks; yielded nodes are counted as well.
     """
-    return _drawn(sorted(candidates, key=rank), held, texts, sign=1)
+    return _drawn(sorted(candidates, key=rank), occupied, texts, sign=1)
 
 
 def worst_first(
-    candidates: Iterable[NodeRecord], held: Iterable[NodeRecord], texts: Sequence[str], rank: Rank
+    candidates: Iterable[NodeRecord],
+    occupied: Iterable[NodeRecord],
+    texts: Sequence[str],
+    rank: Rank,
 ) -> Iterator[NodeRecord]:
     """Yield the nodes whose tasks are removed first, the worst first.
 
-    `held`: the nodes of all present tasks, including `candidates`; yielded nodes no longer count.
+    `occupied`: the nodes of all present tasks, including `candidates`; yielded nodes no longer
+    count.
     """
-    return _drawn(sorted(candidates, key=rank, reverse=True), held, texts, sign=-1)
+    return _drawn(sorted(candidates, key=rank, reverse=True), occupied, texts, sign=-1)
 
 
 def _drawn(
-    order: Sequence[NodeRecord], held: Iterable[NodeRecord], texts: Sequence[str], sign: int
+    order: Sequence[NodeRecord], occupied: Iterable[NodeRecord], texts: Sequence[str], sign: int
 ) -> Iterator[NodeRecord]:
     """Yield every node of `order`, in that order unless a preference changes it."""
     numbered = list(enumerate(order))
-    root = _Group(numbered, list(held), [_label(text) for text in texts], sign, set())
+    root = _Group(numbered, list(occupied), [_label(text) for text in texts], sign, set())
     for _ in order:
         yield order[root.take()]
 
@@ -215,7 +222,7 @@ class _Group:
     def __init__(
         self,
         numbered: Sequence[tuple[int, NodeRecord]],
-        held: Sequence[NodeRecord],
+        occupied: Sequence[NodeRecord],
         labels: Sequence[str],
         sign: int,
         taken: set[int],
@@ -230,7 +237,7 @@ class _Group:
         self._parts: list[tuple[int, int, _Group]] = []
         if not labels:
             return
-        inside, holding = _by_value(numbered, held, labels[0])
+        inside, holding = _by_value(numbered, occupied, labels[0])
         for value, part in inside.items():
             mine = holding[value]
             group = _Group(part, mine, labels[1:], sign, taken)
@@ -261,14 +268,14 @@ class _Group:
 
 
 def _by_value(
-    numbered: Iterable[tuple[int, NodeRecord]], held: Iterable[NodeRecord], label: str
+    numbered: Iterable[tuple[int, NodeRecord]], occupied: Iterable[NodeRecord], label: str
 ) -> tuple[dict[str, list[tuple[int, NodeRecord]]], defaultdict[str, list[NodeRecord]]]:
     """Group the nodes, and the nodes with tasks, by their value of a label."""
     inside = defaultdict[str, list[tuple[int, NodeRecord]]](list)
     holding = defaultdict[str, list[NodeRecord]](list)
     for place, node in numbered:
         inside[node.labels.get(label, "")].append((place, node))
-    for node in held:
+    for node in occupied:
         holding[node.labels.get(label, "")].append(node)
     return inside, holding
 

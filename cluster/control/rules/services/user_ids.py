@@ -44,7 +44,7 @@ from strongroom.cluster.store.view import Stored, View
 _TAKEN: Final = "{name} {number} is taken; omit --{name}, and the service gets one of its own"
 
 
-def check_unclaimed(
+def check_not_taken(
     view: View, principal: Principal, service_id: ServiceId, uid: int, gid: int
 ) -> None:
     """Raise Conflict if a service outside the caller's labels has one of these ids.
@@ -54,16 +54,16 @@ def check_unclaimed(
     # A caller who reaches objects without labels reaches all objects.
     if _controls(principal, {}) or _uids_mean_nothing(view):
         return
-    held = defaultdict[str, list[ServiceSpec]](list)
-    for owner, spec in view.holds.held_specs():
-        held[owner].append(spec.spec)
+    earlier = defaultdict[str, list[ServiceSpec]](list)
+    for owner, spec in view.holds.earlier_specs():
+        earlier[owner].append(spec.spec)
     own: list[ServiceSpec] = []
     others: list[ServiceSpec] = []
     for stored in view.services.values():
         service = stored.record
         if service.id == service_id or not _controls(principal, service.spec.labels):
             specs = own if service.id == service_id else others
-            specs += [service.spec, *held.get(service.id, ())]
+            specs += [service.spec, *earlier.get(service.id, ())]
             specs += [service.previous_spec] if service.previous_spec is not None else []
     left = [kept for kept in _kept(view) if not _controls(principal, kept.labels)]
     uids = {spec.uid for spec in others} | {kept.uid for kept in left}
@@ -79,9 +79,9 @@ def _controls(principal: Principal, labels: Mapping[str, str]) -> bool:
 
 
 def _kept(view: View) -> Iterator[KeptName]:
-    for claim in view.names_kept():
-        if claim.record.kept is not None:
-            yield claim.record.kept
+    for name_entry in view.names_kept():
+        if name_entry.record.kept is not None:
+            yield name_entry.record.kept
 
 
 def _uids_mean_nothing(view: View) -> bool:
@@ -230,8 +230,8 @@ def _taken(view: View) -> Iterable[int]:
         for spec in (stored.record.spec, stored.record.previous_spec):
             if spec is not None:
                 yield from (spec.uid, spec.gid)
-    for _, held in view.holds.held_specs():
-        yield from (held.spec.uid, held.spec.gid)
+    for _, earlier in view.holds.earlier_specs():
+        yield from (earlier.spec.uid, earlier.spec.gid)
 
 
 def _left(view: View) -> Iterable[int]:
@@ -241,8 +241,8 @@ def _left(view: View) -> Iterable[int]:
 
 def _ids_of_name(view: View, name: str) -> tuple[int, int] | None:
     """Return the ids of the removed service that had this name, if they are reserved and free."""
-    claim = view.names.get(name_id(Kind.SERVICE, name))
-    kept = claim.record.kept if claim is not None else None
+    name_entry = view.names.get(name_id(Kind.SERVICE, name))
+    kept = name_entry.record.kept if name_entry is not None else None
     if kept is None or not {kept.uid, kept.gid}.isdisjoint(_taken(view)):
         return None
     allowed = range_of(view)
@@ -255,7 +255,7 @@ def findings(view: View, principal: Principal) -> Iterator[Finding]:
         return
     allowed = range_of(view)
     found = sorted(
-        (stored.record for stored in view.services.values() if _is_held_back(stored, allowed)),
+        (stored.record for stored in view.services.values() if _is_kept_off_nodes(stored, allowed)),
         key=lambda service: service.name,
     )
     found = [service for service in found if in_reach(principal, service.spec.labels)]
@@ -274,7 +274,7 @@ def findings(view: View, principal: Principal) -> Iterator[Finding]:
         )
 
 
-def _is_held_back(stored: Stored[ServiceRecord], allowed: IdRange) -> bool:
+def _is_kept_off_nodes(stored: Stored[ServiceRecord], allowed: IdRange) -> bool:
     spec = stored.record.spec
     runs = (spec.on_change is not None and spec.on_change.command) or (
         spec.health is not None and spec.health.command

@@ -42,8 +42,8 @@ def own_teams(view: View, principal: Principal) -> list[str]:
 
 def subject_labels(view: View, policy: SigningPolicyRecord) -> dict[str, str] | None:
     """Return the labels of a policy's service or secret; None if no intact one has its name."""
-    claim = view.names.get_intact(policy.id)
-    owner = "" if claim is None else claim.record.owner
+    name_entry = view.names.get_intact(policy.id)
+    owner = "" if name_entry is None else name_entry.record.owner
     if policy.subject_kind is Kind.SERVICE:
         service = view.services.get_intact(owner)
         return None if service is None else service.record.spec.labels

@@ -233,4 +233,4 @@ async def test_a_damaged_step_stops_deliveries_and_does_not_change_who_is_releas
     await stores.put_raw(key, (await stores.entry(key)).value[:-1])
     restarted = await stores.open("m2", "b2")
     with pytest.raises(IntegrityError):
-        restarted.view.holds.held_uids()
+        restarted.view.holds.earlier_uids()

@@ -37,10 +37,10 @@ def volumes_of(pids: dict[str, int]) -> SimpleNamespace:
     )
 
 
-async def change_files(volumes, engine=None, find_held=None) -> Containers:
+async def change_files(volumes, engine=None, find_blocked=None) -> Containers:
     async with asyncio.TaskGroup() as group:
         containers = Containers(
-            volumes, engine, group, lambda: 0.0, find_held, Path("/nonexistent")
+            volumes, engine, group, lambda: 0.0, find_blocked, Path("/nonexistent")
         )
         containers.notify([VOLUME])
     return containers

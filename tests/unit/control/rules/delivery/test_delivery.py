@@ -15,7 +15,7 @@ from strongroom.cluster.control.rules.delivery.delivery import (
 from strongroom.cluster.control.rules.services.constraints import NodePool
 from strongroom.cluster.protocol.wire import ServiceAssignment
 from strongroom.cluster.store.records.deliveries import (
-    HeldSpec,
+    EarlierSpec,
     ReceiptRecord,
     RolloutKind,
     RolloutRecord,
@@ -52,7 +52,7 @@ TASK = TaskRecord(
 HOLDS_DB = RolloutRecord(
     id="r", what=RolloutKind.SERVICE, name="web", service_id="w1", spec_number=2, targets=(),
     started_at=0.0, started_by="test", policy=UpdatePolicy(), before_spec_number=1,
-    held_specs=(HeldSpec(1, SPEC),),
+    held_specs=(EarlierSpec(1, SPEC),),
 )  # fmt: skip
 RECEIPT = ReceiptRecord(
     id=receipt_id("db", 1, "n1", "w1"), secret_id="db", version=1, node_id="n1", service_id="w1",

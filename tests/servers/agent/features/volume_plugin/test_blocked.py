@@ -138,7 +138,7 @@ async def test_only_a_chosen_wait_waits_for_an_absent_manager(config) -> None:
 
 
 @pytest.mark.threat("T-116")
-@pytest.mark.control("T-116", without="agent/features/volume_plugin/held.py::_is_about_volumes")
+@pytest.mark.control("T-116", without="agent/features/volume_plugin/blocked.py::_is_about_volumes")
 async def test_agent_starts_the_containers_that_waited_for_it_and_no_others(
     config, manager, engine, monkeypatch
 ) -> None:

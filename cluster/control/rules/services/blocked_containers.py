@@ -1,5 +1,6 @@
-"""Shows the containers that nodes hold, and programs that run without their files. Pure.
+"""Shows containers that cannot start without their files, and programs that lost them. Pure.
 
+The code calls such a container *blocked*. In messages, JSON and the manual it is "held".
 A container and its volume are named only to a caller who may see the service that the volume names.
 A name that no service has may be another team's, misspelt, and counts as a service without labels.
 """
@@ -14,7 +15,12 @@ from strongroom.cluster.protocol.api.services import HeldContainer
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.name_lists import join_first
-from strongroom.cluster.store.records.members import EngineState, HeldStart, NodeRecord, NodeState
+from strongroom.cluster.store.records.members import (
+    BlockedStart,
+    EngineState,
+    NodeRecord,
+    NodeState,
+)
 from strongroom.cluster.store.view import View
 
 MAX_NAMED: Final = 10
@@ -27,13 +33,13 @@ Unstored = Mapping[str, EngineState]
 _NOTHING: Final[Unstored] = MappingProxyType({})
 
 
-class _Held(NamedTuple):
+class _Blocked(NamedTuple):
     node: NodeRecord
-    start: HeldStart
+    start: BlockedStart
 
 
 def describe_for_service(view: View, service: str) -> list[HeldContainer]:
-    """Return the containers that are held for a service's name, on any node."""
+    """Return the containers that are blocked for a service's name, on any node."""
     return [
         {
             "node": node.name,
@@ -42,27 +48,27 @@ def describe_for_service(view: View, service: str) -> list[HeldContainer]:
             "volume": start.volume,
             "reason": start.reason,
         }
-        for node, start in _list_held(view, _NOTHING)
+        for node, start in _list_blocked(view, _NOTHING)
         if start.service == service
     ]
 
 
 def describe_missing_service(view: View, service: str) -> str:
-    """Return what is held for a name that no service has, or ""."""
-    held = [one for one in _list_held(view, _NOTHING) if one.start.service == service]
-    if not held:
+    """Return what is blocked for a name that no service has, or ""."""
+    blocked = [one for one in _list_blocked(view, _NOTHING) if one.start.service == service]
+    if not blocked:
         return ""
     return (
-        f"there is no service {service!r}, and so {_name_containers(held)} held; create the"
+        f"there is no service {service!r}, and so {_name_containers(blocked)} held; create the"
         " service, or correct the volume's option service: see `strongroom service ls`"
     )
 
 
 def findings(view: View, principal: Principal, unstored: Unstored) -> Iterator[Finding]:
-    """Yield a finding for each service with held containers, then the count of the rest."""
-    held = _list_held(view, unstored)
-    visible: dict[str, list[_Held]] = {}
-    for one in held:
+    """Yield a finding for each service with blocked containers, then the count of the rest."""
+    blocked = _list_blocked(view, unstored)
+    visible: dict[str, list[_Blocked]] = {}
+    for one in blocked:
         stored = view.service_by_name(one.start.service)
         if in_reach(principal, stored.record.spec.labels if stored is not None else {}):
             visible.setdefault(one.start.service, []).append(one)
@@ -77,7 +83,7 @@ def findings(view: View, principal: Principal, unstored: Unstored) -> Iterator[F
             Code.CONTAINER_HELD, text, about("service", service if exists else ""), see=command
         )
     shown = {_identify(one) for service in named for one in visible[service]}
-    if rest := len({_identify(one) for one in held} - shown):
+    if rest := len({_identify(one) for one in blocked} - shown):
         where = "see `strongroom service ls`" if len(visible) > MAX_NAMED else ASK_AN_ADMIN
         why = f"containers that are held: {rest}{' more' if named else ''}"
         yield unhealthy(Code.CONTAINER_HELD, why, about("service"), step=where)
@@ -111,7 +117,7 @@ def without_files_findings(
 def manual_start_findings(
     view: View, principal: Principal, unstored: Unstored
 ) -> Iterator[Finding]:
-    """Yield the nodes whose agent cannot start held containers, before any is held."""
+    """Yield the nodes whose agent cannot start blocked containers, before any is blocked."""
     nodes = [(node, one) for node, one in _list_engines(view, unstored) if one.cannot_start]
     may_name = sees_all(principal) or principal.role is Role.LOCAL_ROOT
     named = nodes[:MAX_NAMED] if may_name else []
@@ -139,24 +145,24 @@ def _list_engines(view: View, unstored: Unstored) -> list[tuple[NodeRecord, Engi
     return sorted(found, key=lambda pair: pair[0].name)
 
 
-def _list_held(view: View, unstored: Unstored) -> list[_Held]:
+def _list_blocked(view: View, unstored: Unstored) -> list[_Blocked]:
     return [one for one in _list_reported(view, unstored) if one.start.volume]
 
 
-def _list_reported(view: View, unstored: Unstored) -> list[_Held]:
+def _list_reported(view: View, unstored: Unstored) -> list[_Blocked]:
     return [
-        _Held(node, one) for node, engine in _list_engines(view, unstored) for one in engine.held
+        _Blocked(node, one) for node, engine in _list_engines(view, unstored) for one in engine.held
     ]
 
 
-def _identify(held: _Held) -> tuple[str, str]:
+def _identify(blocked: _Blocked) -> tuple[str, str]:
     """Return the subject for a container, which may wait for several volumes, and its node."""
-    start = held.start
+    start = blocked.start
     name = f"container {start.container}" if start.container else f"a container of {start.volume}"
-    return name, held.node.name
+    return name, blocked.node.name
 
 
-def _name_containers(held: list[_Held]) -> str:
+def _name_containers(blocked: list[_Blocked]) -> str:
     """Return a subject with its verb, such as "container db on node n1 is"."""
-    names = [f"{name} on node {node}" for name, node in dict.fromkeys(map(_identify, held))]
+    names = [f"{name} on node {node}" for name, node in dict.fromkeys(map(_identify, blocked))]
     return f"{join_first(names, MAX_CONTAINERS)} {'is' if len(names) == 1 else 'are'}"

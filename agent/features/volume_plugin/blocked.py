@@ -1,13 +1,15 @@
 """Finds the containers whose start was refused, and starts them when their volumes are ready.
 
+The code calls such a container *blocked*. In messages, on the wire and in the manual it is "held".
+
 The engine is the only record: it retains why a container's last start failed (`State.Error`) until
-one succeeds. So an agent finds held containers after its own restart too, and those that failed
+one succeeds. So an agent finds blocked containers after its own restart too, and those that failed
 before it ran. A container that a person stopped had started, and one that was only created was
 never refused: neither has such an error. Stopping a container that does not run leaves no trace in
 the engine, so that does not end a hold; removing it does.
 
 All requests to the engine are sent by one task, never by the agent's loop. It sends none while
-nothing is held, because a request starts an engine that has a socket unit.
+nothing is blocked, because a request starts an engine that has a socket unit.
 """
 
 import asyncio
@@ -19,7 +21,7 @@ from typing import Final
 
 import structlog
 
-from strongroom.agent.features.volume_plugin.admission import IS_HELD, Admission
+from strongroom.agent.features.volume_plugin.admission import BLOCKED_MARK, Admission
 from strongroom.agent.features.volume_plugin.engine import (
     Engine,
     InspectedContainer,
@@ -27,12 +29,12 @@ from strongroom.agent.features.volume_plugin.engine import (
 )
 from strongroom.agent.features.volume_plugin.volumes import Volume, Volumes
 from strongroom.cluster.protocol.errors import ClusterError, NotFound
-from strongroom.cluster.protocol.wire import MAX_HELD_CONTAINERS, EngineReport, HeldContainer
+from strongroom.cluster.protocol.wire import MAX_BLOCKED_CONTAINERS, BlockedContainer, EngineReport
 
 log = structlog.get_logger(__name__)
 
 POLL_S: Final = 5.0
-"""How often held containers are checked without an event: a person may start or remove them."""
+"""How often blocked containers are checked without an event: a person may start or remove them."""
 SETTLE_S: Final = 10.0
 SETTLE_POLL_S: Final = 1.0
 """For `SETTLE_S` after a refusal, which the engine records later."""
@@ -48,9 +50,9 @@ _NETWORK_ERROR: Final = "cannot join network"
 
 @dataclass(slots=True)
 class _Hold:
-    """What the agent knows about one held container."""
+    """What the agent knows about one blocked container."""
 
-    causes: tuple[HeldContainer, ...] = ()
+    causes: tuple[BlockedContainer, ...] = ()
     """One for each volume that it waits for."""
     retry_at_s: float = 0.0
     retry_pause_s: float = POLL_S
@@ -59,7 +61,7 @@ class _Hold:
     has_renewed_error: bool = False
 
 
-class HeldContainers:
+class BlockedContainers:
     """The containers that wait for this agent's volumes."""
 
     def __init__(
@@ -95,27 +97,27 @@ class HeldContainers:
         self.note_change()
 
     def note_change(self) -> None:
-        """Check the held containers now, because files have changed."""
+        """Check the blocked containers now, because files have changed."""
         if self._holds:
             self._wake.set()
 
     def note_engine(self) -> None:
-        """Look for held containers now: the engine has found the plugin, or created a volume."""
+        """Look for blocked containers now: the engine has found the plugin, or created a volume."""
         self._wake.set()
 
     def report(self) -> EngineReport:
-        """Return what is held, for the managers."""
+        """Return what is blocked, for the managers."""
         cannot_start = NO_ENGINE_SOCKET if self._engine is None else self._engine_error
-        held: Iterable[HeldContainer]
+        blocked: Iterable[BlockedContainer]
         if cannot_start:
             refused = sorted(self._refused & self._volumes.known.keys())
-            held = (self._describe_refused(self._volumes.find(name)) for name in refused)
+            blocked = (self._describe_refused(self._volumes.find(name)) for name in refused)
         else:
-            held = (cause for hold in self._holds.values() for cause in hold.causes)
-        return EngineReport(tuple(held)[:MAX_HELD_CONTAINERS], cannot_start)
+            blocked = (cause for hold in self._holds.values() for cause in hold.causes)
+        return EngineReport(tuple(blocked)[:MAX_BLOCKED_CONTAINERS], cannot_start)
 
     async def run(self) -> None:
-        """Start held containers as their volumes become ready, until cancelled."""
+        """Start blocked containers as their volumes become ready, until cancelled."""
         if self._engine is None:
             return
         while True:
@@ -146,14 +148,14 @@ class HeldContainers:
             self._engine_error = error.message
             self._refused.update(c.volume for hold in self._holds.values() for c in hold.causes)
 
-    def _describe_refused(self, volume: Volume) -> HeldContainer:
+    def _describe_refused(self, volume: Volume) -> BlockedContainer:
         reason = self._admission.explain_missing(volume)
         then = "run `docker compose up -d` on the node"
         reason = f"{reason}; afterwards {then}" if reason else f"a start was refused; {then}"
-        return HeldContainer("", volume.name, volume.service, reason)
+        return BlockedContainer("", volume.name, volume.service, reason)
 
     async def _check_all(self, engine: Engine) -> None:
-        """Check each container that may be held, oldest first: compose creates a container after
+        """Check each container that may be blocked, oldest first: compose creates a container after
         those that it depends on. Raises ClusterError if the engine does not list them.
         """
         listed = await engine.list_containers() if self._volumes.known else ()
@@ -172,7 +174,7 @@ class HeldContainers:
     async def _check(
         self, engine: Engine, container: ListedContainer, owner: ListedContainer | None
     ) -> None:
-        """Start a container if it is held and can start, or else record what it waits for.
+        """Start a container if it is blocked and can start, or else record what it waits for.
 
         `owner`: the container whose network it uses.
         """
@@ -194,7 +196,7 @@ class HeldContainers:
             return
         hold = self._holds.setdefault(container.id, _Hold())
         causes = [
-            HeldContainer(container.name, volume.name, volume.service, reason)
+            BlockedContainer(container.name, volume.name, volume.service, reason)
             for volume in volumes
             if (
                 reason := await self._admission.find_refusal(volume)
@@ -206,7 +208,7 @@ class HeldContainers:
             causes += _restate(owner_hold.causes, container, reason)
         if causes:
             hold.causes = tuple(causes)
-            if owner_hold is None and IS_HELD not in error:
+            if owner_hold is None and BLOCKED_MARK not in error:
                 await self._renew_error(engine, container, hold)
         elif self._now_s() >= hold.retry_at_s:
             await self._start(engine, container, hold, volumes)
@@ -234,7 +236,9 @@ class HeldContainers:
             # Not the engine's message, which may quote the container's command or environment.
             log.warning("container.not_started", container=container.name, code=error.code)
             reason = f"its start failed; `docker start {container.name}` on the node says why"
-            own = tuple(HeldContainer(container.name, v.name, v.service, reason) for v in volumes)
+            own = tuple(
+                BlockedContainer(container.name, v.name, v.service, reason) for v in volumes
+            )
             hold.causes = own or _restate(hold.causes, container, reason)
             hold.has_failed, hold.retry_at_s = True, self._now_s() + hold.retry_pause_s
             hold.retry_pause_s = min(2 * hold.retry_pause_s, LONGEST_RETRY_S)
@@ -267,9 +271,11 @@ class HeldContainers:
 
 
 def _restate(
-    causes: Iterable[HeldContainer], container: ListedContainer, reason: str
-) -> tuple[HeldContainer, ...]:
-    return tuple(HeldContainer(container.name, one.volume, one.service, reason) for one in causes)
+    causes: Iterable[BlockedContainer], container: ListedContainer, reason: str
+) -> tuple[BlockedContainer, ...]:
+    return tuple(
+        BlockedContainer(container.name, one.volume, one.service, reason) for one in causes
+    )
 
 
 def _is_about_volumes(error: str, container: ListedContainer, volumes: Iterable[Volume]) -> bool:
