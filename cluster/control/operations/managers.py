@@ -24,7 +24,7 @@ from strongroom.cluster.control import issuing
 from strongroom.cluster.control.callers import anonymous
 from strongroom.cluster.control.operations.contents import check_name_free
 from strongroom.cluster.control.operations.enrolment import pending_join, same_join
-from strongroom.cluster.control.operations.tokens import find_token, spend
+from strongroom.cluster.control.operations.tokens import find_token
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import (
     Decision,
@@ -33,6 +33,7 @@ from strongroom.cluster.control.requests import (
     Requests,
     Result,
 )
+from strongroom.cluster.control.rules.identity import join_tokens
 from strongroom.cluster.control.rules.identity.root_key import expose_root_key
 from strongroom.cluster.control.rules.rights.leftovers import choose_creator
 from strongroom.cluster.host.system import Entropy
@@ -229,7 +230,7 @@ class Managers:
             now = self._requests.clock.now()
             if before := _joined_before(view, token.token_id, request, now):
                 return self._repeat_join(view, request, *before)
-            spent = spend(admitted.record, now.timestamp(), name, peer_ip)
+            spent = join_tokens.spend(admitted.record, now.timestamp(), name, peer_ip)
             check_name_free(view, Kind.MANAGER, name)
             _check_address_free(view, addresses.peer)
             sealed = seal(hpke_public_key)

@@ -102,7 +102,7 @@ async def test_record_decides_and_not_the_certificate(
     assert callers.principal_of(dan, lab.view).role is Role.DEPLOYER
 
 
-@pytest.mark.control("T-11", without="cluster/control/operations/tokens.py::spend")
+@pytest.mark.control("T-11", without="cluster/control/rules/identity/join_tokens.py::spend")
 async def test_token_admits_once(lab: DispatchLab, monkeypatch: pytest.MonkeyPatch) -> None:
     """One use; without the spending it admits whoever else has read it."""
     token = await lab.token()
@@ -115,7 +115,7 @@ async def test_token_admits_once(lab: DispatchLab, monkeypatch: pytest.MonkeyPat
     with pytest.raises(TokenRefused):
         await join("n2")
     monkeypatch.setattr(
-        "strongroom.cluster.control.operations.enrolment.spend", lambda record, *_: record
+        "strongroom.cluster.control.rules.identity.join_tokens.spend", lambda record, *_: record
     )
     assert await join("n2")
 

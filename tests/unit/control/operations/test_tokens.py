@@ -2,7 +2,7 @@
 
 import pytest
 
-from strongroom.cluster.control.operations.tokens import spend
+from strongroom.cluster.control.rules.identity.join_tokens import spend
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import InvalidRequest, NotFound, TokenRefused
