@@ -43,6 +43,13 @@ lab: ## Run `strongroom lab` (ARGS=--list names its scenarios, ARGS=--help the r
 	@tools/keep_ownership.sh tools/unpack_tools.sh --etcd-only
 	@STRONGROOM_LAB_STARTED_BY=make tools/keep_ownership.sh .venv/bin/strongroom lab $(ARGS)
 
+.PHONY: five-ideas
+five-ideas: ## Run docs/examples/five_ideas.py: the five ideas in one program, on the product's modules
+	@tools/keep_ownership.sh tools/setup_venv.sh lab "$(PYTHON)"
+	@tools/keep_ownership.sh tools/unpack_tools.sh --etcd-only
+	@etcd=$$(tools/find_etcd.sh) || { echo "this program needs etcd 3.4.22 to 3.6 on PATH" >&2; exit 1; }; \
+		tools/keep_ownership.sh $(PY) -u docs/examples/five_ideas.py "$$etcd"
+
 # The folder decides when a test runs: these here, the gate in .ci/run, and the long tier in tests/long.mk.
 QUICK := tests/main_job tests/rules tests/property tests/simulated tests/unit tests/vectors
 
@@ -214,7 +221,7 @@ lint-workflows: ## Check the hosted CI's workflow with actionlint (needs actionl
 .PHONY: type
 type: venv ## Check types
 	@$(PY) -m mypy
-	@$(PY) -m mypy tools
+	@$(PY) -m mypy tools docs/examples/five_ideas.py
 
 .PHONY: format
 format: venv ## Format the code

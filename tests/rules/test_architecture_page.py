@@ -18,7 +18,10 @@ def test_layers_on_the_page_are_those_of_the_contracts(root: Path) -> None:
     blocks = re.findall(r"^```text\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
     drawn = [[line.partition("  ")[0] for line in block.splitlines()] for block in blocks]
     contracts = tomllib.loads((root / "pyproject.toml").read_text())["tool"]["importlinter"]
-    assert drawn == [one["layers"] for one in contracts["contracts"] if one.get("exhaustive")]
+    layers = {
+        one["containers"][0]: one["layers"] for one in contracts["contracts"] if "layers" in one
+    }
+    assert drawn == [layers["strongroom.cluster"], layers["strongroom.agent"]]
 
 
 def test_features_on_the_page_are_those_of_the_tree(root: Path) -> None:
@@ -30,7 +33,7 @@ def test_features_on_the_page_are_those_of_the_tree(root: Path) -> None:
 
 
 def test_code_that_guides_name_exists(root: Path) -> None:
-    pages = (PAGE, HOW_IT_WORKS, "SECURITY.md", "CONTRIBUTING.md")
+    pages = (PAGE, "docs/design/reading-path.md", HOW_IT_WORKS, "SECURITY.md", "CONTRIBUTING.md")
     text = "".join((root / page).read_text() for page in pages)
     places = [one for one in list_places(text) if one.path.startswith(("agent/", "cluster/"))]
     assert places

@@ -1,0 +1,24 @@
+"""The reading path follows a real request: its functions run, in the order of the page."""
+
+import shlex
+
+from tests.harness import call_trace
+from tests.harness.command_line import CommandLine, admin_shell
+from tests.harness.running import SCRIPTS, running_cluster
+
+
+def test_functions_of_a_real_request_run_in_the_order_of_the_page(tmp_path):
+    trace = tmp_path / "trace"
+    for name in ("strongroom", "strongroom-agent"):
+        traced = shlex.join(call_trace.command(trace, SCRIPTS / name))
+        (tmp_path / name).write_text(f'#!/bin/sh\nexec {traced} "$@"\n')
+        (tmp_path / name).chmod(0o755)
+    with running_cluster(agents=1, engine="etcd", scripts=tmp_path) as cluster:
+        cluster.create_secret("db-password", b"first")
+        cluster.create_service("web", 20_001, "db-password")
+        admin = CommandLine(admin_shell(cluster).home, scripts=tmp_path)
+        admin.ok("secret", "rotate", "db-password", "-", stdin=b"second")
+        assert cluster.agents[0].read("web", "db-password") == b"second"
+    later_calls = iter(trace.read_text().splitlines())
+    for function in call_trace.list_reading_path("a-real-request"):
+        assert function in later_calls, f"{function} does not run after those before it on the page"
