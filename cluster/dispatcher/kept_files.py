@@ -103,7 +103,7 @@ class KeptFiles:
                 yield former
 
     def _judge(self, view: View, former: returned_nodes.FormerTask) -> FormerTaskState | None:
-        """Return the state of one of this node's former tasks; None until the agent has responded."""
+        """Return the state of a former task of this node; None until the agent has responded."""
         if not returned_nodes.is_permitted(view, former):
             return FormerTaskState.CLOSED
         if wire.USE in self.capabilities:

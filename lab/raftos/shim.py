@@ -20,10 +20,10 @@ class Lock(asyncio.Lock):
 
     def __await__(self) -> Generator[Any, None, Any]:
         yield from self.acquire().__await__()
-        return self._locked()
+        return self._held()
 
     @contextmanager
-    def _locked(self) -> Generator[None, None, None]:
+    def _held(self) -> Generator[None, None, None]:
         try:
             yield
         finally:

@@ -4,7 +4,9 @@ The copy has a virtual environment of its own that shares the checkout's depende
 would not do: the agent starts its helper with `python -I`, and hooks get an empty environment.
 """
 
+import builtins
 import shutil
+import symtable
 import sys
 import sysconfig
 import venv
@@ -38,7 +40,19 @@ def stale_replacements(replacements: Iterable[Replacement], source: Path = ROOT)
         if texts[file].count(old) != 1 or old == new:
             stale.append(file)
         texts[file] = texts[file].replace(old, new)
-    return stale
+    return stale or [
+        file for file, text in texts.items() if file.endswith(".py") and _undefined_names(text)
+    ]
+
+
+def _undefined_names(source: str) -> set[str]:
+    """A bug that raises NameError would be found for the wrong reason."""
+    tables = [module := symtable.symtable(source, "planted", "exec")]
+    for table in tables:
+        tables += table.get_children()
+    used = {name.get_name() for table in tables for name in table.get_symbols() if name.is_global()}
+    defined = {name.get_name() for name in module.get_symbols() if name.is_local()}
+    return used - defined - {"__file__", *vars(builtins)}
 
 
 def plant_tree(replacements: Iterable[Replacement], place: Path, source: Path = ROOT) -> Path:

@@ -49,6 +49,7 @@ def test_a_replacement_that_no_longer_applies_is_refused(tmp_path: Path) -> None
         [(file, "no such text", "")],
         [(file, '"""', "")],
         [(file, "__version__", "version"), (file, "__version__", "again")],
+        [(file, "__version__", "print(undefined_name)\n__version__")],
         [("cluster/gone.py", "text", "")],
     ):
         with pytest.raises(AssertionError, match="has changed"):

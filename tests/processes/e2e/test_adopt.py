@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.cli.main import main
-from strongroom.cluster.features.adopt import command, project, storing
+from strongroom.cluster.features.adopt import command, merging, project, storing
 from strongroom.cluster.features.adopt.engine import Image
 from tests.harness.command_line import admin_shell
 from tests.harness.config_readers import path_with_compose
@@ -233,7 +233,7 @@ def test_a_merge_gives_no_service_another_value(admin, agent, run, tmp_path, mon
     assert "cannot be compared" in run(*merge)[1]
     assert b":c4n4ry%2Furl@" in agent.read("news-feeds", "DATABASE_URL.value")
 
-    monkeypatch.setattr(command, "require_same_values", lambda *_: None)
+    monkeypatch.setattr(merging, "require_same_values", lambda *_: None)
     assert run(*merge)[0] == 0
     assert b":superuser@" in agent.read("news-feeds", "DATABASE_URL.value")
 

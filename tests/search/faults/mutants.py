@@ -110,10 +110,11 @@ MUTANTS: Final = (
         (
             (
                 "cluster/store/batch.py",
-                "        self.compares.append(Unchanged(key, stored.mod_revision))\n",
+                "        self.compares.append(interface.Unchanged(key, stored.mod_revision))\n",
                 (  # with every kind of record, the cluster is damaged before a run begins
                     "        if stored.record.kind is not Kind.SECRET:\n"
-                    "            self.compares.append(Unchanged(key, stored.mod_revision))\n"
+                    "            self.compares.append("
+                    "interface.Unchanged(key, stored.mod_revision))\n"
                 ),
             ),
         ),
@@ -166,9 +167,9 @@ MUTANTS: Final = (
         (
             (
                 "cluster/store/batcher.py",
-                "                    case Cancelled():\n",
+                "                    case interface.Cancelled():\n",
                 (
-                    "                    case Cancelled():\n"
+                    "                    case interface.Cancelled():\n"
                     "                        self.head = self.head.after(record)\n"
                 ),
             ),
@@ -325,8 +326,8 @@ MUTANTS: Final = (
         (
             (
                 "cluster/control/duties/rotations.py",
-                "step=RotationStep.PREPARE if rotation.hook else RotationStep.PUSH,",
-                "step=RotationStep.PUSH,",
+                "secrets.RotationStep.PREPARE if rotation.hook else secrets.RotationStep.PUSH,",
+                "secrets.RotationStep.PUSH,",
             ),
         ),
         "kill-one,pause-agent",

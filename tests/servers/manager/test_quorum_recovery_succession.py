@@ -141,9 +141,7 @@ async def test_second_survivor_is_not_recovered_after_the_first(
     async def no_check(_started: StartedEngine) -> None:
         return
 
-    monkeypatch.setattr(
-        "strongroom.cluster.manager.quorum_recovery.require_not_superseded", no_check
-    )
+    monkeypatch.setattr("strongroom.cluster.manager.engine_start.require_not_superseded", no_check)
     loss = await inspect_loss(five.config(), five.started())
     assert five.addresses[1] not in loss.unreachable
 

@@ -66,7 +66,9 @@ async def test_recovery_key_of_a_backup_opens_no_new_one(config, tmp_path, monke
         ]  # fmt: skip
         with pytest.raises(PermissionDenied):
             OpenBackup.open(await create_backup(life, tmp_path / "new"), key)
-    monkeypatch.setattr(suspending, "suspend_rights", lambda *_: [])
+    monkeypatch.setattr(
+        "strongroom.cluster.control.rules.rights.waiting_rights.suspend_rights", lambda *_: []
+    )
     (tmp_path / "other").mkdir(mode=0o700)
     async with lifecycle(replace(config, data_dir=tmp_path / "other")) as life:
         await send(life)

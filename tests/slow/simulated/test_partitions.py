@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -73,7 +74,8 @@ def test_nodes_leave_a_minority_with_their_leased_files(seed, size, fault) -> No
 
 
 def test_agent_without_the_capability_is_sent_away(seed, monkeypatch) -> None:
-    monkeypatch.setattr(links, "MAJORITY", "unknown")
+    announced = SimpleNamespace(**vars(links.wire) | {"MAJORITY": "unknown"})
+    monkeypatch.setattr(links, "wire", announced)
     simulate(lose_minority, seed)
 
 

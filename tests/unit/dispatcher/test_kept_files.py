@@ -9,7 +9,6 @@ from strongroom.cluster.control.rules.placement import placement, returned_nodes
 from strongroom.cluster.control.rules.placement.task_history import KEPT_TASKS
 from strongroom.cluster.control.rules.services import blocked_containers
 from strongroom.cluster.control.rules.services.blocked_containers import without_files_findings
-from strongroom.cluster.dispatcher import kept_files
 from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.nodes import NodeChange
@@ -75,9 +74,9 @@ async def test_node_without_an_open_claim_gets_nothing(lab):
     "T-186", without="cluster/control/rules/placement/returned_nodes.py::is_permitted"
 )
 @pytest.mark.parametrize("checks", [True, False])
-async def test_drained_node_cannot_claim_its_task_back(lab, monkeypatch, checks):
-    for module in () if checks else (returned_nodes, kept_files):
-        monkeypatch.setattr(module, "is_permitted", lambda *_: True)
+async def test_drained_node_cannot_take_its_task_back(lab, monkeypatch, checks):
+    if not checks:
+        monkeypatch.setattr(returned_nodes, "is_permitted", lambda *_: True)
     home, other = await move(lab)
     await lab.nodes.update(lab.context(), "home0", NodeChange(availability="drain"))
     async with reporting(lab, home, Use.RUNNING) as (_, sent), reporting(lab, other, Use.IDLE):

@@ -7,7 +7,7 @@ import pytest
 
 SCRIPT = """
 import os, resource
-from strongroom.cluster.protocol import memory
+from strongroom.cluster.host import memory
 resource.setrlimit(resource.RLIMIT_MEMLOCK, (8 << 20, 8 << 20))
 memory.lock_memory()
 {before}

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.cluster.engine.etcd_member import accept_version
+from strongroom.cluster.engine.etcd_version import accept_version
 from strongroom.cluster.protocol.errors import Unavailable
 
 ROOT = Path(__file__).parents[3]

@@ -103,7 +103,7 @@ async def test_no_deployer_names_an_account(
     with pytest.raises(PermissionDenied):
         await lab.services.create(lab.context(DEPLOYER), draft)
     monkeypatch.setattr(
-        "strongroom.cluster.control.operations.services.action_for", lambda usual, *_: usual
+        "strongroom.cluster.control.rules.services.user_ids.action_for", lambda usual, *_: usual
     )
     await lab.services.create(lab.context(DEPLOYER), draft)
     stored = lab.view.service_by_name("web")

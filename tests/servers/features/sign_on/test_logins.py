@@ -44,7 +44,9 @@ async def test_userinfo_counts_only_for_the_id_tokens_person_and_access_token(sc
     assert (await login(scene, at_hash=at_hash))["role"] == "admin"
     reply = await login(scene, "of-another-client", at_hash=at_hash)
     assert (reply["role"], "does not match" in reply["warning"]) == ("member", True)
-    monkeypatch.setattr(logins, "is_issued_with", lambda *_: True)
+    monkeypatch.setattr(
+        "strongroom.cluster.features.sign_on.claims.is_issued_with", lambda *_: True
+    )
     assert (await login(scene, "of-another-client", at_hash=at_hash))["role"] == "admin"
 
 

@@ -61,10 +61,12 @@ async def test_impostor_is_believed_if_the_old_authority_is_not_removed(
         rotation.meet(rotation.held["node"], impostor)
     impostor = rotation.forged(Kind.MANAGER)
     await rotation.authorities.rotate(rotation.lab.context(), CONTROL)
+    next_steps = rules.next_steps
     monkeypatch.setattr(
-        "strongroom.cluster.control.duties.authorities.next_steps",
+        rules,
+        "next_steps",
         lambda view, new, now_s: [
-            step for step in rules.next_steps(view, new, now_s) if not isinstance(step, Remove)
+            step for step in next_steps(view, new, now_s) if not isinstance(step, Remove)
         ],
     )
     await rotation.finish()

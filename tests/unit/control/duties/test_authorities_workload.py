@@ -152,9 +152,11 @@ async def test_stolen_authority_stays_trusted_if_it_is_not_removed(
     (old,) = authorities.list_for_role(rotation.lab.view, WORKLOAD)
     leaf, _ = forged(rotation.lab, old.record)
     await rotation.start()
+    next_steps = rules.next_steps
     monkeypatch.setattr(
-        "strongroom.cluster.control.duties.authorities.next_steps",
-        lambda view, new, now_s: rules.next_steps(view, new, now_s)[-1:],
+        rules,
+        "next_steps",
+        lambda view, new, now_s: next_steps(view, new, now_s)[-1:],
     )
     for _ in range(3):
         await rotation.renew_all()

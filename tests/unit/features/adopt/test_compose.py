@@ -6,7 +6,6 @@ from typing import Any
 import pytest
 
 from strongroom.cluster.client.context_files import Context
-from strongroom.cluster.features.adopt import compose
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run
 
@@ -211,7 +210,9 @@ def test_commands_of_a_service_get_no_further_secret(run, manager, context, fiel
 def test_without_the_check_a_command_gets_the_secret(run, manager, context, monkeypatch) -> None:
     existing(manager, {}, health={"command": ["/bin/copy"]})
     assert told(run, *UP, "--secret=a", "x")[0][0] == "error"
-    monkeypatch.setattr(compose, "explain_commands", lambda *_: "")
+    monkeypatch.setattr(
+        "strongroom.cluster.features.imports.ownership.explain_commands", lambda *_: ""
+    )
     told(run, *UP, "--secret=a", "x")
     (spec,) = (one.json["spec"] for one in manager.asked if one.method == "PUT")
     assert (spec["references"], spec["health"]) == ([{"source": "a"}], {"command": ["/bin/copy"]})

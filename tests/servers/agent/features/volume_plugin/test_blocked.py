@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from strongroom.agent.config import AgentConfig
-from strongroom.agent.features.volume_plugin import held, plugin
+from strongroom.agent.features.volume_plugin import blocked, plugin
 from strongroom.agent.features.volume_plugin.admission import Admission
 from strongroom.cluster.host.system import Clock
 from tests.harness.clock import ManualClock
@@ -171,7 +171,7 @@ async def test_agent_starts_the_containers_that_waited_for_it_and_no_others(
         assert [one.name for one in others if one.starts] == []
 
         # Without the mechanism, whoever assigns a service starts containers that others left.
-        monkeypatch.setattr(held, "_is_about_volumes", lambda *_: True)
+        monkeypatch.setattr(blocked, "_is_about_volumes", lambda *_: True)
         await call(config.docker_plugin, "Plugin.Activate")
         await until(lambda: engine.containers["broken"].status == "running")
 

@@ -4,7 +4,6 @@ import pytest
 from msgspec.structs import replace
 
 from strongroom.cluster.control.operations.secrets import SecretVersions
-from strongroom.cluster.control.rules.rollouts import progress
 from strongroom.cluster.control.rules.rollouts.rollouts import PolicyChange
 from strongroom.cluster.control.rules.rotations import rotation
 from strongroom.cluster.hook.contract import HookAction
@@ -193,6 +192,8 @@ async def test_notice_does_not_delay_what_must_be_revoked(rotating, notice, reas
 async def test_without_the_exception_a_notice_holds_an_urgent_rotation(rotating, monkeypatch):
     await rotate(rotating, RESTART_FAILED, overlap_s=0.0)
     assert is_revoked(rotating)
-    monkeypatch.setattr(progress, "is_routine", lambda *_: True)
+    monkeypatch.setattr(
+        "strongroom.cluster.control.rules.secrets.version_uptake.is_routine", lambda *_: True
+    )
     await rotate(rotating, RESTART_FAILED, overlap_s=0.0)
     assert rotating.value(2) in rotating.party.accepted
