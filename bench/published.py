@@ -24,7 +24,6 @@ CHART: Final = ROOT / "docs" / "images" / "benchmarks.svg"
 README: Final = ROOT / "README.md"
 BESIDE_PEERS: Final = ("peers", "socket", "rest")
 BESIDE_RELEASE: Final = "release"
-"""The section of performance.md; all others are in benchmarks.md."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,15 +65,12 @@ def write_pages(root: Path = ROOT) -> None:
 
 def render(root: Path = ROOT) -> dict[Path, str]:
     """Return what the files with figures should contain."""
-    page, performance, readme, picture = (
-        root / path.relative_to(ROOT) for path in (PAGE, PERFORMANCE, README, CHART)
-    )
-    texts = {path: path.read_text() for path in (page, performance, readme)}
+    page, readme, picture = (root / path.relative_to(ROOT) for path in (PAGE, README, CHART))
+    texts = {path: path.read_text() for path in (page, readme)}
     for section, run in load_runs(root).items():
-        path = performance if section == BESIDE_RELEASE else page
         table = side_by_side(run.rows) if section in BESIDE_PEERS else as_table(run.rows)
         load = max((row.load for row in run.rows), default=0)
-        texts[path] = replaced(texts[path], section, f"{run.machine}, load {load:.1f}:\n\n{table}")
+        texts[page] = replaced(texts[page], section, f"{run.machine}, load {load:.1f}:\n\n{table}")
     rows = load_rows(root)
     texts[page] = replaced(texts[page], "chart", f"![{alternative(rows)}](../images/{CHART.name})")
     texts[readme] = replaced(texts[readme], "figures", readme_rows(rows))

@@ -73,7 +73,7 @@ def main(arguments: list[str]) -> int:
         prog="make bench-release", description=__doc__.partition("\n")[0]
     )
     parser.add_argument("--full", action="store_true", help="use the sizes of the targets")
-    parser.add_argument("--publish", action="store_true", help="write the rows into performance.md")
+    parser.add_argument("--publish", action="store_true", help="write the rows into benchmarks.md")
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"of {', '.join(NAMES)}")
     asked = parser.parse_args(arguments)
     if unknown := set(asked.names) - set(NAMES):

@@ -116,7 +116,7 @@ def add_commands(parser: arguments.Parser) -> None:
         "--new-authorities",
         help="after a theft, or for an expiring root CA: replace the root CA and every key, and "
         "mark every secret for rotation; each node then needs `strongroom-agent trust`; see "
-        "docs/how-to/backup.md#restore-after-a-theft",
+        "docs/how-to/disasters.md#restore-after-a-theft",
     )
     arguments.add_engine(restore)
     restore.add_argument(

@@ -130,5 +130,5 @@ def _print_trust_steps(commands: PrintedCommands, result: api.Restored) -> None:
         "the root CA and all keys are new, but the old keys still decrypt the old values: change "
         "the credentials of your hooks, and rotate every secret (`strongroom secret ls` lists "
         "them). Each node trusts the old keys until `strongroom-agent trust` has run on it; see "
-        "docs/how-to/backup.md#restore-after-a-theft"
+        "docs/how-to/disasters.md#restore-after-a-theft"
     )

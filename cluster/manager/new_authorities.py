@@ -17,7 +17,7 @@ by their old engine keys, which the check at a manager's start ignores. So the b
 against them here, and one more chain lists every record by its new key.
 
 The result has the newest store format, whatever the backup has: it needs fields of format 3, and no
-older manager belongs to it. Source: docs/how-to/backup.md#restore-after-a-theft.
+older manager belongs to it. Source: docs/how-to/disasters.md#restore-after-a-theft.
 """
 
 import hmac

@@ -9,7 +9,7 @@ from typing import ClassVar, TypeVar
 
 E = TypeVar("E", bound=BaseException)
 
-REVERTED_PAGE = "docs/how-to/backup.md#a-manager-was-reverted"
+REVERTED_PAGE = "docs/how-to/disasters.md#a-manager-was-reverted"
 OLDER_STORE_ADVICE = f"if a manager was reverted to a snapshot, see {REVERTED_PAGE}"
 
 

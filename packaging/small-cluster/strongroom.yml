@@ -1,5 +1,5 @@
 # A small Strongroom for one machine: one manager on SQLite, and the agent that fills the volumes of your containers.
-# docs/how-to/compose.md goes through it, and lists the variables. A project of its own, because compose creates
+# docs/how-to/small-cluster.md goes through it, and lists the variables. A project of its own, because compose creates
 # volumes before it starts the agent that serves them:
 #
 #   ./small-cluster start --key FILE

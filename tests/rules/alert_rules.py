@@ -1,4 +1,4 @@
-"""Reads docs/reference/metrics.md and the expressions of alert rules, as far as they can be wrong.
+"""Reads the reference of metrics and the expressions of alert rules, as far as they can be wrong.
 
 An expression is taken apart into words: every one of them must be a function, a keyword, a label or
 a metric that the reference has, so that nothing is passed over. It is not evaluated.

@@ -16,7 +16,7 @@ from strongroom.cluster.features.doctor.manager.members import AUTHORITY_SOON_S,
 from strongroom.cluster.features.metrics import counters as metrics
 from strongroom.cluster.features.metrics import gauges
 from strongroom.cluster.protocol.admin import State
-from tests.harness.pages import headings
+from tests.harness.pages import headings, section
 from tests.rules.alert_rules import Documented, faults, reference, samples
 
 _NAME = re.compile(r"\bstrongroom_[a-z_]+")
@@ -76,7 +76,7 @@ def _rules(root: Path) -> dict[str, str]:
 @pytest.fixture(scope="module")
 def page(root: Path) -> str:
     """Return the reference."""
-    return (root / "docs/reference/metrics.md").read_text()
+    return section(root / "docs/how-to", "alerts/README#metrics")
 
 
 def test_reference_has_every_metric_with_its_type_and_labels(page: str) -> None:

@@ -1,7 +1,7 @@
 """An agent's metrics in Prometheus' text format: their names and help texts.
 
 Imported only when a listener is configured: `prometheus_client` takes 1.1 MB of memory and 23 ms of
-CPU time. No label contains a name. Source: docs/reference/metrics.md.
+CPU time. No label contains a name. Source: docs/how-to/alerts/README.md#metrics.
 """
 
 from collections.abc import Iterable

@@ -2,7 +2,7 @@
 
 Gauges are read from the manager's state at each scrape and passed to `render`. Labels are route
 templates, states or kinds, never text from a client and never names, because names are sealed data.
-Reference: docs/reference/metrics.md.
+Reference: docs/how-to/alerts/README.md#metrics.
 """
 
 from collections.abc import Callable, Iterable, Mapping

@@ -1,4 +1,4 @@
-"""docs/how-to/compose.md, typed as it stands on the machine of a container engine.
+"""The pages on compose and the small cluster, typed as they stand on a machine with Docker.
 
 The reader is not root, and may use Docker. The application's two images are replaced by one of
 Debian's packages that takes its passwords as they do.
@@ -131,20 +131,20 @@ def wait_until(check: Callable[[], object], what: str) -> None:
         time.sleep(0.3)
 
 
-def typed(section: str) -> list[str]:
-    """Return the commands of a section of the page; FILE is the one backup."""
-    commands = commands_of(f"compose#{section}")
+def typed(place: str) -> list[str]:
+    """Return the commands of a section, such as `small-cluster#backup`; FILE is the one backup."""
+    commands = commands_of(place)
     return [re.sub(r"backups/FILE\b", "backups/*", command) for command in commands]
 
 
 def first_start() -> list[str]:
     """Return the commands that start a cluster from the root of a checkout."""
-    return typed("move-a-projects-passwords")[:2]
+    return typed("compose#move-a-projects-passwords")[:2]
 
 
-def follow(section: str, directory: Path = LAB / SMALL_CLUSTER) -> str:
+def follow(place: str, directory: Path = LAB / SMALL_CLUSTER) -> str:
     """Type a section; return what it prints."""
-    return ok("\n".join(typed(section)), directory=directory)
+    return ok("\n".join(typed(place)), directory=directory)
 
 
 def logs() -> str:
@@ -178,7 +178,7 @@ def begin() -> None:
     context = "../../../tests/harness/containers/database"
     ok(f"docker build -q --build-arg DATABASE_IMAGE={base} -t {IMAGE} {context}\n")
     ok("\n".join(["cd ../../..", *first_start()]))
-    follow("example-nextcloud", LAB / EXAMPLE)
+    follow("compose#example-nextcloud", LAB / EXAMPLE)
 
 
 def remove_cluster() -> None:

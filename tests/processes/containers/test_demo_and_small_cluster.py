@@ -57,6 +57,6 @@ def test_application_reads_its_password_and_a_rotation_reaches_it() -> None:
 @pytest.mark.usefixtures("example")
 def test_application_comes_back_after_a_power_cut_without_a_command() -> None:
     wait_until(connected, "the database is initialised")
-    follow("unlock-without-a-person")
+    follow("small-cluster#unlock-without-a-person")
     Machine().power_cut()
     wait_until(lambda: container("web") and connected(), "the web service logs in again")

@@ -23,7 +23,7 @@ MACHINE_ONLY: Final = {
 """Commands that set up the machine itself, and what does the same where it may be changed."""
 ELSEWHERE: Final = {
     (
-        "managers#the-majority-is-lost-for-good",
+        "disasters#the-majority-is-lost-for-good",
         "strongroom",
     ): "tests/processes/e2e/test_lost_quorum.py",
     ("managers#most-managers-have-new-addresses", ""): "tests/systems/year/test_year.py",
@@ -47,11 +47,12 @@ ELSEWHERE: Final = {
     ("teams#set-quotas-with-projects", ""): "tests/processes/e2e/test_command_line.py",
     ("services#logs", "strongroom"): "tests/processes/e2e/test_service_logs.py",
     ("compose#move-a-projects-passwords", ""): "tests/systems/containers/test_main_path.py",
-    ("compose#unlock-without-a-person", ""): "tests/systems/containers/test_year.py",
+    ("small-cluster#unlock-without-a-person", ""): "tests/systems/containers/test_year.py",
     ("upgrade#separate-two-hooks", ""): "tests/systems/containers/test_year.py",
-    ("compose#hooks", ""): "tests/systems/containers/test_year.py",
-    ("compose#restore-in-place", ""): "tests/systems/containers/test_year.py",
+    ("small-cluster#hooks", ""): "tests/systems/containers/test_year.py",
+    ("small-cluster#restore-in-place", ""): "tests/systems/containers/test_year.py",
     ("compose", ""): "tests/systems/containers/test_your_own_compose.py",
+    ("small-cluster", ""): "tests/systems/containers/test_your_own_compose.py",
     ("teach-a-class", ""): "tests/systems/containers/test_lab_image.py",
     ("signed-images#sign-with-cosign", ""): "tests/processes/e2e/test_image_commands.py",
     ("signed-images", ""): "tests/systems/containers/test_signed_images_page.py",
@@ -62,6 +63,7 @@ ELSEWHERE: Final = {
     ("backup#restore", "sudo"): "tests/systems/year/test_year.py",
     ("backup#restore", ""): "tests/processes/e2e/test_restore_running_nodes.py",
     ("backup#create-a-backup", "strongroom"): "tests/processes/e2e/test_command_line.py",
+    ("disasters#back-up-without-a-majority", ""): "tests/processes/e2e/test_command_line.py",
     ("secrets#get-your-values-out", ""): "tests/processes/e2e/test_command_line.py",
     ("clients#docker", ""): "tests/systems/containers/test_docker_command.py",
     ("clients#vault-and-openbao", ""): "tests/processes/e2e/test_vault_clients.py",

@@ -31,6 +31,8 @@ from tests.processes.e2e.how_to_site import (
 )
 from tests.processes.e2e.how_to_stories import ALONE, STORIES, Story
 
+NAMED_PLACE = re.compile(r"""(?:commands_of\("|(?:typed|follow)\(["'](?=[\w-]+#))([^"']+)["']\)""")
+
 
 @pytest.fixture(scope="module")
 def site() -> Iterator[Site]:
@@ -128,7 +130,7 @@ def test_what_types_a_command_elsewhere_exists_and_is_needed() -> None:
 def test_places_that_slow_tests_name_are_there() -> None:
     """A page that moves would fail them only in the long run."""
     for file in (ROOT / "tests").rglob("*.py"):
-        for place in re.findall(r'commands_of\("([^"]+)"\)', file.read_text()):
+        for place in NAMED_PLACE.findall(file.read_text()):
             assert commands_of(place), (file, place)
 
 

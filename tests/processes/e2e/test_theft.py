@@ -58,7 +58,7 @@ def _found(cluster: RunningCluster, admin: CommandLine) -> tuple[AgentProcess, L
 
 
 def _commands_of_the_page() -> list[str]:
-    text = re.sub(r"\\\n\s*", "", section(PAGES, "backup#restore-after-a-theft"))
+    text = re.sub(r"\\\n\s*", "", section(PAGES, "disasters#restore-after-a-theft"))
     return re.findall(r"^ +# (strongroom.*)$", text, re.MULTILINE)
 
 

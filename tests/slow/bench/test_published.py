@@ -12,7 +12,6 @@ from bench.published import (
     BESIDE_RELEASE,
     CHART,
     PAGE,
-    PERFORMANCE,
     README,
     ROOT,
     RUNS,
@@ -30,7 +29,7 @@ SVG = "{http://www.w3.org/2000/svg}"
 
 @pytest.fixture
 def copy(tmp_path):
-    for path in (RUNS, PAGE, PERFORMANCE, CHART, README):
+    for path in (RUNS, PAGE, CHART, README):
         target = tmp_path / path.relative_to(ROOT)
         target.parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(path, target)
@@ -96,7 +95,7 @@ def test_a_row_beside_the_release_replaces_only_itself_and_shows_a_miss(copy):
     assert (
         f"| {targets.RESIDENT} | 0.95 | 1 | ≤ 0.9: **missed** | 95 MB; 0.4.0: 100 MB |\n"
         "| failover | 0.5 | 1 | ≤ 1: met | 500 ms; 0.4.0: 1,000 ms |\n"
-    ) in text_of(copy, PERFORMANCE)
+    ) in text_of(copy, PAGE)
 
 
 @pytest.mark.parametrize("times", [2, 400])

@@ -133,7 +133,7 @@ def test_printed_commands_lead_to_a_project_without_passwords(stick: Stick) -> N
         return re.findall(r"(?m)^  ((?:export|strongroom|docker)\b.*)$", done.stderr)
 
     exports, entered = [], []
-    start, _export, _cd, *in_manual = typed("move-a-projects-passwords")
+    start, _export, _cd, *in_manual = typed("compose#move-a-projects-passwords")
     export, *waiting = type_in(start.replace("/mnt/usb/unlock.key", KEY), CLONE)
     exports.append(export)
     while waiting:

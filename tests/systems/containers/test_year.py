@@ -101,10 +101,10 @@ def upgraded(adopted: Shop) -> Shop:
 @pytest.fixture(scope="module")
 def hooked(upgraded: Shop) -> Shop:
     """One description and three commands replace the first password."""
-    (description,) = re.findall(r"(?s)```toml\n(.*?)```", section(PAGES, "compose#hooks"))
+    (description,) = re.findall(r"(?s)```toml\n(.*?)```", section(PAGES, "small-cluster#hooks"))
     upgraded.write("shop.toml", description)
-    assert len(typed("hooks")) <= 3
-    assert "a login with it succeeded" in upgraded.type(*typed("hooks"))
+    assert len(typed("small-cluster#hooks")) <= 3
+    assert "a login with it succeeded" in upgraded.type(*typed("small-cluster#hooks"))
     upgraded.wait_for_logins()
     assert_refused_by_database(upgraded, FIRST_PASSWORD)
     return upgraded
@@ -121,7 +121,7 @@ def shop(hooked: Shop) -> Iterator[Shop]:
 def unattended(hooked: Shop) -> None:
     """From now on, the manager unlocks itself."""
     with hooked.undisturbed():
-        hooked.maintain(*typed("unlock-without-a-person"))
+        hooked.maintain(*typed("small-cluster#unlock-without-a-person"))
 
 
 def assert_refused_by_database(shop: Shop, password: str, user: str = "shop") -> None:
@@ -144,7 +144,7 @@ def admit_recovery_key(shop: Shop, printed: str) -> None:
 
 def back_up(shop: Shop) -> None:
     """Make the one backup, which the recovery key opens too."""
-    create_key, create, _ = typed("backup")
+    create_key, create, _ = typed("small-cluster#backup")
     if not KEY.with_name("recovery.key").exists():
         shop.maintain(create_key)
     shop.maintain("rm -f /mnt/backups/*", create)
@@ -169,7 +169,7 @@ def test_hooks_user_is_replaced_as_after_a_shared_password(shop: Shop) -> None:
     assert 'password_file = "shop.password"' in shop.maintain(*commands_of(place))
     old = shop.type(f"docker exec {container('m1', CLUSTER)} cat /hooks/shop.password")
     shop.type('sed -i \'s/"strongroom"/"second"/; s/shop.password/second.password/\' shop.toml')
-    assert "a login with it succeeded" in shop.type(typed("hooks")[-1])
+    assert "a login with it succeeded" in shop.type(typed("small-cluster#hooks")[-1])
     shop.type(*re.findall(r"`(docker exec .*?)`", section(PAGES, place)))
     assert_refused_by_database(shop, old, "strongroom")
     shop.wait_for_logins()
@@ -178,7 +178,9 @@ def test_hooks_user_is_replaced_as_after_a_shared_password(shop: Shop) -> None:
 
 def test_other_hook_with_the_same_password_file_is_refused_at_once(shop: Shop) -> None:
     shop.type("sed 's/shop-db-1/blog-db-1/; s/shop-postgres/blog-postgres/' shop.toml >blog.toml")
-    refusal = shop.refused(typed("hooks")[-1].replace("shop.toml", "blog.toml"), DIRECTORY)
+    refusal = shop.refused(
+        typed("small-cluster#hooks")[-1].replace("shop.toml", "blog.toml"), DIRECTORY
+    )
     assert re.fullmatch(r".*has another \w+\.password.*\n", refusal)
 
 
@@ -195,7 +197,7 @@ def test_restart_of_docker_with_ten_volumes(shop: Shop) -> None:
     with machine.docker_stopped():
         assert machine.run(f"test -e {PLUGIN_SOCKET}").returncode == 1
     assert re.findall(r".*retrying in.*", ENGINE_LOG.read_text()[logged:]) == []
-    shop.maintain(typed("after-a-restart")[0])
+    shop.maintain(typed("compose#after-a-restart")[0])
     shop.wait_for_logins()
     wait_until(
         lambda: set(others) <= set(shop.type("docker ps --format '{{.Names}}'").split()),
@@ -214,7 +216,7 @@ def test_reboot(shop: Shop) -> None:
     error = f"docker inspect --format '{{{{.State.Error}}}}' {DB}"
     wait_until(lambda: "`strongroom unlock`" in enter(error).stdout, "the engine has the reason")
     assert container("db", "shop") == ""
-    shop.maintain(typed("after-a-restart")[0])
+    shop.maintain(typed("compose#after-a-restart")[0])
     assert "unlocks by itself" not in enter("strongroom status").stdout != ""
     shop.wait_for_logins()
     assert shop.read(PASSWORD) == old
@@ -240,7 +242,7 @@ def test_edit_of_a_setting_inside_the_moved_url(shop: Shop) -> None:
 
 
 def test_restore_in_place_of_a_backup_older_than_the_password(shop: Shop) -> None:
-    restore, compare, admit, rotate, discard = typed("restore-in-place")
+    restore, compare, admit, rotate, discard = typed("small-cluster#restore-in-place")
     back_up(shop)
     rotate_by_hook(shop)
     agent = container("agent", CLUSTER)
@@ -261,7 +263,7 @@ def test_recovery_key_restores_a_lost_store_and_the_node_keeps_newer_files(shop:
     shop.type(f"printf newer | strongroom secret rotate {TOKEN}")
     with shop.undisturbed():
         shop.type(f"docker rm -f {container('m1', CLUSTER)}; docker volume rm {CLUSTER}_m1-data")
-        printed = shop.maintain(typed("restore")[1])
+        printed = shop.maintain(typed("small-cluster#restore")[1])
         assert "strongroom node admit node1" in printed
         assert owner_and_mode(KEY.with_name("new.key")) == (READER, 0o600)
         assert shop.read(TOKEN) == "newer"
@@ -278,7 +280,7 @@ def test_recovery_key_restores_a_lost_store_and_the_node_keeps_newer_files(shop:
 def test_restore_without_the_agents_data_names_the_containers(shop: Shop) -> None:
     back_up(shop)
     shop.maintain("./small-cluster compose down --volumes")
-    printed = shop.maintain(typed("restore")[0])
+    printed = shop.maintain(typed("small-cluster#restore")[0])
     assert "these containers have lost their files" in printed
     assert (WEB in printed, DB in printed) == (True, True)
     assert "No such file" in shop.refused(f"docker exec {WEB} cat /run/secrets/{PASSWORD}")
@@ -286,6 +288,6 @@ def test_restore_without_the_agents_data_names_the_containers(shop: Shop) -> Non
     shop.wait_for_logins()
     assert shop.type(f"docker exec {DB} ls /run/secrets") != ""
     (resume,) = re.findall(r"(?m)^  (strongroom backup lost --resume)$", printed)
-    shop.type(resume, typed("hooks")[-1])
+    shop.type(resume, typed("small-cluster#hooks")[-1])
     rotate_by_hook(shop)
     shop.time_return(Machine().power_cut)

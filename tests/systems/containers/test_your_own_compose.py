@@ -1,4 +1,4 @@
-"""docs/how-to/compose.md in a real engine, and what happens to the volumes of any container.
+"""The pages on compose and the small cluster in a real engine, and what happens to any volume.
 
 The tests share one cluster, and run in their order. The lab's tutorial is typed beside it.
 
@@ -109,11 +109,11 @@ def test_cluster_starts_beside_the_lab_and_outlives_its_clean_up(request) -> Non
 
 @pytest.mark.usefixtures("example")
 def test_readers_own_project_gets_a_secret_and_its_rotation() -> None:
-    title = "give-your-project-a-secret"
-    (file,) = re.findall(r"(?s)```yaml\n(.*?)```", section(PAGES, f"compose#{title}"))
+    place = "compose#give-your-project-a-secret"
+    (file,) = re.findall(r"(?s)```yaml\n(.*?)```", section(PAGES, place))
     file = file.replace("debian:13", os.environ["BASE_IMAGE"])
     ok(f"mkdir ~/own; cat >~/own/docker-compose.yml <<'END'\n{file}END\n")
-    *_, old, _, new = (ok(f"cd ~/own; {command}") for command in typed(title))
+    *_, old, _, new = (ok(f"cd ~/own; {command}") for command in typed(place))
     assert "" != old != new != ""
     ok("cd ~/own; docker compose down --volumes --timeout 0")
     ok("strongroom service rm app; strongroom secret rm api-key")
@@ -154,7 +154,8 @@ def test_stopped_cluster_delays_nobody_after_the_restart_that_it_advises() -> No
     old = inside("web", f"cat {SECRET}")
     assert "Nothing was changed" in refused("./small-cluster stop --key ~/absent.key")
     for _ in range(2):
-        assert "restart Docker" in ok(f"{typed('stop')[0]} 2>&1", directory=LAB / SMALL_CLUSTER)
+        stop = typed("small-cluster#stop")[0]
+        assert "restart Docker" in ok(f"{stop} 2>&1", directory=LAB / SMALL_CLUSTER)
     assert inside("web", f"cat {SECRET}") == old != ""
     ok(f"test ! -e {PLUGIN_SOCKET}", as_root=True)  # a restart of Docker alone would leave it
     log = ROOT / "var/log/dockerd.log"
@@ -166,7 +167,7 @@ def test_stopped_cluster_delays_nobody_after_the_restart_that_it_advises() -> No
         done = enter(f"strongroom {command}")
         assert (done.returncode, done.stdout) == (5, "")
         assert "small-cluster start --key FILE" in done.stderr.splitlines()[-1]
-    ok(typed("after-a-restart")[0], directory=LAB / SMALL_CLUSTER)
+    ok(typed("compose#after-a-restart")[0], directory=LAB / SMALL_CLUSTER)
     wait_until(connected, "the application has started by itself, and logs in")
 
 
@@ -305,7 +306,7 @@ def answer_on_a_terminal(command: str, prompt: str, answer: str) -> str:
 @pytest.mark.usefixtures("example")
 def test_command_takes_files_pipes_and_a_terminal() -> None:
     ok("umask 077; echo IMPORTED=one >~/app/.env; mkdir ~/'a, b:c'; printf two >~/'a, b:c/value'")
-    ok(typed("files-and-the-command")[0])
+    ok(typed("small-cluster#files-and-the-command")[0])
     ok("cd ~/'a, b:c'; strongroom secret create relative value; strongroom backup create .")
     ok("printf three | strongroom secret create piped")
     assert "four" not in answer_on_a_terminal("strongroom secret create typed", "Value:", "four")
@@ -377,7 +378,9 @@ def test_every_path_reads_the_settings_at_the_released_one() -> None:
 @pytest.mark.usefixtures("example")
 def test_installed_command_has_the_readers_context() -> None:
     """tools/test_wheel.sh does the installation; root has it here."""
-    command = typed("the-installed-command")[-1].removeprefix("~/.local/strongroom/bin/")
+    command = typed("small-cluster#the-installed-command")[-1].removeprefix(
+        "~/.local/strongroom/bin/"
+    )
     copy = f"cp -r {HOME}/.config /tmp/copy; XDG_CONFIG_HOME=/tmp/copy"
     assert "node1" in ok(f"{copy} {command}; rm -r /tmp/copy", as_root=True)
 
@@ -388,7 +391,7 @@ c.request('GET', sys.argv[1], headers={'Host': sys.argv[2]}); print(c.getrespons
 
 @pytest.mark.usefixtures("example")
 def test_page_and_manager_are_published_on_loopback_only() -> None:
-    (command,) = typed("web-page")
+    (command,) = typed("small-cluster#web-page")
     ok(command.replace(" up ", " up -d "))
     page = container("page", CLUSTER)
     wait_until(lambda: "/enter/" in ok(f"docker logs {page}"), "the page has an address")
@@ -403,7 +406,7 @@ def test_page_and_manager_are_published_on_loopback_only() -> None:
 def test_backup_brings_the_applications_files_to_a_new_machine() -> None:
     old = inside("web", f"cat {SECRET}")
     strongroom("node update node1 --label-add room=cellar")
-    assert re.search(r"verified:? +(yes|true)", follow("backup"), re.IGNORECASE)
+    assert re.search(r"verified:? +(yes|true)", follow("small-cluster#backup"), re.IGNORECASE)
     assert owner_and_mode(KEY.with_name("recovery.key")) == (READER, 0o600)
     ok("./small-cluster compose down --volumes --timeout 2")
     assert list((ROOT / "var/lib/docker/volumes").glob(f"{CLUSTER}_*")) == []
@@ -413,14 +416,14 @@ def test_backup_brings_the_applications_files_to_a_new_machine() -> None:
     ok("./small-cluster compose down --volumes")
     key = KEY.read_text()
     assert "never overwritten" in refused(f"{START} /mnt/usb/unlock.key --own-project")
-    said = ok(f"{typed('restore')[0]} 2>&1", directory=LAB / SMALL_CLUSTER)
+    said = ok(f"{typed('small-cluster#restore')[0]} 2>&1", directory=LAB / SMALL_CLUSTER)
     ok("docker compose up -d")
     (admit_key,) = re.findall(r"(?m)^  (strongroom backup rights admit recovery-key/.*)$", said)
     ok(admit_key)
     wait_until(connected, "the application logs in")
     assert (inside("web", f"cat {SECRET}"), KEY.read_text()) == (old, key)
     assert "cellar" in strongroom("node ls --format json")
-    assert "has a cluster already" in refused(typed("restore")[0])
+    assert "has a cluster already" in refused(typed("small-cluster#restore")[0])
 
 
 @pytest.fixture(scope="module")
@@ -510,7 +513,7 @@ def test_cluster_that_compose_alone_founded_gets_its_key_saved_and_an_agent_on_t
     key = ok(f"{compose} exec -T m1 cat /run/unlock/key")
     operator = f"{compose} exec -T operator strongroom"
     ok(f"printf old | {operator} secret create old; {operator} service create old --secret old")
-    *as_reader, join = typed("the-agent-on-the-host")
+    *as_reader, join = typed("small-cluster#the-agent-on-the-host")
     ok("\n".join(as_reader), directory=LAB / SMALL_CLUSTER)
     assert (KEY.read_text(), owner_and_mode(KEY)) == (key, (READER, 0o600))
     assert container("agent", SHARED) == ""
