@@ -1,9 +1,15 @@
-"""Arranges the long help pages: a short usage line, examples, and first the flags that they use."""
+"""Arranges the help: a first screen for newcomers, and long pages that begin with their examples.
+
+Programs may parse the help that they read from a pipe. So only a terminal gets the first screen,
+and only there are lines that were laid out by hand wrapped again.
+"""
 
 # ruff: noqa: SLF001  # argparse has no public way to reorder the flags of a parser
 
 import argparse
+import re
 import shutil
+import sys
 import textwrap
 from contextlib import suppress
 from copy import copy
@@ -11,6 +17,34 @@ from typing import Final
 
 _LONGEST_LAID_OUT_LINE: Final = 100
 _NARROWEST: Final = 11
+_PARAGRAPH: Final = re.compile(r"^\S.*(?:\n\S.*)*", re.MULTILINE)
+_LISTED_COMMAND: Final = re.compile(r"^(\S+ +)(.*)", re.MULTILINE)
+
+FIRST_SCREEN: Final = """\
+Strongroom delivers each secret only to the nodes and services that need it.
+
+example, from a temporary cluster to a program that reads its secret:
+  strongroom dev
+  strongroom secret create db-password --generate password
+  strongroom service create web --secret db-password
+  strongroom-agent exec --service web -- cat /run/secrets/db-password
+
+the ten commands that matter most:
+  strongroom dev             start a temporary cluster, and a shell that uses it
+  strongroom secret create   store a value under a name
+  strongroom secret ls       list the secrets, without their values
+  strongroom secret rotate   replace a value, in every file that has it
+  strongroom service create  name an application and the secrets that it gets
+  strongroom service update  give a service another secret, or take one away
+  strongroom service ps      show a service's nodes, files and versions
+  strongroom status          show the cluster's health and what to do
+  strongroom-agent exec      run a program with a service's files
+  strongroom-agent get       print one of the service's secrets (under `exec`)
+
+`strongroom help` lists all commands; `strongroom help COMMAND` explains one.
+`strongroom lab` is a guided tour, and `strongroom setup` installs a cluster.
+"""
+"""What `strongroom` and `strongroom --help` show on a terminal. It fits 80 by 24, with a prompt."""
 
 EXAMPLES: Final[dict[str, tuple[str, ...]]] = {
     "service create": (
@@ -61,7 +95,29 @@ def arrange_page(parser: argparse.ArgumentParser) -> argparse.ArgumentParser:
         examples, _, page.epilog = (parser.epilog or "").partition("\n\n")
     page.description = _wrap(f"{examples.rstrip()}\n\n{parser.description or ''}".strip("\n"))
     page.epilog = _wrap(page.epilog or "")
+    if sys.stdout.isatty():
+        _fit_to_terminal(page)
     return page
+
+
+def _fit_to_terminal(page: argparse.ArgumentParser) -> None:
+    """Wrap the paragraphs and the lists of commands that are too wide. Examples stay whole."""
+
+    def fill_paragraph(found: re.Match[str]) -> str:
+        is_too_wide = max(map(len, found[0].splitlines())) > shutil.get_terminal_size().columns
+        return _fill(found[0]) if is_too_wide else found[0]
+
+    def fill_command(found: re.Match[str]) -> str:
+        return _fill(found[0], indent=" " * len(found[1]))
+
+    page.description = _PARAGRAPH.sub(fill_paragraph, page.description or "")
+    page.epilog = _PARAGRAPH.sub(fill_paragraph, page.epilog or "")
+    if page.prog == "strongroom":
+        with suppress(AttributeError):  # without this private name, the lists stay as they are
+            page._action_groups = [copy(group) for group in page._action_groups]
+            for group in page._action_groups:
+                if group.description:
+                    group.description = _LISTED_COMMAND.sub(fill_command, group.description)
 
 
 def _put_common_flags_first(page: argparse.ArgumentParser, words: set[str]) -> None:
@@ -76,12 +132,14 @@ def _put_common_flags_first(page: argparse.ArgumentParser, words: set[str]) -> N
 
 def _wrap(text: str) -> str:
     """Wrap paragraphs to the width that argparse uses; leave lines that were laid out by hand."""
+    lines = text.splitlines()
+    return "\n".join(_fill(line) if len(line) > _LONGEST_LAID_OUT_LINE else line for line in lines)
+
+
+def _fill(text: str, indent: str = "") -> str:
     width = max(shutil.get_terminal_size().columns - 2, _NARROWEST)
-    return "\n".join(
-        textwrap.fill(line, width, break_long_words=False, break_on_hyphens=False)
-        if len(line) > _LONGEST_LAID_OUT_LINE
-        else line
-        for line in text.splitlines()
+    return textwrap.fill(
+        text, width, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False
     )
 
 

@@ -126,6 +126,12 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 def _dispatch(words: list[str]) -> int:
     given = Namespace(context=None)
+    stream = sys.stdout if words else sys.stderr
+    if words in ([], ["-h"], ["--help"]) and stream.isatty():
+        from strongroom.cluster.cli.help_pages import FIRST_SCREEN
+
+        stream.write(FIRST_SCREEN)
+        return ExitCode.DONE if words else ExitCode.USAGE
     if words == ["version"]:
         words = ["--version"]
     elif words[:1] == ["help"]:

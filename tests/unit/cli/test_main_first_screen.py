@@ -1,0 +1,63 @@
+"""The help on a terminal leads a newcomer, and in a pipe it stays complete."""
+
+import re
+import sys
+
+import pytest
+
+from strongroom.cluster.cli.main import COMMANDS
+from tools.docs_commands import commands, leaves, operator_parsers
+
+
+@pytest.fixture(autouse=True)
+def _width(monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    monkeypatch.setenv("NO_COLOR", "1")
+
+
+def use_terminal(monkeypatch, *streams):
+    for stream in streams or (sys.stdout, sys.stderr):
+        monkeypatch.setattr(stream, "isatty", lambda: True)
+
+
+@pytest.mark.parametrize("words", [(), ("-h",), ("--help",)])
+def test_a_terminal_gets_one_screen_with_the_example_and_ten_commands(run, monkeypatch, words):
+    piped = run(*words)
+    use_terminal(monkeypatch)
+    done = run(*words)
+    assert (done.code, bool(done.out), bool(done.err)) == (piped.code, bool(words), not words)
+    shown = done.out + done.err
+    assert len(shown.splitlines()) <= 22, "two rows are for the prompts"
+    assert max(map(len, shown.splitlines())) <= 80
+    assert re.search(r"example, .*?\n\n", piped.out + piped.err, re.DOTALL)[0] in shown
+    listed = set(re.findall(r"(?m)^  (strongroom.*?)  ", shown))
+    assert len(listed) == 10
+    assert "strongroom-agent exec" in listed
+    assert listed <= set(commands())
+    assert "`strongroom help`" in shown
+
+
+def test_help_lists_everything_within_the_width_of_a_terminal(run, monkeypatch):
+    piped = run("--help").out
+    use_terminal(monkeypatch)
+    shown = run("help").out
+    assert shown.split() == piped.split()
+    assert max(map(len, shown.splitlines())) <= 80
+
+
+def test_a_pipe_gets_each_command_on_one_line_although_errors_go_to_a_terminal(run, monkeypatch):
+    use_terminal(monkeypatch, sys.stderr)
+    lines = run("--help").out.splitlines()
+    assert {f"  {name:<11} {line}" for name, line in COMMANDS.items()} <= set(lines)
+
+
+def test_no_paragraph_of_any_page_is_wider_than_a_terminal(monkeypatch):
+    use_terminal(monkeypatch)
+    pages = (leaf.format_help() for pair in operator_parsers() for leaf, _ in leaves(*pair))
+    assert [line for page in pages for line in re.findall(r"(?m)^(?!usage)\S.{80,}", page)] == []
+
+
+def test_a_command_without_a_context_mentions_the_line_for_a_second_terminal(run):
+    done = run("secret", "ls")
+    assert done.code == 1
+    assert "export STRONGROOM_DEV=" in done.err
