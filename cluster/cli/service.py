@@ -10,8 +10,9 @@ from strongroom.cluster.cli.service_spec import add_change_flags, add_spec_flags
 from strongroom.cluster.cli.service_tasks import show_tasks
 from strongroom.cluster.cli.signing_policy import policy_for_new
 from strongroom.cluster.cli.update_flags import add_health_flags
+from strongroom.cluster.client import output
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import Columns, ExitCode, print_result, print_rows, say
+from strongroom.cluster.client.output import Columns, ExitCode
 from strongroom.cluster.protocol.api import services as api
 from strongroom.cluster.protocol.api.previews import ServicePlan, preview_service
 from strongroom.cluster.protocol.dev_paths import SECRETS, get_dev_directory
@@ -147,6 +148,10 @@ def _create(args: Namespace) -> int:
     is_delivered = code == ExitCode.DONE and not args.detach
     if is_delivered and get_dev_directory() and args.format == "table" and not args.quiet:
         _print_dev_files(args.name)
+    if is_delivered and output.is_for_people(args) and not args.volume:
+        where = "" if get_dev_directory() else " on its node, as root,"
+        command = f"strongroom-agent exec --service {args.name} -- PROGRAM"
+        output.tell(args, f"start its program{where} with `{command}`")
     return code
 
 
@@ -156,7 +161,7 @@ def _print_dev_files(service: str) -> None:
 
     for file in sorted(Path(get_dev_directory(), SECRETS, service).glob("*")):
         if not file.name.startswith(".."):
-            say(f"file: {file}")
+            output.say(f"file: {file}")
 
 
 def _update(args: Namespace) -> int:
@@ -179,7 +184,9 @@ def _list(args: Namespace) -> None:
         if matches(args.filter, one.get("name"), one["spec"].get("labels"))
     ]
     has_configs = any(_sources(one, config=True) for one in services)
-    print_rows(args, services, [one for one in _COLUMNS if has_configs or one[0] != "CONFIGS"])
+    output.print_rows(
+        args, services, [one for one in _COLUMNS if has_configs or one[0] != "CONFIGS"]
+    )
 
 
 def _inspect(args: Namespace) -> int:
@@ -193,7 +200,7 @@ def _remove(args: Namespace) -> int:
 
     def remove(name: str) -> None:
         response = connection.send(api.remove_service(name, keep_name=not args.give_up_name))
-        print_result(args, response, f"service {name} removed", name=response.get("name"))
+        output.print_result(args, response, f"service {name} removed", name=response.get("name"))
         warn_of_retained_files(connection, name)
 
     return for_each(args.names, remove)
@@ -208,17 +215,17 @@ def _ids(args: Namespace) -> None:
         )
     ids = connect(args).send(request)
     line = f"services have uids and gids from {ids['first']}-{ids['last']}"
-    print_result(args, ids, line, name=ids["first"])
+    output.print_result(args, ids, line, name=ids["first"])
 
 
 def _names(args: Namespace) -> None:
     connection = connect(args)
     if not args.give_up:
         pages = connection.pages(api.list_service_names())
-        print_rows(args, [one for page in pages for one in page["names"]], _NAME_COLUMNS)
+        output.print_rows(args, [one for page in pages for one in page["names"]], _NAME_COLUMNS)
         return
     for name in args.give_up:
         response = connection.send(api.release_service_name(name))
-        print_result(
+        output.print_result(
             args, response, f"name {name} is free for any deployer", name=response.get("name")
         )

@@ -4,7 +4,7 @@ Empty columns go first. While the table is too wide even with its lists shortene
 the least important first, for one of three places:
 
 - below the table, if every row has the same value;
-- below their rows, if they are sentences, states or versions, or few rows use them;
+- below their rows, if they are sentences, states, versions or file names, or few rows use them;
 - nowhere. The last line then names them.
 
 No value is ever cut, and the columns that name a row stay, even if the line then wraps.
@@ -32,10 +32,10 @@ _FEW: Final = 4
 _NAMING: Final = {"ID", "NAME", "NODE", "SECRET", "SERVICE"}
 _STATES: Final = {"AVAILABILITY", "HEALTH", "NODE STATE", "OUTCOME", "STATE", "STEP", "VERDICT"}
 _SENTENCES: Final = {"ERROR", "HEALTH", "NEXT", "PROBLEM", "REASON", "THROUGH", "WAITS FOR", "WHY"}
-_VERSIONS: Final = {"MOUNTED", "VERSION"}
+_LAST: Final = {"MOUNTED", "TARGET", "VERSION"}
 """The columns that leave last, unless that costs few lines."""
-_NEEDED: Final = {"DESIRED", *_SENTENCES, *_STATES, *_VERSIONS}
-"""The columns that are never left out."""
+_NEEDED: Final = {"DESIRED", *_SENTENCES, *_STATES, *_LAST}
+"""The columns that are never left out, unless they are minor."""
 _MINOR: Final = (
     "ACKNOWLEDGED",
     "ALGORITHM",
@@ -50,7 +50,8 @@ _MINOR: Final = (
     "CREATED BY",
     "VALUE",
 )
-"""The columns that are left out first, in this order."""
+"""The columns that are left out first, in this order. TARGET has the files' names, so it is minor
+only where it repeats another column, the secrets' names."""
 
 
 class _Place(Enum):
@@ -66,6 +67,7 @@ class _Column:
     cells: list[list[str]]
     """For each row the items of a list, one text, or nothing."""
     width: int
+    is_minor: bool
     place: _Place = _Place.TABLE
 
     def texts(self, width: int | None = None) -> list[str]:
@@ -130,11 +132,13 @@ def print_fitted(
     `exact`: for reports that are compared with other logs. Times are not relative, lists stay
     whole, and only minor columns may be left out.
     """
-    columns = []
+    columns: list[_Column] = []
     for number, heading in enumerate(headings):
         cells = [describe(heading, row[number], exact=exact) for row in rows]
         if any(cells):
-            column = _Column(heading.removesuffix(" S"), cells, 0)
+            has_file_names = heading == "TARGET" and all(one.cells != cells for one in columns)
+            is_minor = heading in _MINOR and not has_file_names
+            column = _Column(heading.removesuffix(" S"), cells, 0, is_minor)
             column.width = column.measure(None if exact else 0)
             columns.append(column)
     if not columns:
@@ -176,16 +180,16 @@ def _place_columns(columns: Sequence[_Column], room: int, *, exact: bool) -> Non
 def _rank(column: _Column) -> tuple[object, ...]:
     """Return the order in which columns leave the table; equals leave from the right."""
     heading = column.heading
-    minor = _MINOR.index(heading) if heading in _MINOR else len(_MINOR)
+    minor = _MINOR.index(heading) if column.is_minor else len(_MINOR)
     is_cheap = _is_rare(column) or _is_shared(column)
-    is_last = heading in _VERSIONS and not is_cheap
+    is_last = heading in _LAST and not is_cheap
     return heading not in _SENTENCES, minor, is_last, heading in _STATES, not is_cheap
 
 
 def _choose_place(column: _Column, *, exact: bool) -> _Place:
     if _is_shared(column):
         return _Place.BELOW_TABLE
-    if column.heading in _MINOR:
+    if column.is_minor:
         return _Place.NOWHERE
     is_needed = exact or column.heading in _NEEDED
     is_short = _is_rare(column) or sum(map(bool, column.cells)) <= _FEW

@@ -21,6 +21,18 @@ def test_create_sends_only_what_was_said(run: Run, manager: Canned, context: Con
     assert manager.asked[0].json == {"name": "web", "references": [{"source": "db"}]}
 
 
+def test_create_tells_a_person_how_to_start_a_program(
+    run: Run, manager: Canned, context: Context, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answering(manager)
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    shown = run("service", "create", "web").out
+    assert "as root" in shown
+    assert "`strongroom-agent exec --service web -- PROGRAM`" in shown
+    for flags in (["-q"], ["--format", "table"], ["--format", "json"], ["--detach"]):
+        assert "exec" not in run("service", "create", "web", *flags).out
+
+
 def test_a_service_that_no_node_takes_says_why_at_once_and_at_the_end(
     run: Run, manager: Canned, context: Context
 ) -> None:
@@ -304,6 +316,25 @@ def test_ls_and_ps(run: Run, manager: Canned, context: Context) -> None:
     ]
     assert run("service", "ps", "web", "-q").out == "n1\nn1\n"
     assert json.loads(run("service", "ps", "web", "--format", "json").out) == [*tasks, ended]
+
+
+@pytest.mark.parametrize("stem", ["shop-database-url-cbe299d0", "s" * 55])
+def test_ps_keeps_the_names_of_the_files_at_80_columns(
+    run: Run, manager: Canned, context: Context, monkeypatch: pytest.MonkeyPatch, stem: str
+) -> None:
+    files = [
+        {"source": f"{stem}-{n}", "target": f"DATABASE_URL.part{n}", "version_desired": n}
+        | {"version_mounted": n}
+        for n in range(1, 7)
+    ]
+    task = {"node": "dev-node", "desired_state": "running", "references": files}
+    manager.on("GET /v1/services/web/tasks", (200, {"tasks": [task], "ended": []}))
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    monkeypatch.setenv("COLUMNS", "80")
+    monkeypatch.setenv("NO_COLOR", "1")
+    shown = run("service", "ps", "web").out
+    assert [file["target"] for file in files if file["target"] not in shown] == []
+    assert max(map(len, shown.splitlines())) <= 80
 
 
 def test_the_range_of_ids_is_shown_and_set(run: Run, manager: Canned, context: Context) -> None:

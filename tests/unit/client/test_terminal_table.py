@@ -60,6 +60,15 @@ def test_an_ended_task_with_a_long_node_name_costs_no_version():
     assert lines[10] == "  desired: shutdown"
 
 
+def test_names_of_files_that_repeat_the_secrets_go_first():
+    rows = [(f"password-{n}", f"password-{n}", n) for n in range(5)]
+    assert fitted(25, ("SECRET", "TARGET", "VERSION"), rows)[:3] == [
+        "SECRET      VERSION",
+        "password-0  0",
+        "password-1  1",
+    ]
+
+
 def test_an_exact_table_omits_no_name_and_no_time():
     names = [f"secret-{n}" for n in range(30)]
     rows = [(f"n{n}", names[n:], f"2026-01-02T03:04:0{n}.678Z") for n in range(9)]

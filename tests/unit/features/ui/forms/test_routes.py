@@ -471,3 +471,11 @@ def test_a_file_that_a_node_retains_is_not_called_missing(page: Browser, manager
         "retained",
         "missing",
     ]
+
+
+def test_the_page_of_a_service_says_how_to_start_its_program(
+    page: Browser, manager: Canned
+) -> None:
+    manager.on("GET /v1/services/web", (200, service() | {"tasks_desired": 1, "tasks_running": 1}))
+    shown = page.get("/services/web").text
+    assert "<code data-copy>strongroom-agent exec --service web -- PROGRAM</code>" in shown
