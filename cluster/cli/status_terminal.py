@@ -43,7 +43,8 @@ class _Problem(NamedTuple):
 
 def print_status(status: Status, context: str | None) -> None:
     """Print the status of the cluster. `context`: what the printed commands must name."""
-    findings, exposed = status["findings"], status.get("exposed")
+    findings, omission = finding_report.select_findings(status)
+    exposed = status.get("exposed")
     if exposed is not None:
         findings = [finding for finding in findings if not finding_report.is_exposure(finding)]
     problems = [*(_describe_exposure(exposed) if exposed else ()), *_describe_findings(findings)]
@@ -53,20 +54,21 @@ def print_status(status: Status, context: str | None) -> None:
         _print_heading("Advice", Tone.STRONG)
         for text in advice:
             write_wrapped(_as_sentence(finding_report.capitalise(text), context), first="- ")
-    _print_cluster(status)
+    _print_cluster(status, omission)
 
 
 def print_local_status(status: "LocalStatus", socket: str) -> None:
     """Print the status of the cluster as one manager sees it, or why that does not serve."""
     name, state = cell(status.get("name")), cell(status.get("state"))
     if (cluster := status.get("cluster")) is not None:
-        problems = _describe_findings(cluster["findings"])
+        findings, omission = finding_report.select_findings(cluster)
+        problems = _describe_findings(findings)
         if status.get("ready") is False:
             reason = status.get("reason") or state
             problems.insert(0, _Problem(True, f"Manager {name} is not ready: {reason}"))
         _print_verdict(cluster, problems)
         _print_problems(problems, None)
-        _print_cluster(cluster)
+        _print_cluster(cluster, omission)
         return
     write_wrapped(f"Manager {name} is", Span(f"{state}.", tone_of(state) or Tone.WARN))
     for term, text in (
@@ -180,7 +182,7 @@ def _print_heading(heading: str, tone: Tone) -> None:
     write_line(Span(heading, tone))
 
 
-def _print_cluster(status: ClusterSummary) -> None:
+def _print_cluster(status: ClusterSummary, omission: str) -> None:
     managers = status["managers"]
     write_line()
     print_fitted(
@@ -211,6 +213,9 @@ def _print_cluster(status: ClusterSummary) -> None:
     ):
         if text:
             write_wrapped(text, first=Span(f"{term:<13}", Tone.FAINT))
+    if omission:
+        write_line()
+        write_wrapped(Span(omission, Tone.FAINT))
 
 
 def _print_unlocking(managers: Sequence[tuple[str | None, Unlocking | None]]) -> None:

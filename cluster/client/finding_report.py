@@ -7,7 +7,9 @@ import shlex
 from collections.abc import Iterable
 from typing import Final
 
-from strongroom.cluster.protocol.api.status import Finding
+from strongroom.cluster.client.defaults import DEV_MANAGER
+from strongroom.cluster.protocol.api.status import ClusterSummary, Finding
+from strongroom.cluster.protocol.dev_paths import get_dev_directory
 from strongroom.cluster.protocol.finding_codes import MAY_BEGIN_WITH_NAME, Code
 
 PROGRAM: Final = "strongroom "
@@ -16,6 +18,24 @@ _ON_A_MACHINE: Final = frozenset({"doctor", "init", "join", "manager", "store", 
 _ORDER: Final = ("cluster", "node", "service", "rollout")
 """Kinds whose findings come first: one of them is often the cause of many others."""
 _BEGIN_WITH_WORD: Final = frozenset(Code) - MAY_BEGIN_WITH_NAME
+_FOR_PRODUCTION: Final = frozenset({Code.TOO_FEW_MANAGERS, Code.BACKUP_DUE, Code.NODE_MOUNTS_WEAK})
+
+
+def select_findings(status: ClusterSummary) -> tuple[list[Finding], str]:
+    """Return the findings to show to a person, and a sentence about those left out, or "".
+
+    The cluster of `strongroom dev` has one manager, no backup and often no isolation by design.
+    Advice against that would be the first thing that a newcomer reads, and cannot be followed.
+    """
+    findings = status["findings"]
+    managers = [manager.get("name") for manager in status["managers"]]
+    if not get_dev_directory() or managers != [DEV_MANAGER]:
+        return findings, ""
+    shown = [finding for finding in findings if finding.get("code") not in _FOR_PRODUCTION]
+    return shown, (
+        "This cluster is temporary, so advice for production is left out; see "
+        "`strongroom status --format table`."
+    )
 
 
 def sort_findings(findings: Iterable[Finding]) -> list[Finding]:

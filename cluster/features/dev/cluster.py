@@ -18,6 +18,7 @@ from typing import Final
 from strongroom.cluster.client import admin_socket
 from strongroom.cluster.client.context_files import ContextFiles, Settings
 from strongroom.cluster.client.credentials import ReservedFile, signing_request
+from strongroom.cluster.client.defaults import DEV_MANAGER
 from strongroom.cluster.client.enrolment import keep
 from strongroom.cluster.features.dev import kernel, processes
 from strongroom.cluster.host.system import Clock
@@ -28,7 +29,6 @@ from strongroom.cluster.protocol.api.nodes import list_nodes
 from strongroom.cluster.protocol.errors import ClusterError, Unavailable
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
-MANAGER: Final = "dev-manager"
 NODE: Final = "dev-node"
 START_TIMEOUT_S: Final = 120.0
 _LOG_LINES: Final = 3
@@ -80,7 +80,7 @@ class DevCluster:
                 f"{processes.HOST}:{reserved.enter_context(processes.reserve_port()).getsockname()[1]}"
                 for _ in range(3)
             )
-            manager = ["manager", "run", "--name", MANAGER, "--advertise", processes.HOST]
+            manager = ["manager", "run", "--name", DEV_MANAGER, "--advertise", processes.HOST]
             manager += ["--api-listen", api, "--join-listen", join, "--peer-listen", peer]
             manager += ["--hook-directory", str(self._hook_directory)]
             self._spawn("manager", "strongroom", [*manager, "--log-format", "text"])

@@ -18,6 +18,7 @@ from strongroom.cluster.client.context_files import Context, ContextFiles, Setti
 from strongroom.cluster.pki.ca import issue_leaf
 from strongroom.cluster.pki.csr import check_csr
 from strongroom.cluster.pki.tls import server_context
+from strongroom.cluster.protocol import dev_paths
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.authority import ClusterAuthority, Credential
@@ -126,6 +127,12 @@ def context(authority: ClusterAuthority, files: ContextFiles, manager: Canned) -
     context = context_for(authority, (manager.endpoint,))
     files.save(context)
     return context
+
+
+def enter_dev(context: Context, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Go on as in the shell of `strongroom dev`, with this context."""
+    ContextFiles(Settings(directory / dev_paths.CONTEXTS, None)).save(context)
+    monkeypatch.setenv(dev_paths.VARIABLE, str(directory))
 
 
 def reply_to(

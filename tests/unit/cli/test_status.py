@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.manager import object_findings
 from strongroom.cluster.store.records.members import NodeState
@@ -17,7 +18,7 @@ from tests.harness.stores import node, secret
 from tests.servers.manager import statuses as cluster
 from tests.servers.manager.founded import Founded, founded_cluster
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.conftest import Run, enter_dev
 
 pytestmark = pytest.mark.usefixtures("context")
 
@@ -136,6 +137,22 @@ async def test_the_verdict_agrees_with_the_count_of_nodes(ailing: Founded, look)
     starting = look({**status, "nodes": {"unknown": 3}})
     assert starting.startswith("Waiting for 3 nodes. 1 of 1 manager and 0 of 3 nodes are ready.")
     assert look({**status, "nodes": {"ready": 3}}).startswith("No problem. ")
+
+
+async def test_only_the_cluster_of_dev_gets_no_advice_for_production(
+    ailing: Founded, look, context: Context, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    status = await read(ailing)
+    of_dev = {**status, "managers": [{**status["managers"][0], "name": "dev-manager"}]}
+    advice = "tolerate no failure"
+    assert advice in look(of_dev)
+    enter_dev(context, tmp_path / "dev", monkeypatch)
+    assert advice in look(status)
+    assert advice in look(of_dev, "--format", "table")
+    shown = look(of_dev)
+    assert advice not in shown
+    assert "web fails" in shown
+    assert shown.endswith("`strongroom status --format table`.\n")
 
 
 def test_a_locked_manager_gives_the_command_for_its_socket(

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
-from strongroom.cluster.client.finding_report import describe_problem, is_exposure, sort_findings
+from strongroom.cluster.client import finding_report
 from strongroom.cluster.client.summaries import list_api_addresses
 from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.features.ui.commands import Commands
@@ -39,18 +39,20 @@ def attention(
     status = client.send(read_status())
     client.remember_managers(list_api_addresses(status))
     shown: dict[str, list[ShownFinding]] = {"exposed": [], "unhealthy": [], "weak": []}
-    for finding in sort_findings(status["findings"]):
+    findings, omission = finding_report.select_findings(status)
+    for finding in finding_report.sort_findings(findings):
         shown[_section(finding)].append(_shown(finding, client, commands))
     return {
         **shown,
         "managers": status["managers"],
         "nodes": status.get("nodes") or {},
+        "omission": omission,
         "status": status,
     }
 
 
 def _section(finding: Finding) -> str:
-    if is_exposure(finding):
+    if finding_report.is_exposure(finding):
         return "exposed"
     return "unhealthy" if finding.get("level") == "unhealthy" else "weak"
 
@@ -61,7 +63,7 @@ def _shown(finding: Finding, client: PageClient, commands: Commands) -> ShownFin
     see = finding.get("see")
     if any(one["name"] or see == f"strongroom {one['kind']} ls" for one in objects):
         see = None  # the linked page shows the same
-    problem = describe_problem(finding).replace(" lacks tasks", " lacks nodes")
+    problem = finding_report.describe_problem(finding).replace(" lacks tasks", " lacks nodes")
     why = "; ".join(filter(None, (problem, finding.get("step"), see and f"see `{see}`")))
     parts = [(why, "")]
     unnamed = [one for one in objects if not _link_name(parts, one)]
@@ -72,7 +74,9 @@ def _shown(finding: Finding, client: PageClient, commands: Commands) -> ShownFin
         if (line := commands.offered(one["command"]))
     ]
     # The managers send fixes only to those who may run them.
-    rotate = objects[0]["name"] if fixes and objects and is_exposure(finding) else None
+    rotate = (
+        objects[0]["name"] if fixes and objects and finding_report.is_exposure(finding) else None
+    )
     named = [(line, "") for line in commands.named_in(why)]
     return ShownFinding(parts, links, [*fixes, *named], rotate)
 

@@ -1,6 +1,7 @@
 """Secrets, services, configs, teams and operators on the pages of `strongroom ui`."""
 
 import re
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -8,6 +9,7 @@ import pytest
 from strongroom.cluster.client.context_files import Context, ContextFiles
 from strongroom.cluster.features.ui.views.services import task_state
 from tests.unit.cli.canned import Canned
+from tests.unit.cli.conftest import enter_dev
 from tests.unit.features.ui.browser import Browser
 from tests.unit.features.ui.canned import HOSTILE, SECRET, STATUS, VERSION, at
 
@@ -147,3 +149,24 @@ def test_a_secret_that_only_a_rollback_needs_is_not_in_use(page, manager, others
         text = " ".join(re.sub("<.*?>", " ", page.get(path).text).split())
         assert "Only for a rollback of: web" in text
         assert ("in use" in text, "rollback only" in text) == (bool(others), not others)
+
+
+def test_the_start_page_of_dev_has_no_advice_for_production(
+    page: Browser,
+    manager: Canned,
+    context: Context,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    findings = [
+        {"level": "weak", "code": "too_few_managers", "why": "start with `store migrate`"},
+        {"level": "weak", "code": "version_expiring", "why": "db expires soon"},
+    ]
+    managers = [{**STATUS["managers"][0], "name": "dev-manager"}]
+    manager.on("GET /v1/status", (200, {**STATUS, "managers": managers, "findings": findings}))
+    assert "store migrate" in page.get("/").text
+    enter_dev(context, tmp_path / "dev", monkeypatch)
+    shown = page.get("/").text
+    assert "store migrate" not in shown
+    assert "expires soon" in shown
+    assert "strongroom status --format table" in shown
