@@ -3,7 +3,6 @@
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from bench import targets
 from bench.peers.sides import (
     AHEAD_OF,
     OPENBAO,
@@ -20,17 +19,10 @@ COLUMNS: Final = ((OURS, OURS_ON_SQLITE), (OPENBAO, OPENBAO_BY_DEFAULT), (SWARM,
 """Each system, and its variants, which share its cell."""
 HEADLINES: Final = {
     "rotation, until the service's file has the new value": Work.ROTATE,
-    "a program's reads of 1 KB on its socket, 16 callers": (
-        targets.SOCKET_READS_AHEAD.partition(AHEAD_OF)[0]
-    ),
-    "`secret import` of 1,000 new values": targets.IMPORT,
     "failover: kill -9 of the leader, until the next write": Work.LOSE_LEADER,
     "secrets created by 1 caller": Work.CREATE_ALONE,
-    "resident memory of a server with 1,000 secrets": "resident memory of a server",
-    "the anonymous part of it": "anonymous memory of a server",
-    "disk writes of an idle server": "idle writes of a server",
 }
-"""The README's labels, each with a published row or a work that is measured beside the peers."""
+"""The README's labels, each with a work that is measured beside the peers."""
 
 
 def side_by_side(rows: Iterable[Row]) -> str:
@@ -51,9 +43,7 @@ def readme_rows(rows: Iterable[Row]) -> str:
     lines = [f"| what | {OURS} | {OPENBAO} | {SWARM} |", "|---|--:|--:|--:|"]
     for label, work in HEADLINES.items():
         ours, *peers = _cells(work, by_name, ratios=False)
-        if not ours:
-            ours = _amount(by_name[work]) if work in by_name else NOT_MEASURED
-        lines.append(f"| {' | '.join([label, ours, *peers])} |")
+        lines.append(f"| {' | '.join([label, ours or NOT_MEASURED, *peers])} |")
     return "\n".join(lines)
 
 

@@ -28,7 +28,7 @@ def settings_page() -> str:
         "Both programs read a TOML file, which you name with `--config`. Flags override the file:",
         "for example, `--data-dir` overrides `data_dir`. Unknown settings are refused. Settings",
         "are never read from the environment, except that",
-        "[`strongroom dev`](../tutorial/first-application.md#your-own-clusters) moves the",
+        "[`strongroom dev`](../how-to/dev.md#your-own-clusters) moves the",
         "default directories.",
         "A path may start with `~/`, or be relative to the current directory.",
         "",

@@ -51,6 +51,7 @@ def _exec_unisolated(launch: Launch) -> int:
         )
         environment[dev_paths.VARIABLE] = dev_paths.get_dev_directory()
         environment[dev_paths.SERVICE_VARIABLE] = launch.mount_path.name
+        environment["STRONGROOM_DEV_SECRETS"] = str(launch.mount_path)  # for the program itself
     if launch.sockets:
         environment |= {"LISTEN_FDS": str(launch.sockets), "LISTEN_PID": str(os.getpid())}
     return replace_process(launch, environment, launch.mount_path)

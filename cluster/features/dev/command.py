@@ -21,7 +21,7 @@ Starts an unlocked cluster of one manager and one node on loopback, with its web
 page, and opens your shell. In that shell, strongroom and strongroom-agent use
 this cluster and not your own contexts. Everything is in memory, and is deleted
 when the shell or COMMAND ends. Without root, services are not isolated from
-each other. See docs/tutorial/first-application.md.
+each other. See docs/how-to/dev.md.
 """
 _EPILOG = """\
 examples:
@@ -84,6 +84,8 @@ def _run(args: Namespace) -> int:
 
 def _announce(cluster: "DevCluster", args: Namespace) -> None:
     """Print what runs, on standard error: standard output belongs to the command."""
+    import shlex
+
     from strongroom.cluster.host.memory import active_swaps
 
     lines = []
@@ -101,6 +103,12 @@ def _announce(cluster: "DevCluster", args: Namespace) -> None:
         cluster.isolation, cluster.obstacle, is_swapped=is_swapped
     ):
         lines.append(warning)
+    if not args.quiet and sys.stderr.isatty():
+        lines += [
+            "To use this cluster in a second terminal, paste there:",
+            f"  export {dev_paths.VARIABLE}={shlex.quote(str(cluster.directory))}",
+            f'  export PATH="${dev_paths.VARIABLE}/{dev_paths.PROGRAMS}:$PATH"',
+        ]
     sys.stderr.write("".join(f"{line}\n" for line in lines))
     sys.stderr.flush()
 

@@ -73,6 +73,7 @@ ELSEWHERE: Final = {
     ("sign-on#connect-a-provider", "strongroom"): "tests/processes/e2e/test_sign_on.py",
     ("sign-on#active-directory", ""): "tests/servers/features/sign_on/ldap/test_presets.py",
     ("sign-on#connect-ldap-or-active-directory", "strongroom"): "tests/processes/e2e/test_ldap.py",
+    ("dev#scripts-and-ci", ""): "tests/processes/e2e/test_dev.py",
     ("troubleshoot", ""): "tests/processes/e2e/test_troubleshoot.py",
     ("ui", "strongroom ui"): "tests/processes/e2e/test_ui.py",
     ("ui", "ssh"): "tests/processes/e2e/test_ui.py",

@@ -1,4 +1,4 @@
-"""`strongroom dev`, as installed: the README's transcript, scripts, and every way to end it."""
+"""`strongroom dev`, as installed: its shell, scripts, and every way to end it."""
 
 import os
 import re
@@ -25,7 +25,7 @@ from tests.harness.mounts import reachable_directory
 from tests.harness.other_systems import OLD_QEMU, without_noswap
 from tests.harness.processes import children_of
 from tests.harness.running import wait_until
-from tests.processes.e2e.how_to_pages import ROOT, commands_of
+from tests.processes.e2e.how_to_pages import commands_of
 
 __all__ = ["user"]  # fixtures
 
@@ -51,17 +51,8 @@ def start_idle(user, prepare=""):
     return process, Path(directory)
 
 
-def without_variable_parts(text):
-    text = re.sub(r"http://\S+", "ADDRESS", text)
-    text = re.sub(r"/\S+/strongroom-dev-\w+", "DIRECTORY", text)
-    text = text.replace("; keys and files may be swapped to disk", "")
-    return re.sub(r"in [\d.]+ m?s", "in TIME", text)
-
-
 @pytest.mark.threat("T-128")
-def test_readme_transcript_is_what_an_ordinary_account_sees(user):
-    transcript = re.search(r"```console\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)[1]
-    start, *steps = transcript.split(PROMPT)
+def test_shell_uses_the_temporary_cluster_whatever_its_start_files_select(user):
     own = user.home / ".config/strongroom/contexts/production.json"
     own.parent.mkdir(parents=True)
     own.write_text("reading this would fail")
@@ -72,10 +63,7 @@ def test_readme_transcript_is_what_an_ordinary_account_sees(user):
     )
     before = sorted(user.home.rglob("*"))
     terminal = Terminal(user, *ORDINARY, STRONGROOM, "dev")
-    shown = f"$ strongroom dev\n{terminal.read_until(PROMPT)}"
-    assert without_variable_parts(shown) == without_variable_parts(start)
-
-    node = fetch_page(re.search(r"http://\S+", shown)[0], "/nodes/dev-node")
+    node = fetch_page(re.search(r"http://\S+", terminal.read_until(PROMPT))[0], "/nodes/dev-node")
     assert "/edit/evict?node=dev-node" in node
     terminal.type("echo sleeping; sleep 600\n")
     terminal.read_until("\nsleeping\n")
@@ -83,10 +71,10 @@ def test_readme_transcript_is_what_an_ordinary_account_sees(user):
     terminal.type("\x03")
     terminal.read_until(PROMPT)
 
-    for step in steps[:-1]:
-        terminal.type(step.partition("\n")[0] + "\n")
-        assert without_variable_parts(terminal.read_until(PROMPT)) == without_variable_parts(step)
-    assert steps[-1].startswith("exit")
+    terminal.type("strongroom node ls -q\n")
+    assert terminal.read_until(PROMPT).endswith("\ndev-node\n")
+    terminal.type("strongroom status\n")
+    assert "\nNo problem. 1 of 1 manager" in terminal.read_until(PROMPT)
     terminal.type("exit\n")
     assert terminal.process.wait(TIMEOUT_S) == 0
     terminal.close()
@@ -146,6 +134,7 @@ while [ -e "$STRONGROOM_DEV/secrets/web" ]; do sleep 0.1; done
     values = re.findall(r"^(?:first|second)$", done.stdout.decode(), re.MULTILINE)
     assert values == ["first", "first", "first", "second"]
     assert done.stderr.count("No isolation") == 1
+    assert "export" not in done.stderr, "a script has no second terminal"
 
 
 @pytest.mark.parametrize("account", [ORDINARY, ()], ids=["ordinary", "caller"])
@@ -180,7 +169,7 @@ strongroom-agent exec --service web --restart-on-change -- cat /run/secrets/db
 @pytest.mark.needs_root
 @pytest.mark.threat("T-128")
 def test_script_of_root_has_its_streams_isolated_services_and_only_loopback(user):
-    (example,) = commands_of("../tutorial/first-application#scripts-and-ci")
+    (example,) = commands_of("dev#scripts-and-ci")
     assert example.startswith("strongroom dev -- ")
     script = f"""{CREATE}
 cat

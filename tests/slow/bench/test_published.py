@@ -84,7 +84,8 @@ def test_publishing_a_section_rewrites_its_table_the_chart_and_the_readme(copy):
     assert "swarm: not run: needs root." in page
     assert "4 ratios to the peers, from 0.5 to 22. Strongroom is behind in 1 of them" in page
     assert "has the new value | not measured |" in readme
-    assert "| 120 MB; on SQLite 90 MB |  | 60 MB |" in readme
+    assert "| 500 ms | 3 s; with default timing 11 s |  |" in readme
+    assert "| 120 MB; on SQLite 90 MB |  | 60 MB (0.5) |" in page
     assert "resident memory of a server: 0.5 times Docker Swarm." in text_of(copy, CHART)
 
 

@@ -16,8 +16,9 @@ from tests.processes.e2e.how_to_pages import PAGES, ROOT, commands_of
 from tests.systems.year import packages
 from tests.systems.year.application import Application
 
-INSTALL, SETUP = re.findall(
-    r"```sh\n(.*?)\n```", section(ROOT, "README#a-program-that-asks-the-agent"), re.DOTALL
+(INSTALL,), (SETUP,) = (
+    re.findall(r"```sh\n(.*?)\n```", section(ROOT, place), re.DOTALL)
+    for place in ("README#a-first-example", "README#a-program-that-asks-the-agent")
 )
 DATABASE = "10.0.0.250"
 SECRETS = "--secret db-password --config source=db-url,target=DATABASE_URL"

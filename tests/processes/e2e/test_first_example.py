@@ -1,0 +1,106 @@
+"""The example of the README and the first tutorial, typed into two terminals as it stands there."""
+
+import re
+from typing import NamedTuple
+
+import pytest
+
+from tests.harness.dev import NO_NAMESPACES, ORDINARY, STRONGROOM, TIMEOUT_S, Terminal, user
+from tests.processes.e2e.how_to_pages import ROOT
+
+__all__ = ["user"]  # fixtures
+
+README = (ROOT / "README.md").read_text()
+TUTORIAL = (ROOT / "docs" / "tutorial" / "first-application.md").read_text()
+FIRST, SECOND = "(strongroom dev) $ ", "$ "
+"""The prompts of the two terminals."""
+
+
+class Step(NamedTuple):
+    prompt: str
+    command: str
+    """Empty if the block goes on with the output of the program that is running."""
+    output: str
+
+
+def steps_of(page):
+    for block in re.findall(r"```console\n(.*?)```", page, re.DOTALL):
+        running, *parts = re.split(r"(?m)^((?:\(strongroom dev\) )?\$ )", block)
+        if running:
+            yield Step(FIRST, "", running)
+        for prompt, text in zip(parts[::2], parts[1::2], strict=True):
+            command, _, output = (text.rstrip(), "", "") if "<<" in text else text.partition("\n")
+            yield Step(prompt, command, output)
+
+
+def without_variable_parts(text):
+    text = re.sub(r"http://\S+", "ADDRESS", text)
+    text = re.sub(r"/\S+/strongroom-dev-\w+", "DIRECTORY", text)
+    text = text.replace("; keys and files may be swapped to disk", "")
+    return re.sub(r"in [\d.]+ m?s", "in TIME", text)
+
+
+def as_with_a_user_namespace(text):
+    """Undo the differences that the tutorial announces for Ubuntu 24.04 and containers."""
+    text = re.sub(r".*exec: this machine allows no user namespace.*\n", "", text)
+    text = text.replace("; `exec` has no /run/secrets", "")
+    return text.replace("cat: DIRECTORY/secrets/blog", "cat: /run/secrets")
+
+
+def test_readme_has_the_tutorials_commands_and_shortens_only_their_output():
+    assert re.search(r"```sh\n.*?```", TUTORIAL, re.DOTALL)[0] in README
+    for short, whole in zip(steps_of(README), steps_of(TUTORIAL), strict=True):
+        assert (short.prompt, short.command) == (whole.prompt, whole.command)
+        shown, is_shortened, _ = short.output.partition("...\n")
+        assert whole.output.startswith(shown) if is_shortened else whole.output == shown
+
+
+@pytest.mark.threat("T-128")
+@pytest.mark.parametrize(
+    "rights",
+    [
+        pytest.param(ORDINARY, id="ordinary"),
+        pytest.param(NO_NAMESPACES, id="container", marks=pytest.mark.needs_root),
+    ],
+)
+def test_example_is_what_an_account_without_roots_rights_sees(user, rights):
+    def check(shown, step):
+        shown = without_variable_parts(shown)
+        shown = as_with_a_user_namespace(shown) if rights == NO_NAMESPACES else shown
+        assert shown == without_variable_parts(step.output), step.command
+
+    start, *steps, end = steps_of(TUTORIAL)
+    assert start.command == "strongroom dev"
+    (user.home / ".bashrc").write_text("PS1='$ ' PS2=''; set +o emacs; unset HISTFILE\n")
+    environment = user.environment
+    del environment["STRONGROOM_CONTEXT"]
+    first = Terminal(user, *rights, STRONGROOM, "dev", env=environment)
+    greeting = first.read_until(FIRST)
+    check(greeting, start)
+    (directory,) = re.findall(r"STRONGROOM_DEV=(\S+)", greeting)
+    second = Terminal(user, *rights, "bash", env=environment)
+    second.read_until(SECOND)
+
+    for step in steps:
+        terminal = first if step.prompt == FIRST else second
+        if step.command:
+            command = re.sub(r"/\S+/strongroom-dev-\w+", directory, step.command)
+            terminal.type(f"{command}\n")
+            terminal.read_until(f"{command}\n")
+        if not step.command:
+            first.read_until(step.output.removesuffix("^C\n"))
+            first.type("\x03")
+            first.read_until(FIRST)
+        elif step.output.startswith("logging in"):
+            check(first.read_until(step.output) + step.output, step)
+        else:
+            check(terminal.read_until(step.prompt), step)
+
+    # Both pages admit this.
+    first.type(f"strongroom-agent exec --service blog -- cat {directory}/secrets/web/db-password\n")
+    assert first.read_until(FIRST).endswith("correct-horse")
+    for terminal in (second, first):
+        terminal.type(f"{end.command}\n")
+        assert terminal.process.wait(TIMEOUT_S) == 0
+        terminal.close()
+    assert user.find_leftovers() == []
