@@ -87,7 +87,7 @@ def commands_page() -> str:
         "`strongroom-agent exec` ends with its program's own code, with 128 and the number of the",
         "signal that ended it, with 125 to 127 if the program could not be started, or with 75 if",
         "its service got a new mount, so that the program must start again. It also ends with 125",
-        "if it [lost the program's output](../how-to/services.md#in-scripts).",
+        "if it [lost the program's output](../design/exec.md#in-scripts).",
     ]
     return "\n".join([*lines, ""])
 

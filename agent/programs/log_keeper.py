@@ -7,7 +7,7 @@ It is the copier of `agent.programs.output_copy`: a separate process, so that th
 survive the agent. It ends when the program and all its children have ended, and the lines are lost
 then. They are never written to a disk.
 Secret values are redacted when a line arrives, while they are still in the service's files.
-Standard library only. Source: docs/how-to/services.md#logs.
+Standard library only. Source: docs/how-to/troubleshoot.md#logs.
 """
 
 import json

@@ -16,7 +16,7 @@ from strongroom.agent.programs import seccomp
 from strongroom.agent.programs.launch import complain
 
 # Limits for health checks and `on-change` commands, see
-# docs/how-to/services.md#limits-of-commands. They run in the agent's systemd unit, so they must not
+# docs/design/exec.md#resource-limits. They run in the agent's systemd unit, so they must not
 # exhaust its resources; if memory runs out, the kernel kills them first. An application that an
 # operator starts with `exec` has the limits of its own unit instead. A cgroup per command is no
 # alternative: some versions of systemd cannot restart a unit while such a cgroup exists, and the

@@ -4,7 +4,7 @@ A command runs through the code of `strongroom-agent exec`, in a child of the fo
 exactly the service's rights and view, and can signal the service's running program. The service is
 named by its id, so a later service with the same name is never used by mistake. The output is
 discarded, because it could contain a secret value. Source:
-docs/how-to/services.md#timing-of-checks.
+docs/how-to/services.md#health-checks.
 """
 
 import asyncio

@@ -8,7 +8,7 @@ mounted before this check existed keeps its files, but its commands do not run.
 Accounts may come from a directory service (nsswitch.conf(5)) that answers slowly or never. The wait
 is limited, so that it does not delay wipes and leases. Until the answer arrives, a service has its
 files but no commands, and its health is unknown: a rollout waits. Source:
-docs/how-to/services.md#uids-and-accounts.
+docs/design/exec.md#uids-and-accounts.
 """
 
 import asyncio

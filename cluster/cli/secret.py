@@ -131,7 +131,7 @@ def _print_public_keys(args: Namespace) -> int:
             raise NotFound(
                 f"no public key of secret {name} is stored: only keys that a manager generated "
                 "after `strongroom upgrade finish` have one; for other keys, see "
-                "docs/how-to/secrets.md#the-public-half-of-a-key"
+                "docs/how-to/imports.md#the-public-half-of-a-key"
             )
         keys.append({"name": name, "public_key": found})
 

@@ -77,7 +77,7 @@ def of_lockouts(response: LockoutWarnings) -> Iterator[str]:
         yield (
             "this hook replaces the role's only password, so in each rotation a client's logins "
             "fail until it has the new one; a hook of type postgresql avoids that, see "
-            "docs/how-to/rotate.md#postgresql"
+            "docs/how-to/hooks.md#postgresql"
         )
 
 

@@ -4,7 +4,7 @@
 above this one. Tests run sessions over a connection in memory.
 
 Each request for lines gets one chunk, limited in time and size. A node can answer only for its own
-task, and the lines are not stored. Source: docs/how-to/services.md#logs.
+task, and the lines are not stored. Source: docs/how-to/troubleshoot.md#logs.
 """
 
 import asyncio

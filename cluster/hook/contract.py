@@ -2,7 +2,7 @@
 
 The message contains values: it is passed on the hook's standard input or in a request body, never
 in an argument, an environment variable, a log or an error. Reference:
-docs/how-to/rotate.md#write-a-hook.
+docs/how-to/hooks.md#write-a-hook.
 """
 
 import base64

@@ -36,9 +36,9 @@ def check_fields(
     if missing or unknown:
         wrong = f"lacks {missing[0]}" if missing else "has a field that hooks do not know"
         page = (
-            "docs/how-to/rotate.md#rotate-a-database-password"
+            "docs/how-to/hooks.md#rotate-a-database-password"
             if "type" in fields
-            else "docs/how-to/rotate.md#https-endpoint"
+            else "docs/how-to/hooks.md#https-endpoint"
         )
         raise HookFailed(f"{description.name} {wrong}; see {page}")
 

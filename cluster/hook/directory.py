@@ -3,7 +3,7 @@
 A hook `NAME` is either the program `NAME` or the description `NAME.toml` of an HTTPS endpoint or a
 database server, never both. The hook and every directory above it must belong to root or to the
 manager's user and be writable by no other user, because whoever can replace a hook receives
-credentials. Reference: docs/how-to/rotate.md#write-a-hook.
+credentials. Reference: docs/how-to/hooks.md#write-a-hook.
 """
 
 import asyncio

@@ -7,7 +7,7 @@
 - `RolloutHolds`: tasks that open rollouts hold back, with the version or spec that each keeps until
   its release. A task that is not a target, because it was placed later, gets the change once the
   canaries have passed, and the previous version or spec until then. An object has at most one open
-  rollout. Source: docs/how-to/rotate.md#roll-out-safely.
+  rollout. Source: docs/how-to/grow.md#roll-out-safely.
 - `ProjectUse`: how much carries each project's label. A write to a project is compared with its
   limits, so that must not cost more with more secrets.
 """

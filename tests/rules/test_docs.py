@@ -2,13 +2,13 @@
 
 import re
 from collections.abc import Iterator
-from itertools import chain
+from itertools import chain, pairwise
 from pathlib import Path
 
 import pytest
 
 from tests.harness.page_references import named_places, place_exists, shipped_files
-from tests.harness.pages import headings
+from tests.harness.pages import headings, section
 from tools.docs_commands import commands
 
 _LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
@@ -131,6 +131,23 @@ def manual(root: Path) -> dict[str, str]:
 def test_index_lists_every_page(root: Path) -> None:
     texts = manual(root)
     assert set(texts) - {"README.md", *_LINK.findall(texts["README.md"])} == set()
+
+
+def test_each_page_of_the_guide_leads_to_the_next(root: Path) -> None:
+    docs = root / "docs"
+    guide = [docs / link for link in _LINK.findall(section(docs, "README#the-guide"))]
+    assert len(guide) > 1
+    for page, following in pairwise(guide):
+        last_link = _LINK.findall(page.read_text())[-1]
+        assert (page.parent / last_link).resolve() == following.resolve(), page
+
+
+def test_the_glossary_explains_only_words_that_pages_use(root: Path) -> None:
+    texts = manual(root)
+    entries = re.findall(r"^- \*\*(.+?)\*\*", texts.pop("reference/glossary.md"), re.MULTILINE)
+    prose = " ".join(" ".join(texts.values()).lower().split())
+    assert entries
+    assert [entry for entry in entries if not re.search(rf"\b{entry.lower()}", prose)] == []
 
 
 def test_only_the_pages_on_upgrades_and_formats_name_releases(root: Path) -> None:

@@ -2,7 +2,7 @@
 
 Only for services that are mounted here and keep a log. The keepers have redacted each line when it
 arrived. Lines are redacted again here with the current files, because a program may have printed a
-value before it was in a file. Source: docs/how-to/services.md#logs.
+value before it was in a file. Source: docs/how-to/troubleshoot.md#logs.
 """
 
 import asyncio

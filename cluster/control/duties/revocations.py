@@ -2,7 +2,7 @@
 
 As in a rotation, each call is recorded before it is made, and is repeated with the same operation
 id until it succeeds. `rules.revocations` decides when. Source:
-docs/explanation/concepts.md#revocation.
+docs/how-to/hooks.md#owed-revocations.
 """
 
 from collections.abc import Sequence

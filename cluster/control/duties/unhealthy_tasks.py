@@ -9,7 +9,7 @@ only if another node may help. A task stays:
 - if all of several tasks are unhealthy: then the change or a shared dependency is the cause;
 - while another new task has no result yet, so that one task moves at a time.
 
-Source: docs/how-to/services.md#move-unhealthy-tasks.
+Source: docs/how-to/grow.md#move-unhealthy-tasks.
 """
 
 from typing import Final

@@ -251,7 +251,7 @@ def check_name_free(view: View, kind: Kind, name: str) -> None:
             "(with --generate if it has a hook); without a hook, a script that may run again puts "
             f"the value in DIR/{secret.record.name} and always uses `strongroom secret import DIR "
             "--rotate --keep-names`, which skips a value that it has imported before; see "
-            "docs/how-to/secrets.md#import-a-file-again"
+            "docs/how-to/imports.md#import-a-file-again"
         )
     elif kind is Kind.OPERATOR and view.operators.get(name):
         advice += f", or replace their login with `strongroom operator add {name} --again`"

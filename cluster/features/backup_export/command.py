@@ -14,7 +14,7 @@ def add_verbs(verbs: Verbs) -> None:
         description="Verifies the backup, then writes the name, labels and current value of each "
         "secret in a form that `strongroom secret import` reads back exactly. Never writes to a "
         "terminal, a redirected file or a disk. Needs no manager and no context; see "
-        "docs/how-to/secrets.md#get-your-values-out.",
+        "docs/how-to/imports.md#get-your-values-out.",
     )
     add_files(export)
     add_opening_key(export, required=True)

@@ -2,7 +2,7 @@
 
 A description names the server, the login of the hook there, and the account. Each kind of server
 has a module of its own. Its statements contain no password, only what the server stores of one, so
-no log of the server has a password. Reference: docs/how-to/rotate.md#rotate-a-database-password.
+no log of the server has a password. Reference: docs/how-to/hooks.md#rotate-a-database-password.
 """
 
 import codecs
@@ -35,8 +35,8 @@ _OPTIONAL_BY_TYPE: Final = {
 }
 _PERMISSIONS: Final = ("cleartext_check", "config_rewrite", "replica")
 """Fields that take "allow" or "refuse"."""
-MANUAL: Final = "docs/how-to/rotate.md#rotate-a-database-password"
-NO_MYSQL: Final = "MySQL has no built-in hook; see docs/how-to/rotate.md#write-a-hook"
+MANUAL: Final = "docs/how-to/hooks.md#rotate-a-database-password"
+NO_MYSQL: Final = "MySQL has no built-in hook; see docs/how-to/hooks.md#write-a-hook"
 GENERATED: Final = re.compile(r"[\w-]{24,}", re.ASCII)
 """What a value of `--generate password` looks like."""
 _NAME: Final = re.compile(r"[\w.%:/-]{1,63}(@[\w.%:/-]{1,255})?", re.ASCII)

@@ -3,7 +3,7 @@
 The output is never stored, neither here nor on a node's disk. Each read is audited. Only services
 with `logs` enabled have a log, on the nodes where they are placed now. A manager asks the nodes
 that are connected to it, and names the managers of the others.
-Source: docs/how-to/services.md#logs.
+Source: docs/how-to/troubleshoot.md#logs.
 """
 
 import asyncio

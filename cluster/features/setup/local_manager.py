@@ -77,7 +77,7 @@ class LocalManager:
             etcd = settings.etcd or machine.find_program("etcd")
             if etcd is None:
                 raise errors.Conflict(
-                    "etcd is not installed; see docs/how-to/install.md#two-more-managers"
+                    "etcd is not installed; see docs/how-to/grow.md#two-more-managers"
                 )
             machine.require_only_root_writes(etcd)
         for setting, address in listeners.items():

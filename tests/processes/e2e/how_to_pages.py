@@ -9,7 +9,21 @@ from tests.harness.pages import section
 ROOT: Final = Path(__file__).parents[3]
 PAGES: Final = ROOT / "docs" / "how-to"
 FIRST: Final = "install"
+GROWTH: Final = ("grow#more-nodes", "grow#two-more-managers", "grow#more-operators")
 SETUP: Final = "sudo ~/strongroom-venv/bin/strongroom setup"
+GUIDE_IN_DEV: Final = (
+    "secrets",
+    "services#start-a-service",
+    "services#secrets-in-environment-variables",
+    "services#see-what-a-service-has",
+    "services#change-a-service",
+    "services#remove-a-service",
+    "rotate#rotate-a-secret",
+    "rotate#undo-a-rotation",
+    "rotate#use-two-versions-at-once",
+    "rotate#rotate-by-schedule",
+)
+"""What a reader of the guide can type into one `strongroom dev` without root, in this order."""
 
 MACHINE_ONLY: Final = {
     "python3 -m venv": "tools/test_wheel.sh",
@@ -35,17 +49,17 @@ ELSEWHERE: Final = {
     ): "tests/unit/agent/features/spiffe/test_server.py",
     ("nodes#use-a-trust-token", "strongroom"): "tests/processes/e2e/test_node_return.py",
     ("certificates", "strongroom ca rotate"): "tests/processes/e2e/test_authority_rotation.py",
-    (FIRST, "sudo strongroom setup --advertise"): "tests/systems/year/test_year.py",
+    ("grow", "sudo strongroom setup --advertise"): "tests/systems/year/test_year.py",
     ("upgrade#after-a-new-python", ""): "tests/systems/year/test_year.py",
-    (FIRST, "strongroom operator add ada"): "tests/processes/e2e/test_first_admin.py",
-    (FIRST, "strongroom operator enrol"): "tests/processes/e2e/test_first_admin.py",
-    (FIRST, "strongroom operator rm admin"): "tests/processes/e2e/test_first_admin.py",
-    ("secrets#configs", ""): "tests/processes/e2e/test_command_line.py",
-    ("secrets#import", ""): "tests/processes/e2e/test_command_line.py",
-    ("secrets#a-secret-inside-a-config-file", ""): "tests/processes/e2e/test_command_line.py",
+    ("grow", "strongroom operator add ada"): "tests/processes/e2e/test_first_admin.py",
+    ("grow", "strongroom operator enrol"): "tests/processes/e2e/test_first_admin.py",
+    ("grow", "strongroom operator rm admin"): "tests/processes/e2e/test_first_admin.py",
+    **{(place, ""): "tests/processes/e2e/test_pages_in_dev.py" for place in GUIDE_IN_DEV},
+    ("hooks#try-it-with-redis", ""): "tests/processes/e2e/test_pages_in_dev.py",
+    ("imports#import", ""): "tests/processes/e2e/test_command_line.py",
     ("teams#give-a-team-access", ""): "tests/processes/e2e/test_command_line.py",
     ("teams#set-quotas-with-projects", ""): "tests/processes/e2e/test_command_line.py",
-    ("services#logs", "strongroom"): "tests/processes/e2e/test_service_logs.py",
+    ("troubleshoot#logs", "strongroom"): "tests/processes/e2e/test_service_logs.py",
     ("compose#move-a-projects-passwords", ""): "tests/systems/containers/test_main_path.py",
     ("small-cluster#unlock-without-a-person", ""): "tests/systems/containers/test_year.py",
     ("upgrade#separate-two-hooks", ""): "tests/systems/containers/test_year.py",
@@ -64,7 +78,7 @@ ELSEWHERE: Final = {
     ("backup#restore", ""): "tests/processes/e2e/test_restore_running_nodes.py",
     ("backup#create-a-backup", "strongroom"): "tests/processes/e2e/test_command_line.py",
     ("disasters#back-up-without-a-majority", ""): "tests/processes/e2e/test_command_line.py",
-    ("secrets#get-your-values-out", ""): "tests/processes/e2e/test_command_line.py",
+    ("imports#get-your-values-out", ""): "tests/processes/e2e/test_command_line.py",
     ("clients#docker", ""): "tests/systems/containers/test_docker_command.py",
     ("clients#vault-and-openbao", ""): "tests/processes/e2e/test_vault_clients.py",
     ("teams#keep-teams-apart", ""): "tests/processes/e2e/test_reserve_nodes.py",

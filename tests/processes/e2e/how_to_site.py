@@ -7,7 +7,7 @@ from typing import Final
 
 from tests.harness.machines import Machine, Site
 from tests.harness.running import wait_until
-from tests.processes.e2e.how_to_pages import FIRST, SETUP, commands_of, typed_elsewhere
+from tests.processes.e2e.how_to_pages import SETUP, commands_of, typed_elsewhere
 
 RUN_ON: Final = (
     "strongroom manager run",
@@ -45,27 +45,27 @@ def _serves(machine: Machine, command: str) -> bool:
 
 
 def first_cluster(site: Site) -> None:
-    """Follow the page on installing: one machine, its reboot, two nodes and two more managers.
+    """Follow the pages on installing: one machine, its reboot, two nodes and two more managers.
 
     These machines have no systemd, so the steps by hand stand in for setup (see test_setup.py).
     """
     first, *managers = (site.add(f"m{number}", f"10.0.0.{number}") for number in (1, 2, 3))
     nodes = [site.add(f"n{number}", f"10.0.0.1{number}") for number in (1, 2)]
     _first_machine(first)
-    for command in _installing("more-nodes"):
+    for command in _installing("grow#more-nodes"):
         if command.startswith(SETUP):
             for node in nodes:
                 type_on(node, command.replace(SETUP, f"strongroom-agent join --name {node.name}"))
                 type_on(node, "strongroom-agent run")
         else:
             type_on(first, command)
-    for command in _installing("two-more-managers"):
+    for command in _installing("grow#two-more-managers"):
         if command.startswith(SETUP):
             for machine in managers:
                 _join_manager(machine, command)
         else:
             type_on(first, command)
-    for command in _installing("more-operators"):
+    for command in _installing("grow#more-operators"):
         type_on(first, command)
     for node in nodes:
         read = "strongroom-agent exec --service red -- cat /run/secrets/db-password"
@@ -77,9 +77,9 @@ def first_cluster(site: Site) -> None:
 
 
 def _first_machine(first: Machine) -> None:
-    for command in _installing("by-hand"):
+    for command in _installing("install#by-hand"):
         type_on(first, command)
-    for command in _installing("one-machine"):
+    for command in _installing("install#one-machine"):
         if command == "sudo strongroom unlock":
             _reboot_and_unlock(first, command)
         elif command != SETUP:
@@ -87,9 +87,8 @@ def _first_machine(first: Machine) -> None:
             assert printed == "s3cret" or "strongroom-agent exec" not in command
 
 
-def _installing(section: str) -> list[str]:
-    commands = commands_of(f"{FIRST}#{section}")
-    return [command for command in commands if not typed_elsewhere(FIRST, command)]
+def _installing(place: str) -> list[str]:
+    return [command for command in commands_of(place) if not typed_elsewhere(place, command)]
 
 
 def _reboot_and_unlock(machine: Machine, unlock: str) -> None:

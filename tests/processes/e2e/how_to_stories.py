@@ -51,20 +51,9 @@ def _web(site: Site) -> None:
     files(site, "new.txt")
 
 
-def _rotated(site: Site) -> None:
-    secrets(site, "db-password")
-    site["m1"].ok("strongroom service create web --secret db-password --replicas 2")
-    files(site, "new-password.txt")
-
-
 def _in_use(site: Site) -> None:
     secrets(site, "db-password")
     site["m1"].ok("strongroom service create web --secret db-password")
-
-
-def _accounts(site: Site) -> None:
-    secrets(site, "db-password")
-    site["m1"].ok("strongroom service create db --secret db-password")
 
 
 def _spiffe(site: Site) -> None:
@@ -93,11 +82,11 @@ def _locked(site: Site) -> None:
 
 
 def _zones(site: Site) -> None:
-    secrets(site, "db", "old")
+    secrets(site, "db")
     serving_health(site)
     for name in ("n1", "n2", "n3"):
         site["m1"].ok(f"strongroom node update {name} --label-add zone=a --label-add rack=1")
-    site["m1"].ok("strongroom service create web --secret db --secret old --replicas 2")
+    site["m1"].ok("strongroom service create web --secret db --replicas 2")
 
 
 def _bad_value(site: Site) -> None:
@@ -117,6 +106,7 @@ STORIES: Final = {
     "nodes#compromised": Story(_compromised),
     "certificates#certificates-in-files": Story(lambda site: secrets(site, "db-password")),
     "nodes#leases": Story(lambda site: secrets(site, "card-key", "db")),
+    "install#back-up": Story(),
     "install#doctor": Story(),
     "managers#the-engine-is-full": Story(),
     "nodes#expired-certificates": Story(),
@@ -129,24 +119,20 @@ STORIES: Final = {
     ),
     "audit#read-the-audit": Story(_audited, instead={"3kqd...": _request_id}),
     "managers#replace-a-manager": Story(_dead, on_m3=("strongroom manager run", "strongroom join")),
-    "rotate#roll-out-safely": Story(
+    "grow#roll-out-safely": Story(
         _web,
         instead={"10s": lambda _: "1s", "30s": lambda _: "1s", "1m": lambda _: "1s"},
         before={2: _bad_value},
         codes={"strongroom secret rotate db new.txt": frozenset({0, 6})},
     ),
-    "secrets#create-a-secret": Story(lambda site: files(site, "password.txt")),
-    "rotate#rotate-a-secret": Story(_rotated),
-    "secrets#remove-a-secret": Story(_in_use),
-    "services#uids-and-accounts": Story(_accounts, instead={"postgres": lambda _: "daemon"}),
+    "rotate#notify-applications": Story(_in_use),
+    "services#use-an-existing-account": Story(_in_use, instead={"www-data": lambda _: "daemon"}),
     "certificates#spiffe-workload-api": Story(_spiffe),
-    "services#start-a-service": Story(lambda site: secrets(site, "db")),
-    "services#tasks": Story(_zones, instead={"w1": lambda _: "n1"}),
+    "grow#place-tasks": Story(_zones),
     "managers#unlock": Story(_locked, stdin="unlock.key"),
 }
 ALONE: Final = (
     "managers#move-from-sqlite-to-etcd",
-    "rotate#rotate-by-schedule",
-    "rotate#use-a-hook",
+    "hooks#use-a-hook",
 )
 """Pages and sections about one manager."""

@@ -102,7 +102,7 @@ def type_as_quoted(admin: CommandLine, command: str, quoted: str) -> None:
 def test_the_page_on_imports_shows_what_happens(typed: Typed) -> None:
     """A second import knows the values that the managers have, and a service gets the newest."""
     admin = typed.admin
-    for command, quoted in typed_on("secrets#import"):
+    for command, quoted in typed_on("imports#import"):
         type_as_quoted(admin, command, quoted)
     admin.ok("service", "create", "imported", "--secret", "db-password", "--secret", "api-key")
     assert typed.agent.read("imported", "db-password") == b"second"
@@ -117,7 +117,7 @@ def test_the_page_on_exports_gives_the_values(typed: Typed) -> None:
     """A generated password is read through a service, exported, and imported under a new name."""
     admin, printed = typed.admin, {}
     memory = f"/dev/shm/{typed.cluster.base.name}"
-    for command in commands_of("secrets#get-your-values-out"):
+    for command in commands_of("secrets#read-a-value") + commands_of("imports#get-your-values-out"):
         line = command.replace("/dev/shm/exported", memory)
         line = line.replace(" exec ", f" exec --run-dir {typed.agent.run_dir} ")
         done = admin.run_program("bash", "-o", "pipefail", "-c", f"PATH={SCRIPTS}:$PATH; {line}")
@@ -143,7 +143,7 @@ def test_the_page_on_exports_gives_the_values(typed: Typed) -> None:
     assert "no public key" in admin.refused(
         1, "secret", "inspect", "admin-password", "--public-key"
     )
-    admin.ok("service", "rm", "copied")
+    admin.ok("service", "rm", "copied", "reader")
     wait_until(lambda: admin.run("secret", "rm", "copy-admin-password").code == 0, "removed")
     copies = [name for name in admin.ok("secret", "ls", "-q").split() if name.startswith("copy-")]
     admin.ok("secret", "rm", *copies, "admin-password", "deploy-key")
@@ -193,8 +193,10 @@ def test_the_page_on_configs_shows_what_happens(typed: Typed) -> None:
     files = []
     for command, quoted in typed_on("secrets#configs"):
         type_as_quoted(admin, command, quoted)
-        if re.match(r"strongroom service (create|update|rollback)", command):
+        if re.match(r"strongroom service (create|update)", command):
             files.append(typed.agent.read("proxy", "nginx.conf"))
+    admin.ok("service", "rollback", "proxy")
+    files.append(typed.agent.read("proxy", "nginx.conf"))
     assert files == [b"listen 8080;\n", b"listen 9090;\n", b"listen 8080;\n"]
     assert "in use" in admin.refused(1, "config", "rm", "nginx-1")
     assert admin.ok("service", "rm", "proxy") == "service proxy removed\n"

@@ -1,5 +1,5 @@
 """The first admin's key is made on a manager, and moves away from it by the commands that `init`
-and the page of the first cluster name."""
+and the manual name."""
 
 import json
 import re
@@ -7,9 +7,9 @@ import re
 from tests.harness.command_line import CommandLine
 from tests.harness.lab_place import REPOSITORY
 from tests.harness.running import running_cluster
-from tests.processes.e2e.how_to_pages import FIRST, commands_of
+from tests.processes.e2e.how_to_pages import commands_of
 
-INSTALL = REPOSITORY / "docs/how-to/install.md"
+PAGE = REPOSITORY / "docs/how-to/grow.md"
 
 
 def test_the_first_admins_key_moves_to_another_machine() -> None:
@@ -21,7 +21,7 @@ def test_the_first_admins_key_moves_to_another_machine() -> None:
         said = here.ok("init", "--engine", "sqlite", "--unlock-key-file", str(key), *way)
         told = re.findall(r"^  (\w+): +(strongroom .*)$", said, re.MULTILINE)
         assert [place for place, _ in told] == ["here", "elsewhere"]
-        page = [one for one in commands_of(FIRST) if "ada" in one or one.endswith(" rm admin")]
+        page = commands_of("grow#move-the-first-admins-key")
         typed = [one for _, line in told for one in line.replace("NAME", "ada").split(" && ")]
         address = manager.join
         assert page == [one.replace(address, "10.0.0.1:7444") for one in typed]
@@ -44,7 +44,7 @@ def test_the_first_admins_key_moves_to_another_machine() -> None:
         assert left_behind() == {str(key), str(token), str(context)}
         there.ok(*enrol[:-1], str(token))
         assert "no enrolled admin" not in there.run(*remove).stderr
-        (accept,) = re.findall(r"`(strongroom operator accept .*?)`", INSTALL.read_text())
+        (accept,) = re.findall(r"`(strongroom operator accept .*?)`", PAGE.read_text())
         assert "operator accept" in there.run("status").stdout
         there.ok(*accept.split()[1:])
         assert "operator accept" not in there.run("status").stdout

@@ -14,6 +14,7 @@ from tests.harness.machines import Site
 from tests.processes.e2e.how_to_pages import (
     ELSEWHERE,
     FIRST,
+    GROWTH,
     MACHINE_ONLY,
     PAGES,
     ROOT,
@@ -107,7 +108,7 @@ def test_commands_of_a_page_on_one_manager_do_what_they_say(page: str, tmp_path:
 def test_every_command_of_every_page_is_typed_somewhere() -> None:
     told = Counter(
         (place.partition("#")[0], command)
-        for place in (*STORIES, *ALONE, FIRST)
+        for place in (*STORIES, *ALONE, FIRST, *GROWTH)
         for command in commands_of(place)
     )
     everything = Counter(

@@ -2,7 +2,7 @@
 
 Each script prints the bytes, the exit codes, and what the caller has afterwards. `$RUN` is empty,
 or `exec` as a service; `$OTHER` is the same for a second service. Source:
-docs/how-to/services.md#in-scripts.
+docs/design/exec.md#in-scripts.
 """
 
 import os

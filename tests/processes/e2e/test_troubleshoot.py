@@ -128,6 +128,14 @@ def test_permission_denied(machine: Machine) -> None:
 
 
 @pytest.mark.needs_root
+def test_other_ids(machine: Machine) -> None:
+    (command,) = commands_of("troubleshoot#resolve-uid-conflicts")
+    machine.ok(command)
+    assert machine.ok(f"{EXEC} -- sh -c 'id -u; id -g'").split() == re.findall(r"\d+", command)
+    assert machine.ok(READ) == "one"
+
+
+@pytest.mark.needs_root
 def test_old_value(machine: Machine) -> None:
     here = "the-program-has-an-old-value"
     machine.ok("strongroom service update web --secret-add source=db,version=1")

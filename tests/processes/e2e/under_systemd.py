@@ -122,7 +122,8 @@ def documented_unit_ends_its_program_once(systemd: UserSystemd) -> None:
     """
     manual = UNITS.parents[1] / "docs" / "how-to"
     page = (manual / "install.md").read_text()
-    (memory,) = re.findall(r"`(TemporaryFileSystem=.*?)`", (manual / "services.md").read_text())
+    details = (manual.parent / "design" / "exec.md").read_text()
+    (memory,) = re.findall(r"`(TemporaryFileSystem=.*?)`", details)
     (text,) = re.findall(r"^```ini\n(.*?exec --service web.*?)^```", page, re.MULTILINE | re.DOTALL)
     told, program = systemd.base / "signals", systemd.base / "program"
     told.write_text("not started")

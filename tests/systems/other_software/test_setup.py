@@ -473,12 +473,12 @@ def test_three_managers_and_two_nodes_come_up_as_the_page_says(venv, engine):
         m1.ok(f"{SETUP} --engine {engine} --unlock systemd --unlock-key-file unlock.key")
         deliver(m1)
         for place, joining in (("more-nodes", (n1, n2)), ("two-more-managers", (m2, m3))):
-            for command in commands_of(f"install#{place}"):
+            for command in commands_of(f"grow#{place}"):
                 is_needless = engine == "etcd" and "migrate" in command
                 if command.startswith(SETUP):
                     for new in joining:
                         join(m1, new, command.replace("m2", new.name), with_kills=engine == "etcd")
-                elif not (typed_elsewhere("install", command) or is_needless):
+                elif not (typed_elsewhere("grow", command) or is_needless):
                     m1.ok(command)
         assert sorted(names(m1, "manager")) == ["m1", "m2", "m3"]
         for joined in (m2, n1):

@@ -122,9 +122,9 @@ class Owner:
     def deploy(self):
         """Give the first machine its hook, secret and application, as the manual says."""
         self.install_hook(self.desk)
-        for command in commands_of("rotate#use-a-hook")[:2]:
+        for command in commands_of("hooks#use-a-hook")[:2]:
             self.desk.ok(command)
-        (url,) = re.findall(r"^postgres://.*@", section(PAGES, "rotate#postgresql"), re.MULTILINE)
+        (url,) = re.findall(r"^postgres://.*@", section(PAGES, "hooks#postgresql"), re.MULTILINE)
         url += f"{DATABASE}:{self._database.port}/postgres?connect_timeout=20"
         self.desk.ok("strongroom config create db-url --template -", url.encode())
         self._wait_for_only_role()

@@ -35,7 +35,7 @@ def an_upgrade(owner, release="0.4.0"):
 
 def a_second_node(owner):
     n1 = owner.add_machine("n1", "10.0.0.11")
-    create_token, join = commands_of("install#more-nodes")[:2]
+    create_token, join = commands_of("grow#more-nodes")[:2]
     owner.type(owner.desk, create_token)
     owner.copy(owner.desk, n1, "nodes.token")
     owner.type(n1, join)
@@ -55,7 +55,7 @@ def a_restart_of_the_agents(owner):
 
 def a_rotation_by_hook(owner):
     """Every event ends with one, so here two follow each other at once."""
-    owner.type(owner.desk, commands_of("rotate#use-a-hook")[2])
+    owner.type(owner.desk, commands_of("hooks#use-a-hook")[2])
 
 
 def idle_days(owner):
@@ -126,7 +126,7 @@ def growth_to_three_managers(owner):
     m1.ok("strongroom backup create last.backup")
     *on_m1, join = (
         command.replace("10.0.0.1", m1.address)
-        for command in commands_of("install#two-more-managers")
+        for command in commands_of("grow#two-more-managers")
         if "strongroom" in command
     )
     for command in on_m1:

@@ -16,7 +16,7 @@ Rules, in this order:
 - Two services with the same uid never share a node, because the uid separates services there. The
   service that had the uid first keeps the node; the other waits, even if it is older.
 
-Source: docs/how-to/services.md#tasks.
+Source: docs/how-to/grow.md#place-tasks.
 """
 
 from collections import Counter, defaultdict

@@ -19,7 +19,7 @@ failure stops nothing.
 A rollback restores the previous version or spec in the same transaction. The failed version is
 retired, so it is never issued again automatically. Its value is kept, and an operator can still
 make it primary. Only an operator rolls back to an exposed version. Source:
-docs/how-to/rotate.md#how-a-rollout-proceeds.
+docs/how-to/grow.md#how-a-rollout-proceeds.
 """
 
 from collections.abc import Collection, Iterable

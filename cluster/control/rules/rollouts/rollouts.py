@@ -7,7 +7,7 @@ decides the next step. `store.indexes` knows which version or spec a task keeps 
 
 A rollout that replaces an unfinished one starts from what the tasks have now. Its rollback restores
 the last version or spec that was rolled out successfully, never one of the unfinished rollout.
-Source: docs/how-to/rotate.md#how-a-rollout-proceeds.
+Source: docs/how-to/grow.md#how-a-rollout-proceeds.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
@@ -49,7 +49,7 @@ from strongroom.cluster.store.view import Stored, View
 V = TypeVar("V")
 # The policy of a rollout. A new secret version affects every service that follows the secret, so
 # the strictest of their policies applies to all, unless the operator overrides it for this change
-# (docs/how-to/rotate.md#roll-out-safely), or the owner decides (`ownership`).
+# (docs/how-to/grow.md#roll-out-safely), or the owner decides (`ownership`).
 
 _STRICTNESS: Final = (FailureAction.CONTINUE, FailureAction.PAUSE, FailureAction.ROLLBACK)
 

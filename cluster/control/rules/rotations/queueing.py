@@ -9,7 +9,7 @@
 
 A rotation is urgent if it gives no overlap. One that is ended leaves its revocation owed
 (`revocations`). Stores of a format before 3 can record neither this nor a queued request: there a
-request makes the schedule due, and waits. Source: docs/how-to/rotate.md#rotate-at-once.
+request makes the schedule due, and waits. Source: docs/how-to/hooks.md#rotate-at-once.
 """
 
 from dataclasses import dataclass

@@ -11,7 +11,7 @@ rotation's revocation is known.
 
 A revocation belongs to a version and a hook. If the secret loses a hook, the list also gets the
 primary version for that hook, which counts as owed once the version is replaced.
-Source: docs/explanation/concepts.md#revocation.
+Source: docs/how-to/hooks.md#owed-revocations.
 """
 
 from collections.abc import Sequence

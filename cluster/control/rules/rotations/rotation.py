@@ -10,7 +10,7 @@ steps. Until push, the old version is primary and the new one is not issued. A r
 later makes the old version primary again, unless that is exposed. Each call is recorded before it
 is made, so if the holder of the duty fails, the next one repeats the call with the same operation
 id. A revocation that a rotation ends without stays owed (`revocations`). Source:
-docs/how-to/rotate.md#steps-of-a-rotation.
+docs/how-to/hooks.md#steps-of-a-rotation.
 """
 
 from collections.abc import Collection, Iterator

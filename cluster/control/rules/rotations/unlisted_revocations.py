@@ -2,7 +2,7 @@
 
 A store is searched once, whichever release finished its upgrade. Afterwards a version that is
 neither listed nor revoked was abandoned by an operator, or has the value of a version in use.
-Source: docs/explanation/concepts.md#revocation.
+Source: docs/how-to/hooks.md#owed-revocations.
 """
 
 import hashlib

@@ -2,7 +2,7 @@
 
 A service is *foreign* to a secret if it has the secret by `use` alone. Ordinarily its update policy
 and health check count like those of the owner's services. While *the owner decides*, they do not: a
-foreign service only follows the rotation. Source: docs/how-to/rotate.md#shared-secrets.
+foreign service only follows the rotation. Source: docs/how-to/grow.md#shared-secrets.
 """
 
 from collections.abc import Iterable, Iterator

@@ -7,7 +7,8 @@
 Exactly one version is primary. An active version is due at its `retire_at`, or, without one, as
 soon as nothing needs it. A retired version is never issued. The values of the `keep` retired
 versions that were primary last stay sealed in the store for a rollback, and those whose revocation
-is owed for the hook. Numbers are never reused. Source: docs/explanation/concepts.md#versions.
+is owed for the hook. Numbers are never reused.
+Source: docs/reference/glossary.md#states-of-a-version.
 """
 
 from collections.abc import Collection, Iterable

@@ -3,7 +3,7 @@
 An operator who may change a service also chooses commands that run as it: its health check and its
 `on_change`. So they may not choose any account of the machine. Ids come from a range that no
 account of a node uses, and only an admin can set an account by name. On nodes with given volumes
-the machine ignores owners, so any id is allowed. Source: docs/how-to/services.md#uids-and-accounts.
+the machine ignores owners, so any id is allowed. Source: docs/design/exec.md#uids-and-accounts.
 """
 
 import re

@@ -27,7 +27,7 @@ from tests.harness.running import wait_until
 
 OLD, NEW = "canary-old", "canary-new"
 RIGHTS = ("+acl", "+config", "+info")
-"""Of the hook's login, as docs/how-to/rotate.md#rotate-a-database-password says."""
+"""Of the hook's login, as docs/how-to/hooks.md#rotate-a-database-password says."""
 USERS = ("user web on >canary-old ~* +@all", "user strongroom on >hook +acl +config +info")
 
 

@@ -1,19 +1,17 @@
-"""The first tutorial, typed into a terminal with and without root."""
+"""The guide and the example of a hook, typed into the terminal of `strongroom dev`."""
 
-import os
 import re
-import subprocess
 import tempfile
 from pathlib import Path
 
 import pytest
 
 from tests.harness.dev import NO_NAMESPACES, ORDINARY, STRONGROOM, TIMEOUT_S, Terminal, new_user
+from tests.harness.pages import section
 from tests.harness.ports import free_ports
-from tests.harness.running import SCRIPTS, wait_until
-from tests.processes.e2e.how_to_pages import ROOT
+from tests.harness.running import wait_until
+from tests.processes.e2e.how_to_pages import GUIDE_IN_DEV, PAGES
 
-PAGE = ROOT / "docs" / "tutorial" / "first-application.md"
 PROMPT = "(strongroom dev) $ "
 
 
@@ -34,7 +32,7 @@ def type_command(terminal, command):
 
 
 def without_times(text):
-    return re.sub(r"in [\d.]+ m?s", "in TIME", text)
+    return re.sub(r"in [\d.]+ m?s|just now|\d+ \w+ ago", "TIME", text)
 
 
 def follow_step(terminal, command, quoted):
@@ -43,22 +41,33 @@ def follow_step(terminal, command, quoted):
         return
     output, has_succeeded = type_command(terminal, command)
     assert has_succeeded, (command, output)
-    assert without_times(quoted) in without_times(output), command
+    assert without_times(quoted).rstrip() in without_times(output), command
 
 
-def is_installed_for_every_account():
-    try:
-        done = subprocess.run(
-            [SCRIPTS / "strongroom-agent", "--version"],
-            user=65534,
-            group=65534,
-            extra_groups=(),
-            capture_output=True,
-            check=False,
-        )
-    except PermissionError:
-        return False
-    return done.returncode == 0
+def open_dev(user, rights):
+    (user.home / ".bashrc").write_text("PS1='$ '; set +o emacs\n")
+    terminal = Terminal(user, *rights, STRONGROOM, "dev")
+    terminal.read_until(PROMPT)
+    return terminal
+
+
+def leave_dev(user, terminal, command):
+    terminal.type(f"{command}\n")
+    assert terminal.process.wait(TIMEOUT_S) == 0
+    terminal.close()
+    assert user.find_leftovers() == []
+
+
+def test_the_guide_can_be_typed_in_its_order(tmp_path):
+    with new_user(tmp_path) as user:
+        terminal = open_dev(user, ORDINARY)
+        for place in GUIDE_IN_DEV:
+            for command, quoted in steps_of(section(PAGES, place)):
+                follow_step(terminal, command, quoted)
+        files = "$STRONGROOM_DEV/secrets/web"
+        follow_step(terminal, f"cat {files}/db-password", "first")
+        follow_step(terminal, f"! cmp {files}/session-key{{,.previous}}", "differ")
+        leave_dev(user, terminal, "exit")
 
 
 @pytest.mark.parametrize(
@@ -74,22 +83,13 @@ def test_program_logs_in_to_redis_before_and_after_the_rotation(tmp_path, rights
         project = Path(directory, "shop")
         project.parent.chmod(0o755)
         (port,) = free_ports(1)
-        page = PAGE.read_text().replace("6390", str(port)).replace("/tmp/shop", str(project))
+        page = section(PAGES, "hooks#try-it-with-redis")
+        page = page.replace("6390", str(port)).replace("/tmp/shop", str(project))
         *steps, (end, _) = steps_of(page)
-        (user.home / ".bashrc").write_text("PS1='$ '; set +o emacs\n")
-        terminal = Terminal(user, *rights, STRONGROOM, "dev")
-        terminal.read_until(PROMPT)
+        terminal = open_dev(user, rights)
         for command, quoted in steps:
-            asks_as_service = "-- strongroom-agent" in command and os.geteuid() == 0 and not rights
-            if asks_as_service and not is_installed_for_every_account():
-                # The page's condition does not hold, as with a checkout in root's home.
-                assert not type_command(terminal, command)[1]
-            else:
-                follow_step(terminal, command, quoted)
-        # The hook owns the password now, and a second import still adds what is new.
+            follow_step(terminal, command, quoted)
+        # The hook owns the password now, and an import still adds what is new.
         rerun = "printf 'DB_PASSWORD=first\\nB=1' | strongroom secret import - --service shop"
         follow_step(terminal, rerun, "shop-b created\nline 1: shop-db-password not replaced\n")
-        terminal.type(f"{end}\n")
-        assert terminal.process.wait(TIMEOUT_S) == 0
-        terminal.close()
-        assert user.find_leftovers() == []
+        leave_dev(user, terminal, end)
