@@ -221,7 +221,7 @@ def _asked(line: bytes) -> tuple[float, bool]:
 # files, those of several lines also line by line, and those of one line as templates write them
 # into URLs and JSON, or as a PostgreSQL password. Otherwise encoded, split or partial values are
 # not found. Values stay in memory until the files change. The source of these rules is
-# the section "Secrets in logs" of docs/how-to/services.md.
+# docs/design/exec.md#secrets-in-logs.
 
 REDACTED: Final = b"[redacted]"
 WITHHELD: Final = b"[withheld: the service's files are gone]"
