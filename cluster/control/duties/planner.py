@@ -1,15 +1,19 @@
-"""Decides what placement must look at, so that a step costs what changed.
+"""Chooses what placement looks at, so that the cost of a round depends on what changed.
 
-`rules.placement` judges a part of the cluster as it would judge it within the whole:
+The rules in `rules.placement` can judge the whole cluster, but with thousands of nodes that is too
+slow for every join. So the planner keeps their inputs in memory, notes each change of the store,
+and gives the rules only the part that the change can affect. They judge that part as they would
+judge it within the whole:
 
-    changed                      is judged
-    a node, its state or tasks   that node: its tasks, and the services that may still want it
-    a service                    that service and those with its uid, on all nodes
-    a policy, a confinement      everything
+    changed                           is judged
+    a node, its state or its tasks    that node: its tasks, and the services that may still want it
+    a service                         that service and those with its uid, on all nodes
+    a signing policy, a confinement   everything
 
 A lost replica goes to the least loaded node that fits. The other tasks of its service are judged
-only if that choice depends on them, by a preference or a shared uid. Everything is also judged
-every `FULL_PERIOD_S`, and while a record is damaged. A long plan pauses for other work.
+only if that choice depends on them, by a preference or a shared uid; the rules then ask for a
+larger part, and the plan is made again. Everything is also judged every `FULL_PERIOD_S`, and while
+a record is damaged. A long plan pauses for other work.
 """
 
 import asyncio
@@ -39,12 +43,12 @@ log = structlog.get_logger(__name__)
 
 FULL_PERIOD_S: Final = 15.0
 LOOKS_PER_TURN: Final = 2_000
-"""How many tasks and nodes a plan looks at before other work runs; it ends a service first."""
+"""After looking at this many tasks and nodes, a plan pauses as soon as a service is complete."""
 
 
 @dataclass(slots=True)
 class _Changed:
-    """What changed since the last plan."""
+    """What changed since the last plan, by id; also what a plan is to judge, its *scope*."""
 
     everything: bool = False
     nodes: set[str] = field(default_factory=set)
@@ -54,8 +58,11 @@ class _Changed:
 
 
 class Planner:
-    """Has placement's inputs as of the last plan; create a new instance each time the duty is
-    taken. Only `plan` changes them, so they stay as they are while it pauses."""
+    """Makes the plans of one manager; create a new instance each time the duty is taken.
+
+    It has its own copy of placement's inputs. Only `plan` updates that, so the inputs stay as they
+    are while a plan pauses and the view moves on.
+    """
 
     def __init__(
         self, view: View, clock: Clock, alive: Callable[[], Collection[ManagerId]]
@@ -74,14 +81,15 @@ class Planner:
         self._nodes = _Nodes()
         self._services = _Services()
         self._to_move: Mapping[str, str] = {}
+        """Task id -> why it should move, for unhealthy tasks."""
         self._waiting: dict[str, str] = {}
         """Why services wait, as logged last."""
         self._short: set[str] = set()
         """The replicated services that wait for a node."""
         self._unsettled: Collection[str] = ()
-        """The services that the last plan changes."""
+        """The services for which the last plan had something to place, move or remove."""
         self._generations: dict[str, int] = {}
-        """Of the services, when they were judged last."""
+        """Service id -> the generation of its record when it was last judged on all nodes."""
 
     def notice(self, change: ViewChange) -> bool:
         """Note a change; return whether placement depends on it."""
@@ -94,8 +102,9 @@ class Planner:
             elif isinstance(task := after or before, TaskRecord):
                 changed.nodes.add(task.node_id)
                 changed.counts.add(task.service_id)
-            elif kind is Kind.SIGNING_POLICY or _confinement(before) != _confinement(after):
+            elif kind is Kind.SIGNING_POLICY or _confinement_of(before) != _confinement_of(after):
                 changed.everything = True
+            # A change of a manager matters too: `_refresh` finds out whether it has failed.
             elif kind is not Kind.MANAGER:
                 continue
             matters = True
@@ -103,8 +112,8 @@ class Planner:
 
     def is_due(self) -> bool:
         """Return whether a plan may find something although no record changed."""
-        counts = self.node_states.next_look_s(self._clock.monotonic_s()) is not None
-        return counts or self.unhealthy.is_due(self._clock.now_s())
+        has_silent_nodes = self.node_states.next_look_s(self._clock.monotonic_s()) is not None
+        return has_silent_nodes or self.unhealthy.is_due(self._clock.now_s())
 
     def look_again(self) -> None:
         """Make the next plan judge everything."""
@@ -140,8 +149,11 @@ class Planner:
         return False
 
     def is_current(self, task: TaskRecord) -> bool:
-        """Return whether a planned task's service and node are as the plan saw them; if not, the
-        next plan decides again."""
+        """Return whether a planned task's service and node are still as the plan saw them.
+
+        A large plan takes many writes, and the store changes meanwhile. If they are not, the task
+        must not be created, and the next plan decides again.
+        """
         service, node = self._view.services.get(task.service_id), self._view.nodes.get(task.node_id)
         if (
             service is not None
@@ -163,31 +175,41 @@ class Planner:
             self._refresh(scope)
             generations = self._generations_of(scope.services)
             plan, looks = self._plan_for(scope), 0
-            for more in plan.steps():
-                looks += more
+            for new_looks in plan.steps():
+                looks += new_looks
                 if looks >= LOOKS_PER_TURN:
                     self.computing_s += self._clock.monotonic_s() - started_s
                     await asyncio.sleep(0)
                     started_s, looks = self._clock.monotonic_s(), 0
             if not plan.undecided:
                 break
+            # The part was too small for these services: plan again with all their tasks.
             scope.services |= plan.undecided
         changes = plan.changes()
-        self._note(generations, changes)
-        self.down = sorted(i for i in scope.nodes if self._nodes.states.get(i) is NodeState.DOWN)
+        self._remember_result(generations, changes)
+        self.down = sorted(
+            node_id for node_id in scope.nodes if self._nodes.states.get(node_id) is NodeState.DOWN
+        )
         self.computing_s += self._clock.monotonic_s() - started_s
+        # A service that needs a damaged record neither gains nor loses a task.
         ids = {task.service_id for task in (*changes.create, *changes.remove)}
         return without_services(
-            changes, {i for i in ids if delivery.is_service_frozen(self._view, i)}
+            changes,
+            {
+                service_id
+                for service_id in ids
+                if delivery.is_service_frozen(self._view, service_id)
+            },
         )
 
     def _refresh(self, scope: _Changed) -> None:
-        """Take in what changed, and add it to `scope`."""
+        """Bring the inputs up to date with the view, and add what changed to `scope`."""
         view, changed, now_s = self._view, self._changed, self._clock.monotonic_s()
         self._changed = _Changed()
         managers = frozenset(self._alive())
         if changed.everything or view.faults or now_s >= self._full_at_s:
             self._full_at_s = now_s + FULL_PERIOD_S
+            # The known ids too, so that removed services and nodes are forgotten.
             changed.services.update(view.services, self._services.records)
             changed.nodes.update(view.nodes, view.node_statuses)
             changed.nodes.update(self._nodes.records, self._nodes.services)
@@ -196,6 +218,7 @@ class Planner:
                 changed.nodes.add(task.record.node_id)
             self.unhealthy.look_again()
         elif managers != self._managers:
+            # A node's state depends on whether its manager runs; see `node_states`.
             changed.nodes.update(view.node_statuses)
         self._managers = managers
         scope.services |= self._refresh_nodes(changed.nodes)
@@ -205,42 +228,67 @@ class Planner:
             with view.suspensions.skip_if_damaged("moving unhealthy tasks"):
                 self._to_move = self.unhealthy.judge(view, self._clock.now_s())
         moving = (view.tasks.get(task_id) for task_id in self._to_move)
-        scope.services.update(one.record.service_id for one in moving if one is not None)
+        scope.services.update(task.record.service_id for task in moving if task is not None)
         scope.services = self._services.with_same_uids(scope.services)
         scope.nodes |= changed.nodes
         scope.counts |= changed.counts
 
     def _refresh_nodes(self, node_ids: set[str]) -> set[str]:
-        """Take in nodes, and add to them those whose state changed with time. Return the services
-        that may have waited only for one of them to come back."""
+        """Update these nodes, and add to `node_ids` those whose state changed with time alone.
+
+        Returns the services that may have lacked a replica only because one of these nodes was
+        down.
+        """
         view, known = self._view, self._nodes.states
         judged = node_ids | self.node_states.counting()
-        statuses = [one.record for i in judged if (one := view.node_statuses.get(i))]
-        refusals = {i: delivery.find_node_refusal(view, delivery.Path.PLACEMENT, i) for i in judged}
-        waiting = {i for i, refusal in refusals.items() if refusal and refusal.keeps_files}
+        statuses = [
+            stored.record for node_id in judged if (stored := view.node_statuses.get(node_id))
+        ]
+        refusals = {
+            node_id: delivery.find_node_refusal(view, delivery.Path.PLACEMENT, node_id)
+            for node_id in judged
+        }
+        waiting = {
+            node_id for node_id, refusal in refusals.items() if refusal and refusal.keeps_files
+        }
         self.node_states.forget(judged.difference(status.id for status in statuses))
         states = self.node_states.judge(
             statuses, self._managers, self._clock.monotonic_s(), waiting
         )
-        node_ids.update(i for i in judged if states.get(i) is not known.get(i))
+        node_ids.update(
+            node_id for node_id in judged if states.get(node_id) is not known.get(node_id)
+        )
         returned: set[str] = set()
         for node_id in node_ids:
             was_down = known.get(node_id) is NodeState.DOWN
             self._nodes.refresh(view, node_id, states.get(node_id))
             if was_down and states.get(node_id) is not NodeState.DOWN:
                 returned |= self._short.intersection(self._nodes.services.get(node_id, ()))
-        replicas = {i: self._services.records[i].spec.replicas or 0 for i in returned}
-        return {i for i in returned if len(self._nodes.placed[i]) >= replicas[i]}
+        replicas = {
+            service_id: self._services.records[service_id].spec.replicas or 0
+            for service_id in returned
+        }
+        return {
+            service_id
+            for service_id in returned
+            if len(self._nodes.placed[service_id]) >= replicas[service_id]
+        }
 
     def _plan_for(self, scope: _Changed) -> Plan:
+        """Return a plan, not run yet, with the tasks and services that `scope` can affect."""
         view, nodes = self._view, self._nodes
-        found = [view.tasks_of_service(ServiceId(i)) for i in scope.services]
-        found += [view.tasks_of_node(NodeId(i)) for i in scope.nodes]
-        tasks = {one.record.id: one.record for some in found for one in some}
+        groups = [view.tasks_of_service(ServiceId(service_id)) for service_id in scope.services]
+        groups += [view.tasks_of_node(NodeId(node_id)) for node_id in scope.nodes]
+        tasks = {stored.record.id: stored.record for group in groups for stored in group}
         ids = scope.services | scope.counts | {task.service_id for task in tasks.values()}
+        # Only these services could want a changed node without having lost a task.
         if scope.nodes:
             ids |= self._services.global_ids | self._short
-        services = [one for i in ids if (one := self._services.records.get(i)) is not None]
+        services = [
+            service
+            for service_id in ids
+            if (service := self._services.records.get(service_id)) is not None
+        ]
         plan = Plan(
             services, nodes.records, nodes.states, tasks.values(), self._clock.now_s(),
             nodes.shared_uids, self._services.earlier_uids,
@@ -255,18 +303,25 @@ class Planner:
         plan.set_health(self._to_move, task_history.nodes_to_avoid(view, self._clock.now_s(), ids))
         plan.set_returned_nodes(task_history.nodes_with_former_tasks(view, ids))
         plan.set_needs(
-            {one.id: delivery.needs_of(view, one) for one in services}, nodes.checks_images
+            {service.id: delivery.needs_of(view, service) for service in services},
+            nodes.checks_images,
         )
         return plan
 
     def _generations_of(self, service_ids: Iterable[str]) -> dict[str, int | None]:
-        found = {i: self._view.services.get(i) for i in service_ids}
-        return {i: None if one is None else one.generation for i, one in found.items()}
+        services = {service_id: self._view.services.get(service_id) for service_id in service_ids}
+        return {
+            service_id: None if stored is None else stored.generation
+            for service_id, stored in services.items()
+        }
 
-    def _note(self, generations: Mapping[str, int | None], changes: Changes) -> None:
-        """Remember the result; `generations`: of the services that were judged on all nodes."""
+    def _remember_result(self, generations: Mapping[str, int | None], changes: Changes) -> None:
+        """Remember which services wait, and log each new reason.
+
+        `generations`: those of the services that were judged on all nodes; None for a removed one.
+        """
         self._unsettled = changes.unsettled()
-        reasons = {str(one.service_id): one.reason for one in changes.skipped}
+        reasons = {str(skipped.service_id): skipped.reason for skipped in changes.skipped}
         for service_id, reason in reasons.items():
             if self._waiting.get(service_id) != reason:
                 log.info("placement.waiting", service_id=service_id, reason=reason)
@@ -278,7 +333,7 @@ class Planner:
             else:
                 self._generations[service_id] = generation
         self._waiting |= reasons
-        self._short.update(one.service_id for one in changes.skipped if one.is_short)
+        self._short.update(skipped.service_id for skipped in changes.skipped if skipped.is_short)
 
 
 class _Nodes:
@@ -289,14 +344,16 @@ class _Nodes:
         self.states: dict[str, NodeState] = {}
         self.load: Counter[str] = Counter()
         self.services: dict[str, list[str]] = {}
+        """Node id -> the services of its tasks."""
         self.placed: dict[str, set[str]] = {}
         """Service id -> the nodes of its tasks."""
         self.shared_uids: set[str] = set()
+        """The nodes with given volumes, where several services may have one uid."""
         self.checks_images: dict[str, bool | None] = {}
         self.pool = NodePool()
 
     def refresh(self, view: View, node_id: str, state: NodeState | None) -> None:
-        """Take in one node. `state`: None if it has no status."""
+        """Read one node from the view again. `state`: None if it has no status."""
         if (before := self.records.pop(node_id, None)) is not None:
             self.pool.discard(before)
         for known in (self.states, self.load, self.checks_images):
@@ -335,32 +392,38 @@ class _Services:
         self._by_uid = defaultdict[int, set[str]](set)
 
     def refresh(self, view: View, service_ids: Iterable[str]) -> set[str]:
-        """Take in services, and those whose held uids changed. Return them, and the services that
-        had a uid in common with them."""
+        """Update these services, and those whose tasks' earlier uids changed during a rollout.
+
+        Returns them with the services that had a uid in common with them, for which a node may be
+        free now.
+        """
         earlier_uids = view.holds.earlier_uids()
-        changed = {*service_ids, *(i for i, _ in earlier_uids.items() ^ self.earlier_uids.items())}
-        found = self.with_same_uids(changed)
+        changed = {
+            *service_ids,
+            *(service_id for service_id, _ in earlier_uids.items() ^ self.earlier_uids.items()),
+        }
+        affected = self.with_same_uids(changed)
         self.earlier_uids = earlier_uids
         for service_id in changed:
             self._remove(service_id)
             if (stored := view.services.get(service_id)) is not None:
                 self._add(stored.record)
-        return found
+        return affected
 
     def competes(self, service_id: str) -> bool:
         """Return whether a service has a uid in common with another one."""
         return any(len(self._by_uid[uid]) > 1 for uid in self._uids.get(service_id, ()))
 
     def with_same_uids(self, service_ids: Iterable[str]) -> set[str]:
-        """Return services with all that compete with them for nodes, also by way of a third."""
-        found, seen = set(service_ids), set[int]()
-        unread = list(found)
+        """Return these services and all that share a uid with them, also by way of a third."""
+        related, seen = set(service_ids), set[int]()
+        unread = list(related)
         while unread:
             for uid in self._uids.get(unread.pop(), frozenset()) - seen:
                 seen.add(uid)
-                unread += self._by_uid[uid] - found
-                found |= self._by_uid[uid]
-        return found
+                unread += self._by_uid[uid] - related
+                related |= self._by_uid[uid]
+        return related
 
     def _add(self, service: ServiceRecord) -> None:
         self.records[service.id] = service
@@ -381,5 +444,5 @@ class _Services:
                 del self._by_uid[uid]
 
 
-def _confinement(record: Record | None) -> tuple[str, ...]:
+def _confinement_of(record: Record | None) -> tuple[str, ...]:
     return record.confined_to if isinstance(record, SecretRecord) else ()

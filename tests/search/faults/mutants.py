@@ -287,8 +287,8 @@ MUTANTS: Final = (
         (
             (
                 "cluster/control/rules/rollouts/progress.py",
-                "return [Replace(stored, after), *_version_back(view, rollout, now_s, request_id)]",
-                "return [Replace(stored, after)]",
+                "[Replace(stored, after), *_restore_version(view, rollout, now_s, request_id)]",
+                "[Replace(stored, after)]",
             ),
         ),
         "kill-one,pause-agent",
@@ -299,7 +299,7 @@ MUTANTS: Final = (
         (
             (
                 "cluster/control/rules/rollouts/progress.py",
-                "in_place and _health(task, status, facts) is False:",
+                "in_place and _judge_health(task, status, facts) is False:",
                 "in_place and False:",
             ),
         ),

@@ -1,6 +1,9 @@
 """Decides which node runs which service. Pure: equal input gives equal output on every manager.
 
-Rules, in this order:
+A service asks for a number of replicas, or, if it is *global* (`replicas` is None), for one on
+every node that fits. Each is a *task*, which entitles its node to the service's secrets. When a
+task moves, one more node learns those secrets, and the program does not move with it. So placement
+changes as little as it can. Its rules, in this order:
 
 - A task stays while its node may keep it; no task moves just to improve the spread.
 - A task leaves a node that is drained, removed, or no longer satisfies the constraints.
@@ -8,15 +11,17 @@ Rules, in this order:
 - A task on a node that is down is replaced on another node. If none fits, it is kept, because the
   node may return with it.
 - A node that has returned and may still run the program gets the service's next task;
-  `returned_nodes`
-  decides whether the replacement ends for that.
+  `returned_nodes` decides whether the replacement ends for that.
 - An unhealthy task moves if its service asks for that, but only to a node not tried before.
 - New tasks go to nodes with a session: first by the preferences, then to the least loaded node. The
   oldest service chooses first.
 - Two services with the same uid never share a node, because the uid separates services there. The
   service that had the uid first keeps the node; the other waits, even if it is older.
 
-Source: docs/how-to/grow.md#place-tasks.
+Begin with `Plan.steps`, which makes two passes: it decides which tasks stay, and then places the
+missing ones. A first reading can skip `Part`, which only saves work in a large cluster. The
+functions before `Skipped` decide nothing: they tell an operator why a service lacks tasks. Source:
+docs/how-to/grow.md#place-tasks.
 """
 
 from collections import Counter, defaultdict
@@ -61,7 +66,7 @@ from strongroom.cluster.store.view import View
 
 # Why a service has fewer tasks than requested, as text for operators.
 #
-# `shortage_reason` checks one service against the records. A full round of placement checks every
+# The reason is worked out for one service, and not taken from a `Plan`. A plan checks every
 # service, so an operator with many services would slow down `service inspect` for all others.
 
 
@@ -78,7 +83,7 @@ def uid_seniority(service: ServiceRecord) -> tuple[float, float, str]:
     return service.updated_at, service.created_at, service.id
 
 
-def shortage(replicas: int, missing: int, taken: int) -> str:
+def _describe_shortage(replicas: int, missing: int, taken: int) -> str:
     """Return why replicas wait; `taken`: the number of nodes where only the uid is in conflict."""
     if taken:
         return (
@@ -91,8 +96,8 @@ def shortage(replicas: int, missing: int, taken: int) -> str:
     )
 
 
-def left_out(taken: int) -> str:
-    """Return why a global service is missing on some nodes; `taken`: as for `shortage`."""
+def _describe_left_out(taken: int) -> str:
+    """Return why a global service is missing on some nodes; `taken`: as above."""
     return (
         f"it is missing on {taken} of the nodes that fit: another service has its uid there; give "
         "each service a uid of its own"
@@ -103,44 +108,55 @@ def shortage_reason(view: View, service: ServiceRecord) -> str:
     """Return why tasks of a service have no node, from the recorded states, or ""."""
     statuses = {stored.record.id: stored.record for stored in view.node_statuses.values()}
     tasks = view.tasks_of_service(ServiceId(service.id))
-    here = {str(stored.record.node_id) for stored in tasks}
-    taken = _taken(view, service, statuses, here)
-    here -= taken
+    with_task = {str(stored.record.node_id) for stored in tasks}
+    uid_taken = _find_uid_conflicts(view, service, statuses, with_task)
+    with_task -= uid_taken
     constraints = [parse_constraint(text) for text in service.spec.constraints]
-    able = [n.record for n in view.nodes.values() if not unfit(n.record, constraints)]
-    fitting = {node.id for node in _permitted(view, service, able)}
-    ready = {i for i in fitting - here if i in statuses and statuses[i].state is NodeState.READY}
-    unchecked = _without_image_check(view, service, ready)
+    able = [
+        stored.record for stored in view.nodes.values() if not unfit(stored.record, constraints)
+    ]
+    fitting = {node.id for node in _select_permitted(view, service, able)}
+    ready = {
+        node_id
+        for node_id in fitting - with_task
+        if node_id in statuses and statuses[node_id].state is NodeState.READY
+    }
+    unchecked = _select_without_image_check(view, service, ready)
     ready -= unchecked
-    in_conflict = len(ready & taken)
+    in_conflict = len(ready & uid_taken)
     if service.spec.replicas is None:
         if unchecked:
             return (
                 f"it is missing on {len(unchecked)} of the nodes that fit: it has a signing "
                 f"policy, and their agents cannot check images; {TO_CHECK_IMAGES}"
             )
-        if not (here & fitting or ready):
-            return f"it runs on no node: {_obstacle(view, service, statuses)}"
-        return left_out(in_conflict) if in_conflict else ""
-    down = {i for i, status in statuses.items() if status.state is NodeState.DOWN}
-    steady = (here & fitting) - down
-    missing = service.spec.replicas - len(steady) - len(ready - taken)
+        if not (with_task & fitting or ready):
+            return f"it runs on no node: {_explain_obstacle(view, service, statuses)}"
+        return _describe_left_out(in_conflict) if in_conflict else ""
+    down = {node_id for node_id, status in statuses.items() if status.state is NodeState.DOWN}
+    steady = (with_task & fitting) - down
+    missing = service.spec.replicas - len(steady) - len(ready - uid_taken)
     if missing <= 0:
         return ""
     if in_conflict:
-        return shortage(service.spec.replicas, missing, in_conflict)
-    obstacle = _obstacle(view, service, statuses)
+        return _describe_shortage(service.spec.replicas, missing, in_conflict)
+    obstacle = _explain_obstacle(view, service, statuses)
     return f"{missing} of {service.spec.replicas} replicas wait for a node: {obstacle}"
 
 
-def _permitted(view: View, service: ServiceRecord, nodes: Iterable[NodeRecord]) -> list[NodeRecord]:
-    """Return the nodes that may have a service, given a suitable agent."""
+def _select_permitted(
+    view: View, service: ServiceRecord, nodes: Iterable[NodeRecord]
+) -> list[NodeRecord]:
+    """Return the nodes that the delivery rules allow for a service, if their agents are able."""
     needs = needs_of(view, service)
     return [node for node in nodes if not explain_unplaceable(needs, node)]
 
 
-def _without_image_check(view: View, service: ServiceRecord, node_ids: set[str]) -> set[str]:
-    """Return those of the permitted, ready nodes that get no new task because of their agents."""
+def _select_without_image_check(view: View, service: ServiceRecord, node_ids: set[str]) -> set[str]:
+    """Return those nodes whose agents cannot check images, if the service has a signing policy.
+
+    `node_ids`: nodes that are permitted and ready.
+    """
     needs, pool = needs_of(view, service), NodePool()
     if not needs.has_policy:
         return set()
@@ -149,28 +165,28 @@ def _without_image_check(view: View, service: ServiceRecord, node_ids: set[str])
     return node_ids - select_nodes(needs, pool, node_ids)
 
 
-def _obstacle(  # one for each condition
+def _explain_obstacle(
     view: View, service: ServiceRecord, statuses: dict[str, NodeStatusRecord]
 ) -> str:
     """Return the first condition that no node satisfies, and the next command."""
     constraints = [parse_constraint(text) for text in service.spec.constraints]
-    nodes = [s.record for s in view.nodes.values() if s.record.revoked_at is None]
+    nodes = [stored.record for stored in view.nodes.values() if stored.record.revoked_at is None]
     if not nodes:
         return "the cluster has no node; add one with `strongroom-agent join`"
     for constraint in constraints:
         if not any(constraint.holds(node) for node in nodes):
             return f"no node satisfies {constraint}{_advise_on_label(constraint)}"
-    nodes = [node for node in nodes if all(one.holds(node) for one in constraints)]
+    nodes = [node for node in nodes if all(constraint.holds(node) for constraint in constraints)]
     if not nodes:
         return "no node satisfies all constraints together"
     which = "node that fits" if constraints else "node"
     closed = explain_exclusion(view, service, nodes)
     if not closed:
-        return _obstacle_among(view, service, statuses, nodes, which)
-    permitted = _permitted(view, service, nodes)
+        return _explain_obstacle_among(view, service, statuses, nodes, which)
+    permitted = _select_permitted(view, service, nodes)
     if not permitted:
         return f"every {which} is {closed}; see {MANUAL}"
-    obstacle = _obstacle_among(view, service, statuses, permitted, "permitted node")
+    obstacle = _explain_obstacle_among(view, service, statuses, permitted, "permitted node")
     return f"{obstacle}; every other {which} is {closed}"
 
 
@@ -181,7 +197,7 @@ def _advise_on_label(constraint: Constraint) -> str:
     return f"; an admin labels one with `strongroom node update NODE --label-add {label}`"
 
 
-def _obstacle_among(
+def _explain_obstacle_among(
     view: View,
     service: ServiceRecord,
     statuses: dict[str, NodeStatusRecord],
@@ -192,11 +208,15 @@ def _obstacle_among(
     nodes = [node for node in nodes if not unfit(node, ())]
     if not nodes:
         return f"every {which} is drained; see `strongroom node ls`"
-    ready = {n.id for n in nodes if n.id in statuses and statuses[n.id].state is NodeState.READY}
+    ready = {
+        node.id
+        for node in nodes
+        if node.id in statuses and statuses[node.id].state is NodeState.READY
+    }
     if not ready:
         step = "it waits for admission" if all(node.waits for node in nodes) else "start its agent"
         return f"no active {which} is ready; {step}, see `strongroom node ls`"
-    if _without_image_check(view, service, ready):
+    if _select_without_image_check(view, service, ready):
         return f"it has a signing policy, and no free {which} can check images; {TO_CHECK_IMAGES}"
     return f"every ready {which} has a task of it already"
 
@@ -221,7 +241,7 @@ def shortages(view: View, services: Iterable[ServiceRecord]) -> Iterable[Finding
     for service in short[:SHORT_NAMED]:
         if service.spec.replicas is None:
             statuses = {stored.record.id: stored.record for stored in view.node_statuses.values()}
-            reason = f"it runs on no node: {_obstacle(view, service, statuses)}"
+            reason = f"it runs on no node: {_explain_obstacle(view, service, statuses)}"
         else:
             reason = shortage_reason(view, service)
         if reason:  # else placement is about to place them
@@ -231,7 +251,7 @@ def shortages(view: View, services: Iterable[ServiceRecord]) -> Iterable[Finding
             why = f"service {service.name} lacks tasks{placed}: {reason}"
             subject = about("service", service.name)
             finding = unhealthy(Code.SERVICE_LACKS_TASKS, why, subject, see=see)
-            if remedy := _fit_to_nodes(view, service):
+            if remedy := _propose_update(view, service):
                 finding["fixes"] = [remedy]
             yield finding
     if len(short) > SHORT_NAMED:
@@ -239,9 +259,9 @@ def shortages(view: View, services: Iterable[ServiceRecord]) -> Iterable[Finding
         yield unhealthy(Code.SERVICE_LACKS_TASKS, why, about("service"), see="service ls")
 
 
-def _fit_to_nodes(view: View, service: ServiceRecord) -> Fix | None:
+def _propose_update(view: View, service: ServiceRecord) -> Fix | None:
     """Return the update that a service needs even if all nodes are ready, if there is one."""
-    nodes = [s.record for s in view.nodes.values() if s.record.revoked_at is None]
+    nodes = [stored.record for stored in view.nodes.values() if stored.record.revoked_at is None]
     if not nodes:
         return None
     update = "service", "update", service.name
@@ -253,43 +273,53 @@ def _fit_to_nodes(view: View, service: ServiceRecord) -> Fix | None:
             removals += ["--constraint-rm", text]
     if removals:
         return fix("If other nodes may have its secrets, let it run there", *update, *removals)
-    room = len(_permitted(view, service, nodes))
+    room = len(_select_permitted(view, service, nodes))
     if 0 < room < (service.spec.replicas or 0):
         when = "Each task needs its own node; add nodes, or run fewer tasks"
         return fix(when, *update, "--replicas", str(room))
     return None
 
 
-def _taken(
-    view: View, service: ServiceRecord, statuses: dict[str, NodeStatusRecord], here: set[str]
+def _find_uid_conflicts(
+    view: View, service: ServiceRecord, statuses: dict[str, NodeStatusRecord], with_task: set[str]
 ) -> set[str]:
-    """Return the nodes where another service has the uid; `here`: where this one has a task."""
+    """Return the nodes where another service has this one's uid.
+
+    `with_task`: the nodes where this service has a task; it loses them only to a senior service.
+    """
     earlier_uids = view.holds.earlier_uids()
     uids = {service.spec.uid, *earlier_uids.get(service.id, ())}
-    found: set[str] = set()
-    for other in (stored.record for stored in view.services.values()):
-        had = other.spec.uid in uids or not uids.isdisjoint(earlier_uids.get(other.id, ()))
-        if not had or other.id == service.id:
+    conflicts: set[str] = set()
+    for rival in (stored.record for stored in view.services.values()):
+        shares_uid = rival.spec.uid in uids or not uids.isdisjoint(earlier_uids.get(rival.id, ()))
+        if not shares_uid or rival.id == service.id:
             continue
-        first = uid_seniority(other) < uid_seniority(service)
-        nodes = {str(task.record.node_id) for task in view.tasks_of_service(ServiceId(other.id))}
-        found |= nodes if first else nodes - here
-    return {i for i in found if i not in statuses or statuses[i].mounts != "given"}
+        is_senior = uid_seniority(rival) < uid_seniority(service)
+        nodes = {str(task.record.node_id) for task in view.tasks_of_service(ServiceId(rival.id))}
+        conflicts |= nodes if is_senior else nodes - with_task
+    # On a node with given volumes, several services may have one uid.
+    return {
+        node_id
+        for node_id in conflicts
+        if node_id not in statuses or statuses[node_id].mounts != "given"
+    }
 
+
+# The plan.
 
 _GLOBAL: Final = "global: the node fits"
 _RANKED_PER_LOOK: Final = 16
-"""Comparing the loads of so many nodes takes as long as judging one task."""
+"""Comparing the loads of this many nodes counts as one *look*: the work of judging one task."""
 
 
 @dataclass(frozen=True, slots=True)
 class Skipped:
-    """A task that cannot be placed, and why; for the log."""
+    """Why a service gets fewer new tasks than it could use; for the log."""
 
     service_id: ServiceId
     reason: str
     is_short: bool = True
-    """Whether the service has fewer tasks than requested; a global one requests only free nodes."""
+    """Whether the service lacks replicas. False for a global one, which asks for no number."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -321,7 +351,7 @@ def place(
     unhealthy: Mapping[str, str] | None = None,
     avoided: Mapping[str, Collection[str]] | None = None,
 ) -> Changes:
-    """Return the changes that put every task on a node that suits it.
+    """Return the changes that put every task on a node that suits it, by one plan of everything.
 
     - `states`: node id -> state; a node without an entry is unknown.
     - `shared_uids`: ids of nodes with given volumes, where several services may have one uid.
@@ -329,12 +359,15 @@ def place(
     - `unhealthy`: task id -> why the task should move to another node.
     - `avoided`: service id -> nodes where its tasks were unhealthy.
 
-    Of the services' needs it knows only the labels; `Plan` takes them all.
+    Of the delivery rules, it applies only those that depend on a service's labels. For the others,
+    use a `Plan` and its `set_needs`, as `duties.planner` does.
     """
     by_id = {node.id: node for node in nodes}
     plan = Plan(services, by_id, states, tasks, now_s, shared_uids, earlier_uids or {})
     plan.set_health(unhealthy or {}, avoided or {})
-    plan.set_needs({one.id: Needs(one.name, one.spec.labels) for one in services}, {})
+    plan.set_needs(
+        {service.id: Needs(service.name, service.spec.labels) for service in services}, {}
+    )
     for _ in plan.steps():
         pass
     return plan.changes()
@@ -342,14 +375,18 @@ def place(
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """Limits a plan to what changed; the other tasks were judged before, and stay.
+    """Limits a plan to what changed, so that one node's join does not cost a look at every task.
 
-    The plan has all tasks of the services in `whole`, and all tasks on the nodes in `node_ids`.
+    The plan is given all tasks of the services in `whole`, and all tasks on the nodes in
+    `node_ids`. The other tasks were judged before, and stay; the remaining fields sum them up. If a
+    decision needs more than that, the plan names the service in `Plan.undecided`.
     """
 
     whole: Collection[str]
-    """With each service all that share a uid with it; also those with a task to move."""
+    """The services that are judged on all nodes: those that changed or have a task to move, and all
+    that share a uid with one of them."""
     node_ids: Collection[str]
+    """The nodes that changed."""
     placed: Mapping[str, AbstractSet[str]]
     """Service id -> the nodes of all its tasks."""
     competing: Collection[str]
@@ -364,12 +401,14 @@ class Part:
 
 @dataclass(slots=True)
 class _Kept:
-    """The existing tasks of a service that may stay."""
+    """What the first pass found of a service's tasks."""
 
     steady: list[TaskRecord] = field(default_factory=list)
+    """Those that stay."""
     stranded: list[TaskRecord] = field(default_factory=list)
-    """On nodes that are down."""
+    """Those on nodes that are down, which stay only if no other node is found."""
     unhealthy: list[TaskRecord] = field(default_factory=list)
+    """Those that should move because of their health check."""
     left: list[task_history.Ending] = field(default_factory=list)
     """Tasks that ended and are to be replaced."""
     elsewhere: int = 0
@@ -382,7 +421,10 @@ class _Kept:
 
 
 class Plan:
-    """One placement, with the arguments of `place`: `steps` decides, `changes` has the result."""
+    """One round of placement. The arguments are those of `place`.
+
+    Call `set_needs` and any other setter, run `steps` to its end, and then read `changes`.
+    """
 
     def __init__(
         self,
@@ -404,10 +446,10 @@ class Plan:
         for task in sorted(tasks, key=lambda task: task.id):
             self._tasks.setdefault(task.service_id, []).append(task)
         self._load: Counter[str] = Counter()
-        """Node id -> its tasks in this plan that stay or are new, less those it has in `_part`."""
+        """Node id -> its number of tasks. With a `Part`, only the difference to `Part.load`."""
         self._all_loads: dict[str, int] | None = None
-        """Node id -> all its tasks, once a service has a choice."""
-        self._holders = defaultdict[int, dict[str, str]](dict)
+        """Node id -> the number of all its tasks; computed when a service first has a choice."""
+        self._uid_owners = defaultdict[int, dict[str, str]](dict)
         """Uid -> node id -> the service that has the uid there."""
         self._pool: NodePool | None = None
         self._kept: dict[str, _Kept] = {}
@@ -427,22 +469,26 @@ class Plan:
         valid."""
 
     def steps(self) -> Iterator[int]:
-        """Decide; yield after each service how many tasks and nodes were looked at for it."""
+        """Make the plan. After each service, yield how many tasks and nodes were looked at for it,
+        so that the caller can pause a long plan.
+        """
         self._remove_orphans({service.id for service in self._services})
+        # First pass. Of two services with one uid, the first to be judged keeps the node.
         for service in sorted(self._services, key=uid_seniority):
-            self._keep(service)
+            self._keep_tasks(service)
             yield 1 + len(self._tasks.get(service.id, ()))
         if self.undecided:
             return
+        # Second pass, the oldest service first.
         for service in self._services:
             self._looks = 1
             part = self._part
             if part is None or service.id in part.whole:
-                self._add(service)
+                self._add_tasks(service)
             elif service.spec.replicas is None or service.id in part.short:
                 self._add_on_changed_nodes(service, part)
             else:
-                self._add(service)
+                self._add_tasks(service)
             yield self._looks
 
     def changes(self) -> Changes:
@@ -470,34 +516,41 @@ class Plan:
     def set_needs(
         self, needs: Mapping[str, Needs], checks_images: Mapping[str, bool | None]
     ) -> None:
-        """Set what the delivery rules ask, by service id and by node id. Required."""
+        """Set what the delivery rules need to know; a plan cannot run without it.
+
+        `needs`: by service id. `checks_images`: by node id, whether its agent can check images.
+        """
         self._needs, self._checks_images = needs, checks_images
 
     def _remove_orphans(self, service_ids: Collection[str]) -> None:
         """Remove the tasks of removed services."""
         for service_id, tasks in self._tasks.items():
             if service_id not in service_ids:
-                self._endings.extend(self._ending(task, "its service is gone") for task in tasks)
+                self._endings.extend(
+                    self._create_ending(task, "its service is gone") for task in tasks
+                )
 
-    def _keep(self, service: ServiceRecord) -> None:
-        """Decide which tasks of a service stay, and remove surplus ones."""
+    def _keep_tasks(self, service: ServiceRecord) -> None:
+        """Decide which tasks of a service stay, and end the others."""
         kept = self._kept[service.id] = _Kept()
         constraints = [parse_constraint(text) for text in service.spec.constraints]
         for task in self._tasks.get(service.id, []):
             node = self._nodes.get(task.node_id)
-            problem = unfit(node, constraints) or self._hindrance(service, task)
+            problem = unfit(node, constraints) or self._explain_hindrance(service, task)
             if node is None or problem:
-                self._end(kept, self._ending(task, problem))
+                self._end_task(kept, self._create_ending(task, problem))
                 continue
-            self._sort_in(kept, service, node, task)
+            self._classify_task(kept, service, node, task)
             self._occupy(service, node.id)
         replicas = service.spec.replicas
         if replicas is None:
             return
         part = self._part
         if part is None or service.id in part.whole:
-            self._shed(service, kept, replicas)
+            self._remove_surplus(service, kept, replicas)
             return
+        # The plan has only some of this service's tasks. That is not enough to choose a surplus
+        # task, or a new node if the choice depends on where other tasks are.
         count = len(self._nodes_of(service))
         kept.elsewhere = count - len(self._tasks.get(service.id, ()))
         chooses = kept.elsewhere + len(kept.steady) < replicas and service.id not in part.short
@@ -511,8 +564,8 @@ class Plan:
             return self._part.placed.get(service.id, frozenset())
         return {task.node_id for task in self._tasks.get(service.id, ())}
 
-    def _add(self, service: ServiceRecord) -> None:
-        """Place the missing tasks of a service."""
+    def _add_tasks(self, service: ServiceRecord) -> None:
+        """Place the missing tasks of a service, and end those that the new ones replace."""
         kept = self._kept[service.id]
         replicas = service.spec.replicas
         steady = kept.elsewhere + len(kept.steady) + len(kept.unhealthy)
@@ -520,74 +573,84 @@ class Plan:
             return  # the usual case: checking all nodes for every service would be too slow
         if self._pool is None:
             self._pool = self._pool_of(self._nodes)
-        candidates, occupied = self._candidates(service, self._pool)
+        candidates, in_conflict = self._find_candidates(service, self._pool)
         if replicas is None:
-            for node in self._records(candidates):
-                self._place(service, node, _GLOBAL)
-            if occupied:
-                skipped = Skipped(ServiceId(service.id), left_out(occupied), is_short=False)
+            for node in self._get_nodes(candidates):
+                self._place_task(service, node, _GLOBAL)
+            if in_conflict:
+                skipped = Skipped(
+                    ServiceId(service.id), _describe_left_out(in_conflict), is_short=False
+                )
                 self._skipped.append(skipped)
             return
         lacking = max(replicas - steady, 0)
-        chosen = self._choose(service, kept, candidates, lacking)
+        chosen = self._choose_nodes(service, kept, candidates, lacking)
         missing = lacking - len(chosen)
+        # For each replica that found no node, one task on a node that is down stays: it may return.
         for task in kept.stranded[: max(len(kept.stranded) - missing, 0)]:
             reason = FormerTaskState.ABSENT.reason(self._nodes[task.node_id].name)
-            self._drop(service, kept, self._ending(task, reason))
+            self._drop_task(service, kept, self._create_ending(task, reason))
         for number, node in enumerate(chosen):
-            self._place(service, node, self._why_here(service, kept, number))
+            self._place_task(service, node, self._explain_choice(service, kept, number))
         if missing > 0:
-            reason = shortage(replicas, missing, occupied)
+            reason = _describe_shortage(replicas, missing, in_conflict)
             self._skipped.append(Skipped(ServiceId(service.id), reason))
         elif kept.unhealthy:
-            self._relieve(service, kept, self._records(candidates - {node.id for node in chosen}))
+            self._move_unhealthy_task(
+                service, kept, self._get_nodes(candidates - {node.id for node in chosen})
+            )
 
     def _add_on_changed_nodes(self, service: ServiceRecord, part: Part) -> None:
-        """Give the changed nodes that fit to a service that has all others that do."""
+        """Place a service that is global or short of nodes, on the changed nodes only.
+
+        It has a task on every other node that fits, so those need no look.
+        """
         if self._part_pool is None:
             self._part_pool = self._pool_of(part.node_ids)
-        candidates, _ = self._candidates(service, self._part_pool)
+        candidates, _ = self._find_candidates(service, self._part_pool)
         replicas, kept = service.spec.replicas, self._kept[service.id]
         if replicas and candidates and len(candidates) + len(self._nodes_of(service)) >= replicas:
             self.undecided.add(service.id)  # it has a choice, or no longer waits
         elif replicas is None:
-            for node in self._records(candidates):
-                self._place(service, node, _GLOBAL)
+            for node in self._get_nodes(candidates):
+                self._place_task(service, node, _GLOBAL)
         else:
-            for number, node in enumerate(self._choose(service, kept, candidates, len(candidates))):
-                self._place(service, node, self._why_here(service, kept, number))
+            for number, node in enumerate(
+                self._choose_nodes(service, kept, candidates, len(candidates))
+            ):
+                self._place_task(service, node, self._explain_choice(service, kept, number))
 
-    def _hindrance(self, service: ServiceRecord, task: TaskRecord) -> str:
+    def _explain_hindrance(self, service: ServiceRecord, task: TaskRecord) -> str:
         """Return why a task ends although its node is suitable, or ""."""
         if task.state is not TaskState.RUNNING:
             return "it was shut down"
         node, checks_images = self._nodes[task.node_id], self._checks_images.get(task.node_id)
         if reason := explain_unplaceable(self._needs[service.id], node, checks_images):
             return reason
-        if not self._uid_free(service, task.node_id):
+        if not self._is_uid_free(service, task.node_id):
             return "another service has its uid on this node"
         return ""
 
-    def _sort_in(
+    def _classify_task(
         self, kept: _Kept, service: ServiceRecord, node: NodeRecord, task: TaskRecord
     ) -> None:
         # A global task cannot move: it waits for its node.
         movable = service.spec.replicas is not None
-        if movable and self._state(node) is NodeState.DOWN:
+        if movable and self._state_of(node) is NodeState.DOWN:
             kept.stranded.append(task)
-        elif movable and task.id in self._unhealthy and self._state(node) is NodeState.READY:
+        elif movable and task.id in self._unhealthy and self._state_of(node) is NodeState.READY:
             kept.unhealthy.append(task)
         else:
             kept.steady.append(task)
 
-    def _choose(
+    def _choose_nodes(
         self, service: ServiceRecord, kept: _Kept, candidates: set[str], number: int
     ) -> list[NodeRecord]:
-        """Return at most `number` nodes for new tasks."""
+        """Return at most `number` nodes for new tasks, beginning with those that returned."""
         avoided = self._avoided.get(service.id, ())
         occupied = [self._nodes[task.node_id] for task in (*kept.steady, *kept.unhealthy)]
         returned = candidates.intersection(self._returned.get(service.id, ()))
-        chosen = self._records(returned)[:number]
+        chosen = self._get_nodes(returned)[:number]
         if returned:
             candidates = candidates - returned
         # A node where it was unhealthy is better than none.
@@ -596,13 +659,13 @@ class Plan:
                 break
             ids = candidates.intersection(avoided) if tried else candidates.difference(avoided)
             if not service.spec.placement_prefs:
-                ids = self._least_loaded(ids, number - len(chosen))
-            pool = self._records(ids)
+                ids = self._select_least_loaded(ids, number - len(chosen))
+            pool = self._get_nodes(ids)
             order = best_first(pool, [*occupied, *chosen], service.spec.placement_prefs, self._rank)
             chosen.extend(islice(order, number - len(chosen)))
         return chosen
 
-    def _least_loaded(self, node_ids: set[str], number: int) -> set[str]:
+    def _select_least_loaded(self, node_ids: set[str], number: int) -> set[str]:
         """Return the first `number` nodes by `_rank`, without a call for each of thousands."""
         if len(node_ids) <= number:
             return node_ids
@@ -614,11 +677,11 @@ class Plan:
         ranks = zip(map(self._all_loads.__getitem__, node_ids), node_ids, strict=True)
         return {node_id for _, node_id in nsmallest(number, ranks)}
 
-    def _records(self, node_ids: Collection[str]) -> list[NodeRecord]:
+    def _get_nodes(self, node_ids: Collection[str]) -> list[NodeRecord]:
         self._looks += len(node_ids)
         return [self._nodes[node_id] for node_id in sorted(node_ids)]
 
-    def _relieve(
+    def _move_unhealthy_task(
         self, service: ServiceRecord, kept: _Kept, candidates: Iterable[NodeRecord]
     ) -> None:
         """Move one unhealthy task to a node not tried recently; the others stay for now."""
@@ -628,13 +691,18 @@ class Plan:
         if not untried or len(avoided) >= task_history.MAX_NODES_TRIED:
             return
         task = kept.unhealthy[0]
-        occupied = [self._nodes[t.node_id] for t in (*kept.steady, *kept.unhealthy[1:])]
+        occupied = [self._nodes[staying.node_id] for staying in (*kept.steady, *kept.unhealthy[1:])]
         node = next(best_first(untried, occupied, service.spec.placement_prefs, self._rank))
-        ending = self._ending(task, self._unhealthy[task.id], unhealthy=True)
-        self._drop(service, kept, ending)
-        self._place(service, node, task_history.in_place_of(self._name(task), ending.reason))
+        ending = self._create_ending(task, self._unhealthy[task.id], unhealthy=True)
+        self._drop_task(service, kept, ending)
+        self._place_task(
+            service, node, task_history.in_place_of(self._node_name_of(task), ending.reason)
+        )
 
     def _rank(self, node: NodeRecord) -> tuple[int, str]:
+        """Return a node's sort key: its load, then its id, so that every manager breaks a tie
+        alike.
+        """
         return self._load[node.id] + (self._part.load[node.id] if self._part else 0), node.id
 
     def _add_load(self, node_id: str, tasks: int) -> None:
@@ -642,84 +710,90 @@ class Plan:
         if self._all_loads is not None:
             self._all_loads[node_id] += tasks
 
-    def _why_here(self, service: ServiceRecord, kept: _Kept, number: int) -> str:
-        """Return the reason for the service's new task of this number."""
+    def _explain_choice(self, service: ServiceRecord, kept: _Kept, number: int) -> str:
+        """Return why a new task is on its node; `number` counts the service's new tasks from 0."""
         if number < len(kept.left):
             ending = kept.left[number]
-            return task_history.in_place_of(self._name(ending.task), ending.reason)
+            return task_history.in_place_of(self._node_name_of(ending.task), ending.reason)
         if service.spec.placement_prefs:
             return "the preferences lead to this node"
         return "the least loaded node that fits"
 
-    def _name(self, task: TaskRecord) -> str:
+    def _node_name_of(self, task: TaskRecord) -> str:
         node = self._nodes.get(task.node_id)
         return node.name if node is not None else task.node_id
 
-    def _shed(self, service: ServiceRecord, kept: _Kept, replicas: int) -> None:
+    def _remove_surplus(self, service: ServiceRecord, kept: _Kept, replicas: int) -> None:
         """Remove surplus tasks: those on nodes that are down first, then unhealthy ones."""
-        for pool in (kept.stranded, kept.unhealthy, kept.steady):
+        for group in (kept.stranded, kept.unhealthy, kept.steady):
             surplus = len(kept.all) - replicas
             if surplus <= 0:
                 return
-            by_node = {str(task.node_id): task for task in pool}
+            by_node = {str(task.node_id): task for task in group}
             occupied = [self._nodes[task.node_id] for task in kept.all]
             nodes = [self._nodes[node_id] for node_id in by_node]
             order = worst_first(nodes, occupied, service.spec.placement_prefs, self._rank)
             gone = [by_node[node.id] for node in islice(order, surplus)]
             ids = {task.id for task in gone}
-            pool[:] = [task for task in pool if task.id not in ids]
+            group[:] = [task for task in group if task.id not in ids]
             for task in gone:
-                ending = self._ending(task, "the service has fewer replicas now")
-                self._drop(service, kept, ending)
+                ending = self._create_ending(task, "the service has fewer replicas now")
+                self._drop_task(service, kept, ending)
+            # Nothing replaces a task that ended while there were too many.
             kept.left.clear()
 
     def _pool_of(self, node_ids: Iterable[str]) -> NodePool:
         pool = NodePool()
         for node in filter(None, map(self._nodes.get, node_ids)):
-            if self._state(node) is NodeState.READY:
+            if self._state_of(node) is NodeState.READY:
                 pool.add(node, self._checks_images.get(node.id))
         return pool
 
-    def _candidates(self, service: ServiceRecord, pool: NodePool) -> tuple[set[str], int]:
+    def _find_candidates(self, service: ServiceRecord, pool: NodePool) -> tuple[set[str], int]:
         """Return the nodes that may get a new task of a service, and the number of nodes where only
         its uid is in conflict."""
         fitting = pool.fitting(service.spec.constraints) - self._nodes_of(service)
         fitting = select_nodes(self._needs[service.id], pool, fitting)
-        free = fitting.difference(*(self._holders[uid] for uid in self._uids_of(service)))
+        free = fitting.difference(*(self._uid_owners[uid] for uid in self._uids_of(service)))
         return free, len(fitting) - len(free)
 
-    def _place(self, service: ServiceRecord, node: NodeRecord, reason: str) -> None:
+    def _place_task(self, service: ServiceRecord, node: NodeRecord, reason: str) -> None:
         self._occupy(service, node.id)
         self._create.append(new_task(ServiceId(service.id), NodeId(node.id), self._now_s, reason))
 
-    def _ending(
+    def _create_ending(
         self, task: TaskRecord, reason: str, *, unhealthy: bool = False
     ) -> task_history.Ending:
+        """Return the end of a task. It is *orphaned* if its node is away, and may still have the
+        files.
+        """
         ready = self._states.get(task.node_id) is NodeState.READY
         state = EndedState.SHUTDOWN if ready else EndedState.ORPHANED
         return task_history.Ending(task, reason, state, unhealthy=unhealthy)
 
-    def _end(self, kept: _Kept, ending: task_history.Ending) -> None:
+    def _end_task(self, kept: _Kept, ending: task_history.Ending) -> None:
         self._endings.append(ending)
         kept.left.append(ending)
 
-    def _drop(self, service: ServiceRecord, kept: _Kept, ending: task_history.Ending) -> None:
+    def _drop_task(self, service: ServiceRecord, kept: _Kept, ending: task_history.Ending) -> None:
+        """End a task that the first pass had kept, and free its node and uid."""
         task = ending.task
-        self._end(kept, ending)
+        self._end_task(kept, ending)
         self._add_load(task.node_id, -1)
         for uid in self._uids_of(service):
-            if self._holders[uid].get(task.node_id) == service.id:
-                del self._holders[uid][task.node_id]
+            if self._uid_owners[uid].get(task.node_id) == service.id:
+                del self._uid_owners[uid][task.node_id]
 
     def _occupy(self, service: ServiceRecord, node_id: str) -> None:
+        """Count a task in its node's load, and reserve the service's uids there."""
         self._add_load(node_id, 1)
         if node_id not in self._shared_uids:
             for uid in self._uids_of(service):
-                self._holders[uid].setdefault(node_id, service.id)
+                self._uid_owners[uid].setdefault(node_id, service.id)
 
-    def _uid_free(self, service: ServiceRecord, node_id: str) -> bool:
+    def _is_uid_free(self, service: ServiceRecord, node_id: str) -> bool:
         return all(
-            self._holders[uid].get(node_id, service.id) == service.id
+            self._uid_owners[uid].get(node_id, service.id) == service.id
             for uid in self._uids_of(service)
         )
 
@@ -727,5 +801,5 @@ class Plan:
         """Return the uids its tasks may run with: during an update also the previous one."""
         return {service.spec.uid, *self._earlier_uids.get(service.id, ())}
 
-    def _state(self, node: NodeRecord) -> NodeState:
+    def _state_of(self, node: NodeRecord) -> NodeState:
         return self._states.get(node.id, NodeState.UNKNOWN)

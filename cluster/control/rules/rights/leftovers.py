@@ -1,9 +1,19 @@
-"""Finds what removed operators made that still gives access: their leftovers. Pure.
+"""Finds what a removed operator made that still gives access: their *leftovers*. Pure.
 
-The list is derived from who created each record, so a leftover is listed until it is removed, by
-whatever command, or accepted. It includes what the operators made whom the removed one added, at
-any depth: each of them may be the same person. Accepting an operator accepts what they make.
-Source: docs/how-to/teams.md#remove-somebody-who-left.
+Removing an admin ends their certificates, but not the other ways in that they may have prepared: a
+second operator, a join token, a node, an unlock key. These cannot simply go too, because most are
+legitimate. So each is listed, with the command that removes it, until it is gone or an admin
+*accepts* it.
+
+The list includes what the added operators made in turn, at any depth, because each of them may be
+the same person. Accepting an operator accepts what they make. After `operator rm bob`:
+
+    operator/carol    added by bob                 listed
+      node/n7         joined with carol's token    listed, until it or carol is accepted
+
+The list is not stored, but derived from who created each record. So a leftover disappears from it
+whichever command removes it. Only the *departure* is stored: when the operator was removed, and
+what was accepted. Source: docs/how-to/teams.md#remove-somebody-who-left.
 """
 
 import math
@@ -30,13 +40,14 @@ from strongroom.cluster.store.view import View
 _ORDER: Final = (
     "sign-on", "operator", "token", "node", "manager", "recovery-key", "unlock-key", "signatures",
 )  # fmt: skip
-"""What can create further access is removed first."""
+"""The order of the list: what can create further access is removed first."""
 
 
-class _Made(NamedTuple):
-    """Something that an operator made or holds."""
+class _Creation(NamedTuple):
+    """Something that an operator made or has, and that is a leftover if they are removed."""
 
     id: str
+    """Its kind and name, such as `node/n7`."""
     operator: str
     created_at: float
     description: str
@@ -45,7 +56,7 @@ class _Made(NamedTuple):
 
 
 def get_operator_name(caller: str) -> str:
-    """Return the operator in a caller's name as the audit has it; "" for another caller."""
+    """Return the operator's name from a caller's name in the audit; "" for any other caller."""
     return caller.partition("/operator/")[2]
 
 
@@ -61,8 +72,8 @@ def describe_origin(view: View, created_by: str, created_at: float = 0.0) -> str
 def choose_creator(view: View, created_by: str, through: str = "") -> str:
     """Return the `created_by` of a new record; "" if the store's format has no such field.
 
-    `through`: the id of the token or provider that admits it. Once that is accepted, what it admits
-    is no leftover.
+    `through`: the id of the token or provider that admits it. If that is an accepted leftover, the
+    result is "" too, so that what it admits does not become a leftover.
     """
     departure = view.departures.get_intact(get_operator_name(created_by))
     is_accepted = departure is not None and through in departure.record.accepted
@@ -88,7 +99,11 @@ def write_departure(view: View, departure: members.DepartureRecord) -> list[Step
 
 
 def retain_departure(view: View, name: str, now_s: float) -> list[Step]:
-    """Return the step that keeps the same leftovers listed when an operator's record goes."""
+    """Return the step that stores a departure before the operator's own record goes.
+
+    Until then, that record may be all that shows the removal; without it, the leftovers would no
+    longer be listed.
+    """
     departure = get_departure(view, name)
     if departure is None:
         return []
@@ -100,12 +115,16 @@ def retain_departure(view: View, name: str, now_s: float) -> list[Step]:
 def list_leftovers(view: View, now_s: float, caller: str = "") -> list[Leftover]:
     """Return the leftovers of all removed operators, each once. `caller` as in `find_leftovers`."""
     names = {stored.record.id for stored in (*view.departures.intact(), *view.operators.intact())}
-    departures = [one for name in sorted(names) if (one := get_departure(view, name))]
+    departures = [departure for name in sorted(names) if (departure := get_departure(view, name))]
     if not departures:
         return []
-    made = _group_by_operator(view, now_s, {})
-    found = {one["id"]: one for d in departures for one in _collect(view, made, d, caller)}
-    return _arrange(view, found)
+    by_operator = _group_by_operator(view, now_s, {})
+    by_id = {
+        leftover["id"]: leftover
+        for departure in departures
+        for leftover in _collect_leftovers(view, by_operator, departure, caller)
+    }
+    return _order_for_removal(view, by_id)
 
 
 def find_leftovers(
@@ -117,11 +136,18 @@ def find_leftovers(
 ) -> list[Leftover]:
     """Return the leftovers of one operator. Damaged records are left out: they give no access.
 
-    `caller`: who will run the commands. They are told to accept themselves, not to remove.
-    `creators`: who added the operators whose records do not say so.
+    `caller`: the operator who will run the commands. If they are a leftover themselves, their
+    command accepts them instead of removing them. `creators`: who added the operators whose records
+    do not say so.
     """
-    made = _group_by_operator(view, now_s, creators or {})
-    return _arrange(view, {one["id"]: one for one in _collect(view, made, departure, caller)})
+    by_operator = _group_by_operator(view, now_s, creators or {})
+    return _order_for_removal(
+        view,
+        {
+            leftover["id"]: leftover
+            for leftover in _collect_leftovers(view, by_operator, departure, caller)
+        },
+    )
 
 
 def find_unknown_origins(view: View, removed: members.OperatorRecord) -> list[str]:
@@ -144,6 +170,10 @@ def is_retained_token(view: View, token: members.JoinTokenRecord) -> bool:
 
 
 def _enrols_again(view: View, token: members.JoinTokenRecord) -> bool:
+    """Return whether a token gives an existing operator a new certificate.
+
+    Whoever created it could have used it, so that operator counts as their creation too.
+    """
     # An operator's first token is created together with their record.
     stored = (
         view.operators.get_intact(token.name) if token.role is members.TokenRole.OPERATOR else None
@@ -151,35 +181,46 @@ def _enrols_again(view: View, token: members.JoinTokenRecord) -> bool:
     return stored is not None and stored.record.created_at != token.created_at
 
 
-def _arrange(view: View, found: dict[str, Leftover]) -> list[Leftover]:
+def _order_for_removal(view: View, by_id: dict[str, Leftover]) -> list[Leftover]:
     """Return the leftovers so that their commands work one after the other."""
     names = [entry.name for entry in _get_unlock_keys(view)]
-    if names and all(f"unlock-key/{name}" in found for name in names):
-        found[f"unlock-key/{names[0]}"]["command"] = list(_rotation(names[0]))  # one must remain
-    return sorted(found.values(), key=lambda one: (_ORDER.index(one["kind"]), one["id"]))
+    if names and all(f"unlock-key/{name}" in by_id for name in names):
+        # One unlock key must remain, so the first is replaced instead of removed.
+        by_id[f"unlock-key/{names[0]}"]["command"] = list(_rotation_command(names[0]))
+    return sorted(
+        by_id.values(), key=lambda leftover: (_ORDER.index(leftover["kind"]), leftover["id"])
+    )
 
 
-def _collect(
-    view: View, made: dict[str, list[_Made]], departure: members.DepartureRecord, caller: str
+def _collect_leftovers(
+    view: View,
+    by_operator: dict[str, list[_Creation]],
+    departure: members.DepartureRecord,
+    caller: str,
 ) -> Iterator[Leftover]:
+    """Yield what a removed operator made, and what the operators among that made in turn."""
     accepted = frozenset(departure.accepted)
     seen = {f"operator/{departure.id}"}
-    pending = [one for one in made.get(departure.id, ()) if _is_from_before(view, one, departure)]
+    pending = [
+        creation
+        for creation in by_operator.get(departure.id, ())
+        if _is_from_before(view, creation, departure)
+    ]
     while pending:
-        one = pending.pop()
-        if one.id in accepted or one.id in seen:
+        creation = pending.pop()
+        if creation.id in accepted or creation.id in seen:
             continue
-        seen.add(one.id)
-        kind, _, name = one.id.partition("/")
-        description, command = one.description, one.command
+        seen.add(creation.id)
+        kind, _, name = creation.id.partition("/")
+        description, command = creation.description, creation.command
         if kind == "operator" and name == caller:
             description += "; this is you"
-            command = ("operator", "accept", departure.id, one.id)
+            command = ("operator", "accept", departure.id, creation.id)
         elif kind == "operator":
-            pending += made.get(name, ())
+            pending += by_operator.get(name, ())
         if command:
             yield {
-                "id": one.id,
+                "id": creation.id,
                 "kind": kind,
                 "left_by": departure.id,
                 "description": description,
@@ -187,16 +228,18 @@ def _collect(
             }
 
 
-def _is_from_before(view: View, made: _Made, departure: members.DepartureRecord) -> bool:
-    """Return whether something belongs to the removed operator, and not to a later one.
+def _is_from_before(view: View, creation: _Creation, departure: members.DepartureRecord) -> bool:
+    """Return whether something belongs to the removed operator, and not to a later one of that
+    name.
 
-    Their token or provider may admit nodes and operators after the removal; they get no new key.
+    The time of the removal does not decide it: their token or provider may admit nodes and
+    operators after that. Only an unlock key cannot arise in this way.
     """
-    if made.created_at <= departure.removed_at:
+    if creation.created_at <= departure.removed_at:
         return True
-    if made.id.startswith("unlock-key/"):
+    if creation.id.startswith("unlock-key/"):
         return False
-    return made.created_at < _find_name_reuse(view, departure)
+    return creation.created_at < _find_name_reuse(view, departure)
 
 
 def _find_name_reuse(view: View, departure: members.DepartureRecord) -> float:
@@ -211,17 +254,18 @@ def _find_name_reuse(view: View, departure: members.DepartureRecord) -> float:
 
 def _group_by_operator(
     view: View, now_s: float, creators: Mapping[str, str]
-) -> dict[str, list[_Made]]:
-    grouped = defaultdict[str, list[_Made]](list)
+) -> dict[str, list[_Creation]]:
+    grouped = defaultdict[str, list[_Creation]](list)
     sources = (_list_people(view, creators), _list_machines(view, now_s), _list_keys(view))
-    for made in (one for source in sources for one in source):
-        grouped[made.operator].append(made)
+    for creation in (creation for source in sources for creation in source):
+        grouped[creation.operator].append(creation)
     return grouped
 
 
-def _created(made_id: str, by: str, at: float, what: str, *command: str) -> _Made:
+def _describe_creation(made_id: str, by: str, at: float, what: str, *command: str) -> _Creation:
+    """Return a creation of the caller `by`; `what` is its description up to the operator's name."""
     name = get_operator_name(by)
-    return _Made(made_id, name, at, f"{what} {name}", command)
+    return _Creation(made_id, name, at, f"{what} {name}", command)
 
 
 def _find_creator(view: View, operator: members.OperatorRecord) -> str:
@@ -237,13 +281,14 @@ def _find_creator(view: View, operator: members.OperatorRecord) -> str:
     )
 
 
-def _list_people(view: View, creators: Mapping[str, str]) -> Iterator[_Made]:
+def _list_people(view: View, creators: Mapping[str, str]) -> Iterator[_Creation]:
+    """Yield the sign-on provider, the operators, and each signer's image signatures."""
     if (provider := view.sign_on.get_intact(SIGN_ON_ID)) is not None:
         what = f"sign-on at {provider.record.place}, set by"
-        yield _created("sign-on", provider.record.created_by, 0.0, what, "sign-on", "rm")
+        yield _describe_creation("sign-on", provider.record.created_by, 0.0, what, "sign-on", "rm")
     for operator in (stored.record for stored in view.operators.intact()):
         how = "added by" if operator.person is None else "who signs on at a provider set by"
-        yield _created(
+        yield _describe_creation(
             f"operator/{operator.id}",
             _find_creator(view, operator) or creators.get(operator.id, ""),
             operator.created_at,
@@ -254,13 +299,13 @@ def _list_people(view: View, creators: Mapping[str, str]) -> Iterator[_Made]:
         if _enrols_again(view, token):
             made_id, what = f"operator/{token.name}", f"operator {token.name}, enrolled again by"
             command = ("operator", "rm", token.name)
-            yield _created(made_id, token.created_by, token.created_at, what, *command)
+            yield _describe_creation(made_id, token.created_by, token.created_at, what, *command)
     signed_at = defaultdict[str, list[float]](list)
     for stored in view.image_signatures.intact():
         if stored.record.counts:
             signed_at[stored.record.signer].append(stored.record.signed_at)
     for signer, times in signed_at.items():
-        yield _Made(
+        yield _Creation(
             f"signatures/{signer}",
             signer,
             min(times),
@@ -270,7 +315,8 @@ def _list_people(view: View, creators: Mapping[str, str]) -> Iterator[_Made]:
         )
 
 
-def _list_machines(view: View, now_s: float) -> Iterator[_Made]:
+def _list_machines(view: View, now_s: float) -> Iterator[_Creation]:
+    """Yield the join tokens that still work, and the nodes and managers that tokens admitted."""
     for token in (stored.record for stored in view.join_tokens.intact()):
         # An operator's token goes with the operator.
         if (
@@ -282,37 +328,50 @@ def _list_machines(view: View, now_s: float) -> Iterator[_Made]:
             if (trusted := view.nodes.get_intact(trusted_node_id(token))) is not None:
                 what = f"trust token {token.id} for node {trusted.record.name}, created by"
             command = ("token", "rm", token.id)
-            yield _created(f"token/{token.id}", token.created_by, token.created_at, what, *command)
+            yield _describe_creation(
+                f"token/{token.id}", token.created_by, token.created_at, what, *command
+            )
     for node in (stored.record for stored in view.nodes.intact()):
         if node.revoked_at is None and node.created_by:
             what = f"node {node.name}, which joined with a token of"
             command = ("node", "evict", node.name)
-            yield _created(f"node/{node.name}", node.created_by, node.created_at, what, *command)
-    for one in (stored.record for stored in view.managers.intact()):
-        if one.state in {ManagerState.ACTIVE, ManagerState.PENDING}:
-            what = f"manager {one.name}, which joined with a token of"
-            command = ("manager", "rm", one.name)
-            yield _created(f"manager/{one.name}", one.created_by, one.joined_at, what, *command)
+            yield _describe_creation(
+                f"node/{node.name}", node.created_by, node.created_at, what, *command
+            )
+    for manager in (stored.record for stored in view.managers.intact()):
+        if manager.state in {ManagerState.ACTIVE, ManagerState.PENDING}:
+            what = f"manager {manager.name}, which joined with a token of"
+            command = ("manager", "rm", manager.name)
+            yield _describe_creation(
+                f"manager/{manager.name}", manager.created_by, manager.joined_at, what, *command
+            )
 
 
-def _list_keys(view: View) -> Iterator[_Made]:
+def _list_keys(view: View) -> Iterator[_Creation]:
+    """Yield the recovery keys and the unlock keys."""
     for key in (stored.record for stored in view.recovery_keys.intact()):
         if not key.waiting:
-            yield _created(
+            yield _describe_creation(
                 f"recovery-key/{key.id}",
                 key.created_by,
                 key.created_at,
                 f"recovery key {key.id}, created by",
                 *("backup", "key", "rm", key.id),
             )
+    # A key with which a manager unlocks itself is replaced instead of removed.
     needed = {stored.record.source_key_id for stored in view.managers.intact()}
     for entry in _get_unlock_keys(view):
         is_needed = key_id(entry.public_key) in needed
-        command = _rotation(entry.name) if is_needed else ("key", "unlock", "rm", entry.name)
+        command = (
+            _rotation_command(entry.name) if is_needed else ("key", "unlock", "rm", entry.name)
+        )
         made_id, what = f"unlock-key/{entry.name}", f"unlock key {entry.name}"
         at = entry.created_at
-        yield _Made(made_id, entry.name, at, f"{what}, named after operator {entry.name}", command)
-        yield _created(made_id, entry.created_by, at, f"{what}, created by", *command)
+        # Two people may have the key: the operator whose name it has, and the one who created it.
+        yield _Creation(
+            made_id, entry.name, at, f"{what}, named after operator {entry.name}", command
+        )
+        yield _describe_creation(made_id, entry.created_by, at, f"{what}, created by", *command)
 
 
 def _get_unlock_keys(view: View) -> tuple[UnlockKeyEntry, ...]:
@@ -320,5 +379,5 @@ def _get_unlock_keys(view: View) -> tuple[UnlockKeyEntry, ...]:
     return () if cluster is None else cluster.record.unlock_keys
 
 
-def _rotation(name: str) -> tuple[str, ...]:
+def _rotation_command(name: str) -> tuple[str, ...]:
     return "key", "unlock", "rotate", name, "--output", f"{name}.key"

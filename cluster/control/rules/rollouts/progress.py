@@ -1,4 +1,24 @@
-"""The state machine of a rollout: computes its next state from its record and from reports. Pure.
+"""The state machine of a rollout: which tasks get the change next, and when it stops. Pure.
+
+A wrong password that reached every task at once would stop the whole service. So a rollout
+*releases* its change, a new version of a secret or a new spec of a service, to one group of tasks
+at a time: first to the canaries, then to as many as its update policy allows. The next group
+follows only when every released task has a result. A rollout without a policy releases all tasks at
+its start.
+
+There are two state machines. Each task is a *target* of the rollout, whose state follows from the
+reports of its agent (`with_current_state`):
+
+    pending | unreachable --its group is released--> released
+    released --files in place, and healthy for the monitor time--> done
+    released --error, unhealthy, or the policy's patience is over--> failed
+    done     --unhealthy--> failed
+    any      --the task is removed or no longer affected--> gone
+
+Each state is computed anew, so a task that recovers leaves `failed`. For a task that is done, only
+its health is checked again. During a rollback, `released` leads to `back` instead of `done`.
+
+The state of the rollout follows from those of its targets (`step`; begin there):
 
     running --the group is complete and its delay over--> running, next group released
             --a task fails--> paused | rolling_back | running (by its policy)
@@ -6,20 +26,21 @@
     paused  --all tasks succeed after all--> finished
     rolling_back --all tasks are back or given up--> rolled_back | failed
 
-A group is released only when all tasks released before are complete: first the canaries, then as
-many at once as the policy allows. A rollout without a policy releases all tasks at its start. The
-record holds all state, so any manager can take the next step.
+The record has all of this state, so any manager can take the next step. Three cases need more:
 
-A routine rotation waits until each task has taken up the version (`version_uptake`). Without a
-policy, it is paused for as long as a restarted program fails.
+- A file in place does not show that a program uses it. A routine rotation therefore also waits for
+  the program's restart or notification (`version_uptake`). Without a policy, it is paused for as
+  long as a restarted program fails.
+- A secret's owner can overrule the services of other teams, which are then *followers*
+  (`ownership`). They are released last and together, only their files are judged, and their failure
+  stops nothing.
+- After a restore, a node that has not returned yet is *awaited* (`recovery.restored`). Unlike a
+  node that is down, it is neither left behind nor timed out.
 
-Followers (`ownership`) are released last and together. Only their files are judged, and their
-failure stops nothing.
-
-A rollback restores the previous version or spec in the same transaction. The failed version is
-retired, so it is never issued again automatically. Its value is kept, and an operator can still
-make it primary. Only an operator rolls back to an exposed version. Source:
-docs/how-to/grow.md#how-a-rollout-proceeds.
+A rollback restores the previous version or spec in the transaction that begins it
+(`rollback_steps`). The failed version is retired, so it is never issued again automatically. Its
+value is kept, and an operator can still make it primary. Only an operator rolls back to an exposed
+version. Source: docs/how-to/grow.md#how-a-rollout-proceeds.
 """
 
 from collections.abc import Collection, Iterable
@@ -54,25 +75,18 @@ from strongroom.cluster.store.records.services import (
 from strongroom.cluster.store.steps import Replace, Step
 from strongroom.cluster.store.view import Stored, View
 
-# The state of one target (a task of the rollout), from the reports of its agent.
-#
-#     pending | unreachable --release--> released
-#     released --files in place and healthy--> done
-#     released --error, unhealthy, or timeout--> failed
-#     done --unhealthy--> failed
-#     any --the task is removed or no longer affected--> gone
-#
-# During a rollback, `released` leads to `back` instead of `done`. Each state is computed anew, so a
-# task that recovers leaves `failed`. For a task that is done, only its health is checked again.
+# The state of one target.
 
 NO_FILES: Final = "its files are not in place"
 NO_HEALTH: Final = "its health check gave no answer"
 NOTHING_BEFORE: Final = "there is nothing before this change to go back to"
 """The error if a rollout has no previous version or spec."""
 LONGEST_PROOF_S: Final = 30.0
-"""How long a task is watched if its restarted program stays unproven, as a suspended one does."""
+"""The longest time that a task is watched while its agent calls the restarted program *unproven*:
+it runs, but may still fail. A suspended program would stay unproven for ever."""
 PATIENCE_CHECK_S: Final = 1.0
-"""Without a policy each service has its own patience, whose end is checked at this interval."""
+"""How often a rollout without a policy is looked at while it waits for programs. `due_s` cannot
+compute the deadline there, because each service has its own patience."""
 
 
 def with_current_state(
@@ -82,29 +96,28 @@ def with_current_state(
     now_s: float,
     followers: Collection[ServiceId] = (),
 ) -> deliveries.RolloutTarget:
-    """Return a target with its current state; `at` changes only with state or error."""
+    """Return a target in the state that its node's last report implies."""
     task = facts.running.get(task_id(target.service_id, target.node_id))
     if task is None or not rollouts.affects(rollout, task, facts):
-        return _moved(target, deliveries.TargetState.GONE, now_s)
+        return _with_state(target, deliveries.TargetState.GONE, now_s)
     if target.released_at is None:
         ready = target.node_id in facts.ready
-        return _moved(
+        return _with_state(
             target,
             deliveries.TargetState.PENDING if ready else deliveries.TargetState.UNREACHABLE,
             now_s,
         )
     if rollout.policy is None:
-        judged = _files_judged(rollout, target, task, facts, now_s)
+        judged = _judge_files(rollout, target, task, facts, now_s)
         if target.service_id in followers:
             return judged
         if judged.state is not deliveries.TargetState.DONE:
-            return (
-                target if version_uptake.has_failed_program(target) else judged
-            )  # as after a reboot
-        return _programs_judged(rollout, target, task, facts, now_s)
+            # Files that are missing again, as after a reboot, do not clear a program's failure.
+            return target if version_uptake.has_failed_program(target) else judged
+        return _judge_programs(rollout, target, task, facts, now_s)
     if target.service_id in followers:
-        return _followed(rollout, target, task, facts, now_s)
-    return _proven(rollout, target, task, facts, now_s)
+        return _judge_follower(rollout, target, task, facts, now_s)
+    return _judge_with_policy(rollout, target, task, facts, now_s)
 
 
 def with_rollback_state(
@@ -118,32 +131,34 @@ def with_rollback_state(
         return target
     task = facts.running.get(task_id(target.service_id, target.node_id))
     if task is None or not rollouts.affects(rollout, task, facts):
-        return _moved(target, deliveries.TargetState.GONE, now_s)
+        return _with_state(target, deliveries.TargetState.GONE, now_s)
     status = facts.status.get(TaskId(task.id))
     late = _is_late(rollout, target, facts, now_s)
     if status is None or not _is_back(rollout, task, status, facts):
         if not late:
-            return _moved(target, deliveries.TargetState.RELEASED, now_s)
+            return _with_state(target, deliveries.TargetState.RELEASED, now_s)
         ready = target.node_id in facts.ready
         error = status.error if status is not None and status.error else NO_FILES
-        return _moved(
+        return _with_state(
             target,
             deliveries.TargetState.FAILED if ready else deliveries.TargetState.UNREACHABLE,
             now_s,
             error,
         )
-    match _health(task, status, facts):
+    match _judge_health(task, status, facts):
         case True:
-            return _moved(target, deliveries.TargetState.BACK, now_s)
+            return _with_state(target, deliveries.TargetState.BACK, now_s)
         case False:
-            return _moved(target, deliveries.TargetState.FAILED, now_s, _complaint(status))
+            return _with_state(
+                target, deliveries.TargetState.FAILED, now_s, _describe_ill_health(status)
+            )
         case None:
             state = deliveries.TargetState.FAILED if late else deliveries.TargetState.RELEASED
-            return _moved(target, state, now_s, _describe_silence(status) if late else "")
+            return _with_state(target, state, now_s, _describe_silence(status) if late else "")
 
 
 def released(target: deliveries.RolloutTarget, now_s: float) -> deliveries.RolloutTarget:
-    """Return a target as released: its task gets the change from now on."""
+    """Return a target in the state `released`: its task gets the change from now on."""
     return msgspec.structs.replace(
         target,
         state=deliveries.TargetState.RELEASED,
@@ -154,56 +169,68 @@ def released(target: deliveries.RolloutTarget, now_s: float) -> deliveries.Rollo
     )
 
 
-def _files_judged(
+def _judge_files(
     rollout: deliveries.RolloutRecord,
     target: deliveries.RolloutTarget,
     task: TaskRecord,
     facts: rollouts.Facts,
     now_s: float,
 ) -> deliveries.RolloutTarget:
+    """Judge a target of a rollout without a policy by its files alone; there is no timeout."""
     status = facts.status.get(TaskId(task.id))
     if status is None:
-        return _moved(target, deliveries.TargetState.RELEASED, now_s)
-    if _in_place(rollout, task, status, facts):
-        return _moved(target, deliveries.TargetState.DONE, now_s)
+        return _with_state(target, deliveries.TargetState.RELEASED, now_s)
+    if _has_change(rollout, task, status, facts):
+        return _with_state(target, deliveries.TargetState.DONE, now_s)
     if status.error:
-        return _moved(target, deliveries.TargetState.FAILED, now_s, status.error)
-    return _moved(target, deliveries.TargetState.RELEASED, now_s)
+        return _with_state(target, deliveries.TargetState.FAILED, now_s, status.error)
+    return _with_state(target, deliveries.TargetState.RELEASED, now_s)
 
 
-def _programs_judged(
+def _judge_programs(
     rollout: deliveries.RolloutRecord,
     target: deliveries.RolloutTarget,
     task: TaskRecord,
     facts: rollouts.Facts,
     now_s: float,
 ) -> deliveries.RolloutTarget:
-    """Return a target of a rollout without a policy, whose files are in place."""
-    uptake = _routine_uptake(rollout, facts.status[task.id], facts)
+    """Judge a target of a rollout without a policy, once its files are in place.
+
+    It waits for the restart or notification of its programs. When its patience is over, it counts
+    as done, unless a program has failed. Here `healthy_since` is when that wait began.
+    """
+    uptake = _find_routine_uptake(rollout, facts.status[task.id], facts)
     if uptake is version_uptake.Uptake.COMPLETE or (spec := facts.spec_of(task)) is None:
-        return _moved(target, deliveries.TargetState.DONE, now_s)
+        return _with_state(target, deliveries.TargetState.DONE, now_s)
     since = now_s if target.healthy_since is None else target.healthy_since
     is_late = now_s - since >= (rollout.patience_s or spec.update.patience_s)
+    # A node that is down can keep the rollout open for long. A task that is done must not fail
+    # because of a restart that a later change caused meanwhile.
     if target.state is deliveries.TargetState.DONE:
         # A node that is down keeps the rollout open, also during the restarts of later changes.
         is_own_restart = target.healthy_since is not None and not is_late
         if not (is_own_restart and uptake is version_uptake.Uptake.FAILED):
             return target
     target = msgspec.structs.replace(target, healthy_since=since)
+    # A program that has failed is restarted again and again. Its target stays failed during these
+    # attempts.
     is_trying_again = (
         version_uptake.has_failed_program(target) and uptake is not version_uptake.Uptake.NOTIFYING
     )
     if uptake is version_uptake.Uptake.FAILED or is_trying_again:
-        return _moved(target, deliveries.TargetState.FAILED, now_s, RESTART_FAILED)
-    return _moved(
+        return _with_state(target, deliveries.TargetState.FAILED, now_s, RESTART_FAILED)
+    return _with_state(
         target, deliveries.TargetState.DONE if is_late else deliveries.TargetState.RELEASED, now_s
     )
 
 
-def _routine_uptake(
+def _find_routine_uptake(
     rollout: deliveries.RolloutRecord, status: TaskStatusRecord, facts: rollouts.Facts
 ) -> version_uptake.Uptake:
-    """Return how far a task is with a routine rotation; for any other change, `COMPLETE`."""
+    """Return how far a task's programs are with a routine rotation.
+
+    For a service update, a rollback or an urgent rotation, the result is always `COMPLETE`.
+    """
     secret = facts.secret.get(rollout.secret_id or "") if status.on_change_error else None
     if not isinstance(secret, SecretRecord) or not version_uptake.is_routine(
         secret, rollout.started_at
@@ -212,69 +239,78 @@ def _routine_uptake(
     return version_uptake.uptake_of(status.on_change_error, has_hook=bool(hook_of(secret)))
 
 
-def _followed(
+def _judge_follower(
     rollout: deliveries.RolloutRecord,
     target: deliveries.RolloutTarget,
     task: TaskRecord,
     facts: rollouts.Facts,
     now_s: float,
 ) -> deliveries.RolloutTarget:
-    """Return the target of a follower: its health check does not count."""
+    """Judge a follower by its files alone: its health check does not count."""
     status = facts.status.get(TaskId(task.id))
-    if status is not None and _in_place(rollout, task, status, facts):
-        return _moved(target, deliveries.TargetState.DONE, now_s)
-    return _unanswered(target, status, now_s, late=_is_late(rollout, target, facts, now_s))
+    if status is not None and _has_change(rollout, task, status, facts):
+        return _with_state(target, deliveries.TargetState.DONE, now_s)
+    return _judge_missing_files(target, status, now_s, late=_is_late(rollout, target, facts, now_s))
 
 
-def _proven(
+def _judge_with_policy(
     rollout: deliveries.RolloutRecord,
     target: deliveries.RolloutTarget,
     task: TaskRecord,
     facts: rollouts.Facts,
     now_s: float,
 ) -> deliveries.RolloutTarget:
+    """Judge a target of a rollout with a policy: it needs its files, and then lasting health."""
     status = facts.status.get(TaskId(task.id))
-    in_place = status is not None and _in_place(rollout, task, status, facts)
-    if status is not None and in_place and _health(task, status, facts) is False:
-        return _moved(target, deliveries.TargetState.FAILED, now_s, _complaint(status))
+    in_place = status is not None and _has_change(rollout, task, status, facts)
+    # Before the next test, because a task that is done can still fail by its health.
+    if status is not None and in_place and _judge_health(task, status, facts) is False:
+        return _with_state(
+            target, deliveries.TargetState.FAILED, now_s, _describe_ill_health(status)
+        )
     if target.state is deliveries.TargetState.DONE:
         return target
     late = _is_late(rollout, target, facts, now_s)
     if status is None or not in_place:
-        return _unanswered(target, status, now_s, late=late)
-    if _health(task, status, facts) is None:
+        return _judge_missing_files(target, status, now_s, late=late)
+    # The monitor time counts unbroken health, so it begins again after a gap.
+    if _judge_health(task, status, facts) is None:
         waiting = msgspec.structs.replace(target, healthy_since=None)
         state = deliveries.TargetState.FAILED if late else deliveries.TargetState.RELEASED
-        return _moved(waiting, state, now_s, _describe_silence(status) if late else "")
+        return _with_state(waiting, state, now_s, _describe_silence(status) if late else "")
     since = target.healthy_since if target.healthy_since is not None else now_s
     watched = msgspec.structs.replace(target, healthy_since=since)
-    over = now_s - since >= max(_policy(rollout).monitor_s, _proof_s(task, status, facts))
-    if not late and _routine_uptake(rollout, status, facts) is version_uptake.Uptake.NOTIFYING:
-        over = False
-    return _moved(
-        watched, deliveries.TargetState.DONE if over else deliveries.TargetState.RELEASED, now_s
+    has_passed = now_s - since >= max(
+        _require_policy(rollout).monitor_s, _proof_time_s(task, status, facts)
+    )
+    if not late and _find_routine_uptake(rollout, status, facts) is version_uptake.Uptake.NOTIFYING:
+        has_passed = False
+    return _with_state(
+        watched,
+        deliveries.TargetState.DONE if has_passed else deliveries.TargetState.RELEASED,
+        now_s,
     )
 
 
-def _proof_s(task: TaskRecord, status: TaskStatusRecord, facts: rollouts.Facts) -> float:
-    """Return how long to watch a restarted program that no health check judges."""
+def _proof_time_s(task: TaskRecord, status: TaskStatusRecord, facts: rollouts.Facts) -> float:
+    """Return how long to watch a restarted program that is unproven; 0 with a health check."""
     spec = facts.spec_of(task)
     is_checked = spec is not None and spec.health is not None
     is_unproven = UNPROVEN in parts_of(status.on_change_error)
     return LONGEST_PROOF_S if is_unproven and not is_checked else 0.0
 
 
-def _unanswered(
+def _judge_missing_files(
     target: deliveries.RolloutTarget, status: TaskStatusRecord | None, now_s: float, *, late: bool
 ) -> deliveries.RolloutTarget:
-    """Return a target whose files are not in place."""
+    """Judge a target whose files are not in place: it fails by an error, or once it is `late`."""
     waiting = msgspec.structs.replace(target, healthy_since=None)
     released_at = target.released_at or 0.0
-    # An older error concerns the previous change.
+    # An error from before the release concerns the previous change.
     if status is not None and status.error and (late or status.at >= released_at):
-        return _moved(waiting, deliveries.TargetState.FAILED, now_s, status.error)
+        return _with_state(waiting, deliveries.TargetState.FAILED, now_s, status.error)
     state = deliveries.TargetState.FAILED if late else deliveries.TargetState.RELEASED
-    return _moved(waiting, state, now_s, NO_FILES if late else "")
+    return _with_state(waiting, state, now_s, NO_FILES if late else "")
 
 
 def _is_late(
@@ -283,20 +319,27 @@ def _is_late(
     facts: rollouts.Facts,
     now_s: float,
 ) -> bool:
+    """Return whether the policy's patience with a released target is over.
+
+    After a restore, the time counts from the return of the target's node.
+    """
     since_s = max(target.released_at or now_s, facts.returned_at(target))
-    return now_s - since_s >= _policy(rollout).patience_s and not facts.is_awaited(target.node_id)
+    return now_s - since_s >= _require_policy(rollout).patience_s and not facts.is_awaited(
+        target.node_id
+    )
 
 
-def _policy(rollout: deliveries.RolloutRecord) -> UpdatePolicy:
+def _require_policy(rollout: deliveries.RolloutRecord) -> UpdatePolicy:
     if rollout.policy is None:
         raise InvariantViolation("a rollout without a policy has no steps to time")
     return rollout.policy
 
 
-def _health(task: TaskRecord, status: TaskStatusRecord, facts: rollouts.Facts) -> bool | None:
-    """Return the result of the service's health check; without a check, True.
+def _judge_health(task: TaskRecord, status: TaskStatusRecord, facts: rollouts.Facts) -> bool | None:
+    """Return whether a task is healthy, or None if that is not known yet.
 
-    A program that is restarted must run again first, also without a check.
+    A task without a health check is healthy. But a program that is being restarted must run again
+    first, with or without a check.
     """
     uptake = version_uptake.uptake_of(status.on_change_error)
     if uptake is version_uptake.Uptake.RESTARTING:
@@ -308,26 +351,28 @@ def _health(task: TaskRecord, status: TaskStatusRecord, facts: rollouts.Facts) -
 
 
 def _describe_silence(status: TaskStatusRecord) -> str:
+    """Return the error of a target whose health is still unknown when its time is up."""
     return RESTARTING if RESTARTING in parts_of(status.on_change_error) else NO_HEALTH
 
 
-def _complaint(status: TaskStatusRecord) -> str:
+def _describe_ill_health(status: TaskStatusRecord) -> str:
     if RESTART_FAILED in parts_of(status.on_change_error):
         return RESTART_FAILED
     return f"unhealthy: {status.health_detail}" if status.health_detail else "unhealthy"
 
 
-def _in_place(
+def _has_change(
     rollout: deliveries.RolloutRecord,
     task: TaskRecord,
     status: TaskStatusRecord,
     facts: rollouts.Facts,
 ) -> bool:
+    """Return whether a task reports the files of the rollout's version or spec."""
     if status.error:
         return False
     if rollout.what is deliveries.RolloutKind.ROTATE:
-        return _holds(status, facts.spec_of(task), rollout.secret_id, rollout.version)
-    return _holds_spec(task, status, facts, rollout.spec_number or 0)
+        return _has_version(status, facts.spec_of(task), rollout.secret_id, rollout.version)
+    return _has_spec(task, status, facts, rollout.spec_number or 0)
 
 
 def _is_back(
@@ -336,44 +381,48 @@ def _is_back(
     status: TaskStatusRecord,
     facts: rollouts.Facts,
 ) -> bool:
+    """Return whether a task reports the files that the rollback restores."""
     if status.error:
         return False
     if rollout.what is deliveries.RolloutKind.ROTATE:
-        return _holds(status, facts.spec_of(task), rollout.secret_id, rollout.before_version)
-    return _holds_spec(task, status, facts, rollout.back_spec_number or 0)
+        return _has_version(status, facts.spec_of(task), rollout.secret_id, rollout.before_version)
+    return _has_spec(task, status, facts, rollout.back_spec_number or 0)
 
 
-def _holds(
+def _has_version(
     status: TaskStatusRecord,
     spec: ServiceSpec | None,
     secret_id: SecretId | None,
     version: VersionNumber | None,
 ) -> bool:
-    mounted = [one.version for one in status.mounted if one.secret_id == secret_id]
+    """Return whether a task reports a version as the secret's current file."""
+    mounted = [file.version for file in status.mounted if file.secret_id == secret_id]
     if version is None or version not in mounted:
         return False
-    references = [one for one in (spec.references if spec else ()) if one.secret_id == secret_id]
-    if not any(one.previous for one in references):
+    references = [ref for ref in (spec.references if spec else ()) if ref.secret_id == secret_id]
+    if not any(ref.previous for ref in references):
         return True
-    # Until a rollback arrives, a task has its version only as `NAME.previous`, beside a later one.
-    return max(mounted) <= max(one.version or version for one in references)
+    # A service with `previous` has two versions. Before a rollback arrives, the wanted one is there
+    # already, but only as `NAME.previous`. So no later one may be left, unless it is pinned.
+    return max(mounted) <= max(ref.version or version for ref in references)
 
 
-def _holds_spec(
+def _has_spec(
     task: TaskRecord, status: TaskStatusRecord, facts: rollouts.Facts, number: int
 ) -> bool:
+    """Return whether a task reports the spec `number` or a later one, with all its versions."""
     service = facts.service.get(task.service_id)
     mounted: set[tuple[SecretId, VersionNumber | None]] = {
-        (m.secret_id, m.version) for m in status.mounted
+        (file.secret_id, file.version) for file in status.mounted
     }
     return (
         service is not None
         and status.spec_number >= number
-        and _wanted(service, task, facts) <= mounted
+        and _list_wanted_versions(service, task, facts) <= mounted
     )
 
 
-def _wanted(
+def _list_wanted_versions(
     service: ServiceRecord, task: TaskRecord, facts: rollouts.Facts
 ) -> set[tuple[SecretId, VersionNumber | None]]:
     return {
@@ -389,13 +438,16 @@ def _wanted(
     }
 
 
-def _moved(
+def _with_state(
     target: deliveries.RolloutTarget, state: deliveries.TargetState, now_s: float, error: str = ""
 ) -> deliveries.RolloutTarget:
+    """Return a target with this state and error; its time `at` changes only if they do."""
     if (state, error) == (target.state, target.error):
         return target
     return msgspec.structs.replace(target, state=state, at=now_s, error=error)
 
+
+# The state of the whole rollout.
 
 _OVER: Final = frozenset({deliveries.TargetState.DONE, deliveries.TargetState.GONE})
 _NAMED: Final = 3
@@ -405,14 +457,14 @@ _NAMED: Final = 3
 def step(
     rollout: deliveries.RolloutRecord, facts: rollouts.Facts, now_s: float
 ) -> deliveries.RolloutRecord:
-    """Return an open rollout with its next state; may release targets.
+    """Return an open rollout with its next state: judge the targets, then stop, wait or release.
 
     If the state changes to `rolling_back`, the same transaction must restore the previous version
     or spec (`rollback_steps`).
     """
     if rollout.state is deliveries.RolloutState.ROLLING_BACK:
-        return _rollback_step(rollout, facts, now_s)
-    rollout = msgspec.structs.replace(rollout, targets=_all_targets(rollout, facts, now_s))
+        return _advance_rollback(rollout, facts, now_s)
+    rollout = msgspec.structs.replace(rollout, targets=_add_new_targets(rollout, facts, now_s))
     followers = facts.followers(rollout)
     targets = tuple(
         with_current_state(rollout, target, facts, now_s, followers) for target in rollout.targets
@@ -420,15 +472,19 @@ def step(
     rollout = msgspec.structs.replace(rollout, targets=targets)
     own = [target for target in targets if target.service_id not in followers]
     if rollout.policy is None:
-        rollout = _paused_while_programs_fail(rollout, facts)
+        rollout = _pause_while_programs_fail(rollout, facts)
+    # Neither of these releases another group, but both end once their targets have succeeded.
     if rollout.policy is None or rollout.state is deliveries.RolloutState.PAUSED:
-        return _finished_if_complete(rollout, facts, followers, now_s)
+        return _finish_if_complete(rollout, facts, followers, now_s)
     failed = [target for target in own if target.state is deliveries.TargetState.FAILED]
     if failed and rollout.policy.on_failure is not FailureAction.CONTINUE:
-        return _stopped(rollout, rollout.policy, _why_stopped(rollout, failed, facts), now_s)
+        return _pause_or_roll_back(
+            rollout, rollout.policy, _explain_stop(rollout, failed, facts), now_s
+        )
     if any(target.state is deliveries.TargetState.RELEASED for target in own):
+        # A group is in progress, and the delay before the next one counts from its end.
         return msgspec.structs.replace(rollout, rested_since=None)
-    return _next_group(rollout, rollout.policy, own, facts, now_s)
+    return _release_next_group(rollout, rollout.policy, own, facts, now_s)
 
 
 def begin_rollback(
@@ -436,9 +492,11 @@ def begin_rollback(
 ) -> deliveries.RolloutRecord:
     """Return a rollout as rolling back; targets that were never changed are already back."""
 
-    def turned(target: deliveries.RolloutTarget) -> deliveries.RolloutTarget:
+    def turn_back(target: deliveries.RolloutTarget) -> deliveries.RolloutTarget:
         if target.state is deliveries.TargetState.GONE:
             return target
+        # A target with `before` has the change of a rollout that this one replaced, so it must go
+        # back too.
         if target.released_at is None and target.before is None:
             return msgspec.structs.replace(
                 target, state=deliveries.TargetState.BACK, at=now_s, error=""
@@ -449,7 +507,7 @@ def begin_rollback(
         rollout,
         state=deliveries.RolloutState.ROLLING_BACK,
         reason=reason,
-        targets=tuple(turned(target) for target in rollout.targets),
+        targets=tuple(turn_back(target) for target in rollout.targets),
         rested_since=None,
     )
 
@@ -460,7 +518,7 @@ def can_go_back(rollout: deliveries.RolloutRecord) -> bool:
 
 
 def newest_s(rollout: deliveries.RolloutRecord) -> float | None:
-    """Return the newest timestamp from which the rollout counts a wait, as unix seconds."""
+    """Return the newest timestamp from which the rollout counts a wait, in Unix seconds."""
     moments = [rollout.rested_since]
     for target in rollout.targets:
         moments += [target.released_at, target.healthy_since]
@@ -468,7 +526,10 @@ def newest_s(rollout: deliveries.RolloutRecord) -> float | None:
 
 
 def due_s(rollout: deliveries.RolloutRecord, now_s: float) -> float | None:
-    """Return when the rollout changes next even if nothing is reported, as unix seconds."""
+    """Return when the rollout must be judged again even without a report, in Unix seconds.
+
+    None: it has ended, or only a report can change it.
+    """
     policy = rollout.policy
     if rollout.finished_at is not None:
         return None
@@ -490,90 +551,114 @@ def due_s(rollout: deliveries.RolloutRecord, now_s: float) -> float | None:
     return min((moment for moment in moments if moment > now_s), default=None)
 
 
-def _next_group(
+def _release_next_group(
     rollout: deliveries.RolloutRecord,
     policy: UpdatePolicy,
     own: list[deliveries.RolloutTarget],
     facts: rollouts.Facts,
     now_s: float,
 ) -> deliveries.RolloutRecord:
-    """Release the next group of `own`, the targets that are no followers; none is in progress."""
+    """Release the canaries or the next group, if it is time; no group is in progress.
+
+    `own`: the targets that are no followers. When none of them is left, the followers are next.
+    """
     started = [
-        t for t in own if t.released_at is not None and t.state is not deliveries.TargetState.GONE
+        target
+        for target in own
+        if target.released_at is not None and target.state is not deliveries.TargetState.GONE
     ]
-    waiting = [t for t in own if t.state is deliveries.TargetState.PENDING]
-    unreachable = (t for t in own if t.state is deliveries.TargetState.UNREACHABLE)
-    down = [t for t in unreachable if not facts.is_awaited(t.node_id)]
+    waiting = [target for target in own if target.state is deliveries.TargetState.PENDING]
+    unreachable = (target for target in own if target.state is deliveries.TargetState.UNREACHABLE)
+    down = [target for target in unreachable if not facts.is_awaited(target.node_id)]
     if not rollout.canary_passed:
         lacking = policy.canary - len(started)
         # A canary must report, so nodes that are down are chosen last.
         canaries = [*waiting, *down][: max(lacking, 0)]
         if canaries:
-            return _released(rollout, canaries, now_s)
+            return _release_group(rollout, canaries, now_s)
+        # There is no task that could be a canary.
         if not started:
-            return rollout if _is_awaited(own, facts) else _last_group(rollout, facts, now_s)
+            return (
+                rollout
+                if _has_awaited_node(own, facts)
+                else _release_followers(rollout, facts, now_s)
+            )
         rollout = msgspec.structs.replace(rollout, canary_passed=True)
     rested_since = now_s if rollout.rested_since is None else rollout.rested_since
     rollout = msgspec.structs.replace(rollout, rested_since=rested_since)
     if not waiting:
-        return rollout if _is_awaited(own, facts) else _last_group(rollout, facts, now_s)
+        return (
+            rollout if _has_awaited_node(own, facts) else _release_followers(rollout, facts, now_s)
+        )
     if started and now_s - rested_since < policy.delay_s:
         return rollout
-    return _released(rollout, waiting[: policy.parallelism or None], now_s)
+    return _release_group(rollout, waiting[: policy.parallelism or None], now_s)
 
 
-def _is_awaited(targets: Iterable[deliveries.RolloutTarget], facts: rollouts.Facts) -> bool:
+def _has_awaited_node(targets: Iterable[deliveries.RolloutTarget], facts: rollouts.Facts) -> bool:
+    """Return whether a target is unreachable only because its node is awaited after a restore."""
     return any(
-        t.state is deliveries.TargetState.UNREACHABLE and facts.is_awaited(t.node_id)
-        for t in targets
+        target.state is deliveries.TargetState.UNREACHABLE and facts.is_awaited(target.node_id)
+        for target in targets
     )
 
 
-def _last_group(
+def _release_followers(
     rollout: deliveries.RolloutRecord, facts: rollouts.Facts, now_s: float
 ) -> deliveries.RolloutRecord:
-    """Release the followers; finish once each of them has a result."""
-    if waiting := [t for t in rollout.targets if t.state is deliveries.TargetState.PENDING]:
-        return _released(rollout, waiting, now_s)
+    """Release the followers; finish the rollout once each of them has a result."""
+    if waiting := [
+        target for target in rollout.targets if target.state is deliveries.TargetState.PENDING
+    ]:
+        return _release_group(rollout, waiting, now_s)
     if any(target.state is deliveries.TargetState.RELEASED for target in rollout.targets):
         return rollout
-    return _over(rollout, facts, now_s)
+    return _finish(rollout, facts, now_s)
 
 
-def _released(
+def _release_group(
     rollout: deliveries.RolloutRecord, group: Iterable[deliveries.RolloutTarget], now_s: float
 ) -> deliveries.RolloutRecord:
-    chosen = {_task(target) for target in group}
+    chosen = {_task_id_of(target) for target in group}
     targets = tuple(
-        released(target, now_s) if _task(target) in chosen else target for target in rollout.targets
+        released(target, now_s) if _task_id_of(target) in chosen else target
+        for target in rollout.targets
     )
     return msgspec.structs.replace(rollout, targets=targets, rested_since=None)
 
 
-def _over(
+def _finish(
     rollout: deliveries.RolloutRecord, facts: rollouts.Facts, now_s: float
 ) -> deliveries.RolloutRecord:
-    """Finish the rollout. Unreachable nodes are left out only if another target has a result."""
-    left = [t for t in rollout.targets if t.state is deliveries.TargetState.UNREACHABLE]
-    failed = [t for t in rollout.targets if t.state is deliveries.TargetState.FAILED]
+    """End a rollout that has nothing left to release, unless it must wait.
+
+    Nodes that are down are left behind, but only if another target has a result: a rollout that no
+    task has tried has shown nothing.
+    """
+    left_behind = [
+        target for target in rollout.targets if target.state is deliveries.TargetState.UNREACHABLE
+    ]
+    failed = [target for target in rollout.targets if target.state is deliveries.TargetState.FAILED]
     done = any(target.state is deliveries.TargetState.DONE for target in rollout.targets)
     if (
-        _is_awaited(left, facts)
-        or not _settled(rollout, facts)
-        or (left and not done and not failed)
+        _has_awaited_node(left_behind, facts)
+        or not _is_placement_settled(rollout, facts)
+        or (left_behind and not done and not failed)
     ):
         return rollout
-    said = [_failures(failed, facts)] if failed else []
-    said += [f"left behind: {_names(left, facts)}"] if left else []
+    reasons = [_describe_failures(failed, facts)] if failed else []
+    reasons += [f"left behind: {_name_targets(left_behind, facts)}"] if left_behind else []
     state = deliveries.RolloutState.FAILED if failed else deliveries.RolloutState.FINISHED
-    return msgspec.structs.replace(rollout, state=state, reason="; ".join(said), finished_at=now_s)
+    return msgspec.structs.replace(
+        rollout, state=state, reason="; ".join(reasons), finished_at=now_s
+    )
 
 
-def _why_stopped(
+def _explain_stop(
     rollout: deliveries.RolloutRecord, failed: list[deliveries.RolloutTarget], facts: rollouts.Facts
 ) -> str:
-    """Return the failures; if all are of foreign services, also how the owner overrules them."""
-    reason = _failures(failed, facts)
+    """Return why a rollout stops; if only other teams' services failed, how to overrule them."""
+    reason = _describe_failures(failed, facts)
     secret = facts.secret.get(rollout.secret_id or "")
     if facts.ownership is None or not isinstance(secret, SecretRecord):
         return reason
@@ -583,18 +668,19 @@ def _why_stopped(
     return f"{reason}; {describe_overruling(secret.name)}"
 
 
-def _paused_while_programs_fail(
+def _pause_while_programs_fail(
     rollout: deliveries.RolloutRecord, facts: rollouts.Facts
 ) -> deliveries.RolloutRecord:
+    """Pause a rollout without a policy while a restarted program fails, and resume it after."""
     failed = [target for target in rollout.targets if version_uptake.has_failed_program(target)]
     state = deliveries.RolloutState.PAUSED if failed else deliveries.RolloutState.RUNNING
     if state is rollout.state:
         return rollout
-    reason = _why_stopped(rollout, failed, facts) if failed else ""
+    reason = _explain_stop(rollout, failed, facts) if failed else ""
     return msgspec.structs.replace(rollout, state=state, reason=reason)
 
 
-def _stopped(
+def _pause_or_roll_back(
     rollout: deliveries.RolloutRecord, policy: UpdatePolicy, reason: str, now_s: float
 ) -> deliveries.RolloutRecord:
     if policy.on_failure is FailureAction.ROLLBACK and can_go_back(rollout):
@@ -602,53 +688,56 @@ def _stopped(
     return msgspec.structs.replace(rollout, state=deliveries.RolloutState.PAUSED, reason=reason)
 
 
-def _rollback_step(
+def _advance_rollback(
     rollout: deliveries.RolloutRecord, facts: rollouts.Facts, now_s: float
 ) -> deliveries.RolloutRecord:
+    """Judge the targets of a rollback, and end it once none is in progress."""
     targets = tuple(
         with_rollback_state(rollout, target, facts, now_s) for target in rollout.targets
     )
     rollout = msgspec.structs.replace(rollout, targets=targets)
     if any(target.state is deliveries.TargetState.RELEASED for target in targets):
         return rollout
-    failed = [t for t in targets if t.state is deliveries.TargetState.FAILED]
-    left = [t for t in targets if t.state is deliveries.TargetState.UNREACHABLE]
+    failed = [target for target in targets if target.state is deliveries.TargetState.FAILED]
+    not_back = [target for target in targets if target.state is deliveries.TargetState.UNREACHABLE]
     reason = rollout.reason
     if failed:
-        reason = f"{reason}; the way back failed: {_failures(failed, facts)}"
-    if left:
-        reason = f"{reason}; not back yet: {_names(left, facts)}"
+        reason = f"{reason}; the way back failed: {_describe_failures(failed, facts)}"
+    if not_back:
+        reason = f"{reason}; not back yet: {_name_targets(not_back, facts)}"
     state = deliveries.RolloutState.FAILED if failed else deliveries.RolloutState.ROLLED_BACK
     return msgspec.structs.replace(rollout, state=state, reason=reason, finished_at=now_s)
 
 
-def _finished_if_complete(
+def _finish_if_complete(
     rollout: deliveries.RolloutRecord,
     facts: rollouts.Facts,
     followers: Collection[ServiceId],
     now_s: float,
 ) -> deliveries.RolloutRecord:
-    """Finish a rollout that releases no group, once nothing is left but failed followers."""
-    left = [target for target in rollout.targets if target.state not in _OVER]
+    """End a rollout that releases no group, once only failed followers are not done or gone."""
+    remaining = [target for target in rollout.targets if target.state not in _OVER]
     if not all(
-        t.state is deliveries.TargetState.FAILED and t.service_id in followers for t in left
+        target.state is deliveries.TargetState.FAILED and target.service_id in followers
+        for target in remaining
     ):
         return rollout
-    if not _settled(rollout, facts):
+    if not _is_placement_settled(rollout, facts):
         return rollout
-    state = deliveries.RolloutState.FAILED if left else deliveries.RolloutState.FINISHED
+    state = deliveries.RolloutState.FAILED if remaining else deliveries.RolloutState.FINISHED
     return msgspec.structs.replace(
-        rollout, state=state, reason=_failures(left, facts), finished_at=now_s
+        rollout, state=state, reason=_describe_failures(remaining, facts), finished_at=now_s
     )
 
 
-def _all_targets(
+def _add_new_targets(
     rollout: deliveries.RolloutRecord, facts: rollouts.Facts, now_s: float
 ) -> tuple[deliveries.RolloutTarget, ...]:
-    """Return the targets, including tasks that were added since the rollout began."""
+    """Return the targets, followed by the tasks that were placed since the rollout began."""
+    # Such a rotation keeps no task at the old version, so a new task has the new one anyway.
     if rollout.what is deliveries.RolloutKind.ROTATE and not is_holding(rollout):
         return rollout.targets
-    known = {_task(target) for target in rollout.targets}
+    known = {_task_id_of(target) for target in rollout.targets}
     at_once = rollout.policy is None or includes_new_tasks(rollout)
     added = tuple(
         deliveries.RolloutTarget(
@@ -664,33 +753,36 @@ def _all_targets(
     return (*rollout.targets, *added)
 
 
-def _settled(rollout: deliveries.RolloutRecord, facts: rollouts.Facts) -> bool:
-    """Return whether placement is complete: tasks not placed yet belong to the rollout too."""
+def _is_placement_settled(rollout: deliveries.RolloutRecord, facts: rollouts.Facts) -> bool:
+    """Return whether an updated service has all its tasks; those still to come are targets too."""
     if rollout.what is deliveries.RolloutKind.ROTATE or rollout.service_id not in facts.service:
         return True
     return rollout.service_id in facts.settled
 
 
-def _failures(failed: list[deliveries.RolloutTarget], facts: rollouts.Facts) -> str:
-    said = [f"{_where(target, facts)}: {target.error}" for target in failed[:_NAMED]]
-    more = len(failed) - len(said)
-    return "; ".join([*said, f"and {more} more"] if more else said)
+def _describe_failures(failed: list[deliveries.RolloutTarget], facts: rollouts.Facts) -> str:
+    named = [f"{_name_target(target, facts)}: {target.error}" for target in failed[:_NAMED]]
+    more = len(failed) - len(named)
+    return "; ".join([*named, f"and {more} more"] if more else named)
 
 
-def _names(targets: list[deliveries.RolloutTarget], facts: rollouts.Facts) -> str:
-    said = [_where(target, facts) for target in targets[:_NAMED]]
-    more = len(targets) - len(said)
-    return ", ".join([*said, f"and {more} more"] if more else said)
+def _name_targets(targets: list[deliveries.RolloutTarget], facts: rollouts.Facts) -> str:
+    named = [_name_target(target, facts) for target in targets[:_NAMED]]
+    more = len(targets) - len(named)
+    return ", ".join([*named, f"and {more} more"] if more else named)
 
 
-def _where(target: deliveries.RolloutTarget, facts: rollouts.Facts) -> str:
+def _name_target(target: deliveries.RolloutTarget, facts: rollouts.Facts) -> str:
     service = facts.service.get(target.service_id)
     node = facts.names.get(target.node_id, target.node_id)
     return f"{service.name if service is not None else target.service_id} on {node}"
 
 
-def _task(target: deliveries.RolloutTarget) -> TaskId:
+def _task_id_of(target: deliveries.RolloutTarget) -> TaskId:
     return task_id(target.service_id, target.node_id)
+
+
+# The writes that begin a rollback.
 
 
 def rollback_steps(
@@ -700,9 +792,10 @@ def rollback_steps(
     now_s: float,
     request_id: str = "",
 ) -> list[Step]:
-    """Return the steps that begin the rollback of an open rollout; `request_id`: "" if automatic.
+    """Return the writes that begin the rollback of an open rollout, and restore its old state.
 
-    Raises Conflict if the previous state cannot be restored, InvalidReference if the previous spec
+    `request_id`: that of the operator's request, or "" if the policy rolls back by itself. Raises
+    Conflict if the previous state cannot be restored, and InvalidReference if the previous spec
     refers to a removed secret.
     """
     rollout = stored.record
@@ -712,8 +805,8 @@ def rollback_steps(
         raise Conflict("that would return to a version that an evicted node had")
     after = begin_rollback(rollout, reason, now_s)
     if rollout.what is deliveries.RolloutKind.ROTATE:
-        return [Replace(stored, after), *_version_back(view, rollout, now_s, request_id)]
-    return _spec_back(view, stored, after, now_s, request_id)
+        return [Replace(stored, after), *_restore_version(view, rollout, now_s, request_id)]
+    return _restore_spec(view, stored, after, now_s, request_id)
 
 
 def _restores_exposed(view: View, rollout: deliveries.RolloutRecord) -> bool:
@@ -724,11 +817,16 @@ def _restores_exposed(view: View, rollout: deliveries.RolloutRecord) -> bool:
     service = view.services.get(rollout.service_id or "")
     if service is None:
         return False
-    return bool(_exposed_in(view, spec_before(rollout)) - _exposed_in(view, service.record.spec))
+    return bool(
+        _list_exposed_versions(view, spec_before(rollout))
+        - _list_exposed_versions(view, service.record.spec)
+    )
 
 
-def _exposed_in(view: View, spec: ServiceSpec) -> set[tuple[SecretId, VersionNumber | None]]:
-    """Return the exposed versions that a spec's files have."""
+def _list_exposed_versions(
+    view: View, spec: ServiceSpec
+) -> set[tuple[SecretId, VersionNumber | None]]:
+    """Return the exposed versions that a task with this spec would get."""
     return {
         (reference.secret_id, number)
         for reference in spec.references
@@ -737,9 +835,10 @@ def _exposed_in(view: View, spec: ServiceSpec) -> set[tuple[SecretId, VersionNum
     }
 
 
-def _version_back(
+def _restore_version(
     view: View, rollout: deliveries.RolloutRecord, now_s: float, request_id: str
 ) -> list[Step]:
+    """Return the writes that make the earlier version primary again, and retire the failed one."""
     secret_id = rollout.secret_id
     secret = view.secrets.get(secret_id) if secret_id is not None else None
     if secret is None or secret_id is None or rollout.before_version is None:
@@ -762,17 +861,21 @@ def _version_back(
     )
     back = with_primary_replaced(view, secret.record, back, rollout.id)
     # Here and not by `duties.sweep`: the failed version must not be issued any more.
-    over = retire_unneeded(view, back, now_s)
-    return [Replace(secret, over.record), *value_removals(view, secret_id, over.destroyed)]
+    retired = retire_unneeded(view, back, now_s)
+    return [Replace(secret, retired.record), *value_removals(view, secret_id, retired.destroyed)]
 
 
-def _spec_back(
+def _restore_spec(
     view: View,
     stored: Stored[deliveries.RolloutRecord],
     after: deliveries.RolloutRecord,
     now_s: float,
     request_id: str,
 ) -> list[Step]:
+    """Return the writes that give the service its earlier spec again, under a new number.
+
+    `after`: the rollout in the state `rolling_back`.
+    """
     rollout = stored.record
     service = view.services.get(rollout.service_id) if rollout.service_id is not None else None
     if service is None:

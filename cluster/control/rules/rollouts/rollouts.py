@@ -1,13 +1,24 @@
-"""Creates rollouts, finds the tasks that they affect, and collects the records they are decided
-from. Pure.
+"""Creates the rollout of a change, and gathers the facts by which it advances. Pure.
 
-The rollout of a secret's version affects the tasks that follow the primary, the rollout of a spec
-the tasks of its service. Tasks that placement adds during the rollout are included. `progress`
-decides the next step. `store.indexes` knows which version or spec a task keeps until its turn.
+When a secret gets another primary version, or a service another spec (the manual says *settings*),
+the change is stored at once, but it has yet to reach the tasks. A rollout is the record of that: it
+has a *target* for each affected task, and an update policy that says how many may change at a time.
+A version affects the tasks that follow the primary, and a spec the tasks of its service. Tasks that
+placement adds meanwhile are included.
 
-A rollout that replaces an unfinished one starts from what the tasks have now. Its rollback restores
-the last version or spec that was rolled out successfully, never one of the unfinished rollout.
-Source: docs/how-to/grow.md#how-a-rollout-proceeds.
+Begin with `new_primary` and `create_for_update`. `progress` then decides each step, and
+`store.indexes` knows which version or spec a task keeps until its turn.
+
+The hard case is a change that replaces an unfinished one. Say that version 1 works, version 2 has
+failed on the canary, and an operator now stores version 3. The code calls 2 the version that is
+*left*, and 1 the *good* one: the last that was rolled out successfully.
+
+    task         keeps until its turn   then gets   after a rollback
+    the canary   2                      3           1
+    the others   1                      3           1
+
+So the new rollout starts from what each task has now, and its rollback never restores the change of
+the unfinished rollout. Source: docs/how-to/grow.md#how-a-rollout-proceeds.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
@@ -47,19 +58,17 @@ from strongroom.cluster.store.steps import Create, Replace, Step
 from strongroom.cluster.store.view import Stored, View
 
 V = TypeVar("V")
-# The policy of a rollout. A new secret version affects every service that follows the secret, so
-# the strictest of their policies applies to all, unless the operator overrides it for this change
-# (docs/how-to/grow.md#roll-out-safely), or the owner decides (`ownership`).
 
 _STRICTNESS: Final = (FailureAction.CONTINUE, FailureAction.PAUSE, FailureAction.ROLLBACK)
+"""The reactions to a failure, from the mildest to the strictest."""
 
 
 class LiveRecords(Mapping[str, V]):
-    """A mapping that looks up records in the view on access.
+    """A mapping that looks each record up in the view when it is asked for.
 
-    A view can have a hundred thousand secrets, of which a decision reads three. Valid until the
-    next await, as all reads of a view. `find`: returns the value of an id, or None; `ids`: yields
-    the possible ids.
+    A view can have a hundred thousand secrets, of which a decision reads three, so a copy would
+    cost too much. Like every read of a view, it is valid until the next await. `find` returns the
+    value of an id, or None; `ids` yields the ids that may have one.
     """
 
     def __init__(self, find: Callable[[str], V | None], ids: Callable[[], Iterator[str]]) -> None:
@@ -67,10 +76,10 @@ class LiveRecords(Mapping[str, V]):
         self._ids = ids
 
     def __getitem__(self, key: str) -> V:
-        found = self._find(key)
-        if found is None:
+        value = self._find(key)
+        if value is None:
             raise KeyError(key)
-        return found
+        return value
 
     def __iter__(self) -> Iterator[str]:
         return (key for key in self._ids() if key in self)
@@ -94,10 +103,13 @@ class Facts:
     """The records from which a rollout's state is computed."""
 
     service: Mapping[str, ServiceRecord]
+    """The services, by id."""
     secret: Mapping[str, VersionedRecord]
     """Secrets and configs, by id."""
     running: Mapping[str, TaskRecord]
+    """The tasks that are meant to run, by id."""
     status: Mapping[str, TaskStatusRecord]
+    """The last report of each task's agent, by task id."""
     settled: Container[str]
     """Services for which placement is complete."""
     ready: Container[str] = frozenset()
@@ -105,20 +117,22 @@ class Facts:
     names: Mapping[str, str] = field(default_factory=dict)
     """Node id -> name."""
     holds: RolloutHolds = field(default_factory=RolloutHolds)
+    """Which earlier version or spec each task keeps until it is released."""
     near: Callable[[deliveries.RolloutRecord], Iterable[TaskRecord]] | None = None
     """Returns the running tasks that a rollout may affect; None: all running tasks."""
     is_awaited: Callable[[str], bool] = lambda _node_id: False
     """Returns whether a node has yet to return after a restore or recovery."""
-    returned_at: Callable[[deliveries.RolloutTarget], float] = lambda _target: 0.0
-    """Returns when the node of a target that an earlier incarnation released returned, else 0."""
+    returned_at: Callable[[deliveries.RolloutTarget], float] = lambda _create_target: 0.0
+    """Returns when a target's node came back, if the target was released before a restore or
+    recovery; otherwise 0."""
     ownership: Ownership | None = None
-    """None: every service is the owner's."""
+    """Tells other teams' services from those of a secret's owner. None: all are the owner's."""
 
     def followers(self, rollout: deliveries.RolloutRecord) -> frozenset[ServiceId]:
         """Return the services of a rollout that have no say in it."""
         if self.ownership is None:
             return frozenset()
-        return self.ownership.followers(rollout, (one.service_id for one in rollout.targets))
+        return self.ownership.followers(rollout, (target.service_id for target in rollout.targets))
 
     def candidate_tasks(self, rollout: deliveries.RolloutRecord) -> Iterable[TaskRecord]:
         """Return every running task that a rollout affects, and perhaps others."""
@@ -134,22 +148,24 @@ class Facts:
 
 
 def facts_of(view: View, settled: Container[str] = frozenset()) -> Facts:
-    """Return the facts from the view; `settled`: from placement, see `Facts`."""
+    """Return the facts as the view has them. `settled` comes from placement; see `Facts`."""
     return Facts(
-        service=LiveRecords(lambda i: _record(view.services.get(i)), view.services.__iter__),
+        service=LiveRecords(lambda key: _record_of(view.services.get(key)), view.services.__iter__),
         secret=LiveRecords(
-            lambda i: _record(view.source(SecretId(i))),
+            lambda key: _record_of(view.source(SecretId(key))),
             lambda: iter((*view.secrets, *view.configs)),
         ),
-        running=LiveRecords(lambda i: _running(view.tasks.get(i)), view.tasks.__iter__),
+        running=LiveRecords(lambda key: _if_running(view.tasks.get(key)), view.tasks.__iter__),
         status=LiveRecords(
-            lambda i: _record(view.task_statuses.get(i)), view.task_statuses.__iter__
+            lambda key: _record_of(view.task_statuses.get(key)), view.task_statuses.__iter__
         ),
         settled=settled,
-        ready=LiveRecords(lambda i: _ready(view.node_statuses.get(i)), view.node_statuses.__iter__),
-        names=LiveRecords(lambda i: _name(view.nodes.get(i)), view.nodes.__iter__),
+        ready=LiveRecords(
+            lambda key: _if_ready(view.node_statuses.get(key)), view.node_statuses.__iter__
+        ),
+        names=LiveRecords(lambda key: _name_of(view.nodes.get(key)), view.nodes.__iter__),
         holds=view.holds,
-        near=partial(_near, view),
+        near=partial(_list_candidate_tasks, view),
         is_awaited=partial(is_awaited, view),
         returned_at=partial(_find_return_time, view),
         ownership=Ownership(view),
@@ -159,34 +175,37 @@ def facts_of(view: View, settled: Container[str] = frozenset()) -> Facts:
 def _find_return_time(view: View, target: deliveries.RolloutTarget) -> float:
     if target.released_at is None or not is_inherited(view, target.released_at):
         return 0.0
-    status = _ready(view.node_statuses.get(target.node_id))
+    status = _if_ready(view.node_statuses.get(target.node_id))
     return 0.0 if status is None else status.since
 
 
-def _record(stored: Stored[R] | None) -> R | None:
+def _record_of(stored: Stored[R] | None) -> R | None:
     return stored.record if stored is not None else None
 
 
-def _running(stored: Stored[TaskRecord] | None) -> TaskRecord | None:
-    task = _record(stored)
+def _if_running(stored: Stored[TaskRecord] | None) -> TaskRecord | None:
+    task = _record_of(stored)
     return task if task is not None and task.state is TaskState.RUNNING else None
 
 
-def _ready(stored: Stored[NodeStatusRecord] | None) -> NodeStatusRecord | None:
-    status = _record(stored)
+def _if_ready(stored: Stored[NodeStatusRecord] | None) -> NodeStatusRecord | None:
+    status = _record_of(stored)
     return status if status is not None and status.state is NodeState.READY else None
 
 
-def _name(stored: Stored[NodeRecord] | None) -> str | None:
+def _name_of(stored: Stored[NodeRecord] | None) -> str | None:
     return stored.record.name if stored is not None else None
 
 
-def _near(view: View, rollout: deliveries.RolloutRecord) -> list[TaskRecord]:
+def _list_candidate_tasks(view: View, rollout: deliveries.RolloutRecord) -> list[TaskRecord]:
+    """Return the running tasks of the rollout's service, or of the services with its secret."""
     services = {rollout.service_id} if rollout.service_id is not None else set()
     if rollout.secret_id is not None:
         referring = view.services_referring_to(rollout.secret_id)
         services |= {ServiceId(stored.record.id) for stored in referring}
-    tasks = (stored.record for one in services for stored in view.tasks_of_service(one))
+    tasks = (
+        stored.record for service_id in services for stored in view.tasks_of_service(service_id)
+    )
     return [task for task in tasks if task.state is TaskState.RUNNING]
 
 
@@ -215,7 +234,7 @@ def supersede(view: View, by: deliveries.RolloutRecord) -> list[Replace]:
             ),
         )
         for stored in view.open_rollouts()
-        if _same_object(stored.record, by)
+        if _has_same_object(stored.record, by)
     ]
 
 
@@ -227,29 +246,35 @@ def outdated(
     The end counts, not the start: a client that waits for a long rollout must still find it after
     its end, even if many others began and ended in the meantime.
     """
-    ended = [(at, s.record.id, s) for s in rollouts if (at := s.record.finished_at) is not None]
-    ended.sort(key=lambda one: one[:2])
+    ended = [
+        (at, stored.record.id, stored)
+        for stored in rollouts
+        if (at := stored.record.finished_at) is not None
+    ]
+    ended.sort(key=lambda entry: entry[:2])
     return [stored for _, _, stored in ended[:-KEPT_ROLLOUTS]]
 
 
 def desired_version(
     reference: SecretReference, secret: VersionedRecord | None, earlier: VersionNumber | None = None
 ) -> VersionNumber | None:
-    """Return the version that a task should have, or None if the secret was removed.
+    """Return the version that a task should have: the pinned one, else `earlier`, else the primary.
 
-    `earlier`: the version that an open rollout keeps for the task.
+    `earlier`: the version that an open rollout keeps for the task. The result is None if the secret
+    was removed, and the reference pins no version.
     """
     if reference.version is not None or secret is None:
         return reference.version
     return earlier or secret.primary.number
 
 
-def _same_object(one: deliveries.RolloutRecord, other: deliveries.RolloutRecord) -> bool:
-    if one.id == other.id or one.what is not other.what:
+def _has_same_object(first: deliveries.RolloutRecord, second: deliveries.RolloutRecord) -> bool:
+    """Return whether two different rollouts change the same secret or service."""
+    if first.id == second.id or first.what is not second.what:
         return False
-    if one.what is deliveries.RolloutKind.ROTATE:
-        return one.secret_id == other.secret_id
-    return one.service_id == other.service_id
+    if first.what is deliveries.RolloutKind.ROTATE:
+        return first.secret_id == second.secret_id
+    return first.service_id == second.service_id
 
 
 class PolicyChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -274,21 +299,26 @@ def policy_for(
 ) -> UpdatePolicy | None:
     """Return the policy of a rollout to services with these specs.
 
-    None: to all tasks at once and without health checks. Raises InvalidRequest if `change` is out
-    of range.
+    A new version affects every service that follows the secret, so the strictest of their policies
+    applies to all, unless the operator overrides it with `change`
+    (docs/how-to/grow.md#roll-out-safely).
+
+    None: nothing asks for more than a change of all tasks at once, without health checks. Raises
+    InvalidRequest if `change` is out of range.
     """
     if change.at_once:
         return None
-    known = tuple(specs)
-    policy = _changed(_strictest([spec.update for spec in known]), change)
-    checked = any(spec.health is not None for spec in known)
-    gated = policy.canary or policy.parallelism or policy.delay_s or policy.monitor_s
-    if gated or checked or policy.on_failure is not FailureAction.PAUSE:
+    all_specs = tuple(specs)
+    policy = _apply_overrides(_combine_strictest([spec.update for spec in all_specs]), change)
+    has_health_check = any(spec.health is not None for spec in all_specs)
+    has_stages = policy.canary or policy.parallelism or policy.delay_s or policy.monitor_s
+    if has_stages or has_health_check or policy.on_failure is not FailureAction.PAUSE:
         return policy
     return None
 
 
-def _strictest(policies: list[UpdatePolicy]) -> UpdatePolicy:
+def _combine_strictest(policies: list[UpdatePolicy]) -> UpdatePolicy:
+    """Return the strictest value of each setting; a parallelism of 0 means no limit."""
     if not policies:
         return UpdatePolicy()
     limited = [policy.parallelism for policy in policies if policy.parallelism]
@@ -302,7 +332,7 @@ def _strictest(policies: list[UpdatePolicy]) -> UpdatePolicy:
     )
 
 
-def _changed(policy: UpdatePolicy, change: PolicyChange) -> UpdatePolicy:
+def _apply_overrides(policy: UpdatePolicy, change: PolicyChange) -> UpdatePolicy:
     """Return the policy with the fields that `change` sets. Raises InvalidRequest."""
     fields = {name: getattr(change, name) for name in UpdatePolicy.__struct_fields__}
     overrides = {name: value for name, value in fields.items() if value is not None}
@@ -345,8 +375,9 @@ def new_primary(
     if reason := describe_damaged_value(view, stored.record, after.primary.number):
         raise IntegrityError(reason)
     left = stored.record.primary.number
-    if _good_version(view, SecretId(after.id), left) != left and not hook_of(after):
-        # Its rollout did not prove it. With a hook it is nevertheless what the third party knows.
+    if _find_good_version(view, SecretId(after.id), left) != left and not hook_of(after):
+        # The version that is left never finished its rollout, so a plain `secret rollback` skips
+        # it. With a hook it is not skipped, because it is what the third party knows.
         after = versions.passed_over(after, left)
     after = with_primary_replaced(view, stored.record, after, rollout_id)
     rollout = create_for_rotation(view, stored.record, after, rollout_id, by, change)
@@ -357,6 +388,7 @@ def new_primary(
 _PROVEN: Final = frozenset(
     {deliveries.TargetState.DONE, deliveries.TargetState.GONE, deliveries.TargetState.UNREACHABLE}
 )
+"""The states of a target that do not speak against a change; see `_is_proven`."""
 
 
 def create_for_rotation(
@@ -371,20 +403,23 @@ def create_for_rotation(
     secret_id = SecretId(after.id)
     version, left = after.primary.number, before.primary.number
     tasks = affected_tasks(view, secret_id)
-    good = _good_version(view, secret_id, left)
+    good = _find_good_version(view, secret_id, left)
+    # While the owner decides (`ownership`), the policies of other teams' services do not count.
     followers: frozenset[ServiceId] = frozenset()
     if owner_decides(after, good):
         followers = Ownership(view).foreign(after, (task.service_id for task, _ in tasks))
     policy = policy_for((spec for task, spec in tasks if task.service_id not in followers), change)
     if policy is None and not change.at_once:
+        # If a restarted program fails with the version that is left, the one before is the good
+        # one.
         failed = find_paused_by_program(view, secret_id)
         good = (failed.before_version if failed is not None else None) or good
     now_s = after.updated_at
     targets = [
-        _target(
+        _create_target(
             task,
             None if policy is not None else now_s,
-            _unless(view.holds.version(task, secret_id) or left, good),
+            _unless_good(view.holds.version(task, secret_id) or left, good),
         )
         for task, _ in tasks
     ]
@@ -435,36 +470,45 @@ def create_for_update(
 ) -> deliveries.RolloutRecord:
     """Return the rollout of a service's spec to its tasks; `before`: None for a new service.
 
-    A new service, and a change that nodes do not see, go to all tasks at once.
+    A new service goes to all tasks at once. So does a change that nodes do not see, such as of the
+    replicas, unless an earlier update is still under way.
     """
     service_id = ServiceId(after.id)
-    open_one = _open_rollout(view, service_id)
-    unseen = before is not None and open_one is None and _seen(before.spec) == _seen(after.spec)
-    policy = policy_for([after.spec], AT_ONCE if before is None or unseen else change)
+    unfinished = _find_holding_rollout(view, service_id)
+    is_unseen = (
+        before is not None
+        and unfinished is None
+        and _as_nodes_see(before.spec) == _as_nodes_see(after.spec)
+    )
+    policy = policy_for([after.spec], AT_ONCE if before is None or is_unseen else change)
     now_s = after.updated_at
     stored = (task.record for task in view.tasks_of_service(service_id))
-    tasks = sorted((t for t in stored if t.state is TaskState.RUNNING), key=lambda task: task.id)
+    tasks = sorted(
+        (task for task in stored if task.state is TaskState.RUNNING), key=lambda task: task.id
+    )
     rollout = deliveries.RolloutRecord(
         id=rollout_id,
         what=deliveries.RolloutKind.SERVICE,
         name=after.name,
         service_id=service_id,
         spec_number=after.spec_number,
-        targets=tuple(_target(task, now_s, None) for task in tasks),
+        targets=tuple(_create_target(task, now_s, None) for task in tasks),
         started_at=now_s,
         started_by=by,
         canary_passed=True,
     )
     if before is None or policy is None:
         return rollout
+    # The rollout carries every spec that a task keeps until its turn, and the one for a rollback.
     left = deliveries.EarlierSpec(before.spec_number, before.spec)
-    good = _good_spec(open_one, left)
-    own = {task.id: view.holds.spec(task) or left for task in tasks}
-    kept = {one.number: one for one in (good, *own.values())}
+    good = _find_good_spec(unfinished, left)
+    current = {task.id: view.holds.spec(task) or left for task in tasks}
+    kept = {earlier.number: earlier for earlier in (good, *current.values())}
     return msgspec.structs.replace(
         rollout,
         targets=tuple(
-            _target(task, None, _unless(own[task.id].number, good.number)) for task in tasks
+            _create_target(task, None, _unless_good(current[task.id].number, good.number))
+            for task in tasks
         ),
         policy=policy,
         before_spec_number=good.number,
@@ -473,9 +517,10 @@ def create_for_update(
     )
 
 
-def _target(
+def _create_target(
     task: TaskRecord, released_at: float | None, before: int | None
 ) -> deliveries.RolloutTarget:
+    """Return a task's target: released at `released_at`, or with None, pending at `before`."""
     state = (
         deliveries.TargetState.PENDING if released_at is None else deliveries.TargetState.RELEASED
     )
@@ -488,36 +533,40 @@ def _target(
     )
 
 
-def _unless(number: int, good: int) -> int | None:
-    """Return the number that a target keeps, or None if it is the one that a rollback restores."""
+def _unless_good(number: int, good: int) -> int | None:
+    """Return the number that a target keeps, or None if it is `good`, which the rollout records."""
     return None if number == good else number
 
 
-def _open_rollout(view: View, changes: SecretId | ServiceId) -> deliveries.RolloutRecord | None:
+def _find_holding_rollout(
+    view: View, object_id: SecretId | ServiceId
+) -> deliveries.RolloutRecord | None:
     """Return the rollout of a secret or service that keeps tasks at a previous state, or None."""
     for stored in view.open_rollouts():
         rollout = stored.record
-        if changes in {rollout.secret_id, rollout.service_id} and is_holding(rollout):
+        if object_id in {rollout.secret_id, rollout.service_id} and is_holding(rollout):
             return rollout
     return None
 
 
 def _is_proven(rollout: deliveries.RolloutRecord) -> bool:
+    """Return whether an unfinished rollout has worked wherever it could, and at least once."""
     states = {target.state for target in rollout.targets}
     return deliveries.TargetState.DONE in states and states <= _PROVEN
 
 
-def _good_version(view: View, secret_id: SecretId, left: VersionNumber) -> VersionNumber:
-    open_one = _open_rollout(view, secret_id)
-    if open_one is None or _is_proven(open_one):
+def _find_good_version(view: View, secret_id: SecretId, left: VersionNumber) -> VersionNumber:
+    """Return the version that a rollback is to restore: `left`, unless its rollout is in doubt."""
+    unfinished = _find_holding_rollout(view, secret_id)
+    if unfinished is None or _is_proven(unfinished):
         return left
-    return open_one.before_version or left
+    return unfinished.before_version or left
 
 
 def took_back_previous(view: View, service: ServiceRecord) -> bool:
-    """Return whether a rollout gave the service its present spec because the previous one failed.
+    """Return whether a rollback gave the service its present spec, because the previous one failed.
 
-    Finished rollouts are kept for a while only.
+    Finished rollouts are kept for a while only; after that, the result is False.
     """
     return any(
         stored.record.service_id == service.id
@@ -526,16 +575,17 @@ def took_back_previous(view: View, service: ServiceRecord) -> bool:
     )
 
 
-def _good_spec(
-    open_one: deliveries.RolloutRecord | None, left: deliveries.EarlierSpec
+def _find_good_spec(
+    unfinished: deliveries.RolloutRecord | None, left: deliveries.EarlierSpec
 ) -> deliveries.EarlierSpec:
-    if open_one is None or _is_proven(open_one):
+    """Return the spec that a rollback is to restore: `left`, unless its rollout is in doubt."""
+    if unfinished is None or _is_proven(unfinished):
         return left
-    number = open_one.before_spec_number
-    return next((one for one in open_one.held_specs if one.number == number), left)
+    number = unfinished.before_spec_number
+    return next((earlier for earlier in unfinished.held_specs if earlier.number == number), left)
 
 
-def _seen(spec: ServiceSpec) -> ServiceSpec:
+def _as_nodes_see(spec: ServiceSpec) -> ServiceSpec:
     """Return a spec without the fields that nodes do not see."""
     return msgspec.structs.replace(
         spec, constraints=(), replicas=None, labels={}, update=UpdatePolicy()

@@ -1,16 +1,32 @@
 """The state machine of a rotation that managers carry out, by schedule or on request. Pure.
 
+A password lives in two places: in the store, and at the *third party* that checks it, such as a
+database. No transaction covers both, and programs must be able to log in all the time. So a *hook*
+changes the third party in steps, between which the old and the new password both work:
+
+    generate   store a new value, which no node gets yet
+    prepare    the hook makes the third party accept it too
+    push       make it the primary version, and start its rollout
+    confirm    once the nodes that are up have it, the hook checks it
+    retire     after the overlap, the hook revokes the old value
+
+A rotation that fails undoes what it has done:
+
+    revert     make the old version primary again, unless it is exposed
+    rollback   the hook revokes the new value
+
     generate --> prepare --> push --> confirm --> retire --> done
                     |          |         |           |
                     |          |         `> revert   `> done, with the revocation owed
                     `----------`----> rollback <--'  --> failed
 
-The hook is called in prepare, confirm, retire and rollback; a rotation without a hook skips these
-steps. Until push, the old version is primary and the new one is not issued. A rotation that fails
-later makes the old version primary again, unless that is exposed. Each call is recorded before it
-is made, so if the holder of the duty fails, the next one repeats the call with the same operation
-id. A revocation that a rotation ends without stays owed (`revocations`). Source:
-docs/how-to/hooks.md#steps-of-a-rotation.
+A rotation without a hook skips the hook's calls. A revocation that a rotation ends without stays
+*owed*, and is carried out later (`revocations`).
+
+This module only decides. `duties.rotations` collects the facts with `facts_for`, asks `next_move`,
+carries the move out, and passes a hook's result to `after_success` or `after_failure`. Each call is
+recorded before it is made, so if that manager fails, the next one repeats the call with the same
+operation id. Source: docs/how-to/hooks.md#steps-of-a-rotation.
 """
 
 from collections.abc import Collection, Iterator
@@ -46,27 +62,30 @@ from strongroom.cluster.store.steps import Remove
 from strongroom.cluster.store.view import Stored, View
 
 _NEEDING_BOTH = frozenset({secrets.RotationStep.CONFIRM, secrets.RotationStep.REVERT})
+"""The steps in which the new version is primary, but the old one may still have to return."""
 
 
 def rotations_of(view: View, secret_id: SecretId) -> list[Stored[secrets.RotationRecord]]:
     """Return the rotations of a secret, the newest last."""
-    found = view.rotations_of(secret_id)
-    return sorted(found, key=lambda stored: (stored.record.started_at, stored.record.id))
+    rotations = view.rotations_of(secret_id)
+    return sorted(rotations, key=lambda stored: (stored.record.started_at, stored.record.id))
 
 
 def get_open(view: View, secret_id: SecretId) -> Stored[secrets.RotationRecord] | None:
     """Return the unfinished rotation of a secret, or None; there is at most one."""
-    running = (s for s in rotations_of(view, secret_id) if s.record.finished_at is None)
+    running = (
+        stored for stored in rotations_of(view, secret_id) if stored.record.finished_at is None
+    )
     return next(running, None)
 
 
 def get_latest(view: View, secret_id: SecretId) -> secrets.RotationRecord | None:
     """Return the unfinished rotation of a secret, else the latest finished one, or None."""
-    found = rotations_of(view, secret_id)
-    if not found:
+    rotations = rotations_of(view, secret_id)
+    if not rotations:
         return None
-    running = (s.record for s in found if s.record.finished_at is None)
-    return next(running, found[-1].record)
+    running = (stored.record for stored in rotations if stored.record.finished_at is None)
+    return next(running, rotations[-1].record)
 
 
 def hook_knows_version(view: View, secret: secrets.SecretRecord, number: int) -> bool:
@@ -97,11 +116,13 @@ def new_rotation(
     *,
     request_id: str = "",
 ) -> secrets.RotationRecord:
-    """Return a new rotation of a secret. Raises InvalidRequest without `made` and a schedule.
+    """Return a new rotation of a secret, in its first step.
 
-    `made`: how to generate the value; None: as the schedule says. `request_id`: empty for a
-    scheduled rotation, which uses the operation's id. The secret's hook is always called, because
-    the third party would refuse a value that it does not know.
+    `operation`: its id. `by`: who requested it. `made`: how to generate the value; None: as the
+    schedule says. `request_id`: empty for a scheduled rotation, which uses its own id. The secret's
+    hook is always called, because the third party would refuse a value that it does not know.
+
+    Raises InvalidRequest if there is neither `made` nor a schedule.
     """
     schedule = secret.schedule
     if made is None and schedule is None:
@@ -130,15 +151,15 @@ def candidate_removal(view: View, rotation: secrets.RotationRecord) -> list[Remo
     secret = view.secrets.get(rotation.secret_id)
     if secret is not None and versions.find(secret.record, rotation.version) is not None:
         return []
-    found = view.secret_values.version(rotation.secret_id, rotation.version)
-    return [Remove(found)] if found is not None else []
+    value = view.secret_values.version(rotation.secret_id, rotation.version)
+    return [Remove(value)] if value is not None else []
 
 
 def rotation_removals(view: View, secret_id: SecretId) -> list[Remove]:
     """Return the steps that remove all rotations of a secret and their unused values."""
-    found = rotations_of(view, secret_id)
-    values = [step for stored in found for step in candidate_removal(view, stored.record)]
-    return [*(Remove(stored) for stored in found), *values]
+    rotations = rotations_of(view, secret_id)
+    values = [step for stored in rotations for step in candidate_removal(view, stored.record)]
+    return [*(Remove(stored) for stored in rotations), *values]
 
 
 def next_time(every_s: float, now_s: float, entropy: Entropy) -> float | None:
@@ -148,6 +169,8 @@ def next_time(every_s: float, now_s: float, entropy: Entropy) -> float | None:
     """
     return now_s + every_s * entropy.uniform(0.95, 1.0) if every_s else None
 
+
+# The state machine.
 
 ATTEMPTS: Final = 5
 """Calls of a hook in one step before the rotation is rolled back; `retire` has no limit."""
@@ -168,25 +191,28 @@ class Facts:
     """The facts from which a step is decided."""
 
     secret: secrets.SecretRecord | None
+    """None: it was removed."""
     moving: bool
     """Whether a rollout of the secret has yet to reach a node that is up."""
     reached: bool
-    """Whether every node that is up has taken up the new version, or failed with it
+    """Whether on every node that is up, the programs use the new version or have failed with it
     (`version_uptake`)."""
     pinned: Collection[int]
     """Versions that may not be revoked, because specs pin them."""
     stores_revocations: bool = True
-    """Whether a revocation stays owed after the rotation's end."""
+    """Whether the store's format can record a revocation that is owed after the rotation's end."""
     waits_for_restore: str = ""
-    """Why it makes no move after a restore or recovery; see `rules.restored`."""
+    """Why the rotation must wait after a restore or recovery, or ""; see `recovery.restored`."""
     is_stopped_by_others: bool = False
     """Whether a service of another team made its rollout fail."""
     waits_for_first_task: bool = False
     """Whether its revocation would lock out every task; see `waits_for_first_task`."""
     has_failed_program: bool = False
-    """Whether its rollout last saw a restarted program fail, and has no policy that decides."""
+    """Whether a restarted program has failed, in a rollout without a policy to decide about that.
+    """
     waits_for_program: bool = False
-    """Whether the previous version is the way back from that; see `waits_for_program`."""
+    """Whether the previous version stays valid as the way back from that; see `waits_for_program`.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -221,14 +247,15 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class WriteState:
-    """Write `record`; `drop`: also remove the new value, which was never issued."""
+    """Store the rotation's next state."""
 
     record: secrets.RotationRecord
     drop: bool = False
+    """Whether to remove the new value too, which was never issued."""
     is_revoked: bool = False
     """Whether the hook has just carried out the rotation's revocation."""
     hook_error: str = ""
-    """Why it has not, if the record does not say so."""
+    """Why the hook could not revoke, if `record` does not say so."""
 
 
 _NOT_REACHED: Final = Wait("the new version is not in place on every node that is up")
@@ -240,37 +267,44 @@ Move = Wait | Generate | Push | Revert | Call | WriteState
 def next_move(rotation: secrets.RotationRecord, facts: Facts, now_s: float) -> Move:
     """Return the next move of an unfinished rotation."""
     if facts.secret is None:
-        return WriteState(_failed(rotation, "the secret was removed", now_s))
+        return WriteState(_with_failure(rotation, "the secret was removed", now_s))
     if facts.waits_for_restore:
         return Wait(facts.waits_for_restore)
-    return _move_of_step(rotation, facts.secret, facts, now_s)
+    return _decide_move(rotation, facts.secret, facts, now_s)
 
 
-def _move_of_step(
+def _decide_move(
     rotation: secrets.RotationRecord, secret: secrets.SecretRecord, facts: Facts, now_s: float
 ) -> Move:
     match rotation.step:
         case secrets.RotationStep.GENERATE:
-            return Generate() if _is_unchanged(rotation, secret) else _superseded(rotation, now_s)
+            return (
+                Generate()
+                if _is_unchanged(rotation, secret)
+                else _end_as_superseded(rotation, now_s)
+            )
         case secrets.RotationStep.PREPARE:
-            return _prepare(rotation, secret, now_s)
+            return _decide_prepare(rotation, secret, now_s)
         case secrets.RotationStep.PUSH:
-            return Push() if _is_unchanged(rotation, secret) else _roll_back(rotation, BY_HAND)
+            return Push() if _is_unchanged(rotation, secret) else _begin_rollback(rotation, BY_HAND)
         case secrets.RotationStep.CONFIRM:
-            return _confirm(rotation, secret, facts, now_s)
+            return _decide_confirm(rotation, secret, facts, now_s)
         case secrets.RotationStep.RETIRE:
-            return _retire(rotation, secret, facts, now_s)
+            return _decide_retire(rotation, secret, facts, now_s)
         case secrets.RotationStep.REVERT:
-            return _revert(rotation, secret, now_s)
+            return _decide_revert(rotation, secret, now_s)
         case secrets.RotationStep.ROLLBACK:
-            return _rollback(rotation, secret, facts, now_s)
+            return _decide_rollback(rotation, secret, facts, now_s)
         case secrets.RotationStep.DONE | secrets.RotationStep.FAILED:
             return Wait("it is over")
     assert_never(rotation.step)
 
 
 def with_attempt(rotation: secrets.RotationRecord, now_s: float) -> secrets.RotationRecord:
-    """Return the rotation with another attempt, to be written before the hook is called."""
+    """Return the rotation with another attempt, to be written before the hook is called.
+
+    The time of the next attempt is set already, so it also holds if this manager fails in the call.
+    """
     attempts = rotation.attempts + 1
     return msgspec.structs.replace(
         rotation, attempts=attempts, next_try_at=now_s + back_off_s(attempts)
@@ -295,15 +329,16 @@ def after_success(rotation: secrets.RotationRecord, now_s: float) -> WriteState:
     """Return what follows after the hook succeeded in the current step."""
     match rotation.step:
         case secrets.RotationStep.PREPARE:
-            return WriteState(_at(rotation, secrets.RotationStep.PUSH))
+            return WriteState(_with_step(rotation, secrets.RotationStep.PUSH))
         case secrets.RotationStep.CONFIRM:
-            return WriteState(_at(rotation, secrets.RotationStep.RETIRE))
+            return WriteState(_with_step(rotation, secrets.RotationStep.RETIRE))
         case secrets.RotationStep.RETIRE:
             return WriteState(
-                _over(rotation, secrets.RotationStep.DONE, "", now_s), is_revoked=True
+                _with_end(rotation, secrets.RotationStep.DONE, "", now_s), is_revoked=True
             )
         case _:
-            return replace(_dropped(rotation, rotation.error, now_s), is_revoked=True)
+            # `rollback`, the only other step with a call: the rotation ends with its first error.
+            return replace(_end_rollback(rotation, rotation.error, now_s), is_revoked=True)
 
 
 def after_failure(
@@ -317,31 +352,35 @@ def after_failure(
         if rotation.attempts < ATTEMPTS:
             return WriteState(rotation)
         error = f"{rotation.error}; taking it back failed too ({why}); {_STAYS}"
-        return replace(_dropped(rotation, error, now_s), hook_error=f"rollback: {why}")
+        return replace(_end_rollback(rotation, error, now_s), hook_error=f"rollback: {why}")
+    # `retire` is never given up: the new credential is confirmed, and only the revocation is left.
     noted = msgspec.structs.replace(rotation, error=f"{rotation.step.value}: {why}")
     if (
         rotation.attempts < ATTEMPTS and not is_final
     ) or rotation.step is secrets.RotationStep.RETIRE:
         return WriteState(noted)
     if rotation.step is secrets.RotationStep.CONFIRM:
-        return WriteState(_at(noted, secrets.RotationStep.REVERT, noted.error))
-    return _roll_back(noted, noted.error)
+        return WriteState(_with_step(noted, secrets.RotationStep.REVERT, noted.error))
+    return _begin_rollback(noted, noted.error)
 
 
 def after_abort(rotation: secrets.RotationRecord, why: str, now_s: float) -> WriteState:
-    """Return what follows if an operator or the next rotation ends this one."""
+    """Return what follows if an operator or the next rotation ends this one.
+
+    The further it has come, the more must be undone. From `retire` on, the new version stays.
+    """
     match rotation.step:
         case secrets.RotationStep.GENERATE:
-            return WriteState(_failed(rotation, why, now_s))
+            return WriteState(_with_failure(rotation, why, now_s))
         case secrets.RotationStep.PREPARE | secrets.RotationStep.PUSH:
-            return _roll_back(rotation, why)
+            return _begin_rollback(rotation, why)
         case secrets.RotationStep.CONFIRM:
-            return WriteState(_at(rotation, secrets.RotationStep.REVERT, why))
+            return WriteState(_with_step(rotation, secrets.RotationStep.REVERT, why))
         case secrets.RotationStep.RETIRE:
             stays = f"version {rotation.previous} may still be accepted by the third party"
-            return WriteState(_failed(rotation, f"{why}; {stays}", now_s))
+            return WriteState(_with_failure(rotation, f"{why}; {stays}", now_s))
         case secrets.RotationStep.ROLLBACK:
-            return _dropped(rotation, f"{rotation.error or why}; {_STAYS}", now_s)
+            return _end_rollback(rotation, f"{rotation.error or why}; {_STAYS}", now_s)
         case secrets.RotationStep.REVERT | secrets.RotationStep.DONE | secrets.RotationStep.FAILED:
             return WriteState(rotation)
     assert_never(rotation.step)
@@ -371,127 +410,149 @@ def _is_unchanged(rotation: secrets.RotationRecord, secret: secrets.SecretRecord
     return secret.primary.number == rotation.previous
 
 
-def _prepare(rotation: secrets.RotationRecord, secret: secrets.SecretRecord, now_s: float) -> Move:
+def _decide_prepare(
+    rotation: secrets.RotationRecord, secret: secrets.SecretRecord, now_s: float
+) -> Move:
     if not _is_unchanged(rotation, secret):
-        return _roll_back(rotation, BY_HAND)
-    return _call(rotation, HookAction.PREPARE, now_s)
+        return _begin_rollback(rotation, BY_HAND)
+    return _call_when_due(rotation, HookAction.PREPARE, now_s)
 
 
-def _confirm(
+def _decide_confirm(
     rotation: secrets.RotationRecord, secret: secrets.SecretRecord, facts: Facts, now_s: float
 ) -> Move:
+    """Wait until the nodes have the new version, and then let the hook check it."""
+    # The rollout or an operator has changed the primary already, so there is nothing to revert.
     if secret.primary.number != rotation.version:
         why = _REPLACED
         if facts.is_stopped_by_others:
             why = f"the new version was rolled back: {describe_overruling(secret.name)}"
-        return WriteState(_at(rotation, secrets.RotationStep.ROLLBACK, why))
+        return WriteState(_with_step(rotation, secrets.RotationStep.ROLLBACK, why))
     if not facts.reached:
         return _NOT_REACHED
     if rotation.hook:
         if facts.waits_for_first_task:
             return _ON_NO_TASK
-        return _call(rotation, HookAction.CONFIRM, now_s)
-    return WriteState(_over(rotation, secrets.RotationStep.DONE, "", now_s))
+        return _call_when_due(rotation, HookAction.CONFIRM, now_s)
+    return WriteState(_with_end(rotation, secrets.RotationStep.DONE, "", now_s))
 
 
-def _retire(
+def _decide_retire(
     rotation: secrets.RotationRecord, secret: secrets.SecretRecord, facts: Facts, now_s: float
 ) -> Move:
+    """Let the hook revoke the old version, once no program should need it any more."""
     if secret.primary.number == rotation.previous:
+        # An operator went back because a program failed. The hook was not asked to revoke the old
+        # credential yet, so the rotation can still be undone.
         if facts.has_failed_program and not rotation.attempts:
-            return _roll_back(rotation, BY_HAND)
+            return _begin_rollback(rotation, BY_HAND)
         # The third party may already refuse the old credential: an operator must check.
         why = "the secret was rolled back after the hook confirmed the new credential"
-        return WriteState(_failed(rotation, f"{why}; check which of the two it accepts", now_s))
+        return WriteState(
+            _with_failure(rotation, f"{why}; check which of the two it accepts", now_s)
+        )
     if facts.waits_for_program:
         return Wait("a restarted program fails with the new version")
     previous = versions.find(secret, rotation.previous)
     if previous is None or previous.state is secrets.VersionState.RETIRED:
-        return _call(rotation, HookAction.RETIRE, now_s)
+        return _call_when_due(rotation, HookAction.RETIRE, now_s)
     if rotation.previous in facts.pinned:
         why = f"version {rotation.previous} is pinned by a service: its credential was not retired"
-        return WriteState(_over(rotation, secrets.RotationStep.DONE, why, now_s))
+        return WriteState(_with_end(rotation, secrets.RotationStep.DONE, why, now_s))
     if versions.in_overlap(previous, now_s):
         return Wait(f"version {rotation.previous} is still active", previous.retire_at)
-    # It may still be active for a node that is down, which delays neither confirm nor retire.
+    # The version may still be active for a node that is down, which does not delay a revocation.
     if facts.reached or previous.exposed_at is not None:
-        return _call(rotation, HookAction.RETIRE, now_s)
+        return _call_when_due(rotation, HookAction.RETIRE, now_s)
     return _NOT_REACHED
 
 
-def _revert(rotation: secrets.RotationRecord, secret: secrets.SecretRecord, now_s: float) -> Move:
+def _decide_revert(
+    rotation: secrets.RotationRecord, secret: secrets.SecretRecord, now_s: float
+) -> Move:
+    """Make the old version primary again, if that is still needed, possible and safe."""
     previous = versions.find(secret, rotation.previous)
     if secret.primary.number != rotation.version or previous is None or previous.destroyed:
-        return WriteState(_at(rotation, secrets.RotationStep.ROLLBACK, rotation.error))
+        return WriteState(_with_step(rotation, secrets.RotationStep.ROLLBACK, rotation.error))
+    # A thief may know the old version, so only an operator's `--give-up` brings it back.
     if is_exposed(secret, previous.number) and rotation.error != GIVEN_UP:
-        return WriteState(_failed(rotation, f"{rotation.error}; {_NOT_BACK}", now_s))
+        return WriteState(_with_failure(rotation, f"{rotation.error}; {_NOT_BACK}", now_s))
     return Revert()
 
 
-def _rollback(
+def _decide_rollback(
     rotation: secrets.RotationRecord, secret: secrets.SecretRecord, facts: Facts, now_s: float
 ) -> Move:
+    """Let the hook revoke the new value, once no program should need it any more."""
     if not rotation.hook:
-        return _dropped(rotation, rotation.error, now_s)
+        return _end_rollback(rotation, rotation.error, now_s)
+    # Only a value that was pushed can be in use.
     if rotation.rollout is not None and rotation.version is not None:
         version = versions.find(secret, rotation.version)
         if version is not None and version.state is secrets.VersionState.PRIMARY:
             why = f"version {version.number} was made primary by hand; check the third party"
-            return WriteState(_failed(rotation, f"{rotation.error}; {why}", now_s))
+            return WriteState(_with_failure(rotation, f"{rotation.error}; {why}", now_s))
+        # A pin can last for ever, so the rotation ends, and the revocation stays owed.
         if rotation.version in facts.pinned and facts.stores_revocations:
-            return WriteState(_failed(rotation, rotation.error, now_s))
+            return WriteState(_with_failure(rotation, rotation.error, now_s))
         if facts.moving or facts.waits_for_first_task or rotation.version in facts.pinned:
             return Wait(f"version {rotation.version} is still in use")
         if version is not None and versions.in_overlap(version, now_s):
             return Wait(f"version {rotation.version} is still active", version.retire_at)
-    return _call(rotation, HookAction.ROLLBACK, now_s)
+    return _call_when_due(rotation, HookAction.ROLLBACK, now_s)
 
 
-def _call(rotation: secrets.RotationRecord, action: HookAction, now_s: float) -> Move:
+def _call_when_due(rotation: secrets.RotationRecord, action: HookAction, now_s: float) -> Move:
     if now_s < rotation.next_try_at:
         return Wait("the next attempt is not due", rotation.next_try_at)
     return Call(action)
 
 
-def _roll_back(rotation: secrets.RotationRecord, why: str) -> WriteState:
-    return WriteState(_at(rotation, secrets.RotationStep.ROLLBACK, why))
+def _begin_rollback(rotation: secrets.RotationRecord, why: str) -> WriteState:
+    return WriteState(_with_step(rotation, secrets.RotationStep.ROLLBACK, why))
 
 
-def _superseded(rotation: secrets.RotationRecord, now_s: float) -> WriteState:
-    return WriteState(_failed(rotation, BY_HAND, now_s))
+def _end_as_superseded(rotation: secrets.RotationRecord, now_s: float) -> WriteState:
+    return WriteState(_with_failure(rotation, BY_HAND, now_s))
 
 
-def _at(
+def _with_step(
     rotation: secrets.RotationRecord, step: secrets.RotationStep, error: str = ""
 ) -> secrets.RotationRecord:
+    """Return the rotation at the start of a step, with no attempt made."""
     return msgspec.structs.replace(rotation, step=step, attempts=0, next_try_at=0.0, error=error)
 
 
-def _over(
+def _with_end(
     rotation: secrets.RotationRecord, step: secrets.RotationStep, error: str, now_s: float
 ) -> secrets.RotationRecord:
-    return msgspec.structs.replace(_at(rotation, step, error), finished_at=now_s)
+    return msgspec.structs.replace(_with_step(rotation, step, error), finished_at=now_s)
 
 
-def _failed(rotation: secrets.RotationRecord, why: str, now_s: float) -> secrets.RotationRecord:
-    return _over(rotation, secrets.RotationStep.FAILED, why, now_s)
+def _with_failure(
+    rotation: secrets.RotationRecord, why: str, now_s: float
+) -> secrets.RotationRecord:
+    return _with_end(rotation, secrets.RotationStep.FAILED, why, now_s)
 
 
-def _dropped(rotation: secrets.RotationRecord, why: str, now_s: float) -> WriteState:
+def _end_rollback(rotation: secrets.RotationRecord, why: str, now_s: float) -> WriteState:
     """Return the end of a rolled-back rotation; a value that was never pushed is removed."""
-    return WriteState(_failed(rotation, why, now_s), drop=rotation.rollout is None)
+    return WriteState(_with_failure(rotation, why, now_s), drop=rotation.rollout is None)
 
+
+# The facts, from the view.
 
 _NEEDS_IT: frozenset[TargetState] = frozenset(
     {TargetState.PENDING, TargetState.RELEASED, TargetState.FAILED}
 )
+"""The states of a target that has yet to succeed with the change."""
 
 
 def facts_for(view: View, rotation: secrets.RotationRecord) -> Facts:
     """Return the facts for the next move of a rotation."""
     stored = view.secrets.get(rotation.secret_id)
-    found = view.rollouts.get(rotation.rollout) if rotation.rollout is not None else None
-    rollout = found.record if found is not None else None
+    stored_rollout = view.rollouts.get(rotation.rollout) if rotation.rollout is not None else None
+    rollout = stored_rollout.record if stored_rollout is not None else None
     moving = is_rolling_out(view, rotation.secret_id)
     return Facts(
         secret=stored.record if stored is not None else None,
@@ -517,15 +578,15 @@ def facts_for(view: View, rotation: secrets.RotationRecord) -> Facts:
 
 def affected_tasks(view: View, secret_id: SecretId) -> list[tuple[TaskRecord, ServiceSpec]]:
     """Return the running tasks that follow a secret's primary, each with its current spec."""
-    found: list[tuple[TaskRecord, ServiceSpec]] = []
+    affected: list[tuple[TaskRecord, ServiceSpec]] = []
     for service in view.services_referring_to(secret_id):
         for stored in view.tasks_of_service(ServiceId(service.record.id)):
             task = stored.record
             earlier = view.holds.spec(task)
             spec = earlier.spec if earlier is not None else service.record.spec
             if task.state is TaskState.RUNNING and versions.follows_primary(secret_id, spec):
-                found.append((task, spec))
-    return sorted(found, key=lambda one: one[0].id)
+                affected.append((task, spec))
+    return sorted(affected, key=lambda pair: pair[0].id)
 
 
 def waits_for_first_task(
@@ -533,9 +594,11 @@ def waits_for_first_task(
 ) -> bool:
     """Return whether a rotation must not go on to revoke, because no task has the primary version.
 
-    "Every node that is up" is also true if none is, and the programs of a node that counts as down
-    may still run. An urgent rotation does not wait, nor does the revocation of an exposed version.
+    A rotation waits for "every node that is up", which is also true if none is. But the programs of
+    a node that counts as down may still run, and the revocation would lock them all out. An urgent
+    rotation does not wait, nor does the revocation of an exposed version.
     """
+    # The version that would be revoked if the rotation went on from each step.
     revoked = {
         secrets.RotationStep.CONFIRM: rotation.previous,
         secrets.RotationStep.ROLLBACK: rotation.version,
@@ -551,8 +614,8 @@ def waits_for_first_task(
         tasks = [task for task in tasks if task.service_id not in foreign]
     if rotation.step is secrets.RotationStep.ROLLBACK:
         return any(_has_version(view, task, secret, number) for task in tasks)
-    # About a task that failed on a node that is up, the rollout's policy has decided.
     rollout = view.rollouts.get(rotation.rollout or "")
+    # A task that failed on a node that is up is not waited for: the rollout's policy has decided.
     failed = {
         (target.service_id, target.node_id)
         for target in (rollout.record.targets if rollout is not None else ())
@@ -564,9 +627,10 @@ def waits_for_first_task(
 def waits_for_program(view: View, secret: secrets.SecretRecord, number: int) -> bool:
     """Return whether a version stays valid because a restarted program fails with the primary.
 
-    Once the rotation has ended, only the version that it replaced does, so a program that never
-    runs cannot keep credentials valid without limit. Before format 3 nothing waits: the next
-    rotation could not take over the revocation.
+    The operator may need that version to go back. While the rotation is open, all old versions
+    wait. After its end only the version that it replaced does, so a program that never runs cannot
+    keep credentials valid without limit. Before format 3 nothing waits: the next rotation could not
+    take over the revocation.
     """
     rollout = find_paused_by_program(view, secret.id)
     if rollout is None or rollout.policy is not None:
@@ -579,8 +643,10 @@ def waits_for_program(view: View, secret: secrets.SecretRecord, number: int) -> 
 
 
 def undoes_stalled_rotation(view: View, secret: secrets.SecretRecord, number: int) -> bool:
-    """Return whether a rollback to a version makes the hook undo the rotation that a failed program
-    holds: it then checks that version, and revokes the new one."""
+    """Return whether a rollback to a version undoes a rotation that waits for a failed program.
+
+    The hook then checks that version, and revokes the new one.
+    """
     running = get_open(view, SecretId(secret.id))
     is_way_back = running is not None and running.record.previous == number
     return is_way_back and waits_for_program(view, secret, number)
@@ -589,12 +655,12 @@ def undoes_stalled_rotation(view: View, secret: secrets.SecretRecord, number: in
 def _has_version(view: View, task: TaskRecord, secret: secrets.SecretRecord, number: int) -> bool:
     status = view.task_statuses.get(task.id)
     mounted = status.record.mounted if status is not None else ()
-    return any((one.secret_id, one.version) == (secret.id, number) for one in mounted)
+    return any((file.secret_id, file.version) == (secret.id, number) for file in mounted)
 
 
 def pinned_now(view: View, secret_id: SecretId) -> frozenset[int]:
     """Return the versions that services pin, also by a spec that an open rollout retains."""
-    return frozenset(number for _, number in _pins(view, secret_id))
+    return frozenset(number for _, number in _list_pins(view, secret_id))
 
 
 def pinned_against_revocation(view: View, secret: secrets.SecretRecord) -> frozenset[int]:
@@ -605,20 +671,22 @@ def pinned_against_revocation(view: View, secret: secrets.SecretRecord) -> froze
     ownership = Ownership(view)
     return frozenset(
         number
-        for service_id, number in _pins(view, SecretId(secret.id))
+        for service_id, number in _list_pins(view, SecretId(secret.id))
         if not (secret.owner_decides or is_exposed(secret, number))
         or not ownership.is_foreign(secret, service_id)
     )
 
 
-def _pins(view: View, secret_id: SecretId) -> Iterator[tuple[str, int]]:
+def _list_pins(view: View, secret_id: SecretId) -> Iterator[tuple[str, int]]:
     """Yield the id of each service that pins a version, with that version."""
     for stored in view.services_referring_to(secret_id):
         for number in versions.list_pinned(secret_id, [stored.record]):
             yield stored.record.id, number
-    for rollout in (one.record for one in view.rollouts.values()):
+    for rollout in (stored.record for stored in view.rollouts.values()):
         if rollout.finished_at is None:
-            for number in versions.pinned_by(secret_id, (one.spec for one in rollout.held_specs)):
+            for number in versions.pinned_by(
+                secret_id, (earlier.spec for earlier in rollout.held_specs)
+            ):
                 yield rollout.service_id or "", number
 
 
@@ -638,7 +706,7 @@ def _has_reached(view: View, rollout: RolloutRecord) -> bool:
     """
     if rollout.finished_at is not None:
         return True
-    failed = (one.service_id for one in rollout.targets if one.state is TargetState.FAILED)
+    failed = (target.service_id for target in rollout.targets if target.state is TargetState.FAILED)
     followers = Ownership(view).followers(rollout, failed)
     return not any(
         _is_waited_for(view, target)
