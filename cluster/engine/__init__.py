@@ -1,4 +1,21 @@
-"""Storage engines behind one interface. They see only ciphertext under blinded keys."""
+"""Storage engines: the databases in which managers keep their records.
+
+A single manager needs only a file, and uses SQLite. Several managers must agree on every write, and
+use etcd, which replicates by Raft. Both are behind one interface, so the code above does not know
+which one it has. Neither is trusted with the content: `cluster.store` encrypts each record, and
+replaces its name by a keyed hash, before it comes here.
+
+    interface                           what every engine promises; read it first
+    sqlite, sqlite_file                 the engine of a single manager
+    etcd_member, etcd_launch            run etcd as a child process of the manager
+    etcd                                the interface, implemented by requests to that process
+    etcd_calls, etcd_channel            what to do when a request gets no reply
+    etcd_watch                          the stream of changes
+    etcd_lease                          keys that expire: request ids and elections
+    etcd_membership                     adds and removes members
+    etcd_version, etcd_data, etcd_peer  keep the wrong version of etcd away from the data
+    etcd_relay                          reaches members whose address has changed
+"""
 
 import os
 

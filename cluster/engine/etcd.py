@@ -1,12 +1,18 @@
-"""The replicated engine: an etcd member on the same machine, reached over its unix socket.
+"""The replicated storage engine: `interface.Engine`, implemented by requests to etcd.
 
-Implements `Engine`: `etcd_calls` translates and retries. Sources: etcd's API guarantees, ADR 0002.
+A store on one machine is lost with that machine. So each manager runs one member of an etcd cluster
+(`etcd_member`), and talks only to that member, over a unix socket. The member forwards a write to
+the leader that the members have elected, and replies once a majority has it on disk. All of Raft
+happens there. Without a majority no reply comes, and `transact` returns `OutcomeUnknown`;
+`etcd_calls` has the retries and the time limit.
 
-For every request etcd counts all keys of the range, whatever the limit: reading 150,000 records
-page by page, each up to the end, took two minutes of processor time. So in a long listing a
-request's range ends where the wanted number of keys is expected, estimated from the distances
-between earlier keys (`RangeEstimator`). The estimate affects speed only: each key is returned once
-and in order.
+The rest of this file is mostly about long listings. For every request etcd counts all keys of the
+range, whatever the limit, so reading 150,000 records in pages that each reach to the end takes two
+minutes of processor time. Instead, a request's range ends where the wanted number of keys is
+expected, estimated from the distances between earlier keys (`RangeEstimator`). The estimate affects
+speed only: each key is returned once and in order.
+
+Sources: etcd's API guarantees, ADR 0002.
 """
 
 from collections.abc import AsyncIterator, Sequence
@@ -24,22 +30,25 @@ from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.errors import Compacted, InvalidRequest, Unavailable
 
 GIVE_UP_S: Final = 10.0
+"""How long a write is sent again before its outcome counts as unknown."""
 STATUS_S: Final = 2.0
 MAINTENANCE_S: Final = 120.0
 CHUNK_ENTRIES: Final = 100
+"""The keys in the first request for a page, when the size of their values is not known yet."""
 CHUNK_GROWTH: Final = 10
 CHUNK_BYTES: Final = 4 << 20
+"""A page ends early once its values have this size."""
 CHEAP_COUNT: Final = 10_000
 """Up to so many keys, counting costs little, and a listing is requested up to its end."""
 _WIDTH: Final = 8
-"""Bytes after the prefix that distances are computed from."""
+"""So many bytes of a key, after the prefix, are read as a number to compute distances."""
 _SPACE: Final = 1 << 8 * _WIDTH
 _FASTER: Final = 4
 """Factor by which the range grows after a request that found nothing."""
 
 
 class EtcdEngine:
-    """An `Engine` over one member of an etcd cluster; `connect` makes it.
+    """An `Engine` that talks to one member of an etcd cluster; `connect` makes it.
 
     `membership` adds and removes members. `recover_space` frees space on this member only: run it
     on each manager that `status` names.
@@ -58,7 +67,7 @@ class EtcdEngine:
         self._quota_bytes = quota_bytes
         self._calls = etcd_calls.EtcdCalls(channel, clock, entropy, give_up_s=give_up_s)
         self._campaigns = EtcdCampaigns(channel, clock)
-        self._reach = RangeEstimator()
+        self._ranges = RangeEstimator()
         self.membership = EtcdMembership(channel)
 
     @classmethod
@@ -73,7 +82,8 @@ class EtcdEngine:
     ) -> Self:
         """Return an engine on a member's socket; the member need not run yet.
 
-        `give_up_s`: time after which an unanswered write is OutcomeUnknown.
+        A write that gets no reply for `give_up_s` seconds is OutcomeUnknown. `quota_bytes` is only
+        shown by `status`; the member enforces its own setting.
         """
         channel = etcd_channel.EtcdChannel(socket_path)
         return cls(channel, clock, entropy, quota_bytes=quota_bytes, give_up_s=give_up_s)
@@ -84,20 +94,29 @@ class EtcdEngine:
         compares: Sequence[interface.Compare],
         operations: Sequence[interface.Operation],
     ) -> interface.Outcome:
-        """See `Engine.transact`."""
+        """Apply all operations if every compare holds; `Engine.transact` has the contract.
+
+        Returns Committed once a majority has the write on disk, CompareFailed if nothing was
+        applied, and OutcomeUnknown if etcd did not reply in time, as when there is no majority.
+        """
         interface.check_transaction(request_id, compares, operations)
 
-        def build(lease: int) -> pb.TxnRequest:
-            return etcd_calls.transaction(request_id, compares, operations, lease)
+        # A function, because the lease that will expire the request id may differ between attempts.
+        def build_request(lease: int) -> pb.TxnRequest:
+            return etcd_calls.build_transaction(request_id, compares, operations, lease)
 
-        reply = await self._calls.settle(request_id, build)
-        known = etcd_calls.outcome(reply) if isinstance(reply, pb.TxnResponse) else reply
-        if isinstance(known, etcd_calls.Refused):
+        reply = await self._calls.settle(request_id, build_request)
+        outcome = (
+            etcd_calls.outcome_of_transaction(reply) if isinstance(reply, pb.TxnResponse) else reply
+        )
+        if isinstance(outcome, etcd_calls.Refused):
+            # etcd says only that some compare failed. The caller needs to know which.
             try:
-                return await self._calls.found(compares, known.revision)
+                return await self._calls.fetch_compared(compares, outcome.revision)
             except Compacted:  # `recover_space` came in between; the caller sends again
                 return interface.CompareFailed(())
-        return interface.CompareFailed(()) if isinstance(known, interface.Cancelled) else known
+        # A cancelled request id applies nothing, and no compare is to blame.
+        return interface.CompareFailed(()) if isinstance(outcome, interface.Cancelled) else outcome
 
     async def cancel(
         self, request_id: bytes
@@ -105,9 +124,13 @@ class EtcdEngine:
         """See `Engine.cancel`."""
         interface.check_request_id(request_id)
         reply = await self._calls.settle(
-            request_id, lambda lease: etcd_calls.cancellation(request_id, lease)
+            request_id, lambda lease: etcd_calls.build_cancellation(request_id, lease)
         )
-        return etcd_calls.settled(reply) if isinstance(reply, pb.TxnResponse) else reply
+        return (
+            etcd_calls.outcome_of_cancellation(reply)
+            if isinstance(reply, pb.TxnResponse)
+            else reply
+        )
 
     async def read(self, key: bytes, *, linearizable: bool = True) -> interface.Entry | None:
         """See `Engine.read`."""
@@ -127,32 +150,35 @@ class EtcdEngine:
         linearizable: bool = True,
     ) -> interface.Page:
         """See `Engine.list_page`. A page ends early when its values grow large."""
-        whole = etcd_channel.DATA + prefix
+        stored_prefix = etcd_channel.DATA + prefix
+        # A key with a zero byte appended is the very next possible key.
         start = etcd_channel.DATA + (prefix if after is None else max(prefix, after + b"\0"))
         revision, more, size, chunk = at_revision or 0, True, 0, CHUNK_ENTRIES
         entries: list[interface.Entry] = []
         while more and len(entries) < limit and size < CHUNK_BYTES:
             wanted = min(limit - len(entries), chunk)
-            end = self._reach.end(whole, start, wanted)
+            end = self._ranges.end(stored_prefix, start, wanted)
             request = pb.RangeRequest(
                 key=start,
-                range_end=end or interface.prefix_end(whole),
+                range_end=end or interface.prefix_end(stored_prefix),
                 limit=wanted,
                 revision=revision,
-                # All members agree on past revisions, so the local one can answer without a quorum.
+                # All members agree on past revisions, so the local one can answer by itself.
                 serializable=revision > 0 or not linearizable,
             )
             try:
-                reply = await self._past_or_present(request)
+                reply = await self._fetch_range(request)
             except Compacted:
                 raise Compacted(revision + 1) from None
-            found = len(reply.kvs)
+            returned = len(reply.kvs)
             last = reply.kvs[-1].key if reply.more else None
-            self._reach.learn(whole, start, end, last, found, reply.count)
+            self._ranges.learn(stored_prefix, start, end, last, returned, reply.count)
+            # The first reply fixes the revision for all further requests. If the range ended at an
+            # estimate, there may be more keys behind it.
             revision, more = revision or reply.header.revision, reply.more or end is not None
-            read = [etcd_channel.entry_of(kv) for kv in reply.kvs]
-            entries += read
-            size += sum(len(entry.value) for entry in read)
+            new_entries = [etcd_channel.entry_of(kv) for kv in reply.kvs]
+            entries += new_entries
+            size += sum(len(entry.value) for entry in new_entries)
             if last is not None:
                 start = last + b"\0"
             elif end is not None:
@@ -163,8 +189,8 @@ class EtcdEngine:
             chunk = max(CHUNK_ENTRIES, min(room, chunk * CHUNK_GROWTH))
         return interface.Page(tuple(entries), revision, more)
 
-    async def _past_or_present(self, request: pb.RangeRequest) -> pb.RangeResponse:
-        """Read a range; ask the quorum if the local member has not reached the revision yet."""
+    async def _fetch_range(self, request: pb.RangeRequest) -> pb.RangeResponse:
+        """Read a range; ask the majority if the local member has not reached the revision yet."""
         try:
             return await self._calls.range(request)
         except InvalidRequest:
@@ -181,6 +207,8 @@ class EtcdEngine:
 
     async def barrier(self) -> int:
         """See `Engine.barrier`."""
+        # Any linearizable read serves, even of a key that does not exist: only the revision in its
+        # reply matters.
         reply = await self._calls.range(pb.RangeRequest(key=etcd_channel.DATA, keys_only=True))
         return reply.header.revision
 
@@ -193,22 +221,22 @@ class EtcdEngine:
 
     async def holders(self) -> dict[str, str]:
         """See `Engine.holders`."""
-        reply = await self._calls.range(self._campaigns.listing())
+        reply = await self._calls.range(self._campaigns.build_listing())
         return {kv.key[1:].decode(): kv.value.decode() for kv in reply.kvs}
 
     async def compact(self, revision: int) -> None:
-        """See `Engine.compact`. etcd also drops removals at the given revision, so keep one
-        more."""
+        """See `Engine.compact`."""
         if revision > await self.barrier():
             raise InvalidRequest("cannot compact at a future revision")
         if revision <= 1:
             return
+        # etcd also drops the removals at the given revision, so one more revision is kept.
         request = pb.CompactionRequest(revision=revision - 1)
         try:
             await self._calls.retry(
                 lambda: self._channel.ask(etcd_channel.COMPACT, request, timeout_s=STATUS_S)
             )
-        except Compacted:
+        except Compacted:  # that history is gone already
             return
 
     async def recover_space(self) -> None:
@@ -224,12 +252,15 @@ class EtcdEngine:
             await self._channel.ask(
                 etcd_channel.DEFRAGMENT, pb.DefragmentRequest(), timeout_s=MAINTENANCE_S
             )
-            await self._disarm()
+            await self._clear_space_alarm()
         except grpc.aio.AioRpcError as error:
             raise Unavailable(f"space could not be freed ({error.code().name}); retry") from None
 
-    async def _disarm(self) -> None:
-        """Clear this member's alarm only: other members must be defragmented first."""
+    async def _clear_space_alarm(self) -> None:
+        """Clear the alarm by which etcd refuses writes when its quota is reached.
+
+        Only for this member: the others must be defragmented first.
+        """
         status = await self._channel.ask(
             etcd_channel.STATUS, pb.StatusRequest(), timeout_s=STATUS_S
         )
@@ -243,25 +274,25 @@ class EtcdEngine:
     async def status(self) -> interface.EngineStatus:
         """See `Engine.status`."""
         try:
-            own = await self._channel.ask(
+            state = await self._channel.ask(
                 etcd_channel.STATUS, pb.StatusRequest(), timeout_s=STATUS_S
             )
             listing = pb.MemberListRequest()
-            known = await self._channel.ask(etcd_channel.MEMBER_LIST, listing, timeout_s=STATUS_S)
+            reply = await self._channel.ask(etcd_channel.MEMBER_LIST, listing, timeout_s=STATUS_S)
         except grpc.aio.AioRpcError:
             raise Unavailable("the storage engine does not answer; see the manager's log") from None
-        names = {member.ID: member.name for member in known.members}
+        names = {member.ID: member.name for member in reply.members}
         return interface.EngineStatus(
             kind="etcd",
-            version=own.version,
-            members=engine_members(known.members),
-            leader=names.get(own.leader, ""),
-            revision=own.header.revision,
-            size_bytes=own.dbSize,
+            version=state.version,
+            members=engine_members(reply.members),
+            leader=names.get(state.leader, ""),
+            revision=state.header.revision,
+            size_bytes=state.dbSize,
             quota_bytes=self._quota_bytes,
             # `errors` also reports a missing leader, which `leader` shows already.
-            alarms=tuple(text.strip() for text in own.errors if "alarm:" in text),
-            cluster_id=format(own.header.cluster_id, "x"),
+            alarms=tuple(text.strip() for text in state.errors if "alarm:" in text),
+            cluster_id=format(state.header.cluster_id, "x"),
         )
 
     async def close(self) -> None:
@@ -272,18 +303,25 @@ class EtcdEngine:
 
 
 class RangeEstimator:
-    """Estimates the distance between keys, per prefix."""
+    """Guesses where a range must end to contain a given number of keys.
+
+    The store's keys are hashes, so those under one prefix are spread evenly. Read as numbers, they
+    have a typical distance, which is learnt from each reply.
+    """
 
     def __init__(self) -> None:
         self._gaps: dict[bytes, int] = {}
+        """The mean distance between two keys, for each prefix that has too many keys to count."""
 
     def end(self, prefix: bytes, start: bytes, wanted: int) -> bytes | None:
-        """Return the end of a range from `start` with about `wanted` keys; None: up to the end of
-        the prefix."""
+        """Return the end of a range that begins at `start` and has about `wanted` keys.
+
+        None means that the range should reach to the end of the prefix.
+        """
         gap = self._gaps.get(prefix)
         if gap is None or not start.startswith(prefix):
             return None
-        at = _position(prefix, start) + gap * wanted
+        at = _position_of(prefix, start) + gap * wanted
         return None if at >= _SPACE else prefix + at.to_bytes(_WIDTH)
 
     def learn(
@@ -295,10 +333,10 @@ class RangeEstimator:
         found: int,
         count: int,
     ) -> None:
-        """Update the estimate after a request from `start` that found `found` keys.
+        """Update the estimate after a request for the range from `start` to `end`.
 
-        `end`: the range's end, as returned by `end`. `last`: the last key found, if the range has
-        more. `count`: the keys that the engine counted.
+        `found` is the number of keys in the reply, and `count` the number in the whole range.
+        `last` is the last key in the reply if the range has more, and otherwise None.
         """
         if end is None and count <= CHEAP_COUNT:
             self._gaps.pop(prefix, None)
@@ -306,11 +344,11 @@ class RangeEstimator:
         if not found:
             self._gaps[prefix] = self._gaps.get(prefix, 1) * _FASTER
             return
-        until = _SPACE if end is None else _position(prefix, end)
-        reached = until if last is None else _position(prefix, last)
-        self._gaps[prefix] = max(1, (reached - _position(prefix, start)) // found)
+        until = _SPACE if end is None else _position_of(prefix, end)
+        reached = until if last is None else _position_of(prefix, last)
+        self._gaps[prefix] = max(1, (reached - _position_of(prefix, start)) // found)
 
 
-def _position(prefix: bytes, key: bytes) -> int:
+def _position_of(prefix: bytes, key: bytes) -> int:
     """Return the first bytes after the prefix as a number."""
     return int.from_bytes(key[len(prefix) : len(prefix) + _WIDTH].ljust(_WIDTH, b"\0"))

@@ -1,11 +1,27 @@
-"""Transactions and reads over etcd: translated to its messages, and sent until they are answered,
-refused or timed out.
+"""What to do when etcd does not reply: send again, without ever applying a write twice.
 
-Every transaction compares that its request id has no record, and writes one. So it is safe to
-resend. If it is refused, it reads that record: the id is known (applied before, or cancelled), or a
-compare failed. What the compares found is read afterwards, at the revision of the refusal: each
-member keeps and parses a whole transaction, and reads in every one cost engines a sixth of their
-processor time. Timeouts run on the event loop's clock.
+A request can get no reply because the member restarts, the leader has changed, or there is no
+majority. A read is simply repeated. A write is harder, because the sender cannot know whether it
+was applied. So every transaction has a random request id, and is sent to etcd in this form:
+
+    if    the request id has no record, and the caller's compares hold
+    then  write the record of the request id, and the caller's operations
+    else  read the record of the request id
+
+Of all copies of such a transaction, at most one is applied. The reply to any copy has the outcome:
+
+    reply                      meaning
+    "then"                     committed now
+    "else", record APPLIED     an earlier copy was committed, at the revision of the record
+    "else", record CANCELLED   the id was cancelled, so no copy will ever be committed
+    "else", no record          one of the caller's compares failed
+
+To *cancel* an id is to write its record first. If no reply comes in time, the outcome stays
+unknown: the write may lie in a member's log, and be committed when a majority returns.
+
+What the failed compares found is read afterwards, at the revision of the refusal. It could be read
+in the "else" part, but each member keeps and parses the whole of every transaction, and those reads
+would take a sixth of the members' processor time. Timeouts run on the event loop's clock.
 """
 
 import asyncio
@@ -23,89 +39,102 @@ from strongroom.cluster.protocol import errors
 
 APPLIED = b"+"
 CANCELLED = b"x"
+"""The two values that the record of a request id can have."""
 READ_GIVE_UP_S: Final = 5.0
 RETRY_S: Final = (0.02, 0.1)
+"""The pause before another attempt is drawn from this range."""
 
 Result = TypeVar("Result")
 
 
-def transaction(
+def build_transaction(
     request_id: bytes,
     compares: Sequence[interface.Compare],
     operations: Sequence[interface.Operation],
     lease: int,
 ) -> pb.TxnRequest:
-    """Return a guarded transaction; the record of its request id expires with `lease`."""
+    """Return etcd's form of a transaction, as in the module's docstring.
+
+    etcd deletes the record of the request id when `lease` expires, so these records do not pile up.
+    """
     return pb.TxnRequest(
-        compare=[_unrecorded(request_id), *map(_compare, compares)],
-        success=[_record(request_id, APPLIED, lease), *map(_operation, operations)],
-        failure=[_look(etcd_channel.REQUEST + request_id)],
+        compare=[_build_id_compare(request_id), *map(_build_compare, compares)],
+        success=[_build_id_record(request_id, APPLIED, lease), *map(_build_operation, operations)],
+        failure=[_build_read(etcd_channel.REQUEST + request_id)],
     )
 
 
-def cancellation(request_id: bytes, lease: int) -> pb.TxnRequest:
+def build_cancellation(request_id: bytes, lease: int) -> pb.TxnRequest:
     """Return the transaction that prevents a request id from ever committing."""
     return pb.TxnRequest(
-        compare=[_unrecorded(request_id)],
-        success=[_record(request_id, CANCELLED, lease)],
-        failure=[_look(etcd_channel.REQUEST + request_id)],
+        compare=[_build_id_compare(request_id)],
+        success=[_build_id_record(request_id, CANCELLED, lease)],
+        failure=[_build_read(etcd_channel.REQUEST + request_id)],
     )
 
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """A compare failed at this revision."""
+    """One of the caller's compares failed at this revision; etcd does not say which."""
 
     revision: int
 
 
-def outcome(reply: pb.TxnResponse) -> interface.Committed | interface.Cancelled | Refused:
-    """Return the outcome in a reply to `transaction`."""
+def outcome_of_transaction(
+    reply: pb.TxnResponse,
+) -> interface.Committed | interface.Cancelled | Refused:
+    """Return the outcome in a reply to `build_transaction`."""
     revision = reply.header.revision
     if reply.succeeded:
         return interface.Committed(revision)
-    return recorded(_looked_up(reply.responses[0])) or Refused(revision)
+    return outcome_of_record(_kv_of(reply.responses[0])) or Refused(revision)
 
 
-def settled(reply: pb.TxnResponse) -> interface.Committed | interface.Cancelled:
-    """Return the outcome in a reply to `cancellation`."""
+def outcome_of_cancellation(reply: pb.TxnResponse) -> interface.Committed | interface.Cancelled:
+    """Return the outcome in a reply to `build_cancellation`."""
     if reply.succeeded:
         return interface.Cancelled()
-    known = recorded(_looked_up(reply.responses[0]))
-    if known is None:
+    outcome = outcome_of_record(_kv_of(reply.responses[0]))
+    if outcome is None:
         raise errors.InvariantViolation("a request id was both present and absent at one revision")
-    return known
+    return outcome
 
 
-def recorded(kv: pb.KeyValue | None) -> interface.Committed | interface.Cancelled | None:
-    """Return the outcome in a request id's record, written at the revision of its transaction."""
+def outcome_of_record(kv: pb.KeyValue | None) -> interface.Committed | interface.Cancelled | None:
+    """Return the outcome that the record of a request id states; None if there is no record.
+
+    The record is written by the transaction itself, so it has that transaction's revision.
+    """
     if kv is None:
         return None
     return interface.Cancelled() if kv.value == CANCELLED else interface.Committed(kv.mod_revision)
 
 
-def _unrecorded(request_id: bytes) -> pb.Compare:
+def _build_id_compare(request_id: bytes) -> pb.Compare:
+    """Return the compare that holds while a request id has no record."""
     return pb.Compare(
         key=etcd_channel.REQUEST + request_id,
         target=pb.Compare.CREATE,
         result=pb.Compare.EQUAL,
+        # etcd's way to say "does not exist".
         create_revision=0,
     )
 
 
-def _record(request_id: bytes, value: bytes, lease: int) -> pb.RequestOp:
+def _build_id_record(request_id: bytes, value: bytes, lease: int) -> pb.RequestOp:
     put = pb.PutRequest(key=etcd_channel.REQUEST + request_id, value=value, lease=lease)
     return pb.RequestOp(request_put=put)
 
 
-def _stored(compare: interface.Compare) -> bytes:
+def _stored_key_of(compare: interface.Compare) -> bytes:
+    """Return the key in etcd that a compare is about, with the prefix of its keyspace."""
     return (
         etcd_channel.CAMPAIGN if isinstance(compare, interface.StillElected) else etcd_channel.DATA
     ) + compare.key
 
 
-def _compare(compare: interface.Compare) -> pb.Compare:
-    key = _stored(compare)
+def _build_compare(compare: interface.Compare) -> pb.Compare:
+    key = _stored_key_of(compare)
     if isinstance(compare, interface.Absent):
         return pb.Compare(
             key=key, target=pb.Compare.CREATE, result=pb.Compare.EQUAL, create_revision=0
@@ -118,24 +147,24 @@ def _compare(compare: interface.Compare) -> pb.Compare:
     )
 
 
-def _operation(operation: interface.Operation) -> pb.RequestOp:
+def _build_operation(operation: interface.Operation) -> pb.RequestOp:
     key = etcd_channel.DATA + operation.key
     if isinstance(operation, interface.Put):
         return pb.RequestOp(request_put=pb.PutRequest(key=key, value=operation.value))
     return pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key))
 
 
-def _look(key: bytes, revision: int = 0) -> pb.RequestOp:
+def _build_read(key: bytes, revision: int = 0) -> pb.RequestOp:
     return pb.RequestOp(request_range=pb.RangeRequest(key=key, revision=revision))
 
 
-def _looked_up(response: pb.ResponseOp) -> pb.KeyValue | None:
-    found = response.response_range.kvs
-    return found[0] if found else None
+def _kv_of(response: pb.ResponseOp) -> pb.KeyValue | None:
+    kvs = response.response_range.kvs
+    return kvs[0] if kvs else None
 
 
 class EtcdCalls:
-    """Calls with retries to one member."""
+    """Sends requests to one member, and repeats those that get no reply."""
 
     def __init__(
         self, channel: etcd_channel.EtcdChannel, clock: Clock, entropy: Entropy, *, give_up_s: float
@@ -148,29 +177,40 @@ class EtcdCalls:
     async def settle(
         self, request_id: bytes, build: Callable[[int], pb.TxnRequest]
     ) -> pb.TxnResponse | interface.Committed | interface.Cancelled | interface.OutcomeUnknown:
-        """Send until there is a reply, a definite refusal or a timeout."""
+        """Send a transaction again and again, until etcd replies or `give_up_s` has passed.
+
+        `build` returns the transaction, given the lease for the record of `request_id`. The result
+        is normally etcd's reply. It is OutcomeUnknown if the time runs out, as it does without a
+        majority. Committed or Cancelled is returned only if etcd is full, and the outcome was read
+        from the record of the id. Raises StorageFull or TransactionTooLarge if nothing was written.
+        """
         attempts = _Attempts()
         try:
             async with asyncio.timeout(self._give_up_s):
                 while True:
-                    reply = await self._attempt(build, attempts)
+                    reply = await self._send_once(build, attempts)
                     if reply is not None:
                         return reply
-                    if attempts.met_full:
-                        return await self._settle_full(request_id, attempts)
+                    if attempts.found_engine_full:
+                        return await self._settle_when_full(request_id, attempts)
                     await self._pause()
         except TimeoutError:
+            # Not "failed": an attempt may be in a member's log, and be committed later.
             return interface.OutcomeUnknown(attempts.reason)
-        except errors.StorageFull:
+        except errors.StorageFull:  # a kind of Unavailable, but a definite refusal
             raise
         except errors.Unavailable as unanswered:
             return interface.OutcomeUnknown(unanswered.message)
 
-    async def _attempt(
+    async def _send_once(
         self, build: Callable[[int], pb.TxnRequest], attempts: "_Attempts"
     ) -> pb.TxnResponse | None:
-        """Send once; None when there was no reply. Raises TransactionTooLarge."""
-        lease = 0
+        """Send the transaction once, and return the reply.
+
+        If there is none, notes the reason in `attempts` and returns None. Raises
+        TransactionTooLarge.
+        """
+        lease = 0  # while it is 0, the transaction has not been sent
         try:
             lease = await self.lease.current()
             return await self._terms.ask(etcd_channel.TXN, build(lease))
@@ -190,20 +230,21 @@ class EtcdCalls:
             attempts.note(fate, error.details() or error.code().name)
         return None
 
-    async def _settle_full(
+    async def _settle_when_full(
         self, request_id: bytes, attempts: "_Attempts"
     ) -> interface.Committed | interface.Cancelled | interface.OutcomeUnknown:
-        """Find the outcome after "database space exceeded", which may follow an applied
-        transaction.
+        """Find the outcome after the error "database space exceeded".
 
-        Raises StorageFull if the id has no record and no earlier attempt can still write one.
+        etcd may report that error for a transaction that it has applied, so the record of the
+        request id decides. Raises StorageFull if there is none, and no earlier attempt can still
+        write one.
         """
         request = pb.RangeRequest(key=etcd_channel.REQUEST + request_id)
         reply = await self.retry(lambda: self._terms.ask(etcd_channel.RANGE, request))
-        known = recorded(reply.kvs[0] if reply.kvs else None)
-        if known is not None:
-            return known
-        if attempts.may_land:
+        outcome = outcome_of_record(reply.kvs[0] if reply.kvs else None)
+        if outcome is not None:
+            return outcome
+        if attempts.may_be_applied:
             return interface.OutcomeUnknown(
                 "the storage engine is full, and an earlier attempt may be applied"
             )
@@ -213,9 +254,10 @@ class EtcdCalls:
         await asyncio.sleep(self._entropy.uniform(*RETRY_S))
 
     async def retry(self, ask: Callable[[], Awaitable[Result]]) -> Result:
-        """Repeat a read until it is answered.
+        """Repeat a read until it is answered, for at most `READ_GIVE_UP_S`.
 
-        Raises Compacted, StorageFull, InvalidRequest, NoQuorum or Unavailable.
+        When the time is up, raises NoQuorum if the member was reached, and Unavailable if it was
+        not. Raises Compacted, StorageFull or InvalidRequest if etcd refuses the read.
         """
         reached = True
         try:
@@ -232,7 +274,7 @@ class EtcdCalls:
                             etcd_channel.Fate.COMPACTED,
                             etcd_channel.Fate.FULL,
                         }:
-                            raise _refusal(error, fate) from None
+                            raise _error_of_refusal(error, fate) from None
                         reached = fate is not etcd_channel.Fate.NOT_SENT
                     await self._pause()
         except TimeoutError:
@@ -242,17 +284,17 @@ class EtcdCalls:
                 "the storage engine is not running; see the manager's log"
             ) from None
 
-    async def found(
+    async def fetch_compared(
         self, compares: Sequence[interface.Compare], revision: int
     ) -> interface.CompareFailed:
         """Return what the compares of a refused transaction found; raises as `retry` does."""
-        looks = [_look(_stored(compare), revision) for compare in compares]
+        reads = [_build_read(_stored_key_of(compare), revision) for compare in compares]
         reply = await self.retry(
-            lambda: self._terms.ask(etcd_channel.TXN, pb.TxnRequest(success=looks))
+            lambda: self._terms.ask(etcd_channel.TXN, pb.TxnRequest(success=reads))
         )
-        met = (_looked_up(response) for response in reply.responses)
+        kvs = (_kv_of(response) for response in reply.responses)
         return interface.CompareFailed(
-            tuple(None if kv is None else etcd_channel.entry_of(kv) for kv in met)
+            tuple(None if kv is None else etcd_channel.entry_of(kv) for kv in kvs)
         )
 
     async def range(self, request: pb.RangeRequest) -> pb.RangeResponse:
@@ -260,7 +302,7 @@ class EtcdCalls:
         return await self.retry(lambda: self._terms.ask(etcd_channel.RANGE, request))
 
     def close(self) -> None:
-        """Stop asking for the term."""
+        """Stop polling the member for a change of leader."""
         self._terms.close()
 
 
@@ -268,18 +310,20 @@ class _Attempts:
     """What is known about the attempts with one request id."""
 
     def __init__(self) -> None:
-        self.may_land = False
-        self.met_full = False
+        self.may_be_applied = False
+        """Whether any attempt may have been applied, or may still be."""
+        self.found_engine_full = False
+        """Whether the last attempt got "database space exceeded"."""
         self.reason = "the storage engine does not answer"
 
     def note(self, fate: etcd_channel.Fate, reason: str) -> None:
         """Record an attempt without a reply."""
-        self.may_land = self.may_land or fate is etcd_channel.Fate.UNKNOWN
-        self.met_full = fate is etcd_channel.Fate.FULL
+        self.may_be_applied = self.may_be_applied or fate is etcd_channel.Fate.UNKNOWN
+        self.found_engine_full = fate is etcd_channel.Fate.FULL
         self.reason = reason
 
 
-def _refusal(error: grpc.aio.AioRpcError, fate: etcd_channel.Fate) -> errors.ClusterError:
+def _error_of_refusal(error: grpc.aio.AioRpcError, fate: etcd_channel.Fate) -> errors.ClusterError:
     if fate is etcd_channel.Fate.COMPACTED:
         return errors.Compacted(0)
     if fate is etcd_channel.Fate.FULL:

@@ -1,14 +1,18 @@
-"""The gRPC channel to the local etcd member: callables, keyspaces, and the meaning of each error.
+"""The gRPC connection to the local etcd member, and what each of its errors means.
 
-Maps gRPC's codes to "certainly not applied" and "unknown". A member may return "database space
-exceeded" after it has applied a transaction. So that error is a refusal only if the request id is
-absent as well. Source: etcd's api/etcdserverpb/rpc.proto (service paths) and
-api/v3rpc/rpctypes/error.go (texts).
+After an error, a sender needs to know one thing: can the request have been applied? gRPC's codes do
+not say that, so `fate_of` translates them. One error misleads: a member may return "database space
+exceeded" after it has applied a transaction. It is a refusal only if the record of the request id
+is absent as well (see `etcd_calls`).
 
-A proposal forwarded to a leader that died is lost silently; the member reports that only after 7 s.
-So while a request is outstanding, `TermWatch` polls its member for the term. When the member
-follows a leader of a newer term, the request fails with `NewTerm` and the caller sends it again.
-Only for requests that are safe to repeat: transactions guarded by a request id, and reads.
+Silence is the second problem. A member forwards each write to the leader. If that leader has died,
+the write is lost, and the member reports that only after 7 s, although a new leader is usually
+elected within one. Raft numbers its elections, and calls that number the *term*. So while a reply
+is late, `TermWatch` polls the member for the term. Once the member follows a leader of a newer
+term, the request fails with `NewTerm`, and the caller sends it again. This is only for requests
+that are safe to repeat: reads, and transactions with a request id.
+
+Source: etcd's api/etcdserverpb/rpc.proto (service paths) and api/v3rpc/rpctypes/error.go (texts).
 """
 
 import asyncio
@@ -27,6 +31,8 @@ from strongroom.cluster.engine.interface import Entry
 from strongroom.cluster.protocol.addresses import short_address
 from strongroom.cluster.protocol.errors import Unavailable
 
+# Every key in etcd begins with one of these bytes, which keep three keyspaces apart: the store's
+# keys, the records of request ids, and the elections for duties.
 DATA = b"d"
 REQUEST = b"r"
 CAMPAIGN = b"c"
@@ -46,7 +52,8 @@ OPTIONS: tuple[tuple[str, int], ...] = (
     ("grpc.max_reconnect_backoff_ms", 250),
 )
 LATE_S: Final = 0.2
-"""When polling for the term begins. A busy member answers sooner, and an election takes longer."""
+"""After so long without a reply, polling for the term begins. A busy member replies sooner, and an
+election takes longer."""
 POLL_S: Final = 0.025
 STATUS_S: Final = 0.5
 
@@ -146,13 +153,13 @@ class EtcdChannel:
     ) -> "grpc.aio.UnaryUnaryCall[Request, Reply]":
         """Send a request; `reply` waits for its reply. Raises Unavailable once closed."""
         self.check_open()
-        known = self._methods.get(method.path)
-        if known is None:
+        send = self._methods.get(method.path)
+        if send is None:
             path = f"/etcdserverpb.{method.path}"
-            known = self._methods[method.path] = self._channel.unary_unary(
+            send = self._methods[method.path] = self._channel.unary_unary(
                 path, method.request.SerializeToString, method.reply.FromString
             )
-        call: grpc.aio.UnaryUnaryCall[Request, Reply] = known(request, timeout=timeout_s)
+        call: grpc.aio.UnaryUnaryCall[Request, Reply] = send(request, timeout=timeout_s)
         return call
 
     async def reply(self, call: "grpc.aio.UnaryUnaryCall[Request, Reply]") -> Reply:
@@ -162,7 +169,8 @@ class EtcdChannel:
         except asyncio.CancelledError:
             task = asyncio.current_task()
             if self.closed and task is not None and not task.cancelling():
-                self.check_open()  # closing the channel cancelled the call; the caller was not
+                # Nobody cancelled this task: the call was cancelled because the channel closed.
+                self.check_open()
             raise
 
     def stream(
@@ -203,9 +211,10 @@ class _Outstanding:
 
 
 class TermWatch:
-    """Polls the local member for its term, once for all outstanding requests.
+    """Sends requests, and gives them up if a new leader is elected while they wait.
 
-    A request that is answered within `LATE_S` costs only a timer.
+    One task polls the member for all late requests. A request that is answered within `LATE_S`
+    costs only a timer.
     """
 
     def __init__(self, channel: EtcdChannel) -> None:
@@ -216,14 +225,15 @@ class TermWatch:
         """The newest term known to have a leader; 0 before the first answer."""
 
     async def ask(self, method: Method[Request, Reply], request: Request) -> Reply:
-        """Return the reply. Raises AioRpcError, NewTerm."""
+        """Send a request and return the reply. Raises AioRpcError, or NewTerm: send it again."""
         call = self._channel.begin(method, request)
         outstanding = _Outstanding(call, self.term)
-        timer = asyncio.get_running_loop().call_later(LATE_S, self._is_late, outstanding)
+        timer = asyncio.get_running_loop().call_later(LATE_S, self._note_late, outstanding)
         try:
             return await self._channel.reply(call)
         except asyncio.CancelledError:
             task = asyncio.current_task()
+            # If `_poll` cancelled the call, and nobody cancelled this task, the caller goes on.
             if outstanding.is_given_up and task is not None and not task.cancelling():
                 raise NewTerm from None
             raise
@@ -231,7 +241,7 @@ class TermWatch:
             timer.cancel()
             self._late.discard(outstanding)
 
-    def _is_late(self, outstanding: _Outstanding) -> None:
+    def _note_late(self, outstanding: _Outstanding) -> None:
         self._late.add(outstanding)
         if self._polling is None or self._polling.done():
             self._polling = asyncio.create_task(self._poll(), name="etcd-term")
@@ -239,19 +249,22 @@ class TermWatch:
     async def _poll(self) -> None:
         """Poll the term while any request is late."""
         while self._late:
-            await self._learn()
+            await self._fetch_term()
             for outstanding in tuple(self._late):
+                # A request that was sent before any term was known has the term 0. It is not given
+                # up, but takes the first term that is learnt.
                 if self.term > outstanding.term > 0:
                     outstanding.is_given_up = True
                     outstanding.call.cancel()
                 outstanding.term = outstanding.term or self.term
             await asyncio.sleep(POLL_S)
 
-    async def _learn(self) -> None:
+    async def _fetch_term(self) -> None:
         try:
             status = await self._channel.ask(STATUS, pb.StatusRequest(), timeout_s=STATUS_S)
         except (grpc.aio.AioRpcError, Unavailable):
             return
+        # During an election the term rises too, but there is no leader yet to send to.
         if status.leader:
             self.term = max(self.term, status.raftTerm)
 

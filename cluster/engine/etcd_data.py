@@ -1,9 +1,13 @@
-"""Reads the cluster version and the members from an etcd data directory, and changes nothing.
+"""Reads the cluster version and the members from etcd's data directory, and changes nothing.
 
-No etcd program can do that: the server opens the data for writing, and the tools that read them are
-not part of a server's package. Both facts are in the database, a bbolt file: a B+ tree of buckets,
-each a tree of its own. Only the pages on the way to two small buckets are read, never a stored
-record. Whatever is damaged counts as unknown; etcd then reports it at its start.
+Before a manager starts etcd, it must know whether that version of the program may open the data
+(`etcd_version`). No etcd program can tell: the server opens the data for writing, and the tools
+that only read them are not part of a server's package. So this module reads the file itself.
+
+The database is a bbolt file: a B+ tree of named *buckets*, each a tree of its own. Only the pages
+on the way to two small buckets are read, never a stored record. Whatever is damaged counts as
+unknown; etcd then reports it at its start.
+
 Source: bbolt's file format, version 2; etcd's buckets `cluster` and `members`.
 """
 
@@ -33,7 +37,7 @@ _BUCKET: Final = struct.Struct("=Q8x")
 _BRANCH_PAGE: Final = 1
 _LEAF_PAGE: Final = 2
 _READ_LIMIT: Final = 1 << 20
-"""Bytes of pages, keys and values; it ends the walk through a damaged tree."""
+"""The most bytes of pages, keys and values to read. It ends the walk through a damaged tree."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +63,7 @@ def read_stored_cluster(file: BinaryIO) -> StoredCluster:
     try:
         database = _Database(file)
         version = database.read_bucket(b"cluster").get(b"clusterVersion", b"").decode()
-        members = [json.loads(one) for one in database.read_bucket(b"members").values()]
+        members = [json.loads(text) for text in database.read_bucket(b"members").values()]
         peers = {
             str(member.get("name", "")): member["peerURLs"][0].removeprefix("https://")
             for member in members
@@ -79,6 +83,7 @@ class _Database:
         # Transactions write to the first two pages in turn; a crash may have torn one of them.
         first = self._read_meta(0)
         second = self._read_meta(first[1] if first else os.sysconf("SC_PAGE_SIZE"))
+        # The tuples begin with the transaction's number, so this is the newer of the intact pages.
         _, self._page_size, root = max(meta for meta in (first, second) if meta)
         self._buckets = dict(self._read_entries(self._read_page(root)))
 

@@ -1,11 +1,18 @@
-"""Leases: a rolling one for request ids, and one for each duty, from its election to its end.
+"""Keys that must disappear by themselves: the records of request ids, and the holders of duties.
 
-Ages are counted from before the request is sent, on the clock that includes sleep, so a lease is
-never assumed to last longer than the member keeps it.
+An etcd *lease* is a timer with a time to live (TTL). When it expires, etcd deletes the keys that
+were written with it. There are two uses here:
 
-A duty is a key that lives as long as its holder's lease. The key's lease identifies the holder, so
-a repeated attempt finds out that an earlier one, whose reply was lost, had won. Source: etcd's
-concurrency recipes, with one key per duty.
+- Each transaction leaves a record of its request id (`etcd_calls`), which is needed for a limited
+  time. Many of these share one lease, which is never renewed (`RollingLease`).
+- A *duty* is work that only one manager may do at a time. To win it is to write the duty's key,
+  with a lease that the winner keeps renewing. If the winner dies, the key disappears, and another
+  manager can write it (`EtcdCampaigns`, `EtcdDuty`).
+
+A lease must never be assumed to last longer than the member keeps it. So its age is counted from
+before the request was sent, on the clock that includes the machine's sleep.
+
+Source: etcd's concurrency recipes, with one key per duty.
 """
 
 import asyncio
@@ -28,8 +35,9 @@ ROLL_S = 60
 """How long a lease accepts new request ids; a short time limits how many expire at once."""
 FEW_IDS: Final = 100
 IDLE_ROLL_S: Final = 600
-"""The same while it has fewer than `FEW_IDS`. Granting a lease and its expiry are writes too, and
-the expiry makes the next barrier write: a lease a minute would keep an idle cluster writing."""
+"""Replaces `ROLL_S` while a lease has fewer than `FEW_IDS`. Granting a lease and its expiry are
+writes too, and the expiry makes the next barrier write: a lease a minute would keep an idle cluster
+writing."""
 MARGIN_S = 60
 CALL_S = 2.0
 WRITE_S: Final = 8.0
@@ -41,7 +49,7 @@ RECHECK_S: Final = 5.0
 
 
 class RollingLease:
-    """The lease for the latest request ids; it is never renewed, so it expires."""
+    """The lease for new request ids. It is replaced from time to time, and the old one expires."""
 
     def __init__(self, terms: etcd_channel.TermWatch, clock: Clock) -> None:
         self._terms = terms
@@ -56,6 +64,8 @@ class RollingLease:
         async with self._granting:
             now_s = self._clock.boottime_s()
             if now_s - self._granted_s >= (IDLE_ROLL_S if self._ids < FEW_IDS else ROLL_S):
+                # The last id may join the lease `IDLE_ROLL_S` from now, and needs its full time
+                # too.
                 ttl_s = REQUEST_TTL_S + IDLE_ROLL_S + MARGIN_S
                 reply = await self._terms.ask(
                     etcd_channel.LEASE_GRANT, pb.LeaseGrantRequest(TTL=ttl_s)
@@ -109,8 +119,9 @@ class EtcdDuty:
         self._lease = lease
         self._ttl_s = ttl_s
         self._until_s = sent_s + ttl_s
+        """Until then the lease certainly lasts."""
         self._ended = asyncio.Event()
-        self._keeping = asyncio.create_task(self._keep(), name="etcd-duty")
+        self._keeping = asyncio.create_task(self._keep_lease_alive(), name="etcd-duty")
 
     def confirm(self, revision: int) -> None:
         """Record the revision at which the duty's key was written."""
@@ -135,7 +146,7 @@ class EtcdDuty:
         self._keeping.cancel()
         self._ended.set()
 
-    async def _keep(self) -> None:
+    async def _keep_lease_alive(self) -> None:
         """Renew the lease three times per TTL, until it is gone or a renewal is too late."""
         try:
             # The time that the grant took is part of the first third.
@@ -143,10 +154,11 @@ class EtcdDuty:
             while (left_s := self._until_s - self._clock.boottime_s()) > 0:
                 await asyncio.sleep(min(pause_s, left_s))
                 sent_s = self._clock.boottime_s()
-                ttl_s = await self._renew()
+                ttl_s = await self._renew_lease()
                 if ttl_s == 0:
                     break
                 if ttl_s is None:
+                    # No reply: try again soon, while the lease still lasts.
                     pause_s = self._ttl_s / 20
                 else:
                     pause_s = self._ttl_s / 3
@@ -155,7 +167,7 @@ class EtcdDuty:
         finally:
             self._ended.set()
 
-    async def _renew(self) -> int | None:
+    async def _renew_lease(self) -> int | None:
         """Return the lease's new TTL, 0 if it no longer exists, None without an answer."""
         left_s = max(self._until_s - self._clock.boottime_s(), 0.01)
         call = self._channel.stream(etcd_channel.LEASE_KEEP, needs_leader=True)
@@ -180,7 +192,7 @@ class EtcdCampaigns:
         self._duties: set[EtcdDuty] = set()
 
     @staticmethod
-    def listing() -> pb.RangeRequest:
+    def build_listing() -> pb.RangeRequest:
         """Return the request for all holders."""
         return pb.RangeRequest(
             key=etcd_channel.CAMPAIGN, range_end=prefix_end(etcd_channel.CAMPAIGN)
@@ -194,30 +206,30 @@ class EtcdCampaigns:
         while True:
             self._channel.check_open()
             try:
-                duty = await self._try(name, holder, ttl, take_over=take_over)
+                duty = await self._try_to_win(name, holder, ttl, take_over=take_over)
                 if duty is not None:
                     self._duties = {won for won in self._duties if not won.is_over} | {duty}
                     return duty
-                await self._vacancy(name)
+                await self._wait_for_vacancy(name)
             except grpc.aio.AioRpcError:
                 await asyncio.sleep(RETRY_S)
 
-    async def _try(
+    async def _try_to_win(
         self, name: bytes, holder: str, ttl_s: int, *, take_over: bool
     ) -> EtcdDuty | None:
-        """Try once to take the duty; the new lease is revoked unless that succeeds."""
-        look = pb.RangeRequest(key=etcd_channel.CAMPAIGN + name)
-        holding = (await self._channel.ask(etcd_channel.RANGE, look, timeout_s=CALL_S)).kvs
-        if holding and not take_over:
+        """Try once to win the duty; None if another has it. The new lease is then revoked."""
+        read = pb.RangeRequest(key=etcd_channel.CAMPAIGN + name)
+        holders = (await self._channel.ask(etcd_channel.RANGE, read, timeout_s=CALL_S)).kvs
+        if holders and not take_over:
             return None
-        seen = holding[0].mod_revision if holding else 0
+        seen = holders[0].mod_revision if holders else 0
         sent_s = self._clock.boottime_s()
         lease = await grant(self._channel, ttl_s)
         # Renewals begin now: on slow disks the lease could end before the key is written.
         duty = EtcdDuty(self._channel, self._clock, StillElected(name, 0), lease, ttl_s, sent_s)
         revision = None
         try:
-            revision = await self._take(name, holder, lease, seen)
+            revision = await self._write_duty_key(name, holder, lease, seen)
         finally:
             if revision is None:
                 await duty.resign()
@@ -226,7 +238,7 @@ class EtcdCampaigns:
         duty.confirm(revision)
         return duty
 
-    async def _take(self, name: bytes, holder: str, lease: int, seen: int) -> int | None:
+    async def _write_duty_key(self, name: bytes, holder: str, lease: int, seen: int) -> int | None:
         """Return the revision at which this process took the duty; None if its key has changed.
 
         `seen` is the key's revision, or 0 if it was absent. Comparing it also keeps the delayed
@@ -245,13 +257,15 @@ class EtcdCampaigns:
         reply = await self._channel.ask(etcd_channel.TXN, request, timeout_s=WRITE_S)
         if reply.succeeded:
             return reply.header.revision
-        holding = reply.responses[0].response_range.kvs
-        return holding[0].mod_revision if holding and holding[0].lease == lease else None
+        # The key's lease identifies the holder. If it is ours, an earlier copy of this request has
+        # won, and its reply was lost.
+        holders = reply.responses[0].response_range.kvs
+        return holders[0].mod_revision if holders and holders[0].lease == lease else None
 
-    async def _vacancy(self, name: bytes) -> None:
-        """Wait until the holder may be gone."""
-        look = pb.RangeRequest(key=etcd_channel.CAMPAIGN + name)
-        reply = await self._channel.ask(etcd_channel.RANGE, look, timeout_s=CALL_S)
+    async def _wait_for_vacancy(self, name: bytes) -> None:
+        """Wait until the duty's key has changed or is absent, at most for `RECHECK_S`."""
+        read = pb.RangeRequest(key=etcd_channel.CAMPAIGN + name)
+        reply = await self._channel.ask(etcd_channel.RANGE, read, timeout_s=CALL_S)
         if not reply.kvs:
             return
         changes = watch(self._channel, etcd_channel.CAMPAIGN + name, reply.header.revision + 1)

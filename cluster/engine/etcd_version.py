@@ -1,9 +1,15 @@
 """Which etcd versions a member may run, and on which data.
 
-etcd has a cluster version: the oldest minor version among the members. It rises only after every
+etcd comes from the machine's packages, so its version can change without the manager's knowledge.
+Some versions lose data after a crash, and etcd's data can only be upgraded by one minor version at
+a time. etcd itself does not refuse a skipped version, and it refuses an older one only after it has
+opened the data for writing. So the manager checks before it starts the program.
+
+etcd has a *cluster version*: the oldest minor version among the members. It rises only after every
 member has run a newer one, and each member stores it with its data. A program may be of that minor
-version or of the next one. etcd itself does not refuse a skipped version, and it refuses an older
-one only after it has opened the data for writing. Source: etcd's upgrade guides and changelogs.
+version or of the next one. For example, data of 3.4 may be opened by 3.4 and 3.5, but not by 3.6.
+
+Source: etcd's upgrade guides and changelogs.
 """
 
 import re
@@ -67,8 +73,7 @@ def is_untested(version: str) -> bool:
 
 
 def may_read_stale(version: str) -> bool:
-    """Return whether a member of this version may answer a linearizable read with old data after a
-    pause."""
+    """Return whether this version may answer a linearizable read with old data after a pause."""
     major, minor, patch = parse_version(version)
     return patch < FRESH_PATCH.get((major, minor), 0)
 
@@ -81,10 +86,10 @@ def next_minor(minor: Minor) -> Minor:
 def require_compatible(version: str, stored: Minor | None, of_peers: Minor | None) -> None:
     """Raise Unavailable if a member would skip a minor version or return to an older one.
 
-    `stored`: the cluster version in the member's data. `of_peers`: the one that the other members
-    report. None: unknown.
+    `version` is the program's. `stored` is the cluster version in the member's data, and `of_peers`
+    the one that the other members report; each is None if it is unknown.
     """
-    known = [one for one in (stored, of_peers) if one is not None]
+    known = [cluster for cluster in (stored, of_peers) if cluster is not None]
     if not known:
         return
     if stored is not None and of_peers is not None and of_peers > next_minor(stored):

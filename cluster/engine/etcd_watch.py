@@ -1,15 +1,16 @@
-"""The watch loop over etcd: whole revisions, in order, each once, across reconnects.
+"""Follows etcd's stream of changes, and yields whole revisions, in order, each once.
 
-Rules:
+A manager keeps a copy of all records in memory, and this stream is what keeps the copy right. One
+missed change, such as a revocation, would leave it wrong. But the stream breaks whenever the member
+restarts or loses its leader, and resuming it has four traps:
 
-- Only delivered events move the resume point. Headers of "created" and progress replies may be
-  ahead of events that are still to come (etcd issue 15220).
-- A stream starts one revision before the wanted one: a compaction at exactly the wanted revision
-  drops the removals of that revision, and etcd does not report it. The extra revision is dropped
-  here.
-- etcd may split a revision into fragments; they are joined before the revision is yielded.
-- A member that is stopped or cut off sends nothing. So progress is requested regularly, and silence
-  ends the stream.
+- The revision in the header of a "created" or progress reply may be ahead of events that are still
+  to come (etcd issue 15220). So only delivered events move the point at which the stream resumes.
+- A compaction at exactly the wanted revision drops the removals of that revision, and etcd does not
+  report it. So a stream starts one revision earlier, and the extra revision is dropped here.
+- etcd may split a revision into fragments. They are joined before the revision is yielded.
+- A member that is stopped or cut off sends nothing, just like an idle one. So a progress reply is
+  requested regularly, and silence ends the stream.
 """
 
 import asyncio
@@ -41,15 +42,16 @@ class StreamEnded(ConnectionError):  # noqa: N818  # caught by the loop below
 async def watch(
     channel: EtcdChannel, prefix: bytes, from_revision: int
 ) -> AsyncGenerator[WatchBatch, None]:
-    """Yield every revision that changes keys under `prefix` (keyspace included).
+    """Yield every revision that changes keys under `prefix`, from `from_revision` on.
 
-    Raises Compacted.
+    `prefix` begins with the byte of its keyspace. Reconnects for as long as the channel is open.
+    Raises Compacted if etcd no longer has a revision that is needed.
     """
-    following = from_revision
+    following = from_revision  # the first revision that has not been yielded
     backoff_s = FIRST_BACKOFF_S
     while True:
         try:
-            async with contextlib.aclosing(_stream(channel, prefix, following)) as batches:
+            async with contextlib.aclosing(_follow_stream(channel, prefix, following)) as batches:
                 async for batch in batches:
                     if batch.revision >= following:
                         following = batch.revision + 1
@@ -62,7 +64,7 @@ async def watch(
         backoff_s = min(backoff_s * 2, LAST_BACKOFF_S)
 
 
-async def _stream(
+async def _follow_stream(
     channel: EtcdChannel, prefix: bytes, from_revision: int
 ) -> AsyncGenerator[WatchBatch, None]:
     """Yield the batches of one stream until it fails."""
@@ -71,11 +73,11 @@ async def _stream(
     asking: asyncio.Task[None] | None = None
     try:
         async with asyncio.timeout(SILENCE_S):
-            await call.write(_creation(prefix, from_revision))
+            await call.write(_build_watch_request(prefix, from_revision))
         asking = asyncio.create_task(_ask_for_progress(call), name="etcd-watch-progress")
         gathered: dict[int, list[Change]] = {}
         while True:
-            reply = await _next_reply(channel, call, silence)
+            reply = await _read_reply(channel, call, silence)
             for event in reply.events:
                 kv = event.kv
                 change = Change(entry_of(kv), event.type == pb.Event.DELETE)
@@ -99,34 +101,35 @@ class _Silence:
         self._loop = asyncio.get_running_loop()
         self._since_s: float | None = None
         """When the current read began; None between reads."""
-        self._timer = self._loop.call_later(SILENCE_S, self._look)
+        self._timer = self._loop.call_later(SILENCE_S, self._check_silence)
         self.was_too_long = False
 
-    def begins(self) -> None:
+    def begin_read(self) -> None:
         """Note that a read begins."""
         self._since_s = self._loop.time()
 
-    def is_over(self) -> None:
+    def end_read(self) -> None:
         """Note that a read has ended."""
         self._since_s = None
 
-    def _look(self) -> None:
+    def _check_silence(self) -> None:
         now_s = self._loop.time()
         left_s = SILENCE_S if self._since_s is None else self._since_s + SILENCE_S - now_s
         if left_s <= 0:
             self.was_too_long = True
             self._call.cancel()
         else:
-            self._timer = self._loop.call_later(left_s, self._look)
+            self._timer = self._loop.call_later(left_s, self._check_silence)
 
     def end(self) -> None:
         """Stop the timer."""
         self._timer.cancel()
 
 
-def _creation(prefix: bytes, from_revision: int) -> pb.WatchRequest:
+def _build_watch_request(prefix: bytes, from_revision: int) -> pb.WatchRequest:
     create = pb.WatchCreateRequest(
         key=prefix,
+        # To etcd, a zero byte here means "all following keys".
         range_end=prefix_end(prefix) or b"\0",
         start_revision=max(from_revision - 1, 1),
         fragment=True,
@@ -145,23 +148,25 @@ async def _ask_for_progress(
             await call.write(request)
 
 
-async def _next_reply(
+async def _read_reply(
     channel: EtcdChannel,
     call: "grpc.aio.StreamStreamCall[pb.WatchRequest, pb.WatchResponse]",
     silence: _Silence,
 ) -> pb.WatchResponse:
-    silence.begins()
+    silence.begin_read()
     try:
         reply = await call.read()
     except asyncio.CancelledError:
         task = asyncio.current_task()
+        # If nobody cancelled this task, only the call was cancelled: by the channel or by
+        # `silence`.
         if task is not None and not task.cancelling():
             if channel.closed:
                 channel.check_open()
             if silence.was_too_long:
                 raise StreamEnded from None
         raise
-    silence.is_over()
+    silence.end_read()
     if not isinstance(reply, pb.WatchResponse):  # the end of the stream
         raise StreamEnded
     if reply.canceled:

@@ -1,10 +1,26 @@
-"""The interface of all storage engines, and the limits that are checked before a request reaches
-one, so that all engines refuse alike.
+"""What a storage engine promises, whether it is SQLite or etcd.
 
-An engine is a revisioned key-value store with compare-and-set transactions and an ordered watch:
-etcd offers these, and the SQLite engine implements them. Engines see only blinded keys and
-ciphertext. One conformance suite (tests/servers/engine/conformance.py) checks every engine against
-these docstrings. etcd's own limits are a little higher. Sources: ADR 0002, etcd's API guarantees.
+Several managers write at the same time, and each needs to learn what the others wrote. An engine
+makes that possible with three things, which etcd offers and the SQLite engine imitates:
+
+- A *revision* is a counter for the whole store, which rises with each transaction. Each key
+  remembers the revision at which it was last written.
+- A *transaction* is a list of conditions (*compares*) and a list of writes (*operations*). All
+  operations are applied if all compares hold, and otherwise none.
+- A *watch* is the stream of all changes from some revision on. The engine keeps old revisions for a
+  while, and then removes them (*compaction*).
+
+For example, two managers read a key that was last written at revision 7, and both send a `Put` with
+the compare `Unchanged(key, 7)`. One gets `Committed(8)`. The other gets `CompareFailed`, and has to
+decide again.
+
+Over a network there is a third result, `OutcomeUnknown`: no reply came, so the transaction may have
+been applied, or may still be. Therefore each transaction has a random *request id*, which the
+engine stores with it. The sender can repeat the transaction under that id, or cancel the id.
+
+The limits below are checked before a request reaches an engine, so that all engines refuse alike;
+etcd's own are a little higher. One conformance suite (tests/servers/engine/conformance.py) checks
+every engine against these docstrings. Sources: ADR 0002, etcd's API guarantees.
 """
 
 from collections.abc import AsyncIterator, Sequence
@@ -16,19 +32,19 @@ import msgspec
 from strongroom.cluster.protocol.errors import InvalidRequest, TransactionTooLarge
 
 MAX_OPERATIONS = 128
-"""Operations (the request-id record included) and compares in one transaction."""
+"""The limit for the operations of a transaction, and for its compares. The request id takes one."""
 MAX_TRANSACTION_BYTES = 1_400_000
-"""Keys and values of one transaction together."""
+"""The limit for all keys and values of one transaction together."""
 MAX_VALUE_BYTES = 1_000_000
 MAX_KEY_BYTES = 512
 PAGE_SIZE = 1_000
 REQUEST_ID_SIZE = 16
 REQUEST_TTL_S = 3_600
-"""How long a request id is remembered at least."""
+"""For at least this long the engine remembers a request id, and so recognises a repetition."""
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False):
-    """A stored key: `create_revision` and `mod_revision` are engine revisions, >= 1.
+    """A stored key and its value, with the revisions (>= 1) of its creation and its last write.
 
     A struct, because a manager makes hundreds of thousands at its start.
     """
@@ -53,9 +69,9 @@ class Unchanged(msgspec.Struct, frozen=True, gc=False):
 
 
 class StillElected(Unchanged, frozen=True):
-    """Holds while the campaign named by `key` has the winner that it had at `mod_revision`.
+    """Holds while the election for the duty `key` has the winner that it had at `mod_revision`.
 
-    Made only by `Leadership.guard`. Campaigns have a separate keyspace: `key` is not a key of the
+    Made only by `Leadership.guard`. Elections have a separate keyspace: `key` is not a key of the
     store.
     """
 
@@ -64,7 +80,7 @@ Compare = Absent | Unchanged | StillElected
 
 
 def holds(compare: Compare, entry: Entry | None) -> bool:
-    """Return whether a compare holds for the current entry."""
+    """Return whether a compare holds, given the current entry of its key (None: there is none)."""
     if isinstance(compare, Absent):
         return entry is None
     return entry is not None and entry.mod_revision == compare.mod_revision
@@ -95,8 +111,12 @@ class Committed:
 
 @dataclass(frozen=True, slots=True)
 class CompareFailed:
-    """Nothing was applied; `current[i]`: the entry that `compares[i]` found (None: absent), all at
-    one revision."""
+    """Nothing was applied.
+
+    `current[i]` is the entry that `compares[i]` found, or None if the key was absent; all are of
+    one revision. `current` is empty if the request id was cancelled, or if the engine can no longer
+    tell what the compares found.
+    """
 
     current: tuple[Entry | None, ...]
 
@@ -154,11 +174,12 @@ class EngineMember:
     peer_address: str
     """host:port; empty for SQLite."""
     is_learner: bool
+    """Whether it only receives the data, and does not vote yet."""
 
 
 @dataclass(frozen=True, slots=True)
 class EngineStatus:
-    """An engine's state, from its local view."""
+    """An engine's state, as the local member knows it."""
 
     kind: str
     """"sqlite" or "etcd"."""
@@ -175,10 +196,10 @@ class EngineStatus:
 
 
 class Leadership(Protocol):
-    """A duty that this process holds.
+    """A *duty* that this process has won: work that only one manager may do at a time.
 
-    Every write of the holder has `guard` among its compares, so a holder that was replaced cannot
-    write.
+    A process that was paused may not know yet that another has replaced it. So every write of the
+    holder has `guard` among its compares, and the engine refuses the writes of a former holder.
     """
 
     @property
@@ -196,10 +217,13 @@ class Leadership(Protocol):
 
 
 class Engine(Protocol):
-    """A revisioned, transactional, watchable key-value store.
+    """A key-value store with revisions, transactions and a watch. Keys and values are bytes.
 
-    Keys and values are bytes. Reads may raise NoQuorum or Unavailable; `transact` returns such
-    failures as an outcome. Definite refusals raise TransactionTooLarge or StorageFull.
+    A *linearizable* read includes every write that was acknowledged before it, and needs a majority
+    of the members. Any other read is answered by the local member, which may lag.
+
+    Reads may raise NoQuorum or Unavailable; `transact` returns such failures as an outcome.
+    Definite refusals raise TransactionTooLarge or StorageFull.
     """
 
     async def transact(
@@ -215,7 +239,7 @@ class Engine(Protocol):
         ...
 
     async def cancel(self, request_id: bytes) -> Committed | Cancelled | OutcomeUnknown:
-        """Decide the outcome of a request id: either it was applied, or it never will be."""
+        """End the uncertainty about a request id: learn that it was applied, or prevent that."""
         ...
 
     async def read(self, key: bytes, *, linearizable: bool = True) -> Entry | None:
@@ -246,8 +270,7 @@ class Engine(Protocol):
         ...
 
     async def barrier(self) -> int:
-        """Return a revision that includes every write acknowledged by any member before the
-        call."""
+        """Return a revision that includes every write that any member has acknowledged so far."""
         ...
 
     async def campaign(
@@ -274,7 +297,7 @@ class Engine(Protocol):
         ...
 
     async def status(self) -> EngineStatus:
-        """Return the engine's local view; never waits for a quorum."""
+        """Return the state that the local member knows; never waits for a majority."""
         ...
 
     async def close(self) -> None:
@@ -302,20 +325,21 @@ def check_transaction(
     # the engine adds one compare and one operation for the request id
     if max(len(compares), len(operations)) + 1 > MAX_OPERATIONS:
         raise TransactionTooLarge(f"a transaction takes at most {MAX_OPERATIONS - 1} operations")
-    for key in (*(c.key for c in compares), *(o.key for o in operations)):
+    for key in (*(compare.key for compare in compares), *(write.key for write in operations)):
         check_key(key)
     if len({operation.key for operation in operations}) != len(operations):
         raise InvalidRequest("a transaction takes one operation a key; merge them before sending")
     values = [operation.value for operation in operations if isinstance(operation, Put)]
     if max(map(len, values), default=0) > MAX_VALUE_BYTES:
         raise TransactionTooLarge(f"a value takes at most {MAX_VALUE_BYTES} bytes")
-    total = sum(map(len, values)) + sum(len(c.key) for c in (*compares, *operations))
+    total = sum(map(len, values)) + sum(len(part.key) for part in (*compares, *operations))
     if total > MAX_TRANSACTION_BYTES:
         raise TransactionTooLarge(f"a transaction takes at most {MAX_TRANSACTION_BYTES} bytes")
 
 
 def prefix_end(prefix: bytes) -> bytes | None:
     """Return the smallest key after all keys under `prefix`; None if there is none."""
+    # The byte 0xff has no successor, so the last byte before such a run is increased.
     stem = prefix.rstrip(b"\xff")
     return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
 

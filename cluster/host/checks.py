@@ -1,7 +1,10 @@
-"""Results of safety checks: shared by mount proofs, hardening and `doctor`.
+"""The result of checking one protection, such as "secrets cannot be swapped to disk".
 
-The checks themselves are elsewhere. Uses the standard library only, because the agent's command
-line runs without its dependencies.
+Machines differ in what they can guarantee, so a result is not just yes or no: it has a strength,
+and a sentence that says what to do. The checks of mounts, of a process's hardening and of `doctor`
+all report in this form; the checks themselves are elsewhere.
+
+Uses the standard library only, because the agent's command line runs without its dependencies.
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,9 @@
-"""The memory of a process: its limit, locking it where that is safe, active swap areas, and tmpfs.
+"""Keeps a process's memory off the disk, and finds out how much memory it may use.
+
+Managers and agents have keys and values in memory, and the kernel may write any page to swap.
+Locking the memory prevents that, but where a limit on locked memory applies, it makes later
+allocations fail. So this module locks only where that is safe, and otherwise says why not. It also
+finds active swap areas, and tells whether a path is on a tmpfs.
 
 For both programs; standard library only. Sources: mlockall(2), proc_swaps(5), statfs(2),
 user_namespaces(7).
@@ -13,7 +18,7 @@ from pathlib import Path
 
 _CAP_IPC_LOCK = 14
 _INITIAL_USER_NAMESPACE = 0xEFFFFFFD
-"""Its inode number, the same on every kernel (linux/proc_ns.h)."""
+"""The inode number of the first user namespace, the same on every kernel (linux/proc_ns.h)."""
 _MCL_CURRENT, _MCL_FUTURE, _MCL_ONFAULT = 1, 2, 4
 _TMPFS_MAGIC = 0x01021994
 
@@ -35,9 +40,11 @@ def is_tmpfs(path: Path) -> bool:
 
 
 def usable_memory(root: Path = Path("/")) -> int:
-    """Return the bytes of this machine's memory, or the lowest limit of this process's control
-    groups. Source: cgroups(7)."""
-    found = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
+    """Return the bytes that this process can use: the machine's memory, or a lower limit.
+
+    A limit may be on its control group or on any group above. Source: cgroups(7).
+    """
+    limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
     groups, own_groups = root / "sys/fs/cgroup", root / "proc/self/cgroup"
     for line in own_groups.read_text().splitlines() if own_groups.exists() else ():
         _, controllers, group = line.split(":", 2)
@@ -49,8 +56,8 @@ def usable_memory(root: Path = Path("/")) -> int:
             continue
         for directory in (own, *own.parents):  # a container may see its own group as the root
             with contextlib.suppress(OSError, ValueError):  # no such file, or "max"
-                found.append(int((directory / limit).read_text()))
-    return min(found)
+                limits.append(int((directory / limit).read_text()))
+    return min(limits)
 
 
 def lock_refusal() -> str:
@@ -62,16 +69,16 @@ def lock_refusal() -> str:
     if initial and has_capability(_CAP_IPC_LOCK):
         return ""
     remedy = "set LimitMEMLOCK=infinity or `ulimit -l unlimited`"
-    other = ", or allow CAP_IPC_LOCK" if initial else ""
-    return f"locked memory is limited to {limit // 1024} KiB; {remedy}{other}"
+    alternative = ", or allow CAP_IPC_LOCK" if initial else ""
+    return f"locked memory is limited to {limit // 1024} KiB; {remedy}{alternative}"
 
 
 def lock_memory() -> None:
     """Lock all current and future memory in RAM, each page at its first use (MCL_ONFAULT).
 
-    Raises OSError where a limit applies: mlockall might succeed there, and a later allocation fail,
-    because each new mapping counts in full. Without ONFAULT, the whole stack of every thread would
-    be locked.
+    Raises OSError where a limit on locked memory applies. mlockall might succeed there, but a later
+    allocation could fail, because each new mapping counts in full. Without ONFAULT, the whole stack
+    of every thread would be locked.
     """
     if refusal := lock_refusal():
         raise PermissionError(errno.EPERM, refusal)
@@ -94,7 +101,8 @@ def keep_without_root() -> None:
 
 
 def _in_initial_user_namespace() -> bool:
-    # The kernel checks CAP_IPC_LOCK there. Root of a rootless container has it in its own only.
+    # Only there does CAP_IPC_LOCK lift the limit. Root of a rootless container has the capability
+    # only in its own namespace.
     try:
         return Path("/proc/self/ns/user").stat().st_ino == _INITIAL_USER_NAMESPACE
     except FileNotFoundError:  # a kernel without user namespaces

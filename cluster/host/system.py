@@ -1,6 +1,8 @@
-"""Clock and entropy: the only module of either package that reads the time or random numbers.
+"""The clock and the random source, as objects that other code is given.
 
-All other code takes a `Clock` and an `Entropy` as arguments. Tests pass a subclass that moves time
+Code that reads the time or draws random numbers by itself cannot be tested for what happens after a
+year, and a failure cannot be replayed. So this is the only module of either package that does. All
+other code takes a `Clock` and an `Entropy` as arguments, and tests pass a subclass that moves time
 or replays a seed.
 """
 
@@ -69,7 +71,7 @@ def iso_time(unix_s: float | None) -> str | None:
 
 @cache
 def _in_utc() -> "Callable[[float], datetime]":
-    """Return what makes a date of Unix seconds."""
+    """Return the function that turns Unix seconds into a `datetime` in UTC."""
     # Imported late: most commands never need a date.
     from datetime import UTC, datetime  # noqa: PLC0415
 

@@ -84,7 +84,7 @@ def _call_libc(function: str, *arguments: int | bytes | None) -> int:
 
 @contextmanager
 def memory_file_with(name: str, content: bytes) -> Iterator[int]:
-    """Give the descriptor of a file in memory that only this user can read, and close it."""
+    """Yield the descriptor of a file in memory that only this user can read; close it after."""
     with os.fdopen(create_memory_file(name), "wb") as file:
         os.fchmod(file.fileno(), 0o600)
         file.write(content)

@@ -1,11 +1,15 @@
-"""Reads addresses: those that people type, URLs on loopback, and paths of unix sockets.
+"""Parses three kinds of addresses, in the same way for commands, managers and agents.
 
-People type `HOST` or `HOST:PORT`, without a scheme. An address to listen on may be unspecified
-(0.0.0.0), an address to connect to may not: whoever is given it would connect to itself.
+People type a manager's address as `HOST` or `HOST:PORT`, without a scheme. An address to listen on
+may be unspecified (0.0.0.0). An address to connect to may not: whoever is given it would connect to
+itself.
 
-Loopback URLs are the only ones that a node's health check may fetch. Managers and agents use the
-same parser, so what a manager accepts is what the agent connects to. No name is resolved:
-`localhost` always means the two addresses below. Source: RFC 3986, RFC 6761 section 6.3.
+A service's health check may be a URL, which the agent fetches. It must not make the agent reach
+other machines, so only URLs on loopback are valid. Managers and agents use the same parser, so what
+a manager accepts is what the agent connects to. No name is resolved: `localhost` always means the
+two addresses below. Source: RFC 3986, RFC 6761 section 6.3.
+
+The path of a unix socket may be longer than the kernel allows; `short_address` works around that.
 """
 
 import os
@@ -53,11 +57,11 @@ class Address(NamedTuple):
         """Return the address in `HOST[:PORT]`; an IPv6 host is in brackets."""
         if "://" in text:
             raise InvalidRequest("an address is HOST or HOST:PORT, without https:// before it")
-        found = _ADDRESS.fullmatch(text)
-        port = int(found["port"] or default_port) if found else 0
-        if found is None or not 0 < port <= _LAST_PORT:
+        parts = _ADDRESS.fullmatch(text)
+        port = int(parts["port"] or default_port) if parts else 0
+        if parts is None or not 0 < port <= _LAST_PORT:
             raise InvalidRequest("an address is HOST or HOST:PORT, with IPv6 in brackets")
-        return cls(found["host"] or found["v6"], port)
+        return cls(parts["host"] or parts["v6"], port)
 
 
 def is_own_host(host: str) -> bool:
@@ -65,6 +69,7 @@ def is_own_host(host: str) -> bool:
     with suppress(OSError, UnicodeError):
         for family, kind, *_, address in socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM):
             with suppress(OSError), socket.socket(family, kind) as probe:
+                # Binding succeeds only for an address of this machine.
                 probe.bind(address)
                 return True
     return False
@@ -72,12 +77,12 @@ def is_own_host(host: str) -> bool:
 
 def api_address(text: str) -> str:
     """Return `HOST:PORT` of a manager's API, to which agents and operators connect."""
-    return _to_connect(text, API_PORT)
+    return _parse_address_to_connect(text, API_PORT)
 
 
 def join_address(text: str) -> str:
     """Return `HOST:PORT` of a manager's join listener."""
-    return _to_connect(text, JOIN_PORT)
+    return _parse_address_to_connect(text, JOIN_PORT)
 
 
 def is_unspecified(host: str) -> bool:
@@ -102,7 +107,8 @@ def family_of(host: str) -> socket.AddressFamily | None:
     return None
 
 
-def _to_connect(text: str, default_port: int) -> str:
+def _parse_address_to_connect(text: str, default_port: int) -> str:
+    """Return `HOST:PORT`; raise InvalidRequest unless the text names one machine."""
     address = Address.parse(text.strip(), default_port)
     if is_unspecified(address.host):
         raise InvalidRequest(
@@ -126,26 +132,30 @@ def parse_loopback_url(url: str) -> LoopbackUrl:
 
     Raises InvalidRequest for any other scheme or host, a user, a fragment, or another character.
     """
-    found = _URL.fullmatch(url) if len(url) <= MAX_URL_BYTES else None
-    port = int(found["port"] or _HTTP_PORT) if found is not None else 0
-    if found is None or not 1 <= port <= _MAX_PORT:
+    parts = _URL.fullmatch(url) if len(url) <= MAX_URL_BYTES else None
+    port = int(parts["port"] or _HTTP_PORT) if parts is not None else 0
+    if parts is None or not 1 <= port <= _MAX_PORT:
         raise InvalidRequest(
             "the URL of a health check is not valid; use http://127.0.0.1, http://[::1] or "
             f"http://localhost, with a port and a path of printable ASCII, at most {MAX_URL_BYTES} "
             "bytes, or use a command instead"
         )
-    target = found["target"] or "/"
+    target = parts["target"] or "/"
     return LoopbackUrl(
-        addresses=_HOSTS[found["host"]],
+        addresses=_HOSTS[parts["host"]],
         port=port,
-        authority=f"{found['host']}:{port}",
+        authority=f"{parts['host']}:{port}",
         target=target if target.startswith("/") else f"/{target}",
     )
 
 
 @contextmanager
 def short_address(path: str | os.PathLike[str]) -> Iterator[str]:
-    """Yield an address for `path` that fits into the 108 bytes of a unix socket address."""
+    """Yield an address for `path` that fits into the 108 bytes of a unix socket address.
+
+    A long path is reached through a descriptor of its directory, so the address is valid only
+    inside the block.
+    """
     if len(os.fsencode(path)) <= _MAX_ADDRESS_BYTES:
         yield str(path)
         return

@@ -1,8 +1,10 @@
-"""Where both programs find the cluster of `strongroom dev`.
+"""Keeps commands inside the temporary cluster of `strongroom dev`.
 
-`strongroom dev` sets STRONGROOM_DEV to its directory. While that variable is set, every default
-socket and directory lies below it, so that no command reaches the machine's real manager or agent
-by default. Imports only `os` and `sys`, because every command loads it.
+A developer's machine may also run a real manager or agent, which a command in a dev shell must not
+reach by default. So `strongroom dev` sets STRONGROOM_DEV to its directory, and while that variable
+is set, every default socket and directory of both programs lies below it.
+
+Imports only `os` and `sys`, because every command loads it.
 """
 
 import os
@@ -11,6 +13,7 @@ import sys
 VARIABLE = "STRONGROOM_DEV"
 SERVICE_VARIABLE = "STRONGROOM_DEV_SERVICE"
 """The service of a program that `exec` started without a mount namespace."""
+# The name of the dev cluster's context, and then paths below its directory.
 CONTEXT = "strongroom-dev"
 CONTEXTS = "var/contexts"
 MARKER = ".strongroom-dev"
@@ -23,7 +26,7 @@ PATHS_ONLY = "paths"
 """No isolation, but `exec` shows the files in /run/secrets."""
 NO_ISOLATION = "none"
 SWAP = "swap"
-"""A second word: only swap, on a system without `noswap`, prevents full isolation."""
+"""Follows the level if only swap, on a system without `noswap`, prevents full isolation."""
 
 
 def get_dev_directory() -> str:
@@ -37,8 +40,8 @@ def find_directory_of_command() -> str:
 
     Tools such as tox remove the variable but pass on PATH. Their commands must stay inside.
     """
-    directory, found, _ = "".join(sys.argv[:1]).rpartition(f"/{PROGRAMS}/")
-    is_dev = found and directory.startswith("/") and os.access(f"{directory}/{MARKER}", os.F_OK)
+    directory, separator, _ = "".join(sys.argv[:1]).rpartition(f"/{PROGRAMS}/")
+    is_dev = separator and directory.startswith("/") and os.access(f"{directory}/{MARKER}", os.F_OK)
     return directory if is_dev else ""
 
 

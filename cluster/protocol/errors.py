@@ -1,8 +1,14 @@
 """All errors that clients can receive: one class tree, with one stable code for each class.
 
-Other modules raise these without knowing about HTTP. `cluster.api.error_map` and
-`cluster.client.output` translate them by their class fields. A message is lower case without a full
-stop, names the cause and what to do next, and never contains a secret's value.
+An error arises deep in a manager, crosses HTTP, and ends as a message and an exit code on another
+machine. A script must be able to tell what happened without parsing a sentence. So each class has a
+`code` that never changes, an HTTP `status`, and `retryable`, which says whether repeating the
+request may help. Other modules raise these without knowing about HTTP. `cluster.api.error_map` and
+`cluster.client.output` translate them by those fields, and `error_of` rebuilds the error in a
+client.
+
+A message is lower case without a full stop, names the cause and what to do next, and never contains
+a secret's value.
 """
 
 from typing import ClassVar, TypeVar
@@ -424,5 +430,5 @@ def error_of(code: object, message: object) -> ClusterError | None:
 
 def first_error(group: BaseExceptionGroup[E]) -> E:
     """Return the first error of a group, also from groups in it: task groups nest them."""
-    found = group.exceptions[0]
-    return first_error(found) if isinstance(found, BaseExceptionGroup) else found
+    first = group.exceptions[0]
+    return first_error(first) if isinstance(first, BaseExceptionGroup) else first

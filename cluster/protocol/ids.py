@@ -1,4 +1,8 @@
-"""Ids, revisions and names.
+"""How things are identified: by random ids, by names that people choose, and by revisions.
+
+A name can be given to another object after a removal, so records refer to each other by id. Each
+kind of id has its own type, so that mypy notices a mix-up. Names end up in file paths and
+certificates, so their form is restricted, by the same checks on managers and agents.
 
 Every command loads this module, so it uses named tuples: `dataclasses` is slow to import.
 """
@@ -85,9 +89,12 @@ def check_target(text: str) -> str:
 
 
 class Incarnation(NamedTuple):
-    """The life of the store that a revision belongs to.
+    """One life of the store, within which revision numbers can be compared.
 
-    Migration, restore and quorum recovery start a new one with a higher counter.
+    A migration, a restore or a quorum recovery copies the records into a new engine, whose
+    revisions start again. To an agent that would look like a store that went back in time. So each
+    of them begins a new incarnation, with a higher `counter`. `unique` is random, and tells apart
+    two incarnations with the same counter, such as two restores of one backup.
     """
 
     counter: int
@@ -102,7 +109,7 @@ class Incarnation(NamedTuple):
 
 
 class Revision(NamedTuple):
-    """A point in the store's history."""
+    """A point in the store's history: the engine's revision `number`, within an incarnation."""
 
     incarnation: Incarnation
     number: int

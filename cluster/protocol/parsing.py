@@ -1,7 +1,10 @@
-"""Reads what people type in flags and settings: durations, times of day and paths, in any order.
+"""Reads what people type in flags and settings: durations, points in time and paths.
 
-Every reader raises InvalidRequest, which says what the value looks like. `flag` makes a reader
-usable as the type of a command-line flag.
+The same text must mean the same in every command and settings file of both programs, so each kind
+has one reader. A reader raises InvalidRequest with the rest of a sentence, such as "takes a time
+such as 30s", and the caller puts the name of the flag or setting before it. `flag` makes a reader
+usable as the type of a command-line flag. `command_first` lets people type flags before the
+command.
 """
 
 import re
@@ -25,10 +28,10 @@ def duration_s(text: str) -> float:
     """Return the seconds in `30s`, `1h30m`, `500ms`, `7d` or `30`."""
     if _PLAIN.fullmatch(text):
         return float(text)
-    found = _DURATION.fullmatch(text)
-    if not text or found is None:
+    parts = _DURATION.fullmatch(text)
+    if not text or parts is None:
         raise InvalidRequest("takes a time such as 30s, 500ms, 2m, 1h30m or 7d")
-    units = zip(found.groups(), _UNITS_S.values(), strict=True)
+    units = zip(parts.groups(), _UNITS_S.values(), strict=True)
     return sum(float(number) * unit_s for number, unit_s in units if number)
 
 
@@ -68,12 +71,14 @@ def path(text: str) -> Path:
 def command_first(
     words: Sequence[str], command_words: int, flags: Collection[str], switches: Collection[str]
 ) -> tuple[list[str], list[list[str]], list[str]]:
-    """Return the command, the flags that stand before or inside it, and the remaining words.
+    """Split a command line into the command, the flags before or inside it, and the rest.
 
-    `command_words`: how many words a command has at most. `flags` take a value, `switches` none.
+    For example, `--context a secret ls -q` has the command `secret ls`, the flag `--context a` and
+    the rest `-q`. A command has at most `command_words` words. `flags` take a value, and `switches`
+    take none.
     """
     command: list[str] = []
-    found: list[list[str]] = []
+    early_flags: list[list[str]] = []
     rest = list(words)
     while rest and len(command) < command_words:
         name, equals, _ = rest[0].partition("=")
@@ -83,9 +88,9 @@ def command_first(
         if name not in flags and rest[0] not in switches:
             break
         size = 2 if name in flags and not equals else 1
-        found.append(rest[:size])
+        early_flags.append(rest[:size])
         del rest[:size]
-    return command, found, rest
+    return command, early_flags, rest
 
 
 def flag(read: Callable[[str], _T]) -> Callable[[str], _T]:

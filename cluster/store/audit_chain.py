@@ -1,10 +1,17 @@
-"""Audit chains: one per manager, boot and lane. Each link contains the digest of the previous one.
+"""The audit log: chains of entries from which nothing can be removed or changed unnoticed.
 
-Creates, verifies and reads links. A global chain would serialise every write of the cluster; a
-chain per lane needs only one transaction in flight per lane. A link is committed in the same
-transaction as the writes it records, so neither exists without the other. The first transaction of
-a chain also registers it (`AuditStreamRecord`). A chain cannot show that its newest links were
-removed together with the writes they record. Source: ADR 0011.
+A log file beside the store could miss a write, and could be edited. So the entries are part of the
+store. Each transaction appends one *link*, with its entries and with the engine key and generation
+of each record that it writes. A link and its writes are committed together, so neither exists
+without the other. Each link contains the digest of the one before.
+
+With one chain for the cluster, every write would have to wait for the one before it. So there is a
+chain for each manager, each start of that manager (*boot*), and each of its two senders (*lanes*,
+see `batcher`). A chain is stored as a *stream*: keys with a common prefix, followed by the number
+of the link. Its first transaction also registers it (`AuditStreamRecord`), so that readers find it.
+
+A chain cannot show that its newest links were removed together with the writes that they record.
+This module creates, verifies and reads links. Source: ADR 0011.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Mapping
@@ -25,13 +32,14 @@ from strongroom.cluster.store.records.codec import decode_audit, encode
 AUDIT_KIND: Final = "audit"
 """The kind in the envelope of a link; its generation is the sequence number."""
 NO_LINK: Final = bytes(32)
+"""What the first link of a chain has in place of a digest."""
 LINKS_AT_ONCE: Final = 100
-"""Links of one stream in memory where many streams are read together."""
+"""When many streams are read together, so many links of each are in memory."""
 
 
 @dataclass(frozen=True, slots=True)
 class ChainHead:
-    """The end of a chain: the next link follows `sequence` and contains `digest`."""
+    """The end of a chain: the number and the digest of its last link; 0 if it has none yet."""
 
     manager_id: ManagerId
     boot: str
@@ -41,7 +49,7 @@ class ChainHead:
 
     @property
     def stream(self) -> str:
-        """The name of the chain's append stream."""
+        """The name under which the chain's links are stored."""
         return audit.audit_stream(self.manager_id, self.boot, self.lane)
 
     def link(
@@ -80,7 +88,7 @@ class ChainHead:
 
 
 def trimmed_head(head: audit.TrimmedHead) -> ChainHead:
-    """Return the head that the first link after a checkpoint follows."""
+    """Return where a chain continues whose older links were removed (see `audit_trim`)."""
     return ChainHead(head.manager_id, head.boot, head.lane, head.sequence, head.digest)
 
 
@@ -96,9 +104,8 @@ async def read_chain(
 ) -> AsyncIterator[audit.AuditRecord]:
     """Yield the links of a stream in order, up to the revision `up_to`.
 
-    `behind`: the sequence number to start after; earlier links are not opened.
-
-    Raises AuditChainBroken for a link that cannot be opened or is stored under a wrong key.
+    Begins after the link with the number `behind`; earlier links are not opened. Raises
+    AuditChainBroken for a link that cannot be opened or is stored under a wrong key.
     """
     prefix = keyring.stream_prefix(stream)
     after = keyring.stream_key(stream, behind) if behind else None
@@ -122,13 +129,14 @@ async def links_in_commit_order(
     *,
     linearizable: bool = True,
 ) -> AsyncIterator[Entry]:
-    """Yield the stored links of several streams in the order of their revisions, up to `up_to`.
+    """Yield the sealed links of several streams in the order of their revisions, up to `up_to`.
 
-    `behind`: the sequence number to start after, by stream. Keeps few links of each in memory.
-    `linearizable`: False reads this manager's member alone, which needs no quorum.
+    `behind` names the streams, each with the number of the link to begin after. Few links of each
+    are kept in memory. Without `linearizable`, only this manager's member is read, which needs no
+    majority.
     """
     list_page = partial(engine.list_page, limit=LINKS_AT_ONCE, linearizable=linearizable)
-    streams = [_stored(list_page, keyring, *start, up_to) for start in behind.items()]
+    streams = [_fetch_sealed_links(list_page, keyring, *start, up_to) for start in behind.items()]
     first = [(await anext(stream, None), number) for number, stream in enumerate(streams)]
     heads = [(entry.mod_revision, number, entry) for entry, number in first if entry is not None]
     heapify(heads)
@@ -142,7 +150,7 @@ async def links_in_commit_order(
             heapreplace(heads, (following.mod_revision, number, following))
 
 
-async def _stored(
+async def _fetch_sealed_links(
     list_page: Callable[..., Awaitable[Page]],
     keyring: Keyring,
     stream: str,

@@ -1,11 +1,18 @@
-"""The barrier: a revision that includes every write acknowledged anywhere before the call.
+"""Lets a manager make sure that its view is up to date, before a decision that depends on that.
 
-On return the view of this manager shows that revision. Callers that arrive during a round share the
-next one, because a round that started before their call proves nothing to them.
+A view follows the engine with a delay, and on a manager that is cut off it stands still. Such a
+manager could send a secret to a node that another manager has just removed. A *barrier* prevents
+that. It asks the majority for the current revision, which includes every write that was
+acknowledged anywhere before, and waits until the view shows that revision.
 
-A transaction of this manager that was sent after the call began serves as well as a round: the
-engine orders all transactions, so its revision is higher than that of any write acknowledged before
-it was sent. So a caller that has just committed needs no round (see `moment`).
+Asking is expensive, so there are two savings:
+
+- Callers share one question, a *round*. Those that arrive during a round wait for the next one,
+  because a round that started before their call proves nothing to them.
+- A transaction of this manager that was sent after the caller began serves as well as a round. The
+  engine orders all transactions, so its revision is higher than that of any write that was
+  acknowledged before it was sent. So a caller that has just committed needs no round
+  (`OwnCommits`).
 """
 
 import asyncio
@@ -22,19 +29,19 @@ GRACE_S: Final = 0.05
 """How long to wait for the watch to deliver the revision; it usually takes a millisecond."""
 REST_S: Final = 0.001
 """The pause between two rounds, so that more callers share the next: a round costs the engines of
-all managers. Who arrives while there is none does not wait."""
+all managers. A caller that arrives while no round runs does not wait."""
 FRESH_S: Final = 1.0
 """How long after it was sent a transaction can serve as a barrier. A manager that was suspended, or
-delayed by an election, must ask the quorum again instead of deciding from old state."""
+delayed by an election, must ask the majority again instead of deciding from old state."""
 
 
 @dataclass(frozen=True, slots=True)
 class InFlight:
-    """A transaction in flight."""
+    """What was known about a transaction when it was sent."""
 
     number: int
     at_s: float
-    """On the clock that includes sleep."""
+    """When it was sent, on the clock that includes the machine's sleep."""
     seen: int
     """Revision of the view when it was sent."""
 
@@ -54,19 +61,22 @@ class OwnCommits:
         self._last = InFlight(0, 0.0, 0)
         self._revision = 0
 
-    def sending(self) -> InFlight:
+    def note_sending(self) -> InFlight:
         """Record that a transaction is sent now."""
         self.sent += 1
         return InFlight(self.sent, self._clock.boottime_s(), self._view.revision)
 
-    def committed(self, sending: InFlight, revision: int) -> None:
-        """Record a transaction's revision. Raises StoreRolledBack if it is not a new one."""
+    def note_committed(self, sending: InFlight, revision: int) -> None:
+        """Record the revision at which a transaction was committed.
+
+        Raises StoreRolledBack if the view had shown that revision before: the engine has gone back.
+        """
         if revision <= sending.seen:
             raise report_rollback(self._view)
         if sending.number > self._last.number:
             self._last, self._revision = sending, revision
 
-    def since(self, moment: int) -> tuple[InFlight, int] | None:
+    def find_commit_since(self, moment: int) -> tuple[InFlight, int] | None:
         """Return a transaction sent after `moment` and within `FRESH_S`, and its revision."""
         is_proof = self._last.number > moment and self.is_fresh(self._last)
         return (self._last, self._revision) if is_proof else None
@@ -79,9 +89,9 @@ class OwnCommits:
 def report_rollback(view: View) -> StoreRolledBack:
     """Report an engine that was restored from an older copy, and return the error to raise.
 
-    Without this, its watch would wait silently for revisions that do not exist yet.
+    Without this, the manager would wait silently for revisions that do not exist yet.
     """
-    view.fault(ALL_KINDS, "the engine's revision went back")
+    view.report_fault(ALL_KINDS, "the engine's revision went back")
     return StoreRolledBack()
 
 
@@ -100,26 +110,27 @@ class Barrier:
         self._next: asyncio.Task[int] | None = None
 
     async def wait(self, moment: int | None = None) -> int:
-        """Return the revision. Raises NoQuorum without a majority, Unavailable if the view lags.
+        """Wait until the view is up to date, and return a revision that it then includes.
 
-        `moment`: value of `OwnCommits.sent` when the caller began; by default now.
+        `moment` is the value of `OwnCommits.sent` when the caller began; by default, now. Raises
+        NoQuorum without a majority, and Unavailable if the view lags.
         """
-        if moment is not None and (proof := self._commits.since(moment)) is not None:
+        if moment is not None and (proof := self._commits.find_commit_since(moment)) is not None:
             sending, revision = proof
             await self._view.wait_for(revision, BARRIER_S)
             # Waiting for the view may have taken longer than `FRESH_S`.
             if self._commits.is_fresh(sending):
                 return revision
         if self._next is None:
-            self._next = asyncio.create_task(self._round(self._running), name="store-barrier")
-            self._next.add_done_callback(_retrieve)
+            self._next = asyncio.create_task(self._run_round(self._running), name="store-barrier")
+            self._next.add_done_callback(_retrieve_error)
         # Shielded: other callers that share the round still need it if this one is cancelled.
         return await asyncio.shield(self._next)
 
     async def tick(self) -> int:
-        """Commit an empty write and return its revision, which every watch delivers.
+        """Commit a write that changes no record, and return its revision. Raises NoQuorum.
 
-        Raises NoQuorum.
+        It writes one of the store's keys, so every watch delivers it.
         """
         tick = await self._engine.transact(
             self._entropy.token(REQUEST_ID_SIZE), (), (Put(self._tick_key, b"\0"),)
@@ -135,10 +146,12 @@ class Barrier:
             task.cancel()
         await asyncio.gather(*rounds, return_exceptions=True)
 
-    async def _round(self, before: asyncio.Task[int] | None) -> int:
+    async def _run_round(self, before: asyncio.Task[int] | None) -> int:
+        """Ask the engine for its revision and wait for the view, after the round `before`."""
         if before is not None and not before.done():
             await asyncio.wait([before])  # ends by its own timeout
             await asyncio.sleep(REST_S)
+        # Whoever calls from here on needs another round.
         self._running, self._next = self._next, None
         try:
             async with asyncio.timeout(BARRIER_S):
@@ -146,12 +159,12 @@ class Barrier:
                 revision = await self._engine.barrier()
                 if revision < seen:
                     raise report_rollback(self._view)
-                await self._show(revision)
+                await self._wait_for_view(revision)
         except TimeoutError:
             raise NoQuorum from None
         return revision
 
-    async def _show(self, revision: int) -> None:
+    async def _wait_for_view(self, revision: int) -> None:
         """Wait until the view shows a revision.
 
         The watch does not deliver a revision that changed none of our keys (a duty was taken, a
@@ -163,7 +176,7 @@ class Barrier:
             await self._view.wait_for(await self.tick(), BARRIER_S)
 
 
-def _retrieve(task: asyncio.Task[int]) -> None:
+def _retrieve_error(task: asyncio.Task[int]) -> None:
     """Retrieve a round's error: asyncio would log it if all callers were cancelled."""
     if not task.cancelled():
         task.exception()

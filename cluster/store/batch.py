@@ -1,9 +1,20 @@
-"""Batches: turns the steps of writes into compares and operations on blinded keys, merges
-concurrent writes into one engine transaction, and finds which of them conflicted.
+"""Turns writes into the parts of an engine transaction, and chooses which writes can share one.
 
-Pure, apart from the futures that receive the results; `batcher` sends the transactions. A written
-record gets a generation one above the state it replaces or, if it is new, above every generation
-that this manager has seen for its id (`history`).
+A `Write` speaks of records, but the engine knows only keys, bytes and revisions. And a transaction
+is expensive, because a majority of the managers must write it to disk, so writes that wait at the
+same time are sent together, as a *batch*. This module has the pure part of that work, apart from
+the futures that receive the results; `batcher` does the sending.
+
+1. `prepare` makes a `Pending` of a write. The condition of each step becomes a compare on the
+   record's engine key, and each record is encoded.
+2. `take_batch` chooses the next writes of the queue that fit into one transaction.
+3. `Pending.seal_operations` encrypts their records.
+4. If the engine refuses the transaction, `Pending.find_conflict` tells which writes are to blame.
+
+Each record is sealed with a *generation*, a number that rises with every write, so that `history`
+can recognise an old ciphertext that somebody has put back. A record gets the generation after that
+of the state that it replaces. A new record begins above every generation that this manager has seen
+for its id.
 """
 
 from asyncio import Future
@@ -36,19 +47,20 @@ from strongroom.cluster.store.steps import (
 from strongroom.cluster.store.tables import Stored
 
 MAX_WRITES: Final = 40
+"""The most writes in one batch."""
 LARGE_BYTES: Final = 256 * 1024
-"""Size limit of a batch; a larger write is sent alone."""
+"""The size limit of a batch; a larger write is sent alone."""
 OWN_OPERATIONS: Final = 3
-"""Operations reserved for request id, audit link and registration; as many compares are
-reserved."""
+"""The operations, and as many compares, that a transaction needs besides those of its writes: for
+the request id, for its link of the audit chain, and to register a new chain."""
 AUDIT_BYTES: Final = 16 * 1024
-"""Bytes reserved for keys, registration and padding of the audit link."""
+"""The bytes that are reserved for these: their keys, the registration and the link's padding."""
 AUDIT_GROWTH = 1.2
 """Factor by which padding may enlarge an entry's share of the audit link."""
 
 
 class PlainPut(msgspec.Struct, frozen=True, gc=False):
-    """A record to be sealed and written."""
+    """An encoded record that is still to be sealed. Its `repr` leaves the content out."""
 
     kind: str
     key: bytes
@@ -61,21 +73,25 @@ class PlainPut(msgspec.Struct, frozen=True, gc=False):
 
 @dataclass(slots=True, eq=False)
 class Pending:
-    """A write waiting for its batch."""
+    """A write in the engine's terms, which waits for its batch. `prepare` makes it."""
 
     done: Future[int]
     """Receives the revision or an error."""
     compares: tuple[interface.Compare, ...]
+    """The conditions of its steps."""
     guards: tuple[interface.Compare, ...]
+    """The conditions that this manager still has its duties."""
     creates: frozenset[bytes]
     """Keys that must be absent because the write creates them."""
     puts: tuple[PlainPut, ...]
     ready: tuple[interface.Operation, ...]
-    """Removals, and values that are already encrypted (the wrapped keyring)."""
+    """Operations that need no sealing: removals, and a keyring that is encrypted already."""
     audit: tuple[AuditEntry, ...]
     writes: tuple[tuple[bytes, int], ...]
-    """(blinded key, generation) for the audit link, if no entry contains them."""
+    """Engine key and generation of each record that it writes, for the audit log. Empty if an entry
+    in `audit` lists them."""
     audit_bytes: int
+    """The most bytes that `audit` and `writes` add to the audit link."""
     size: int = field(init=False)
     """Bytes in a transaction, including its part of the audit link."""
     written: frozenset[bytes] = field(init=False)
@@ -100,8 +116,14 @@ class Pending:
             compare.key in keys for compare in self.compares
         )
 
-    def operations(self, keyring: Keyring, entropy: Entropy) -> tuple[interface.Operation, ...]:
-        """Return the operations; retries reuse the ciphertext while the keyring is the same."""
+    def seal_operations(
+        self, keyring: Keyring, entropy: Entropy
+    ) -> tuple[interface.Operation, ...]:
+        """Encrypt the write's records with `keyring`, and return all its operations.
+
+        This happens only when the write is sent, because the keyring may be replaced while it
+        waits. A write that is sent again reuses its ciphertexts, unless the keyring has changed.
+        """
         if self._sealed_by is not keyring:
             self._sealed = tuple(
                 [
@@ -122,8 +144,8 @@ class Pending:
             self._sealed_by = keyring
         return (*self._sealed, *self.ready)
 
-    def sealed(self, place: int) -> bytes | None:
-        """Return the last ciphertext of the put at an index, None if it was not sealed yet."""
+    def get_ciphertext(self, place: int) -> bytes | None:
+        """Return the latest ciphertext of `puts[place]`; None if it was not sealed yet."""
         return self._sealed[place].value if self._sealed else None
 
     @property
@@ -145,33 +167,38 @@ class Pending:
         if not self.done.done():
             self.done.set_result(revision)
 
-    def violated(
-        self, met: dict[interface.Compare, interface.Entry | None]
+    def find_conflict(
+        self, found: dict[interface.Compare, interface.Entry | None]
     ) -> errors.ClusterError | None:
-        """Return the conflict with the current entries, or None if all compares hold.
+        """Return the error for the writer if one of its own compares failed; otherwise None.
 
-        A conflict's `revision` is the highest of these entries, 0 if there are only removals.
+        `found` has the entry that each compare of the refused transaction found. The error's
+        `revision` is that of the newest conflicting entry, or 0 if all of them were removed.
         """
-        broken = [c for c in (*self.compares, *self.guards) if not interface.holds(c, met[c])]
+        broken = [
+            compare
+            for compare in (*self.compares, *self.guards)
+            if not interface.holds(compare, found[compare])
+        ]
         if not broken:
             return None
         if any(compare in self.guards for compare in broken):
             return errors.Conflict(
                 "this manager no longer holds the duty; another manager continues it"
             )
-        entries = [met[compare] for compare in broken]
+        entries = [found[compare] for compare in broken]
         revision = max((entry.mod_revision for entry in entries if entry), default=0)
         if any(compare.key in self.creates for compare in broken):
             return errors.AlreadyExists("it exists already; choose another name", revision=revision)
         return errors.StaleVersion(revision=revision)
 
 
-def take(queue: deque[Pending]) -> list[Pending]:
-    """Remove the writes of the next batch from the queue, in order.
+def take_batch(queue: deque[Pending]) -> list[Pending]:
+    """Remove the writes of the next batch from the queue, and return them in order.
 
-    Drops writes whose caller was cancelled or timed out. The batch ends before a write that touches
-    a key written earlier in it: the batch itself would change the state that its compare expects,
-    and a transaction allows one operation per key.
+    Drops writes whose caller no longer waits. The batch ends before a write that touches a key that
+    an earlier write of the batch changes. The engine checks all compares before it applies
+    anything, so it would miss that conflict; and a transaction allows only one operation per key.
     """
     batch: list[Pending] = []
     written: set[bytes] = set()
@@ -188,6 +215,7 @@ def take(queue: deque[Pending]) -> list[Pending]:
             max(compares, operations) + OWN_OPERATIONS >= interface.MAX_OPERATIONS
             or size > LARGE_BYTES
         )
+        # The first write is always taken, so that a large one is sent alone.
         if batch and (full or write.touches(written)):
             break
         batch.append(queue.popleft())
@@ -195,21 +223,23 @@ def take(queue: deque[Pending]) -> list[Pending]:
     return batch
 
 
-def distinct(compares: Sequence[interface.Compare]) -> tuple[interface.Compare, ...]:
+def drop_duplicates(compares: Sequence[interface.Compare]) -> tuple[interface.Compare, ...]:
     """Return each compare once, in order."""
     return tuple(dict.fromkeys(compares))
 
 
 class OwnWrites:
-    """Plaintexts of this manager's writes in flight, so that `ingest` need not decrypt them.
+    """The plaintexts of this manager's writes in flight, so that `ingest` need not decrypt them.
 
-    If the watch delivers exactly the ciphertext that was sealed here for the same key, its
-    plaintext is known: comparing is as safe as opening and takes a tenth of the time. Any other
-    ciphertext is opened as usual. An entry is kept only while its writer waits.
+    Every write comes back through the engine's watch. If that delivers exactly the ciphertext that
+    was sealed here for the same key, its plaintext is known: comparing is as safe as decrypting,
+    and takes a tenth of the time. Any other ciphertext is decrypted as usual. An entry is kept only
+    while its writer waits.
     """
 
     def __init__(self) -> None:
         self._sent: dict[bytes, tuple[Pending, int]] = {}
+        """For each engine key, the write and the index in its `puts`."""
 
     def expect(self, write: Pending) -> None:
         """Add a write; for a key written twice, the later write counts."""
@@ -223,13 +253,13 @@ class OwnWrites:
             if sent is not None and sent[0] is write:
                 del self._sent[put.key]
 
-    def plaintext(self, key: bytes, sealed: bytes) -> bytes | None:
+    def get_plaintext(self, key: bytes, sealed: bytes) -> bytes | None:
         """Return the plaintext of a ciphertext sealed here, or None if it must be opened."""
         sent = self._sent.get(key)
         if sent is None:
             return None
         write, place = sent
-        return write.puts[place].plaintext if write.sealed(place) == sealed else None
+        return write.puts[place].plaintext if write.get_ciphertext(place) == sealed else None
 
 
 @dataclass(slots=True)
@@ -244,23 +274,26 @@ class _Parts:
     puts: list[PlainPut] = field(default_factory=list)
     deletes: list[interface.Delete] = field(default_factory=list)
 
-    def take_all(self, steps: Iterable[Step]) -> tuple[tuple[bytes, int], ...]:
-        """Add steps; return (blinded key, generation) of the records they write."""
+    def add_steps(self, steps: Iterable[Step]) -> tuple[tuple[bytes, int], ...]:
+        """Add steps, and return engine key and generation of each record that they write.
+
+        A removal has the generation 0.
+        """
         puts, deletes = len(self.puts), len(self.deletes)
         for step in steps:
-            self.take(step)
+            self.add_step(step)
         written = [(put.key, put.generation) for put in self.puts[puts:]]
         written += [(delete.key, 0) for delete in self.deletes[deletes:]]
         return tuple(written)
 
-    def take(self, step: Step) -> None:
+    def add_step(self, step: Step) -> None:
         """Add one step."""
         match step:
             case Create(record):
-                key = self.key(record.kind, record.id)
+                key = self.engine_key_of(record.kind, record.id)
                 self.compares.append(interface.Absent(key))
                 self.creates.add(key)
-                self.put(record, key, self.first_generation(record.kind, key))
+                self.put(record, key, self.choose_first_generation(record.kind, key))
             case Replace(stored, record):
                 if (stored.record.kind, stored.record.id) != (record.kind, record.id):
                     raise errors.InvariantViolation(
@@ -272,31 +305,36 @@ class _Parts:
             case Require(stored):
                 self.require(stored)
             case RequireAbsent(kind, record_id):
-                self.compares.append(interface.Absent(self.key(kind, record_id)))
+                self.compares.append(interface.Absent(self.engine_key_of(kind, record_id)))
 
-    def key(self, kind: Kind, record_id: str) -> bytes:
+    def engine_key_of(self, kind: Kind, record_id: str) -> bytes:
         return self.keyring.engine_key(kind, record_id)
 
     def require(self, stored: Stored[Record]) -> bytes:
-        key = self.key(stored.record.kind, stored.record.id)
+        """Add the condition that a record is unchanged, and return its engine key."""
+        key = self.engine_key_of(stored.record.kind, stored.record.id)
         self.compares.append(interface.Unchanged(key, stored.mod_revision))
         if (step_id := next_step_id(stored.record)) is not None:
-            # A step changes a rollout without a write of its record.
-            self.compares.append(interface.Absent(self.key(Kind.ROLLOUT_STEP, step_id)))
+            # A large rollout also changes by a separate record for each of its steps, which leaves
+            # its own revision as it is (`rollout_journal`).
+            self.compares.append(interface.Absent(self.engine_key_of(Kind.ROLLOUT_STEP, step_id)))
         return key
 
     def put(self, record: Record, key: bytes, generation: int) -> None:
+        """Encode a record, if the store's format allows its fields, and add it to `puts`."""
         plaintext = encode(record)
         check_writable(record.kind, plaintext, self.keyring.format)
         self.puts.append(PlainPut(record.kind, key, generation, plaintext))
 
-    def first_generation(self, kind: Kind, key: bytes) -> int:
+    def choose_first_generation(self, kind: Kind, key: bytes) -> int:
+        """Return the generation of a new record. Raises StaleVersion if its id is used up."""
         floor = self.history.floor(key)
         if kind.reuses_ids:
+            # The id may have belonged to a removed record. `history` explains the revision.
             return max(self.revision, floor) + 1
         if floor:
-            # Every manager would take it for a replay, and refuse all records of its kind. Most
-            # likely the write was decided before the removal.
+            # The id belongs to a removed record. Every manager would take the new one for a replay,
+            # and mark it as damaged. Most likely the write was decided before the removal.
             raise errors.StaleVersion
         return 1
 
@@ -304,14 +342,14 @@ class _Parts:
 def prepare(
     write: Write, keyring: Keyring, history: History, revision: int, done: Future[int]
 ) -> Pending:
-    """Return a write ready for the batcher.
+    """Translate a write into compares and encoded records, for the batcher.
 
-    `revision`: of the view. `done` receives the result.
+    `revision` is the view's. The future `done` will receive the result.
     """
     parts = _Parts(keyring, history, revision)
-    audit, link_writes = _with_writes(write.audit, parts.take_all(write.steps))
+    audit, link_writes = _attach_writes(write.audit, parts.add_steps(write.steps))
     for share in write.shares:
-        written = parts.take_all(share.steps)
+        written = parts.add_steps(share.steps)
         audit = (*audit, msgspec.structs.replace(share.audit, writes=written))
     keys = [put.key for put in parts.puts] + [delete.key for delete in parts.deletes]
     if len(set(keys)) != len(keys):
@@ -334,10 +372,10 @@ def audit_size(audit: tuple[AuditEntry, ...], writes: tuple[tuple[bytes, int], .
     return int(len(msgspec.msgpack.encode((audit, writes))) * AUDIT_GROWTH)
 
 
-def _with_writes(
+def _attach_writes(
     audit: tuple[AuditEntry, ...], written: tuple[tuple[bytes, int], ...]
 ) -> tuple[tuple[AuditEntry, ...], tuple[tuple[bytes, int], ...]]:
-    """Attach the written keys to the first entry; without entries they go to the link itself."""
+    """Put `written` into the first audit entry; without entries, return it for the link itself."""
     if not audit:
         return (), written
     return (msgspec.structs.replace(audit[0], writes=written), *audit[1:]), ()

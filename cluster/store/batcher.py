@@ -1,11 +1,15 @@
-"""The batcher: merges concurrent writes into one transaction after the other.
+"""Sends this manager's writes to the engine, many in one transaction.
 
-Theory of operation. Writes wait in one queue, and the next transaction takes what is there. Two
-transactions in flight would each have half of the writes, and every transaction costs all managers
-and engines. For the same reason, the next one waits briefly after a transaction of many callers:
-else they and those who wait in the queue would take turns as two halves. There are two lanes, each
-with its own audit chain, because the next link needs the digest of the last: while one lane
-resolves an unknown outcome, the other sends.
+Every transaction costs all managers and all members of the engine some work and a write to disk,
+however small it is. So writes wait in one queue, only one transaction is in flight, and the next
+one takes what has gathered meanwhile. Two in flight would each have half of the writes. For the
+same reason, the batcher waits briefly after a transaction of many callers. Otherwise their next
+writes and those in the queue would take turns as two halves.
+
+Each transaction also appends a *link* to an audit chain, and a link contains the digest of the one
+before (`audit_chain`). So a chain cannot go on while the outcome of its last transaction is
+unknown. Therefore there are two senders, the *lanes*, each with its own chain: while one lane finds
+out what happened, the other sends.
 
     result of the engine     the batch's writes                         the lane's chain
     Committed                succeed                                    advances
@@ -36,7 +40,7 @@ from strongroom.cluster.seal.envelope import seal_record
 from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store.audit_chain import AUDIT_KIND, ChainHead
 from strongroom.cluster.store.barrier import OwnCommits
-from strongroom.cluster.store.batch import MAX_WRITES, Pending, distinct, take
+from strongroom.cluster.store.batch import MAX_WRITES, Pending, drop_duplicates, take_batch
 from strongroom.cluster.store.key_epochs import KeyringCell
 from strongroom.cluster.store.records.audit import AuditRecord
 from strongroom.cluster.store.records.codec import encode
@@ -48,19 +52,20 @@ SETTLE_S: Final = 10.0
 """How long writers wait until the unknown outcome of their batch is resolved."""
 SETTLE_RETRY_S: Final = 0.5
 COMMIT_S: Final = 30.0
-"""Total timeout of a write."""
+"""The time limit of a write, including its time in the queue."""
 KEYRING_S: Final = 10.0
+"""How long a batch waits for a keyring that another manager has stored."""
 MANY_CALLERS: Final = 6
-"""After a transaction of fewer writes, the next one is not delayed. Deliveries and duties together
-have fewer under way."""
+"""Only after a transaction of so many writes does the next one wait for more. Deliveries and duties
+together have fewer under way, so they alone cause no wait."""
 ENOUGH_WRITES: Final = MAX_WRITES // 2
-"""So many are sent without waiting for more."""
+"""So many writes are sent without waiting for more."""
 COLLECT_S: Final = 0.03
 """The longest wait for more writes."""
 
 
 class Batcher:
-    """Merges writes; `run` runs the lanes."""
+    """The queue of writes, and the lanes that empty it while `run` runs."""
 
     def __init__(
         self,
@@ -86,11 +91,11 @@ class Batcher:
         self._closed = False
 
     async def submit(self, write: Pending) -> int:
-        """Return the revision at which the write was committed.
+        """Queue a write, and return the revision at which it was committed.
 
-        Raises AlreadyExists, StaleVersion or Conflict if a compare failed, StorageFull or
-        TransactionTooLarge if the engine refuses, NoQuorum if the write was certainly not sent,
-        OutcomeUnknown if it may have been applied.
+        Raises AlreadyExists, StaleVersion or Conflict if a compare failed, and StorageFull or
+        TransactionTooLarge if the engine refuses. When the time is up, raises NoQuorum if the write
+        was certainly not applied, and OutcomeUnknown if it may have been.
         """
         if self._closed:
             raise errors.Unavailable("this manager is stopping; ask another manager")
@@ -102,6 +107,7 @@ class Batcher:
             async with asyncio.timeout(COMMIT_S):
                 return await write.done
         except TimeoutError:
+            # A write in the queue was never sent, or is known not to have been applied.
             if write in self._queue:
                 self._queue.remove(write)
                 raise errors.NoQuorum from None
@@ -121,15 +127,16 @@ class Batcher:
     async def next_batch(self) -> list[Pending]:
         """Wait for writes and return those of one batch."""
         while True:
-            if batch := take(self._queue):
+            if batch := take_batch(self._queue):
                 return batch
             self._filled.clear()
             await self._filled.wait()  # no timeout: the lane ends with the store
 
     async def collect(self, batch: list[Pending], took_s: float) -> None:
-        """Wait for the next writes of a batch's callers, at most as long as the batch took.
+        """Wait until the callers of a finished batch have queued their next writes.
 
-        So waiting in vain at most doubles the time of a write.
+        They may have none. The wait is at most as long as the batch took (`took_s`), so waiting in
+        vain at most doubles the time of a write.
         """
         answered = sum(write.done.done() for write in batch)  # the others are queued again
         expected = min(len(self._queue) + answered, ENOUGH_WRITES)
@@ -146,7 +153,7 @@ class Batcher:
 
 
 class _Lane:
-    """One audit chain."""
+    """A sender of transactions. `head` is the end of its audit chain."""
 
     def __init__(self, batcher: Batcher, head: ChainHead) -> None:
         self._batcher = batcher
@@ -154,7 +161,7 @@ class _Lane:
         self.head = head
 
     async def run(self) -> None:
-        """Send one batch after the other until cancelled, in turn with the other lane."""
+        """Send batches until cancelled; after an unknown outcome, the other lane takes over."""
         clock = self._batcher.clock
         while True:
             async with self._batcher.turn:
@@ -162,61 +169,73 @@ class _Lane:
                 while unknown is None:
                     batch = await self._batcher.next_batch()
                     began_s = clock.monotonic_s()
-                    with _answering(batch):
+                    with _passing_errors_to(batch):
                         unknown = await self._send(batch)
                     if unknown is None and len(batch) >= MANY_CALLERS:
                         await self._batcher.collect(batch, clock.monotonic_s() - began_s)
-            with _answering(batch):
-                await self._settle(batch, *unknown)
+            with _passing_errors_to(batch):
+                await self._resolve_outcome(batch, *unknown)
 
     async def _send(self, batch: list[Pending]) -> tuple[AuditRecord, bytes] | None:
-        """Send a batch; return its link and request id if the outcome is unknown."""
+        """Send the writes of a batch and the next audit link as one transaction.
+
+        Each writer gets its result, or is queued again, and None is returned. If the outcome is
+        unknown, returns the link and the request id instead, for `_resolve_outcome`.
+        """
         cell, entropy = self._batcher.cell, self._batcher.entropy
+        # The transaction requires that this is still the stored keyring. So no record is committed
+        # under a key that has been replaced, and that may be destroyed.
         keyring, unchanged_keyring = cell.keyring, cell.compare
-        record = self._link(batch)
-        own_compares, own_operations = self._own(record, keyring)
-        compares = distinct(
-            [unchanged_keyring, *own_compares]
+        link = self._build_link(batch)
+        link_compares, link_operations = self._seal_link(link, keyring)
+        compares = drop_duplicates(
+            [unchanged_keyring, *link_compares]
             + [compare for write in batch for compare in (*write.compares, *write.guards)]
         )
-        operations = own_operations + [
-            operation for write in batch for operation in write.operations(keyring, entropy)
+        operations = link_operations + [
+            operation for write in batch for operation in write.seal_operations(keyring, entropy)
         ]
         request_id = entropy.token(interface.REQUEST_ID_SIZE)
-        sending = self._batcher.commits.sending()
+        # Noted because a committed transaction can save a reader its barrier; see `barrier`.
+        sending = self._batcher.commits.note_sending()
         match await self._engine.transact(request_id, compares, operations):
             case interface.Committed(revision):
-                self._batcher.commits.committed(sending, revision)
-                self._committed(batch, record, revision)
-            case interface.CompareFailed(()):
+                self._batcher.commits.note_committed(sending, revision)
+                self._finish_batch(batch, link, revision)
+            case interface.CompareFailed(
+                ()
+            ):  # nothing was applied, but nobody is known to conflict
                 self._batcher.merge_again(batch)
             case interface.CompareFailed(current):
-                met = dict(zip(compares, current, strict=True))
-                if not interface.holds(unchanged_keyring, met[unchanged_keyring]):
+                found = dict(zip(compares, current, strict=True))
+                if not interface.holds(unchanged_keyring, found[unchanged_keyring]):
                     await self._await_keyring(batch, unchanged_keyring)
                 else:
-                    self._conflicted(batch, met, own_compares)
+                    self._handle_conflict(batch, found, link_compares)
             case interface.OutcomeUnknown(reason):
                 log.warning("store.outcome_unknown", lane=self.head.lane, reason=reason)
-                return record, request_id
+                return link, request_id
         return None
 
-    def _link(self, batch: list[Pending]) -> AuditRecord:
+    def _build_link(self, batch: list[Pending]) -> AuditRecord:
         entries = tuple(entry for write in batch for entry in write.audit)
         return self.head.link(entries, tuple(pair for write in batch for pair in write.writes))
 
-    def _own(
-        self, record: AuditRecord, keyring: Keyring
+    def _seal_link(
+        self, link: AuditRecord, keyring: Keyring
     ) -> tuple[list[interface.Compare], list[interface.Operation]]:
-        """Return compares and writes of the audit link and, with the first link, the
-        registration."""
-        key = keyring.stream_key(self.head.stream, record.sequence)
-        sealed = [(AUDIT_KIND, key, record.sequence, encode(record))]
+        """Return the compares and operations that append a link to the lane's chain.
+
+        A chain's first link comes with a record that registers the chain, so that readers can find
+        it.
+        """
+        key = keyring.stream_key(self.head.stream, link.sequence)
+        records = [(AUDIT_KIND, key, link.sequence, encode(link))]
         if self.head.sequence == 0:
             registration = self.head.registration(self._batcher.clock.now_s())
             kind = registration.kind.value
             registered = keyring.engine_key(kind, registration.id)
-            sealed.append((kind, registered, 1, encode(registration)))
+            records.append((kind, registered, 1, encode(registration)))
         puts: list[interface.Operation] = [
             interface.Put(
                 key,
@@ -229,32 +248,36 @@ class _Lane:
                     entropy=self._batcher.entropy,
                 ),
             )
-            for kind, key, generation, plaintext in sealed
+            for kind, key, generation, plaintext in records
         ]
         return [interface.Absent(put.key) for put in puts], puts
 
-    def _committed(self, batch: list[Pending], record: AuditRecord, revision: int) -> None:
-        self.head = self.head.after(record)
+    def _finish_batch(self, batch: list[Pending], link: AuditRecord, revision: int) -> None:
+        self.head = self.head.after(link)
         for write in batch:
             write.succeed(revision)
 
-    def _conflicted(
+    def _handle_conflict(
         self,
         batch: list[Pending],
-        met: dict[interface.Compare, interface.Entry | None],
-        own: list[interface.Compare],
+        found: dict[interface.Compare, interface.Entry | None],
+        link_compares: list[interface.Compare],
     ) -> None:
-        """Fail the writes whose compares failed and retry the others."""
-        if not all(interface.holds(compare, met[compare]) for compare in own):
+        """After a refusal, fail the writes whose own compares failed, and queue the others again.
+
+        `found` has the entry that each compare found. `link_compares` are those of the audit link.
+        """
+        if not all(interface.holds(compare, found[compare]) for compare in link_compares):
             log.error("store.integrity", kind=AUDIT_KIND, what="another writer in our chain")
             raise errors.AuditChainBroken("another writer appended to this manager's audit chain")
         again = []
         for write in batch:
-            error = write.violated(met)
+            error = write.find_conflict(found)
             if error is None:
                 again.append(write)
             else:
                 write.fail(error)
+        # Without a write to blame, the same batch would be sent for ever.
         if len(again) == len(batch):
             raise errors.InvariantViolation("the engine refused compares that hold")
         self._batcher.merge_again(again)
@@ -264,19 +287,25 @@ class _Lane:
         await self._batcher.cell.wait_changed(before, KEYRING_S)
         self._batcher.merge_again(batch)
 
-    async def _settle(self, batch: list[Pending], record: AuditRecord, request_id: bytes) -> None:
-        """Resolve the outcome of a transaction; the lane sends nothing until then."""
+    async def _resolve_outcome(
+        self, batch: list[Pending], link: AuditRecord, request_id: bytes
+    ) -> None:
+        """Find out whether a transaction was applied, by cancelling its request id.
+
+        The lane sends nothing until it knows. The writers do not wait that long: they get
+        OutcomeUnknown when a cancellation has no result either, or after `SETTLE_S`.
+        """
         loop = asyncio.get_running_loop()
-        deadline = loop.call_later(SETTLE_S, _fail, batch, errors.OutcomeUnknown())
+        deadline = loop.call_later(SETTLE_S, _fail_batch, batch, errors.OutcomeUnknown())
         try:
             while True:
                 match await self._cancel(request_id):
                     case interface.Committed(revision):
-                        return self._committed(batch, record, revision)
+                        return self._finish_batch(batch, link, revision)
                     case interface.Cancelled():
                         return self._batcher.merge_again(batch)
                     case interface.OutcomeUnknown():
-                        _fail(batch, errors.OutcomeUnknown())
+                        _fail_batch(batch, errors.OutcomeUnknown())
                 await asyncio.sleep(SETTLE_RETRY_S)
         finally:
             deadline.cancel()
@@ -291,18 +320,21 @@ class _Lane:
 
 
 @contextlib.contextmanager
-def _answering(batch: list[Pending]) -> Iterator[None]:
-    """Pass an error on to the writers of a batch; all but a ClusterError also end the lane."""
+def _passing_errors_to(batch: list[Pending]) -> Iterator[None]:
+    """Pass an error of the block on to the writers of a batch.
+
+    A ClusterError ends only this batch. Any other error also ends the lane.
+    """
     try:
         yield
     except errors.ClusterError as error:
-        _fail(batch, error)
+        _fail_batch(batch, error)
     except BaseException:
         # The lane ends during a transaction, so its outcome stays unknown.
-        _fail(batch, errors.OutcomeUnknown())
+        _fail_batch(batch, errors.OutcomeUnknown())
         raise
 
 
-def _fail(batch: list[Pending], error: errors.ClusterError) -> None:
+def _fail_batch(batch: list[Pending], error: errors.ClusterError) -> None:
     for write in batch:
         write.fail(error)

@@ -1,14 +1,24 @@
-"""Rollback detection while a manager runs: checks each new state of a key against earlier ones.
+"""Notices when somebody puts an old state of a record back into the engine, while a manager runs.
 
-Pure. Keeps the last generation of every key, also after its removal. The generation is part of the
-sealed record, so an attacker with write access to the engine can replay old states but cannot
-create new ones. Source: ADR 0004.
+Encryption stops an attacker with write access to the engine from making up a record. It does not
+stop a *replay*: yesterday's ciphertext of a node, from before its eviction, still decrypts. So each
+record is sealed with a *generation*, which rises with every write, and `History` remembers the last
+one of every engine key, also after its removal:
 
-Ids of most kinds are never reused, so any state after a removal is a replay. Names, tasks and some
-other kinds are reused. The manager that creates such a record starts above its view's revision, and
-so above every generation it has seen. Only a record that was created and removed after that
-revision can have a higher generation than its successor. The ciphertext tells such a successor from
-a replay: every seal is salted, so a known ciphertext is a copy.
+    last seen               now seen                     verdict
+    generation 4            generation 5                 valid
+    generation 4            the same ciphertext          valid
+    generation 4            generation 3                 a replay
+    generation 4            4, with other ciphertext     not valid
+    generation 4, removed   anything                     a replay, unless its kind reuses ids
+
+Names, tasks and some other kinds do reuse ids. The manager that creates such a record starts above
+its view's revision, and so above every generation it has seen. Only a record that was created and
+removed after that revision can have a higher generation than its successor. The ciphertext tells
+such a successor from a replay: no two encryptions give the same bytes, so a known ciphertext is a
+copy.
+
+This memory ends with the process; `start_check` covers the time in between. Pure. Source: ADR 0004.
 """
 
 from collections import OrderedDict
@@ -20,12 +30,14 @@ import msgspec
 from strongroom.cluster.store.records.kinds import Kind
 
 MAX_REMOVED: Final = 100_000
-"""Removed keys that are kept; the oldest removals are dropped first."""
+"""So many removed keys are remembered; the oldest removals are forgotten first."""
 MAX_SEALS: Final = 64
-"""States per key whose ciphertext digest is kept, for kinds that reuse ids."""
+"""For kinds that reuse ids, the digests of so many ciphertexts are remembered for each key."""
 
 
 class _Past(msgspec.Struct, frozen=True, gc=False):
+    """What is remembered about one engine key."""
+
     generation: int
     seal: bytes
     """Digest of the latest ciphertext."""
@@ -43,24 +55,24 @@ class History:
     def admit(
         self, kind: Kind, key: bytes, generation: int, sealed: bytes, *, recreated: bool = False
     ) -> str | None:
-        """Record a state and return None, or return why it is not valid.
+        """Remember a new state of a key and return None, or return why the state is not valid.
 
-        `recreated`: according to the engine, the key was removed and created again since its last
-        known state.
+        `sealed` is its ciphertext. `recreated` says that, according to the engine, the key was
+        removed and created again since its last known state.
         """
         seal = sha256(sealed).digest()[:16]
         if recreated:
             self.remove(key)
-        past, wrong = self._present.get(key), None
+        past, problem = self._present.get(key), None
         if past is not None:
-            wrong = _following(past, generation, seal)
+            problem = _judge_successor(past, generation, seal)
         elif (past := self._removed.get(key)) is not None:
-            wrong = _returning(kind, past, generation, seal)
-            if wrong is None:
+            problem = _judge_return(kind, past, generation, seal)
+            if problem is None:
                 del self._removed[key]
-        if wrong is None:
-            self._present[key] = _next(kind, past, generation, seal)
-        return wrong
+        if problem is None:
+            self._present[key] = _add_state(kind, past, generation, seal)
+        return problem
 
     def remove(self, key: bytes) -> None:
         """Record that a key was removed."""
@@ -82,7 +94,8 @@ class History:
         return 0 if past is None else past.generation
 
 
-def _following(past: _Past, generation: int, seal: bytes) -> str | None:
+def _judge_successor(past: _Past, generation: int, seal: bytes) -> str | None:
+    """Return what is wrong with a new state of an existing key, or None."""
     # After a removal a new record may have a lower generation than the old one, so the ciphertext
     # is checked as well.
     if generation < past.generation or seal in past.earlier:
@@ -92,16 +105,19 @@ def _following(past: _Past, generation: int, seal: bytes) -> str | None:
     return None
 
 
-def _returning(kind: Kind, past: _Past, generation: int, seal: bytes) -> str | None:
+def _judge_return(kind: Kind, past: _Past, generation: int, seal: bytes) -> str | None:
+    """Return what is wrong with a state of a key that had been removed, or None."""
     if not kind.reuses_ids:
         return "a removed record came back"
     known = (past.seal, *past.earlier)
+    # If the list of digests is full, the replayed one may have been forgotten.
     if generation <= past.generation and (seal in known or len(known) >= MAX_SEALS):
         return "a removed record was replayed"
     return None
 
 
-def _next(kind: Kind, past: _Past | None, generation: int, seal: bytes) -> _Past:
+def _add_state(kind: Kind, past: _Past | None, generation: int, seal: bytes) -> _Past:
+    """Return what to remember after a valid state."""
     if past is None:
         return _Past(generation, seal)
     if seal == past.seal:

@@ -1,15 +1,21 @@
-"""Indexes that the view keeps beside its tables, so that no answer needs a search. Pure.
+"""Three answers that the view keeps ready, because computing them would read too many records.
 
-- `ReceiptTable`: receipts, wherever they are stored, each in a record of its own or with those of
-  other nodes in a `DeliveryRecord`. Readers see a `ReceiptRecord` for each version on a node.
-  Writers replace that, and `Steps` turns the changed receipts of one `DeliveryRecord` into one
-  change of it.
-- `RolloutHolds`: tasks that open rollouts hold back, with the version or spec that each keeps until
-  its release. A task that is not a target, because it was placed later, gets the change once the
-  canaries have passed, and the previous version or spec until then. An object has at most one open
-  rollout. Source: docs/how-to/grow.md#roll-out-safely.
-- `ProjectUse`: how much carries each project's label. A write to a project is compared with its
-  limits, so that must not cost more with more secrets.
+Which node was sent which version? A *receipt* records that for one version, service and node. A
+rotation creates one for each node, so many of them are stored together in a `DeliveryRecord`, while
+those of format 1 each have their own record. `ReceiptTable` hides the difference: readers see one
+`ReceiptRecord` for each version on a node. Writers replace that, and `Steps` turns the changed
+receipts of one `DeliveryRecord` into one change of it. Source: ADR 0022.
+
+Does a task get a change yet? A rollout with a policy *releases* a new version or spec to its tasks
+(its *targets*) in groups, beginning with the canaries. Until then it holds a task back at the
+earlier one, and `RolloutHolds` says at which. A task that was placed later is no target. It gets
+the change once the canaries have passed, and the previous version or spec until then. An object has
+at most one open rollout. Source: docs/how-to/grow.md#roll-out-safely.
+
+How much of its quota has a project used? Every write to a project asks, so the answer must not cost
+more with more secrets. `ProjectUse` keeps the sums for each project's label.
+
+Pure.
 """
 
 from collections import defaultdict
@@ -46,16 +52,16 @@ HOLDING = frozenset({RolloutState.RUNNING, RolloutState.PAUSED})
 
 
 class StoredReceipt(Stored[ReceiptRecord], frozen=True, gc=False):
-    """A receipt in a `DeliveryRecord`.
+    """A receipt that is stored in a `DeliveryRecord`, with its place there.
 
-    `mod_revision` is of the last change of the receipt itself: reports of other nodes change the
-    record too, and must not make this receipt newer. After a restart it is the record's.
+    `mod_revision` is that of the last change of this receipt. Reports of other nodes change the
+    record too, and must not make this receipt look newer. After a restart it is the record's.
     """
 
     delivery: str = ""
-    """Id of the record."""
+    """The id of the `DeliveryRecord`."""
     place: int = 0
-    """Index in its `states`."""
+    """The receipt's index in that record's `states`."""
 
 
 class ReceiptChange(NamedTuple):
@@ -67,23 +73,25 @@ class ReceiptChange(NamedTuple):
 
 
 class ReceiptTable(Table[ReceiptRecord]):
-    """All receipts by id.
+    """All receipts by id, wherever they are stored.
 
-    Several records may have the same receipt, because a version was issued again, or by two
-    managers at once. The one that tells most is shown: one that is not dropped, else the latest.
-    An acked one goes first: the node's former manager may write its copy after the only ack.
+    Several records may have the same receipt, because a version was sent again, or by two managers
+    at once. Only one copy is shown. One that is not dropped goes first. Among those, an
+    acknowledged one goes first, because the node's former manager may write its copy after the
+    node's only acknowledgement. Otherwise the latest is shown.
     """
 
     def __init__(self) -> None:
         super().__init__(ReceiptRecord)
         self._several: dict[str, dict[str, Stored[ReceiptRecord]]] = {}
-        """By receipt and `_source`; only for receipts that several records have."""
+        """The copies of each receipt that has more than one, by `_delivery_id_of`."""
 
     def move(
         self, before: Stored[Record] | None, after: Stored[Record] | None
     ) -> Iterator[ReceiptChange]:
         """Apply the change of a stored record, and yield the changes of its receipts."""
         old, new = before and before.record, after and after.record
+        # The usual case: some nodes have reported, and only their receipts need to be rebuilt.
         if (
             after is not None
             and isinstance(old, DeliveryRecord)
@@ -92,39 +100,41 @@ class ReceiptTable(Table[ReceiptRecord]):
         ):
             for place, state in enumerate(new.states):
                 if state != old.states[place]:
-                    yield self._set(_receipt(after, new, place))
+                    yield self._set_copy(_receipt_at(after, new, place))
             return
-        present = {stored.record.id: stored for stored in _receipts(after)}
-        for stored in _receipts(before):
+        present = {stored.record.id: stored for stored in _receipts_in(after)}
+        for stored in _receipts_in(before):
             if stored.record.id not in present:
-                yield self._set(stored, removed=True)
+                yield self._set_copy(stored, removed=True)
         for stored in present.values():
-            yield self._set(stored)
+            yield self._set_copy(stored)
 
     def open_copies(self, shown: Stored[ReceiptRecord]) -> Iterator[Stored[ReceiptRecord]]:
-        """Yield a receipt, and the same in other records if it is not dropped there.
+        """Yield a receipt, and its copies in other records that are not dropped.
 
-        A node answers once, so its answer is for all of them: else one would wait for ever.
+        A node reports once, so its report must complete all of them. Otherwise one would wait for
+        ever.
         """
         yield shown
-        for other in self._several.get(shown.record.id, {}).values():
-            if other.record.dropped_at is None and _source(other) != _source(shown):
-                yield other
+        for copy in self._several.get(shown.record.id, {}).values():
+            if copy.record.dropped_at is None and _delivery_id_of(copy) != _delivery_id_of(shown):
+                yield copy
 
-    def _set(self, stored: Stored[ReceiptRecord], *, removed: bool = False) -> ReceiptChange:
-        receipt_id, source = stored.record.id, _source(stored)
-        # Removed first: else the table keeps the former record's id as its key, a second copy.
+    def _set_copy(self, stored: Stored[ReceiptRecord], *, removed: bool = False) -> ReceiptChange:
+        """Add, replace or remove one copy of a receipt, and choose again which copy is shown."""
+        receipt_id, source = stored.record.id, _delivery_id_of(stored)
+        # Removed first, to save memory: a dict keeps its old key, which is a second copy of the id.
         before = self.rows.pop(receipt_id, None)
         several = self._several.pop(receipt_id, None)
         if several is None:
-            several = {} if before is None else {_source(before): before}
+            several = {} if before is None else {_delivery_id_of(before): before}
         if removed:
             several.pop(source, None)
         else:
             several[source] = stored
         if len(several) > 1:
             self._several[receipt_id] = several
-        after = max(several.values(), key=_telling) if several else None
+        after = max(several.values(), key=_rank_of) if several else None
         if after is not None:
             self.rows[receipt_id] = after
         return ReceiptChange(
@@ -135,52 +145,60 @@ class ReceiptTable(Table[ReceiptRecord]):
 
 
 class Steps:
-    """The steps of a write, with one for all changed receipts that are in the same record."""
+    """Collects the steps of a write, and merges those for receipts in the same `DeliveryRecord`.
+
+    A write may change each record only once.
+    """
 
     def __init__(self, deliveries: Table[DeliveryRecord]) -> None:
         self._deliveries = deliveries
         self._steps: list[Step] = []
-        self._receipts: dict[str, dict[int, ReceiptRecord]] = {}
+        self._receipts_in: dict[str, dict[int, ReceiptRecord]] = {}
 
     def __len__(self) -> int:
-        return len(self._steps) + len(self._receipts)
+        return len(self._steps) + len(self._receipts_in)
 
     def add(self, *steps: Step) -> None:
         """Add steps."""
         for step in steps:
             match step:
                 case Replace(StoredReceipt() as stored, ReceiptRecord() as receipt):
-                    self._receipts.setdefault(stored.delivery, {})[stored.place] = receipt
+                    self._receipts_in.setdefault(stored.delivery, {})[stored.place] = receipt
                 case _:
                     self._steps.append(step)
 
     def __iter__(self) -> Iterator[Step]:
         yield from self._steps
-        for delivery_id, changed in self._receipts.items():
+        for delivery_id, changed in self._receipts_in.items():
             stored = self._deliveries.get(delivery_id)
             if stored is not None:
                 yield Replace(stored, stored.record.with_receipts(changed))
 
 
 def mounted_versions(receipts: Iterable[Stored[ReceiptRecord]]) -> tuple[MountedVersion, ...]:
-    """Return what a task has mounted by its receipts; empty unless one is in a `DeliveryRecord`.
+    """Return the versions that a task has mounted, according to its acknowledged receipts.
 
-    A `DeliveryRecord` tells that for many tasks, whose statuses then need no write.
+    A `DeliveryRecord` tells that for many tasks, whose statuses then need no write. If none of
+    these receipts is in such a record, the result is empty, and the stored status counts.
     """
-    held = [one for one in receipts if one.record.acked_at is not None]
-    if not any(isinstance(one, StoredReceipt) for one in held):
+    acked = [stored for stored in receipts if stored.record.acked_at is not None]
+    if not any(isinstance(stored, StoredReceipt) for stored in acked):
         return ()
     return tuple(
-        MountedVersion(one.record.secret_id, one.record.version, one.record.acked_at or 0.0)
-        for one in sorted(held, key=lambda one: (one.record.secret_id, one.record.version))
+        MountedVersion(
+            stored.record.secret_id, stored.record.version, stored.record.acked_at or 0.0
+        )
+        for stored in sorted(
+            acked, key=lambda stored: (stored.record.secret_id, stored.record.version)
+        )
     )
 
 
 def with_mounted(status: TaskStatusRecord, mounted: tuple[MountedVersion, ...]) -> TaskStatusRecord:
-    """Return a status with other mounted versions; results with other versions end."""
-    at = max(status.at, *(one.since for one in mounted))
+    """Return a status with these mounted versions, and without results that are about others."""
+    at = max(status.at, *(version.since for version in mounted))
     after = msgspec.structs.replace(status, mounted=mounted, at=at)
-    if _keys(status) == _keys(after):
+    if _mounted_keys_of(status) == _mounted_keys_of(after):
         return after
     return without_results(after)
 
@@ -192,22 +210,22 @@ def without_results(status: TaskStatusRecord) -> TaskStatusRecord:
     )
 
 
-def _keys(status: TaskStatusRecord) -> set[tuple[str, int]]:
-    return {(one.secret_id, one.version) for one in status.mounted}
+def _mounted_keys_of(status: TaskStatusRecord) -> set[tuple[str, int]]:
+    return {(mounted.secret_id, mounted.version) for mounted in status.mounted}
 
 
-def _receipts(stored: Stored[Record] | None) -> Iterator[Stored[ReceiptRecord]]:
+def _receipts_in(stored: Stored[Record] | None) -> Iterator[Stored[ReceiptRecord]]:
     match stored:
         case Stored(record=DeliveryRecord() as delivery):
             for place in range(len(delivery.states)):
-                yield _receipt(stored, delivery, place)
+                yield _receipt_at(stored, delivery, place)
         case Stored(record=ReceiptRecord()):
             yield cast("Stored[ReceiptRecord]", stored)
         case _:
             return
 
 
-def _receipt(stored: Stored[Record], delivery: DeliveryRecord, place: int) -> StoredReceipt:
+def _receipt_at(stored: Stored[Record], delivery: DeliveryRecord, place: int) -> StoredReceipt:
     return StoredReceipt(
         delivery.receipt(place),
         stored.generation,
@@ -218,14 +236,21 @@ def _receipt(stored: Stored[Record], delivery: DeliveryRecord, place: int) -> St
     )
 
 
-def _source(stored: Stored[ReceiptRecord]) -> str:
+def _delivery_id_of(stored: Stored[ReceiptRecord]) -> str:
+    """Return the id of the `DeliveryRecord` that has a receipt; "" if it is a record by itself."""
     return stored.delivery if isinstance(stored, StoredReceipt) else ""
 
 
-def _telling(stored: Stored[ReceiptRecord]) -> tuple[bool, bool, float, str]:
+def _rank_of(stored: Stored[ReceiptRecord]) -> tuple[bool, bool, float, str]:
+    """Return the key by which `ReceiptTable` chooses among the copies of a receipt."""
     receipt = stored.record
     is_open = receipt.dropped_at is None
-    return is_open, is_open and receipt.acked_at is not None, receipt.issued_at, _source(stored)
+    return (
+        is_open,
+        is_open and receipt.acked_at is not None,
+        receipt.issued_at,
+        _delivery_id_of(stored),
+    )
 
 
 def is_holding(rollout: RolloutRecord) -> bool:
@@ -234,12 +259,15 @@ def is_holding(rollout: RolloutRecord) -> bool:
 
 
 def includes_new_tasks(rollout: RolloutRecord) -> bool:
-    """Return whether tasks placed since its start get the change at once."""
+    """Return whether tasks that were placed since the rollout began get the change at once."""
     return rollout.canary_passed and rollout.state is RolloutState.RUNNING
 
 
 def earlier_number_of(rollout: RolloutRecord, target: RolloutTarget | None) -> int | None:
-    """Return the version or spec number that a task is kept at; None: it gets the change."""
+    """Return the version or spec number that a task is kept at; None if it gets the change.
+
+    `target` is None for a task that was placed after the rollout began.
+    """
     good = rollout.before_version or rollout.before_spec_number
     if target is None:
         return None if includes_new_tasks(rollout) else good
@@ -249,7 +277,7 @@ def earlier_number_of(rollout: RolloutRecord, target: RolloutTarget | None) -> i
 
 
 @dataclass(frozen=True, slots=True)
-class _Open:
+class _OpenRollout:
     """An open rollout that holds tasks back, with its targets by task."""
 
     rollout: RolloutRecord
@@ -263,11 +291,11 @@ class RolloutHolds:
     """The rollouts that hold tasks back, by the secret or service they change."""
 
     def __init__(self, rollouts: Iterable[RolloutRecord] = ()) -> None:
-        self._of_secret: dict[SecretId, _Open] = {}
-        self._of_service: dict[ServiceId, _Open] = {}
+        self._of_secret: dict[SecretId, _OpenRollout] = {}
+        self._of_service: dict[ServiceId, _OpenRollout] = {}
         self._holding = defaultdict[SecretId, set[ServiceId]](set)
-        """Services with an earlier spec that refers to a secret; every line of a list needs
-        them."""
+        """For each secret, the services with an earlier spec that refers to it. Kept ready because
+        every line of a list of secrets needs it."""
         for rollout in rollouts:
             self.put(rollout)
 
@@ -282,17 +310,17 @@ class RolloutHolds:
             else self._of_service.get(ServiceId(rollout.service_id or ""))
         )
         targets = {} if known is None else known.targets
-        old, new = _different(None if known is None else known.rollout, rollout)
+        old, new = _find_changed_targets(None if known is None else known.rollout, rollout)
         for target in old:
             targets.pop(task_id(target.service_id, target.node_id), None)
-        targets.update({task_id(t.service_id, t.node_id): t for t in new})
-        entry = _Open(rollout, targets)
+        targets.update({task_id(target.service_id, target.node_id): target for target in new})
+        entry = _OpenRollout(rollout, targets)
         if rollout.secret_id is not None:
             self._of_secret[rollout.secret_id] = entry
         elif rollout.service_id is not None:
             self._forget(rollout.service_id)
             self._of_service[rollout.service_id] = entry
-            for secret_id in _referred(rollout):
+            for secret_id in _secrets_of_earlier_specs(rollout):
                 self._holding[secret_id].add(rollout.service_id)
 
     def drop(self, rollout: RolloutRecord) -> None:
@@ -308,7 +336,7 @@ class RolloutHolds:
 
     def _forget(self, service_id: ServiceId) -> None:
         known = self._of_service.pop(service_id, None)
-        for secret_id in _referred(known.rollout) if known is not None else ():
+        for secret_id in _secrets_of_earlier_specs(known.rollout) if known is not None else ():
             self._holding[secret_id].discard(service_id)
             if not self._holding[secret_id]:
                 del self._holding[secret_id]
@@ -347,25 +375,28 @@ class RolloutHolds:
         return frozenset(self._holding.get(secret_id, ()))
 
 
-def _referred(rollout: RolloutRecord) -> set[SecretId]:
+def _secrets_of_earlier_specs(rollout: RolloutRecord) -> set[SecretId]:
     """Return the secrets and configs that a rollout's earlier specs refer to."""
-    return {one.secret_id for earlier in rollout.held_specs for one in earlier.spec.references}
+    return {ref.secret_id for earlier in rollout.held_specs for ref in earlier.spec.references}
 
 
 def nodes_moved(
     before: RolloutRecord | None, after: RolloutRecord | None
 ) -> tuple[frozenset[NodeId], bool]:
-    """Return the nodes whose tasks a change of a rollout releases or holds back, and whether it
-    affects tasks that are not among its targets."""
+    """Return which tasks a change of a rollout releases or holds back.
+
+    The result has the nodes of those that are targets, and whether it also affects the tasks that
+    are not.
+    """
     before = before if before is not None and is_holding(before) else None
     after = after if after is not None and is_holding(after) else None
-    old, new = _different(before, after)
-    then, now = _earlier_numbers(before, old), _earlier_numbers(after, new)
+    old, new = _find_changed_targets(before, after)
+    then, now = _earlier_numbers_of(before, old), _earlier_numbers_of(after, new)
     moved = {task[1] for task in then.keys() | now.keys() if then.get(task) != now.get(task)}
-    return frozenset(moved), _default(before) != _default(after)
+    return frozenset(moved), _number_for_new_tasks(before) != _number_for_new_tasks(after)
 
 
-def _different(
+def _find_changed_targets(
     before: RolloutRecord | None, after: RolloutRecord | None
 ) -> tuple[Sequence[RolloutTarget], Sequence[RolloutTarget]]:
     """Return the targets of two states of a rollout, without those that a step left as they are."""
@@ -376,7 +407,7 @@ def _different(
     return [old[at] for at in places if at < len(old)], [new[at] for at in places]
 
 
-def _earlier_numbers(
+def _earlier_numbers_of(
     rollout: RolloutRecord | None, targets: Iterable[RolloutTarget]
 ) -> dict[tuple[ServiceId, NodeId], int]:
     """Return the numbers that some targets of a rollout are kept at."""
@@ -387,24 +418,25 @@ def _earlier_numbers(
     }
 
 
-def _default(rollout: RolloutRecord | None) -> int | None:
+def _number_for_new_tasks(rollout: RolloutRecord | None) -> int | None:
+    """Return the number that tasks which are no targets are kept at; None if they are not."""
     if rollout is None or not is_holding(rollout):
         return None
     return earlier_number_of(rollout, None)
 
 
 class Use(NamedTuple):
-    """What a record, or a project, takes."""
+    """How much of a quota a record uses, or a whole project."""
 
     secrets: int = 0
     """Secrets and configs."""
     bytes: int = 0
-    """Of all their stored versions."""
+    """The size of all their stored versions."""
     services: int = 0
 
     def plus(self, other: "Use", sign: int = 1) -> "Use":
         """Return the sum, or with `sign` -1 the difference."""
-        return Use(*(one + sign * two for one, two in zip(self, other, strict=True)))
+        return Use(*(own + sign * added for own, added in zip(self, other, strict=True)))
 
 
 NOTHING: Final = Use()
@@ -412,10 +444,10 @@ _NO_LABELS: Final[Mapping[str, str]] = {}
 
 
 def use_of(record: Record | None) -> tuple[Mapping[str, str], Use]:
-    """Return a record's labels and what it takes of a project with one of them."""
+    """Return a record's labels, and what it counts in each project that has one of them."""
     match record:
         case SecretRecord() | ConfigRecord():
-            stored = sum(one.size for one in record.versions if not one.destroyed)
+            stored = sum(version.size for version in record.versions if not version.destroyed)
             return record.labels, Use(secrets=1, bytes=stored)
         case ServiceRecord():
             return record.spec.labels, Use(services=1)
@@ -431,7 +463,7 @@ class ProjectUse:
         self._ids: dict[tuple[str, str], str] = {}
 
     def follow(self, project: ProjectRecord, records: Iterable[Record]) -> None:
-        """Count a project, if it is new; `records`: all that may carry its label."""
+        """Begin to count a project, if it is new. `records` are all that may carry its label."""
         label = label_of(project.label)
         if label not in self._used:
             self._used[label], self._ids[label] = NOTHING, project.id
@@ -466,6 +498,6 @@ class ProjectUse:
 
 
 def label_of(text: str) -> tuple[str, str]:
-    """Return key and value of a label as records have it; neither contains `=`."""
+    """Return key and value of a label in the form `key=value`; neither contains `=`."""
     key, _, value = text.partition("=")
     return key, value

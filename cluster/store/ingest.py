@@ -1,9 +1,21 @@
-"""Ingest: updates the view from the engine, and rejects invalid records.
+"""Brings the engine's changes into the view, and checks each record on the way.
 
-Opens records, compares their kind and id with the blinded key, checks them against `history`, and
-follows the watch. An invalid record is reported, and reads that depend on it are refused; it is
-never skipped. First lists everything at one revision, then follows the watch; if that history was
-compacted, lists again and applies the differences.
+The engine is not trusted. A failing disk, or somebody who can write to the engine, may alter a
+record, move it to another key, or put back an old state of it. So a record enters the view only
+after three checks:
+
+1. It decrypts, which also proves that it was sealed for this engine key (`open_record`).
+2. The id inside it leads to that engine key.
+3. It is not older than a state that this manager has seen before (`history`).
+
+A record that fails is never just skipped. The view would keep its old content, and the lost change
+might be a revocation. Instead it is marked as damaged (`View.report_fault`), and every read that
+depends on it raises IntegrityError. The values of secrets are not decrypted here: they enter the
+view sealed, and get the first two checks when they are opened.
+
+At its start, a manager lists all records at one revision (`load`), and then follows the engine's
+watch from there (`follow`). If it falls so far behind that the engine no longer has those
+revisions, it lists again, and applies the differences.
 """
 
 import asyncio
@@ -34,14 +46,14 @@ PAGE_ATTEMPTS: Final = 5
 PAGE: Final = 10_000
 """Records per page, if they are small."""
 YIELD_RECORDS: Final = 1_000
-"""Records that are opened without yielding to other tasks."""
+"""After so many records, a listing lets other tasks run."""
 FREEZE_RECORDS: Final = 10_000
-"""From this many records on they are excluded from cyclic garbage collection. They contain no
-cycles, and each full collection would stop the process to scan them all."""
+"""If the first listing has so many records, they are excluded from cyclic garbage collection. They
+contain no cycles, and each full collection would stop the process to scan them all."""
 
 
 class _Staged(msgspec.Struct, frozen=True):
-    """An opened entry that is not in the view yet."""
+    """An entry of the engine that has been decrypted, but is not in the view yet."""
 
     kind: Kind
     entry: Entry
@@ -52,7 +64,7 @@ class _Staged(msgspec.Struct, frozen=True):
 
 
 class Ingest:
-    """Updates a view from an engine."""
+    """The only writer of a view."""
 
     def __init__(
         self, engine: Engine, cell: KeyringCell, view: View, history: History, own: OwnWrites
@@ -63,13 +75,14 @@ class Ingest:
         self._view = view
         self._history = history
         keyring = cell.keyring
-        # The index key does not change, so neither do the prefixes.
+        # The engine keys of each kind begin with their own prefix. A new keyring keeps the key that
+        # these are computed with, so they never change.
         self._prefixes = {kind: keyring.kind_prefix(kind.value) for kind in Kind}
         self._kinds = {prefix: kind for kind, prefix in self._prefixes.items()}
         view.format = keyring.format
         self._known: dict[bytes, tuple[Kind, str, int]] = {}
-        """Engine key -> kind, id ("" for a secret value) and mod_revision of all records in the
-        view."""
+        """Kind, id and mod_revision of each record in the view, by engine key. A removal names only
+        that key, and the id cannot be computed from it. The id of a secret value is ""."""
 
     async def load(self) -> None:
         """List every kind at one revision and update the view with the differences.
@@ -108,23 +121,29 @@ class Ingest:
         gc.unfreeze()
 
     def apply(self, batch: WatchBatch) -> None:
-        """Apply all changes of one revision, then make the revision visible."""
-        changes = [one for change in batch.changes for one in self._change(change)]
+        """Apply the changes of one revision to the view, and then announce the revision.
+
+        There is no await in between, so no reader sees a part of a transaction. A damaged record
+        raises nothing here: it is marked, and the other changes are applied.
+        """
+        changes = [applied for change in batch.changes for applied in self._apply_change(change)]
         self._view.publish(batch.revision, tuple(changes))
 
-    def _change(self, change: Change) -> tuple[RecordChange, ...]:
+    def _apply_change(self, change: Change) -> tuple[RecordChange, ...]:
+        """Apply the change of one engine key, and return what that changed in the view."""
         entry = change.entry
         if entry.key == KEYRING_KEY:
-            self._take_keyring(None if change.deleted else entry)
+            self._apply_keyring(None if change.deleted else entry)
             return ()
         if change.deleted:
             return self._remove(entry.key)
         kind = self.kind_of(entry.key)
         if kind is None:
+            # Not a record of the view, but a link of an audit chain, or a write for a barrier.
             self._check_link_unchanged(entry)
             return ()
-        staged = self._open(kind, entry)
-        return () if staged is None else self._take(staged)
+        staged = self._open_or_report(kind, entry)
+        return () if staged is None else self._put_record(staged)
 
     def _check_link_unchanged(self, entry: Entry) -> None:
         """Report an audit link that was overwritten: a manager writes each one once."""
@@ -133,7 +152,7 @@ class Ingest:
             return
         for stream in self._view.audit_streams.rows:
             if entry.key.startswith(self._cell.keyring.stream_prefix(stream)):
-                self._view.fault(AUDIT, f"a link of {stream} was overwritten")
+                self._view.report_fault(AUDIT, f"a link of {stream} was overwritten")
 
     def generations(self) -> dict[bytes, tuple[Kind, int]]:
         """Return kind and generation of every record in the view, by engine key."""
@@ -150,28 +169,30 @@ class Ingest:
         return self._kinds.get(key[:PREFIX_SIZE])
 
     async def _list_all(self) -> None:
+        """List all records at the engine's current revision, and make the view equal to them."""
+        # The keyring comes first, because it opens the rest. Its page also fixes the revision.
         page = await self._engine.list_page(KEYRING_KEY, limit=1)
         revision = page.revision
         if revision < self._view.revision:
-            self._view.fault(ALL_KINDS, "the engine's revision went back")
+            self._view.report_fault(ALL_KINDS, "the engine's revision went back")
             raise errors.StoreRolledBack
-        self._take_keyring(page.entries[0] if page.entries else None)
+        self._apply_keyring(page.entries[0] if page.entries else None)
         if not (self._known or self._view.revision):
-            await self._fill(revision)
+            await self._fill_empty_view(revision)
             return
         staged: list[_Staged] = []
         listed: set[bytes] = set()
         for kind in Kind:
-            async for entries in self._pages(self._prefixes[kind], revision):
+            async for entries in self._fetch_entries(self._prefixes[kind], revision):
                 listed.update(entry.key for entry in entries)
-                opened = (self._open(kind, entry) for entry in entries)
-                staged += [one for one in opened if one is not None]
+                opened = (self._open_or_report(kind, entry) for entry in entries)
+                staged += [record for record in opened if record is not None]
         # No await from here on, so that no reader sees a partial listing.
-        changes = [one for key in self._known.keys() - listed for one in self._remove(key)]
-        changes += [change for one in staged for change in self._take(one)]
+        changes = [change for key in self._known.keys() - listed for change in self._remove(key)]
+        changes += [change for record in staged for change in self._put_record(record)]
         self._view.publish(revision, tuple(changes))
 
-    async def _fill(self, revision: int) -> None:
+    async def _fill_empty_view(self, revision: int) -> None:
         """Apply the first listing page by page, as nobody reads the view yet.
 
         Collecting it first would need twice the memory. If it fails, the next listing applies the
@@ -180,34 +201,36 @@ class Ingest:
         gc.disable()
         try:
             for kind in Kind:
-                async for entries in self._pages(self._prefixes[kind], revision):
+                async for entries in self._fetch_entries(self._prefixes[kind], revision):
                     for entry in entries:
-                        opened = self._open(kind, entry)
+                        opened = self._open_or_report(kind, entry)
                         if opened is not None:
-                            self._take(opened)
+                            self._put_record(opened)
         finally:
             gc.enable()
         if len(self._known) >= FREEZE_RECORDS:
             gc.freeze()
         self._view.publish(revision, ())
 
-    async def _pages(self, prefix: bytes, revision: int) -> AsyncIterator[tuple[Entry, ...]]:
-        """Yield the entries of a prefix. The engine reads each page while the last is opened."""
-        reading = asyncio.create_task(self._page(prefix, None, revision))
+    async def _fetch_entries(
+        self, prefix: bytes, revision: int
+    ) -> AsyncIterator[tuple[Entry, ...]]:
+        """Yield the entries under a prefix, in portions. The next page is fetched meanwhile."""
+        reading = asyncio.create_task(self._fetch_page(prefix, None, revision))
         try:
             more = True
             while more:
                 page = await reading
                 if more := page.more:
                     after = page.entries[-1].key
-                    reading = asyncio.create_task(self._page(prefix, after, revision))
+                    reading = asyncio.create_task(self._fetch_page(prefix, after, revision))
                 for at in range(0, len(page.entries), YIELD_RECORDS):
                     yield page.entries[at : at + YIELD_RECORDS]
                     await asyncio.sleep(0)
         finally:
             reading.cancel()
 
-    async def _page(self, prefix: bytes, after: bytes | None, revision: int) -> Page:
+    async def _fetch_page(self, prefix: bytes, after: bytes | None, revision: int) -> Page:
         """Return a page, with retries.
 
         An engine may stall for longer than one read retries, and a listing that started again each
@@ -224,36 +247,38 @@ class Ingest:
                 await asyncio.sleep(RETRY_S)
         return await list_page(prefix, after=after, at_revision=revision, limit=PAGE)
 
-    def _take_keyring(self, entry: Entry | None) -> None:
+    def _apply_keyring(self, entry: Entry | None) -> None:
+        """Use the stored keyring from now on, or report why not. None: the store has none."""
         if entry is None:
             if self._cell.stored:
-                self._view.fault(KEYRING, "the stored keyring was removed")
+                self._view.report_fault(KEYRING, "the stored keyring was removed")
             return
         try:
             self._cell.take(entry)
             self._view.format = self._cell.keyring.format
         except (errors.IntegrityError, errors.Locked) as error:
-            self._view.fault(KEYRING, error.message)
+            self._view.report_fault(KEYRING, error.message)
 
-    def _open(self, kind: Kind, entry: Entry) -> _Staged | None:
-        """Open an entry; None for a fault, which is reported."""
+    def _open_or_report(self, kind: Kind, entry: Entry) -> _Staged | None:
+        """Decrypt and check an entry. If that fails, mark the record as damaged and return None."""
         try:
-            return self._open_kind(kind, entry)
+            return self._open_entry(kind, entry)
         except errors.OpenFailed:
-            self._view.fault(kind, "a record cannot be opened", entry.key)
+            self._view.report_fault(kind, "a record cannot be opened", entry.key)
         except errors.IntegrityError as error:
-            self._view.fault(kind, error.message, entry.key)
+            self._view.report_fault(kind, error.message, entry.key)
         return None
 
-    def _open_kind(self, kind: Kind, entry: Entry) -> _Staged:
+    def _open_entry(self, kind: Kind, entry: Entry) -> _Staged:
+        """Decrypt an entry, and check its id. Raises OpenFailed, or another IntegrityError."""
         key, sealed = entry.key, entry.value
-        if kind is Kind.SECRET_VALUE:
+        if kind is Kind.SECRET_VALUE:  # stays sealed, so only its header is read
             header = peek(sealed)
             return _Staged(kind, entry, header.generation, header.epoch, None)
-        own = self._own.plaintext(key, sealed)
-        if own is not None:
+        plaintext = self._own.get_plaintext(key, sealed)
+        if plaintext is not None:  # this manager has just sealed these very bytes
             header = peek(sealed)
-            return _Staged(kind, entry, header.generation, header.epoch, decode(kind, own))
+            return _Staged(kind, entry, header.generation, header.epoch, decode(kind, plaintext))
         keyring = self._cell.keyring
         opened = open_record(keyring, kind=kind, engine_key=key, sealed=sealed)
         record = decode(kind, opened.plaintext)
@@ -261,18 +286,20 @@ class Ingest:
             raise errors.IntegrityError("a record is stored under the key of another record")
         return _Staged(kind, entry, opened.generation, opened.epoch, record)
 
-    def _take(self, staged: _Staged) -> tuple[RecordChange, ...]:
+    def _put_record(self, staged: _Staged) -> tuple[RecordChange, ...]:
+        """Put a decrypted record into the view, unless it is a replay; return the changes."""
         entry, kind, record = staged.entry, staged.kind, staged.record
         known = self._known.get(entry.key)
-        wrong = self._history.admit(
+        problem = self._history.admit(
             kind,
             entry.key,
             staged.generation,
             entry.value,
+            # A listing does not show removals, but the key is newer than its last known write.
             recreated=known is not None and entry.create_revision > known[2],
         )
-        if wrong is not None:
-            self._view.fault(kind, wrong, entry.key)
+        if problem is not None:
+            self._view.report_fault(kind, problem, entry.key)
             return ()
         self._known[entry.key] = (kind, record.id if record else "", entry.mod_revision)
         if record is None:
@@ -280,7 +307,7 @@ class Ingest:
                 entry.value, staged.generation, entry.mod_revision, staged.epoch
             )
             return ()
-        if known is not None and known[2] == entry.mod_revision:
+        if known is not None and known[2] == entry.mod_revision:  # listed again, but unchanged
             return ()
         stored = Stored(record, staged.generation, entry.mod_revision, staged.epoch)
         return self._view.put(stored)

@@ -1,13 +1,20 @@
-"""The store's keyring: which one is current, and how records move to a new key epoch.
+"""Which keys seal the records, and how they are replaced while the cluster runs.
 
-The wrapped keyring has a fixed key, outside the keyspaces of all kinds. Every transaction of the
-batcher compares that key, so nothing is committed with a keyring that was replaced. Therefore an
-epoch can be destroyed once no record uses it. During a rotation of the root key, the cell has the
-new one before it opens the keyring.
+The keys are in the *keyring*. It is stored in the engine too, encrypted with the root key
+(*wrapped*), so that all managers have the same. Each key for records has a number, its *epoch*. New
+records are sealed with the newest, and each record names the epoch that opens it.
 
-`strongroom key rotate` stores a keyring with a new epoch. `reseal` then writes every older record
-again with the same content, in batches that can be interrupted and resumed. When nothing uses an
-old epoch any more, `drop_epoch` destroys its key.
+Old ciphertexts survive in the engine's logs and on disks, and stay readable for as long as their
+key exists. So `strongroom key rotate` replaces the key, in three steps:
+
+1. It stores a keyring with a new epoch.
+2. `reseal` writes every older record again with the same content, in batches that can be
+   interrupted and resumed.
+3. When nothing uses an old epoch any more, `drop_epoch` destroys its key.
+
+A manager that has not seen step 1 yet could seal a record with the old key, which step 3 would make
+unreadable. So every transaction of the batcher requires that the stored keyring is still the one
+that it used (`KeyringCell.compare`).
 
 Source: docs/design/keys.md, ADR 0004, ADR 0021.
 """
@@ -36,13 +43,17 @@ if TYPE_CHECKING:
     from strongroom.cluster.store.sealed_store import SealedStore
 
 KEYRING_KEY: Final = b"strongroom/keyring"
-"""The only key that is not blinded. Other keys start with an HMAC, so they cannot collide with
-it."""
+"""The engine key of the wrapped keyring. It is the only one in clear, because the others are
+computed with the keyring. They start with an HMAC, so they cannot collide with it."""
 BATCH: Final = 40
 
 
 class KeyringCell:
-    """Contains the current keyring; `ingest` updates it."""
+    """The current keyring, in one place for all parts of the store; `ingest` updates it.
+
+    During a rotation of the root key, the cell is given the new one before a keyring arrives that
+    needs it.
+    """
 
     def __init__(
         self,
@@ -55,7 +66,7 @@ class KeyringCell:
         self._root_key = root_key
         self._next_root_key = next_root_key
         self.revision = 0
-        """The revision at which the current keyring was stored; 0 if it was not read from there."""
+        """The revision at which the current keyring was stored; 0 if it is not from the store."""
         self._changed = asyncio.Event()
 
     @property
@@ -82,10 +93,11 @@ class KeyringCell:
         return interface.Unchanged(KEYRING_KEY, self.revision)
 
     def take(self, entry: interface.Entry) -> None:
-        """Make a stored keyring the current one.
+        """Decrypt a stored keyring, and make it the current one.
 
-        Raises OpenFailed, StoreRolledBack if it is older than the current one, Locked without a
-        root key.
+        Raises OpenFailed, StoreRolledBack if it is older than the current one, and Locked without a
+        root key. A cell without a root key assumes that the first stored keyring is the one that it
+        was given.
         """
         if entry.mod_revision == self.revision:
             return
@@ -99,6 +111,7 @@ class KeyringCell:
         elif self.revision != 0:
             raise Locked("the keyring was replaced; unlock this manager again")
         self.revision = entry.mod_revision
+        # Wakes those who wait now. Later ones wait for the next change, on a new event.
         self._changed.set()
         self._changed = asyncio.Event()
 
@@ -125,12 +138,13 @@ async def bootstrap_store(
     records: Sequence[Record],
     entropy: Entropy,
 ) -> int:
-    """Write the keyring and the first records in one transaction, and return its revision.
+    """Begin a store: write the wrapped keyring and the first records in one transaction.
 
-    Raises AlreadyExists if the store has a keyring already.
+    Returns its revision. Raises AlreadyExists if the store has a keyring already, and
+    OutcomeUnknown if the transaction is not known to be committed.
     """
     operations: list[interface.Operation] = [interface.Put(KEYRING_KEY, wrapped_keyring)]
-    operations += [_first_state(keyring, record, entropy) for record in records]
+    operations += [_seal_first_state(keyring, record, entropy) for record in records]
     compares = [interface.Absent(operation.key) for operation in operations]
     request_id = entropy.token(interface.REQUEST_ID_SIZE)
     outcome = await engine.transact(request_id, compares, operations)
@@ -148,7 +162,7 @@ async def bootstrap_store(
             raise errors.OutcomeUnknown
 
 
-def _first_state(keyring: Keyring, record: Record, entropy: Entropy) -> interface.Put:
+def _seal_first_state(keyring: Keyring, record: Record, entropy: Entropy) -> interface.Put:
     key = keyring.engine_key(record.kind.value, record.id)
     sealed = seal_record(
         keyring,
@@ -162,15 +176,20 @@ def _first_state(keyring: Keyring, record: Record, entropy: Entropy) -> interfac
 
 
 async def reseal(store: "SealedStore", batch: int = BATCH) -> AsyncIterator[int]:
-    """Reseal every record of an older key epoch; yield the number done after each batch.
+    """Seal every record of an older epoch again; after each batch, yield how many are done.
 
     Can be stopped and restarted at any time, on any manager, while other writes continue.
     """
     done = 0
     while count_older(store):  # once more if another epoch began meanwhile
-        older = _older(store)
+        older = _find_older_records(store)
         while ids := list(islice(older, batch)):
-            await asyncio.gather(*(store.update(partial(_reseal, store, *which)) for which in ids))
+            await asyncio.gather(
+                *(
+                    store.update(partial(_decide_resealing, store, *kind_and_id))
+                    for kind_and_id in ids
+                )
+            )
             done += len(ids)
             yield done
 
@@ -178,7 +197,7 @@ async def reseal(store: "SealedStore", batch: int = BATCH) -> AsyncIterator[int]
 def count_older(store: "SealedStore", epoch: int | None = None) -> int:
     """Return how many records and values are not sealed under `epoch`; None: the current one."""
     wanted = epoch or store.keyring.current
-    return sum(found != wanted for found in _epochs(store.view))
+    return sum(used != wanted for used in _list_epochs(store.view))
 
 
 async def epochs_in_use(store: "SealedStore") -> frozenset[int]:
@@ -195,10 +214,10 @@ async def epochs_in_use(store: "SealedStore") -> frozenset[int]:
 
 def record_epochs(view: View) -> frozenset[int]:
     """Return the epochs that any record or value uses, without those of audit links."""
-    return frozenset(_epochs(view))
+    return frozenset(_list_epochs(view))
 
 
-def _epochs(view: View) -> Iterator[int]:
+def _list_epochs(view: View) -> Iterator[int]:
     for kind in Kind:
         view.check(kind)
         if kind is not Kind.SECRET_VALUE:
@@ -220,7 +239,7 @@ async def drop_epoch(store: "SealedStore", epoch: int, audit: tuple[AuditEntry, 
     return await store.replace_keyring(store.keyring.without_epoch(epoch), audit)
 
 
-def _older(store: "SealedStore") -> Iterator[tuple[Kind, str]]:
+def _find_older_records(store: "SealedStore") -> Iterator[tuple[Kind, str]]:
     """Yield the records of older epochs. The view may change between two of them."""
     current = store.keyring.current
     for kind in Kind:
@@ -234,7 +253,8 @@ def _older(store: "SealedStore") -> Iterator[tuple[Kind, str]]:
             yield Kind.SECRET_VALUE, store.open_row(key, row).id
 
 
-def _reseal(store: "SealedStore", kind: Kind, record_id: str, view: View) -> Write | None:
+def _decide_resealing(store: "SealedStore", kind: Kind, record_id: str, view: View) -> Write | None:
+    """Return the write that stores a record again; None if it is gone or has the current epoch."""
     stored: Stored[Record] | Stored[SealedValue] | None
     if kind is Kind.SECRET_VALUE:
         stored = view.secret_values.get(record_id)

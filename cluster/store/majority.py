@@ -1,8 +1,15 @@
-"""Whether this manager is cut off from the majority, and the waits that end when it is.
+"""Notices when this manager is cut off from the majority, so that it refuses work at once.
 
-Only a read that the majority confirms proves contact. Such reads also time out on slow disks, so a
-member that still knows a leader gets more time. Time is counted in ticks of the event loop: a
-process that was stalled has not tried, and must not conclude anything from the silence.
+Without a majority, etcd does not refuse a request: it just does not answer. Every write would wait
+until its time is up and end with an unknown outcome, and agents would stay with a manager that can
+tell them nothing new. So `MajorityWatch` asks the majority to confirm a read every second, and
+records the result in `Majority`, which the store checks before each write.
+
+The manager counts as cut off after 10 s without a confirmed read. Such reads also time out on slow
+disks, so it gets 30 s while its member still knows a leader. One confirmed read ends that state.
+
+Time is counted in ticks of the event loop, not on a clock: a process that was stalled has not
+tried, and must not conclude anything from the silence.
 """
 
 import asyncio
@@ -19,9 +26,11 @@ log = structlog.get_logger(__name__)
 
 TICK_S: Final = 1.0
 CUT_OFF_S: Final = 10.0
-"""Without a confirmed read, if there was no leader for the last `LEADERLESS_S` either."""
+"""The time without a confirmed read after which a manager is cut off, if its member has also known
+no leader for `LEADERLESS_S`."""
 LEADERLESS_S: Final = 5.0
 CUT_OFF_WITH_LEADER_S: Final = 30.0
+"""The same limit while the member knows a leader."""
 RETRY_S: Final = 0.1
 
 
@@ -59,6 +68,7 @@ class Majority:
     async def required(self) -> AsyncIterator[None]:
         """Run a block, and interrupt it with NoQuorum as soon as this manager is cut off."""
         self.check()
+        # A timeout without a deadline. `record` gives it one in the past, which cancels the block.
         block = asyncio.timeout(None)
         try:
             async with block:

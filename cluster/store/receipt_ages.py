@@ -1,8 +1,13 @@
-"""Finds the records of receipts that the sweep may have to change, without reading all. Pure.
+"""Finds the old receipts that need attention, without reading all receipts.
 
-The sweep marks a receipt once its version has left the secret's record, and removes it long after.
-So a receipt without a mark matters only after a change of it or of its secret, and one with a mark
-only when that is old.
+A receipt records that a node was sent a version of a secret, and it outlives that version. A
+periodic *sweep* marks the receipt (`orphaned_at`) once the version has left the secret's record,
+and removes it long after. Reading every receipt for that would cost more with every day of the
+cluster's life. But a receipt without a mark matters only after a change of it or of its secret, and
+one with a mark only when the mark is old. So the first are grouped by secret, and the others by the
+hour of their mark.
+
+Pure.
 """
 
 from collections import defaultdict
@@ -22,7 +27,7 @@ K = TypeVar("K")
 
 
 class ReceiptAges:
-    """The stored receipts and deliveries, by the marks of their versions."""
+    """The records that contain receipts, grouped as the sweep needs them."""
 
     def __init__(self) -> None:
         self._unmarked = defaultdict[SecretId, _Group](dict)
@@ -34,20 +39,20 @@ class ReceiptAges:
     def move(self, before: Stored[Record] | None, after: Stored[Record] | None) -> None:
         """Update the groups after a change of one record; None: it does not exist."""
         if before is not None:
-            for one in _versions(before.record):
-                if one.orphaned_at is not None:
-                    _discard(self._marked, _hour_of(one.orphaned_at), before.record.id)
+            for delivered in _versions(before.record):
+                if delivered.orphaned_at is not None:
+                    _discard(self._marked, _hour_of(delivered.orphaned_at), before.record.id)
                     continue
-                _discard(self._unmarked, one.secret_id, before.record.id)
-                if one.secret_id not in self._unmarked:
-                    self._unchecked.pop(one.secret_id, None)
+                _discard(self._unmarked, delivered.secret_id, before.record.id)
+                if delivered.secret_id not in self._unmarked:
+                    self._unchecked.pop(delivered.secret_id, None)
         if after is not None:
-            for one in _versions(after.record):
-                if one.orphaned_at is not None:
-                    self._marked[_hour_of(one.orphaned_at)][after.record.id] = after
+            for delivered in _versions(after.record):
+                if delivered.orphaned_at is not None:
+                    self._marked[_hour_of(delivered.orphaned_at)][after.record.id] = after
                     continue
-                self._unmarked[one.secret_id][after.record.id] = after
-                self._unchecked[one.secret_id] = None
+                self._unmarked[delivered.secret_id][after.record.id] = after
+                self._unchecked[delivered.secret_id] = None
 
     def note_change(self, secret_id: SecretId) -> None:
         """Note that a secret or config was written or removed."""
@@ -57,26 +62,28 @@ class ReceiptAges:
     def to_mark(
         self, versions_of: Callable[[SecretId], frozenset[VersionNumber]]
     ) -> Iterator[Stored[Record]]:
-        """Yield the records with an unmarked version that its secret lacks, some more than once.
+        """Yield the records with an unmarked receipt for a version that its secret no longer has.
 
-        Consume or drop the iterator before any record changes.
+        `versions_of` returns the versions that a secret has. A record may be yielded more than
+        once. Consume or drop the iterator before any record changes.
         """
         for secret_id in tuple(self._unchecked):
             known, is_complete = versions_of(secret_id), True
             for stored in self._unmarked[secret_id].values():
                 if any(
-                    one.secret_id == secret_id
-                    and one.orphaned_at is None
-                    and one.version not in known
-                    for one in _versions(stored.record)
+                    delivered.secret_id == secret_id
+                    and delivered.orphaned_at is None
+                    and delivered.version not in known
+                    for delivered in _versions(stored.record)
                 ):
                     is_complete = False
                     yield stored
+            # Otherwise the secret stays on the list, in case the caller's write does not happen.
             if is_complete:
                 del self._unchecked[secret_id]
 
     def marked_until(self, at: float) -> Iterator[Stored[Record]]:
-        """Yield the records with a mark until the end of the hour of `at`, as `to_mark` does."""
+        """Yield the records with a mark from the hour of `at` or earlier; used like `to_mark`."""
         for hour, group in self._marked.items():
             if hour <= at:
                 yield from group.values()

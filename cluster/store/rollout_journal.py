@@ -1,10 +1,22 @@
-"""The journal of a large rollout: a step writes the targets that it changed, not all. Pure.
+"""Stores the progress of a large rollout as small steps, instead of rewriting its whole record.
 
-A rollout's record has every target, and says how many steps it includes. Each later step is a
-`RolloutStepRecord` with the next number. The view applies them, so readers see one `RolloutRecord`,
-and whoever replaces that writes it with all steps included. Every write that depends on such a
-record also requires that its next step does not exist (`batch`): so a step and another write that
-were decided from the same state never both succeed. Source: ADR 0029.
+A rollout brings a change to a service's tasks, and its record lists them all (its *targets*). If
+each group of tasks rewrote that record, the cost would grow with the square of their number. So a
+step of a large rollout is a record of its own, with only the targets that it changed:
+
+    rollout r      all targets; steps = 2    includes the first two steps
+    step r/3       targets 40 to 59
+    step r/4       targets 60 to 79
+
+The view applies the later steps, so readers see one `RolloutRecord`, here with steps = 4. Whoever
+replaces that record writes it with all steps included.
+
+A step does not change the stored record, so the usual check that a record is unchanged would miss
+it. Therefore every write that depends on such a rollout also requires that its next step does not
+exist (`batch`). A step and another write that were decided from the same state, such as a pause,
+never both succeed.
+
+Pure. Source: ADR 0029.
 """
 
 from collections.abc import Iterator, Sequence
@@ -20,7 +32,8 @@ from strongroom.cluster.store.steps import Create, Replace, Require, Step
 from strongroom.cluster.store.tables import Stored, Table
 
 FEW_TARGETS: Final = 100
-"""A rollout with no more targets is written whole: a step's record must also be removed again."""
+"""A rollout with at most so many targets is always written whole. That is cheaper than a step's
+record, which must also be removed again."""
 MAX_STEPS: Final = 1_000
 """After so many steps the rollout is written whole, so that their records can be removed."""
 
@@ -58,6 +71,7 @@ def with_step(
     """Return a rollout after its next step."""
     targets = list(rollout.targets)
     for place, target in step.targets:
+        # A slice, because a step may also append a target.
         targets[place : place + 1] = [target]
     return msgspec.structs.replace(
         rollout,
@@ -69,18 +83,21 @@ def with_step(
 
 
 class RolloutJournal(Table[deliveries.RolloutStepRecord]):
-    """The steps of rollouts by id."""
+    """The table of the steps, which also applies them to the table of rollouts."""
 
     def __init__(self, rollouts: Table[deliveries.RolloutRecord]) -> None:
         super().__init__(deliveries.RolloutStepRecord)
         self._rollouts = rollouts
         self._included: dict[str, int] = {}
-        """By rollout: the steps that its stored record includes."""
+        """For each rollout, how many steps its stored record includes."""
         self._behind: set[str] = set()
         """Rollouts that may have steps to apply."""
 
     def note(self, record: deliveries.RolloutRecord | deliveries.RolloutStepRecord) -> None:
-        """Note a record that the view took from the engine; a listing has them in any order."""
+        """Note a rollout or a step that has entered the view.
+
+        It is applied only later, by `apply`, because a listing has these records in any order.
+        """
         if isinstance(record, deliveries.RolloutRecord):
             self._included[record.id] = record.steps
         self._behind.add(
@@ -108,7 +125,11 @@ class RolloutJournal(Table[deliveries.RolloutStepRecord]):
     def write(
         self, stored: Stored[deliveries.RolloutRecord], after: deliveries.RolloutRecord
     ) -> list[Step]:
-        """Return the steps that replace a rollout: by a step's record, if that can say it all."""
+        """Return the steps of a write that turns a rollout into `after`.
+
+        They create a step's record if that can express the whole change, and otherwise replace the
+        rollout's record.
+        """
         before = stored.record
         if not has_journal(before) or before.steps - self._included.get(before.id, 0) >= MAX_STEPS:
             return [Replace(stored, after)]
@@ -130,7 +151,7 @@ class RolloutJournal(Table[deliveries.RolloutStepRecord]):
         return [Require(stored), Create(step)]
 
     def places_since(self, rollout: deliveries.RolloutRecord, steps: int) -> list[int] | None:
-        """Return the indexes of the targets that changed after so many steps; None: not known."""
+        """Return the indexes of the targets that changed after step number `steps`, if known."""
         if not self._included[rollout.id] <= steps <= rollout.steps:
             return None
         later = (self[step_id(rollout.id, n + 1)].record for n in range(steps, rollout.steps))

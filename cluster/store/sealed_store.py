@@ -1,8 +1,29 @@
-"""The sealed store: typed records in a storage engine that sees only ciphertext and blinded keys.
+"""The store, as the rest of a manager uses it: typed records that the engine sees only encrypted.
 
-Connects the parts: `ingest` updates the view, `batcher` commits, `barrier` orders reads. Callers
-decide from `view`, and each write carries the conditions it was decided under, so several managers
-can decide at the same time. Source: ADR 0004.
+A storage engine copies whatever it is given to logs, snapshots and other machines. So each record
+is encrypted and authenticated (*sealed*) before the engine gets it, and is stored under a keyed
+hash of its kind and id (its *engine key*, or *blinded key*). The engine cannot search such data.
+Instead each manager keeps all records decrypted in memory, in the *view*, and reads only from
+there. The values of secrets stay sealed even in the view, until `open_value` is called.
+
+A write never changes the view directly. It goes to the engine, and comes back through the engine's
+stream of changes, in the same order on every manager:
+
+    Write -> batch -> batcher -> engine -> ingest -> view
+             seals    sends      commits   opens
+
+Several managers decide at the same time, each from its own view, and without locks. So a write
+names the records that it was decided from (`steps`), and fails if one has changed meanwhile.
+`update` then decides again:
+
+    def decide(view: View) -> Write:
+        stored = view.nodes[node_id]
+        return Write((Replace(stored, with_label(stored.record)),))
+
+    await store.update(decide)
+
+A view may lag behind the writes of other managers. Where that matters, call `barrier` first.
+Source: ADR 0004.
 """
 
 import asyncio
@@ -36,10 +57,10 @@ from strongroom.cluster.store.view import KEYRING, View
 APPLY_S: Final = 10.0
 """How long a commit waits until this manager's view shows it."""
 UPDATE_ATTEMPTS: Final = 64
-"""Maximum attempts of an update. Each failed attempt means that another write succeeded, so this
+"""The most attempts of an update. Each failed attempt means that another write succeeded, so this
 many concurrent writers of one record all succeed, on any number of managers."""
 FREE_ATTEMPTS: Final = 2
-"""Attempts of an update before it queues with others."""
+"""After so many failed attempts, an update takes turns with the others of this manager."""
 
 
 class SealedStore:
@@ -59,7 +80,7 @@ class SealedStore:
         self._cell = cell
         self._entropy = entropy
         self._history = History()
-        self.view = View(self._blind_value, self._engine_key)
+        self.view = View(self._engine_key_of_value, self._engine_key)
         self._own = OwnWrites()
         self._ingest = Ingest(engine, cell, self.view, self._history, self._own)
         self._commits = OwnCommits(self.view, clock)
@@ -72,11 +93,12 @@ class SealedStore:
             clock=clock,
             entropy=entropy,
         )
+        # The key that this manager writes when it only needs a new revision; nobody reads it.
         tick_key = cell.keyring.stream_key(f"tick/{manager_id}", 0)
         self._barrier = Barrier(engine, self.view, self._commits, tick_key, entropy)
         self._turn = asyncio.Lock()
         self.majority = Majority()
-        """While it is lost, writes and barriers are refused at once."""
+        """Whether this manager reaches a majority. If not, writes and barriers fail at once."""
         self._running: asyncio.Task[None] | None = None
 
     @classmethod
@@ -92,12 +114,14 @@ class SealedStore:
         clock: Clock,
         entropy: Entropy,
     ) -> Self:
-        """Return a store whose view is complete at one revision and follows the engine from there.
+        """Read all records from the engine, and return a store that follows its changes.
 
-        `boot`: unique id of this start, part of the names of audit chains. `root_key` opens
-        keyrings that other managers store later; `next_root_key`: the one that may replace it.
-        Raises Unavailable if the engine cannot be read. Invalid records are reported in
-        `view.faults`.
+        `keyring` has the keys of the records. Other managers may later store a new keyring, which
+        `root_key` decrypts, or during a rotation of the root key `next_root_key`. `boot` is a
+        unique id of this start of the manager, and part of the names of its audit chains.
+
+        Raises Unavailable if the engine cannot be read. A damaged record raises nothing here: it is
+        reported in `view.faults`.
         """
         store = cls(
             engine,
@@ -112,11 +136,11 @@ class SealedStore:
         return store
 
     async def close(self) -> None:
-        """Stop the watch and the lanes, not the engine; writes in flight raise OutcomeUnknown."""
+        """Stop the store, but not its engine; writes in flight raise OutcomeUnknown."""
         await self._barrier.close()
         if self._running is not None:
             self._running.cancel()
-            # `failure` raises an earlier error.
+            # Waits without raising: an earlier error is for `failure` to raise.
             await asyncio.wait([self._running])
         self._ingest.end()
 
@@ -142,7 +166,7 @@ class SealedStore:
 
     @property
     def incarnation(self) -> ids.Incarnation:
-        """The store's current incarnation."""
+        """Which life of the store this is; a restore, for example, begins a new one."""
         return self.cluster.incarnation
 
     @property
@@ -152,8 +176,7 @@ class SealedStore:
 
     @property
     def keyring_revision(self) -> int:
-        """The revision at which the current keyring was stored: it opens all records from there
-        on."""
+        """The revision at which the current keyring was stored. It opens all records since."""
         return self._cell.revision
 
     @property
@@ -162,7 +185,7 @@ class SealedStore:
         return self._cell.root_key
 
     def expect_root_key(self, root_key: SecretBytes) -> None:
-        """Open keyrings under this root key too, once one is stored."""
+        """Accept a keyring that is stored under this new root key, when one arrives."""
         self._cell.expect_root_key(root_key)
 
     def revision(self, number: int) -> ids.Revision:
@@ -182,19 +205,20 @@ class SealedStore:
         return self._commits.sent
 
     async def barrier(self, since: int | None = None) -> int:
-        """Return a revision that includes all writes acknowledged anywhere before; the view shows
-        it.
+        """Wait until the view has every write that any manager has acknowledged so far.
 
-        `since`: the `moment` at which the caller began, if writes acknowledged before that are
-        enough. If this manager has committed a write since then, the engine is not asked.
+        Returns a revision that includes them. If it is enough to have the writes from before the
+        caller began, it passes the `moment` of its beginning as `since`. If this manager has
+        committed a write since then, the engine need not be asked.
         """
         self.majority.check()
         return await self._barrier.wait(since)
 
     async def catch_up(self, seen: ids.Revision) -> None:
-        """Wait until the view includes the revision `seen`.
+        """Wait until the view includes the revision `seen`, which a client got from some manager.
 
-        Raises Unavailable for a later incarnation, or a revision that the store has not reached.
+        So a client that changes managers never sees an older state. Raises Unavailable for a later
+        incarnation, or a revision that the store has not reached.
         """
 
         def is_behind() -> bool:
@@ -213,9 +237,10 @@ class SealedStore:
             raise errors.Unavailable(f"this manager's store {what}; {errors.OLDER_STORE_ADVICE}")
 
     async def mark(self) -> int:
-        """Commit an empty write, which every watch delivers, and return its revision.
+        """Commit a write that changes no record, and return its revision once the view shows it.
 
-        It comes after all writes acknowledged before, and the view shows it. Raises NoQuorum,
+        It comes after all writes that were acknowledged before, so the view then has those too.
+        Unlike the revision of a `barrier`, it is one that every watch delivers. Raises NoQuorum, or
         Unavailable if the view lags.
         """
         revision = await self._barrier.tick()
@@ -223,38 +248,48 @@ class SealedStore:
         return revision
 
     def open_value(self, secret_id: ids.SecretId, version: ids.VersionNumber) -> SecretBytes:
-        """Return the plaintext of a version, for issuing.
+        """Decrypt one version of a secret, and return its value.
 
-        Raises VersionNotFound, or IntegrityError for a value that was tampered with.
+        The view has values only sealed, so that a value is in clear only while it is needed. This
+        function checks no rights: the caller has decided who may get the value. Raises
+        VersionNotFound, or IntegrityError for a value that was tampered with.
         """
         record_id = value_id(secret_id, version)
         row = self.view.secret_values.row(record_id)
         if row is None:
             raise errors.VersionNotFound
-        key = self._blind_value(record_id)
+        key = self._engine_key_of_value(record_id)
         record = self.open_row(key, row)
+        # `ingest` makes this check for all other records, but it does not open values.
         if record.id != record_id:
-            raise self._fault_of_value("a secret value is stored under the key of another", key)
+            raise self._report_damaged_value(
+                "a secret value is stored under the key of another", key
+            )
         return SecretBytes(record.value)
 
     def open_row(self, key: bytes, row: SealedRow) -> SecretValueRecord:
-        """Return the record in a sealed row; for issuing, resealing and checking only."""
+        """Decrypt the sealed value `row`, which is stored under the engine key `key`.
+
+        Only to send a value to a node, to seal it under a new key, or to check it. Raises
+        IntegrityError.
+        """
         try:
             opened = open_record(
                 self.keyring, kind=Kind.SECRET_VALUE.value, engine_key=key, sealed=row.sealed
             )
             record = decode(Kind.SECRET_VALUE, opened.plaintext)
         except errors.OpenFailed:
-            raise self._fault_of_value("a secret value cannot be opened", key) from None
+            raise self._report_damaged_value("a secret value cannot be opened", key) from None
         if not isinstance(record, SecretValueRecord):
             raise errors.InvariantViolation("a secret value decoded to another kind of record")
         return record
 
-    def _fault_of_value(self, what: str, key: bytes) -> errors.IntegrityError:
-        self.view.fault(Kind.SECRET_VALUE, what, key)
+    def _report_damaged_value(self, what: str, key: bytes) -> errors.IntegrityError:
+        """Mark a value as damaged, and return the error to raise."""
+        self.view.report_fault(Kind.SECRET_VALUE, what, key)
         return errors.IntegrityError(f"{what}; see docs/how-to/audit.md#integrity")
 
-    def _blind_value(self, record_id: str) -> bytes:
+    def _engine_key_of_value(self, record_id: str) -> bytes:
         return self._engine_key(Kind.SECRET_VALUE.value, record_id)
 
     def _engine_key(self, kind: str, record_id: str) -> bytes:
@@ -263,31 +298,39 @@ class SealedStore:
     # --- writing --------------------------------------------------------------------------------
 
     async def commit(self, write: steps.Write) -> int:
-        """Commit a write and return its revision; on return this manager's view shows it.
+        """Apply all steps of a write or none, and return the revision once the view shows it.
 
-        Raises AlreadyExists if a record to create exists, and StaleVersion if a record changed
-        since it was read; the view shows the reason once it reaches their `revision`. Conflict: the
-        duty of a guard is lost. StorageFull, TransactionTooLarge, NoQuorum: nothing was written.
-        OutcomeUnknown: the write may have been applied.
+        After these errors nothing was written:
+
+        - AlreadyExists: a record to create exists. StaleVersion: a record has changed since it was
+          read. Both carry a `revision`, from which on the view shows the reason.
+        - Conflict: this manager has lost a duty that one of the write's guards requires.
+        - IntegrityError for a record that is marked as damaged, StorageFull, TransactionTooLarge.
+
+        OutcomeUnknown means that the write may have been applied. NoQuorum means that it was not:
+        this manager cannot reach a majority.
         """
         if not (write.steps or write.audit or write.shares):
             return self.view.revision
+        # A decision about a damaged record may rest on an outdated state of it.
         for step in write.all_steps:
-            self.view.check_record(*_target(step))
+            self.view.check_record(*_kind_and_id_of(step))
         if write.keyring is not None:
             return await self.replace_keyring(write.keyring, write=write)
         done = asyncio.get_running_loop().create_future()
+        # This encodes the records and computes their engine keys. They are sealed when they are
+        # sent (`Pending.seal_operations`), and `done` gets the result.
         pending = prepare(write, self.keyring, self._history, self.view.revision, done)
         return await self._submit(pending)
 
     async def update(
         self, decide: Callable[[View], steps.Write | None], attempts: int = UPDATE_ATTEMPTS
     ) -> int:
-        """Commit the write that `decide` returns for the view, and return the revision.
+        """Let `decide` make a write from the view, commit it, and return the revision.
 
-        `decide` runs again after each conflict, so it must have no side effects; it returns None if
-        there is nothing to do. Raises the errors of `decide` and `commit`, conflicts only after
-        `attempts` of them.
+        If a record changed between the decision and the commit, `decide` runs again on the newer
+        view, so it must have no side effects. It returns None if there is nothing to do. Raises the
+        errors of `decide` and `commit`, but such a conflict only after `attempts` of them.
         """
         for attempt in range(attempts):
             # After conflicts, updates run one at a time: with many writers of one record each
@@ -301,6 +344,7 @@ class SealedStore:
                 except (errors.StaleVersion, errors.AlreadyExists) as conflict:
                     if attempt + 1 >= attempts:
                         raise
+                    # Until the view shows the other write, `decide` would decide the same again.
                     await self.view.wait_for(conflict.revision, APPLY_S)
         raise errors.InvariantViolation("an update needs at least one attempt")
 
@@ -314,9 +358,10 @@ class SealedStore:
     ) -> int:
         """Store a keyring derived from the current one, and wait until this manager uses it.
 
-        `write`: committed with it, instead of `audit` alone. `root_key`: the new root key, which
-        every manager expects. Raises StaleVersion if another manager replaced the keyring first,
-        Locked without a root key, and as `commit`.
+        The same transaction commits `write`, or without one the entries `audit`. `root_key` is a
+        new root key to encrypt the keyring with; every manager must expect it already
+        (`expect_root_key`). Raises StaleVersion if another manager replaced the keyring first,
+        Locked without a root key, and the errors of `commit`.
         """
         if not self._cell.stored:
             raise errors.Locked("the keyring in use was not read from this store")
@@ -340,21 +385,24 @@ class SealedStore:
         return keyring.wrap(self.root_key, self._entropy)
 
     async def _submit(self, pending: Pending) -> int:
-        # Else the write would wait until its time is up, and might take effect long after.
+        """Commit a prepared write, unless it is clear beforehand that it cannot succeed."""
+        # Without a majority, the write would wait until its time is up, and might take effect long
+        # after. An immediate refusal is certain.
         self.majority.check()
         if any(fault.kind == KEYRING for fault in self.view.faults):
-            # Every write compares the stored keyring, and would wait for one that opens.
+            # Every transaction requires that the stored keyring is the one in use, so it would wait
+            # in vain for a keyring that opens.
             raise errors.IntegrityError(
                 "nothing can be written: stored data of kind keyring failed its integrity check; "
                 "see docs/how-to/audit.md#integrity"
             )
         self._own.expect(pending)
         try:
-            return await self._shown(pending)
+            return await self._commit_and_wait(pending)
         finally:
             self._own.forget(pending)
 
-    async def _shown(self, pending: Pending) -> int:
+    async def _commit_and_wait(self, pending: Pending) -> int:
         """Commit, and return the revision once the view shows it."""
         try:
             revision = await self._batcher.submit(pending)
@@ -371,7 +419,7 @@ class SealedStore:
         return revision
 
 
-def _target(step: steps.Step) -> tuple[Kind, str]:
+def _kind_and_id_of(step: steps.Step) -> tuple[Kind, str]:
     match step:
         case steps.Create(record):
             return record.kind, record.id

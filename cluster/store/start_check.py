@@ -112,7 +112,7 @@ class ChainSummary:
         """
         is_broken = any(kind == AUDIT for kind, _ in self.wrong)
         for index, (kind, what) in enumerate(self.wrong):
-            view.fault(kind, what, None if is_broken else self._wrong_keys.get(index))
+            view.report_fault(kind, what, None if is_broken else self._wrong_keys.get(index))
 
 
 async def check_against_chains(store: SealedStore) -> int:

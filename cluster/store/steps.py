@@ -1,6 +1,21 @@
-"""Writes: steps on records, each with the condition under which it was decided.
+"""How a write is described: as steps on records, which succeed or fail together.
 
-Plain values; `batch` turns them into compares and operations.
+Between reading a record and writing it, another request or manager may change it. So each step
+carries the condition under which it was decided, and the engine checks all conditions in the
+transaction that writes:
+
+    step            condition                              effect
+    Create          there is no such record                writes it
+    Replace         it is unchanged since it was read      writes its new state
+    Remove          it is unchanged since it was read      removes it
+    Require         it is unchanged since it was read      none
+    RequireAbsent   there is no such record                none
+
+`stored` is the record as the view returned it, with the revision of its last write. For example, a
+join is `Write((Replace(stored_token, spent_token), Create(node)))`. Of two joins that both read the
+token's last use, only one can commit. The other gets StaleVersion.
+
+These are plain values; `batch` turns them into a transaction.
 """
 
 from collections.abc import Iterator
@@ -53,7 +68,7 @@ Step = Create | Replace | Remove | Require | RequireAbsent
 
 @dataclass(frozen=True, slots=True)
 class Share:
-    """Some steps of a write, with an audit entry for exactly these steps."""
+    """One caller's part of a write for several callers: its steps, and their audit entry."""
 
     steps: tuple[Step, ...]
     audit: AuditEntry
@@ -61,20 +76,18 @@ class Share:
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """Steps that are applied atomically, with their audit entries.
-
-    `guards`: compares of the duties that the decision requires (`Leadership.guard`). A write
-    without steps only stores its audit entries, for example for a refused request. The first entry
-    records all `steps`.
-    """
+    """Steps that are applied together or not at all, with their entries for the audit log."""
 
     steps: tuple[Step, ...] = ()
     audit: tuple[AuditEntry, ...] = ()
+    """Stored in the same transaction. The first entry also lists the records that `steps` write. A
+    write may have only entries, for example for a refused request."""
     guards: tuple[Compare, ...] = ()
+    """Conditions that this manager still has the duties for this work (`Leadership.guard`)."""
     shares: tuple[Share, ...] = ()
     """Steps of several callers in one write, each with its own audit entry."""
     keyring: Keyring | None = None
-    """Replaces the current keyring, from which it is derived."""
+    """A keyring to store in place of the current one, from which it is derived."""
 
     @property
     def all_steps(self) -> Iterator[Step]:

@@ -1,8 +1,11 @@
-"""The work of a manager that is suspended because it needs a damaged record.
+"""Keeps a manager running when its background work needs a damaged record.
 
-An IntegrityError ends one pass of a duty or background task, never the manager: all managers read
-the same records, so all would end, and none would be left to report the damage. The pass is
-repeated, and succeeds once it no longer needs the record. Source: docs/how-to/audit.md#integrity.
+Reading a damaged record raises IntegrityError (see `tables`). If that ended the manager, as other
+unexpected errors do, all managers would end, because all read the same records. None would be left
+to report the damage. So the error ends only one pass of the work, which is then listed here as
+*suspended*. The pass is repeated, and succeeds once it no longer needs the record.
+
+Source: docs/how-to/audit.md#integrity.
 """
 
 import asyncio
@@ -33,7 +36,7 @@ class Suspensions:
         """The nodes whose last delivery needed a damaged record."""
 
     def note(self, error: BaseException, work: str = "") -> None:
-        """Record that `work` met a damaged record; by default the work is the current task."""
+        """Record that `work` met a damaged record; by default, the current asyncio task did."""
         task = asyncio.current_task()
         work = work or (task.get_name() if task is not None else "unknown")
         if work not in self.reasons:

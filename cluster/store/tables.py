@@ -1,9 +1,17 @@
-"""The view's tables: the records of one kind, by id.
+"""The view's tables: the records of one kind by id, and what a read does if one is damaged.
 
-A record that fails its integrity check poisons every read that it might have answered: the lookup
-of its own id, and every list and search of its kind, because its content is unknown. These raise
-IntegrityError. Skipping the record, which may be a revocation, would be as dangerous as serving a
-forged one. The other records are still served by id.
+A record is *damaged* if it fails the checks of `ingest`, for example because it does not decrypt.
+The table may still have its earlier content. But the unreadable change may be a revocation, so
+using that content, or leaving the record out, would be as dangerous as believing a forged one.
+Therefore the record *poisons* every read that it might have answered. If the secret "a" is damaged:
+
+    view.secrets["a"], .get("a")      raise IntegrityError
+    view.secrets["b"], .get("b")      work as usual
+    .values(), .by_name(), len()      raise IntegrityError, because "a" might belong to the answer
+    .intact()                         leaves "a" out, for the few callers for which that is safe
+
+Nothing removes the mark while the manager runs. `Poisonable` keeps the marks, and `Table` checks
+them. `SealedValues` is the table of the secrets' values, and `NameOrders` sorts records for lists.
 """
 
 from bisect import bisect_left, bisect_right
@@ -24,8 +32,7 @@ from strongroom.cluster.store.records.services import ServiceRecord
 
 
 class NameOrder:
-    """The records of a kind sorted by name; two may share a name (an evicted node and a new
-    one)."""
+    """Ids of records, sorted by name. Two may share a name: an evicted node and a new one."""
 
     def __init__(self, records: Iterable[Record]) -> None:
         ordered = sorted(records, key=name_of)
@@ -58,25 +65,26 @@ class NameOrder:
 
 
 class NameOrders:
-    """The sorted names of one kind: of all records, and of each requested scope.
+    """The records of one kind sorted by name: all of them, and those of each requested scope.
 
-    An order is created for the first list and updated with every change, so a page of a long list
-    costs no more than its length. An operator who sees only records with certain labels has a
-    scope for each team, so their lists do not scan all records.
+    A *scope* is a set of labels, and contains the records that have them all. An operator who sees
+    only some teams' records has a scope for each team, so their lists do not scan all records. An
+    order is created for the first list and updated with every change, so a page of a long list
+    costs no more than its length.
     """
 
     def __init__(self) -> None:
         self._orders: dict[frozenset[tuple[str, str]], NameOrder] = {}
         self._by_label = defaultdict[tuple[str, str] | None, list[frozenset[tuple[str, str]]]](list)
-        """The scopes by one of their labels; None: the scope of all records."""
+        """Each scope under one of its labels, to find those that a change can affect. The scope of
+        all records is under None."""
 
     def of(self, scope: Mapping[str, str], records: Callable[[], Iterable[Record]]) -> NameOrder:
-        """Return the order of the records with the labels `scope`; `records` returns all
-        records."""
+        """Return the order of a scope. If it is new, `records` is called to get all records."""
         key = frozenset(scope.items())
         order = self._orders.get(key)
         if order is None:
-            order = NameOrder(one for one in records() if _carries(one, key))
+            order = NameOrder(record for record in records() if _is_in_scope(record, key))
             self._orders[key] = order
             self._by_label[min(key, default=None)].append(key)
         return order
@@ -85,19 +93,19 @@ class NameOrders:
         """Update the orders, like `NameOrder.move`."""
         if not self._orders:
             return
-        for label in {None, *_labels(before).items(), *_labels(after).items()}:
+        for label in {None, *_labels_of(before).items(), *_labels_of(after).items()}:
             for scope in self._by_label.get(label, ()):
-                was = before if before is not None and _carries(before, scope) else None
-                now = after if after is not None and _carries(after, scope) else None
+                was = before if before is not None and _is_in_scope(before, scope) else None
+                now = after if after is not None and _is_in_scope(after, scope) else None
                 self._orders[scope].move(was, now)
 
 
-def _carries(record: Record, scope: frozenset[tuple[str, str]]) -> bool:
-    labels = _labels(record) if scope else {}
+def _is_in_scope(record: Record, scope: frozenset[tuple[str, str]]) -> bool:
+    labels = _labels_of(record) if scope else {}
     return all(labels.get(key) == value for key, value in scope)
 
 
-def _labels(record: Record | None) -> Mapping[str, str]:
+def _labels_of(record: Record | None) -> Mapping[str, str]:
     match record:
         case SecretRecord() | ConfigRecord() | NodeRecord():
             return record.labels
@@ -122,41 +130,46 @@ R_co = TypeVar("R_co", bound=Record, covariant=True)
 
 
 class Stored(msgspec.Struct, Generic[R_co], frozen=True, gc=False):
-    """A record as it was read, with the revision that later writes compare."""
+    """A record as it was read. A write that depends on the record names this, and fails if the
+    record has changed since."""
 
     record: R_co
     generation: int
-    """How often it was written, from the envelope."""
+    """Rises with each write of the record, and is sealed with it; see `history`."""
     mod_revision: int
+    """The engine's revision at the record's last write."""
     epoch: int = 0
-    """The key epoch it is sealed with."""
+    """The number of the key that it is sealed with; see `key_epochs`."""
 
 
 class SealedValue(Record, frozen=True, kw_only=True):
-    """Represents a secret value, which stays sealed, in a `Stored`."""
+    """Stands for a secret's value in a `Stored`. It has only the id: the value stays sealed."""
 
     kind = Kind.SECRET_VALUE
 
 
 class Poisonable:
-    """A collection that refuses the reads that depend on an invalid record."""
+    """A collection that remembers which of its records are damaged, and refuses to read them."""
 
     def __init__(self, kind: Kind) -> None:
         self.kind = kind
         self._fault: str | None = None
+        """The first damage that was found, in words; None while there is none."""
         self._damaged: set[bytes] | None = set()
         """The engine keys of the damaged records; None if any record may be damaged."""
         self._engine_key: Callable[[str], bytes] = str.encode
+        """Returns the engine key of an id. This one is a placeholder until the first damage."""
 
     def poison(self, what: str) -> None:
-        """Refuse all further reads."""
+        """Mark all records as damaged; `what` is the reason, for error messages."""
         self._fault = self._fault or what
         self._damaged = None
 
     def poison_record(self, what: str, key: bytes, engine_key: Callable[[str], bytes]) -> None:
-        """Refuse all further searches, and lookups of the record with the engine key `key`.
+        """Mark the record under the engine key `key` as damaged; `what` is the reason.
 
-        `engine_key` returns the key of an id: a record that does not open has no known id.
+        The mark is on the key, because the id of a record that does not decrypt is unknown. A
+        lookup computes the key of the wanted id with `engine_key`, and compares.
         """
         self._fault = self._fault or what
         self._engine_key = engine_key
@@ -199,20 +212,24 @@ class Table(Poisonable, Generic[R]):
     def __init__(self, record_type: type[R]) -> None:
         super().__init__(record_type.kind)
         self.rows: dict[str, Stored[R]] = {}
-        """Changed only by `View.put` and `View.drop`."""
+        """The records, without the check for damage. Only the view changes them."""
         self.orders = NameOrders()
-        """Changed only by these two as well."""
+        """Updated by `View.put` and `View.drop`."""
         self.changes = 0
-        """How often they changed `rows`, for caches."""
+        """Counts the changes of `rows`, so that a cache can tell whether it is outdated."""
 
     def get(self, record_id: str) -> Stored[R] | None:
-        """Return the record with an id."""
+        """Return the record with an id, or None. Raises IntegrityError if it is damaged."""
         if self._fault is not None:
             self.check_record(record_id)
         return self.rows.get(record_id)
 
     def __getitem__(self, record_id: str) -> Stored[R]:
-        """Return a record that exists unless it is damaged."""
+        """Return the record with an id. Raises KeyError if there is none.
+
+        Raises IntegrityError if `View.report_fault` has marked it as damaged, even though `rows`
+        may still have its earlier content.
+        """
         self.check_record(record_id)
         return self.rows[record_id]
 
@@ -221,12 +238,16 @@ class Table(Poisonable, Generic[R]):
         return None if self.is_damaged(record_id) else self.rows.get(record_id)
 
     def intact(self, record_ids: frozenset[str] | None = None) -> tuple[Stored[R], ...]:
-        """Return `values`, or `pick` of some ids, without the damaged records.
+        """Return the records that are not damaged: all of them, or those with the given ids.
 
         Only for callers to whom a missing record means less work, never a right or a removal.
         """
         wanted = self.rows if record_ids is None else sorted(record_ids)
-        return tuple(self.rows[i] for i in wanted if i in self.rows and not self.is_damaged(i))
+        return tuple(
+            self.rows[record_id]
+            for record_id in wanted
+            if record_id in self.rows and not self.is_damaged(record_id)
+        )
 
     def values(self) -> tuple[Stored[R], ...]:
         """Return all current records."""
@@ -239,29 +260,31 @@ class Table(Poisonable, Generic[R]):
         prefix: str = "",
         scopes: Sequence[Mapping[str, str]] = EVERYTHING,
     ) -> Iterator[Stored[R]]:
-        """Return the records whose name comes after `after` and starts with `prefix`, sorted by
-        name.
+        """Return the records whose name comes after `after` and starts with `prefix`, sorted.
 
-        `scopes`: sets of labels; they must have all labels of one; several only for kinds whose
-        names are unique. Only for kinds with names. Consume the iterator before any record changes.
+        A record must have all labels of at least one of the `scopes`. Only for kinds with names,
+        and with several scopes only for kinds whose names are unique. Consume the iterator before
+        any record changes.
         """
         self.check()
 
         def records() -> Iterator[Record]:
             return (stored.record for stored in self.rows.values())
 
-        found = [self.orders.of(scope, records).ids(after, prefix) for scope in scopes]
-        if len(found) == 1:
-            return (self.rows[record_id] for _name, record_id in found[0])
+        orders = [self.orders.of(scope, records).ids(after, prefix) for scope in scopes]
+        if len(orders) == 1:
+            return (self.rows[record_id] for _name, record_id in orders[0])
         # A record in several scopes comes once from each, one after the other.
-        return (self.rows[record_id] for (_name, record_id), _same in groupby(merge(*found)))
+        return (self.rows[record_id] for (_name, record_id), _same in groupby(merge(*orders)))
 
     def pick(self, record_ids: frozenset[str]) -> tuple[Stored[R], ...]:
         """Return the existing records with the given ids, sorted by id."""
         self.check()
         if not record_ids:  # the usual case of many lookups
             return ()
-        return tuple(self.rows[i] for i in sorted(record_ids) if i in self.rows)
+        return tuple(
+            self.rows[record_id] for record_id in sorted(record_ids) if record_id in self.rows
+        )
 
     def __len__(self) -> int:
         self.check()
@@ -276,9 +299,9 @@ class Table(Poisonable, Generic[R]):
 
 
 class SealedRow(msgspec.Struct, frozen=True, gc=False):
-    """A secret value as stored in the engine.
+    """A secret's value as the engine stores it, encrypted.
 
-    `generation` and `epoch` are not authenticated until it is opened.
+    `generation` and `epoch` are from its header, and are not authenticated until it is opened.
     """
 
     sealed: bytes
@@ -291,7 +314,11 @@ class SealedRow(msgspec.Struct, frozen=True, gc=False):
 
 
 class SealedValues(Poisonable):
-    """The sealed secret values by engine key, which is computed from the id."""
+    """The values of secrets, still encrypted.
+
+    A value's id is inside the ciphertext, so the rows are kept by engine key, which `blind`
+    computes from an id.
+    """
 
     def __init__(self, blind: Callable[[str], bytes]) -> None:
         super().__init__(Kind.SECRET_VALUE)
@@ -299,7 +326,7 @@ class SealedValues(Poisonable):
         self.rows: dict[bytes, SealedRow] = {}
 
     def get(self, record_id: str) -> Stored[SealedValue] | None:
-        """Return the argument for a `Remove` or `Require`, or None if there is no such value."""
+        """Return what a `Remove` or `Require` of a value needs; None if there is no such value."""
         row = self.row(record_id)
         if row is None:
             return None

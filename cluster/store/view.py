@@ -1,8 +1,18 @@
-"""The view: every record of the store in memory, opened and indexed, at one revision.
+"""The view: a manager's copy of all records, decrypted in memory, at one revision.
 
-Contains the tables, their indexes and the waiters; `ingest` updates it from the engine. Secret
-values stay sealed (`SealedValues`). Reads that depend on a damaged record raise IntegrityError
-(see `tables`).
+The engine has only ciphertext under hashed keys, so it cannot answer a question such as "which
+tasks are on this node?". Each manager therefore keeps every record in memory, and answers all reads
+from there. A read needs no network and no await, so code that does not await sees one consistent
+state.
+
+The view has a table for each kind of record (`view.secrets[secret_id]`), and indexes for lookups by
+other fields (`view.tasks_of_node(node_id)`). The values of secrets are the exception: they stay
+encrypted (`SealedValues`).
+
+Only `ingest` changes the view. For each revision of the engine, it calls `put` or `drop` for each
+record, and then `publish`, which wakes whoever waits for that revision. For a record that fails its
+checks, it calls `report_fault`; reads that depend on that record then raise IntegrityError (see
+`tables`).
 """
 
 import asyncio
@@ -89,7 +99,8 @@ log = structlog.get_logger(__name__)
 
 
 Term = tuple[str, str]
-"""(index, value to look up)."""
+"""The name of an index, and a value to look up in it, such as ("task.node", node_id). An index that
+is only a set of records has the single value ""."""
 
 _WITH_RECEIPTS: Final = (Kind.RECEIPT, Kind.DELIVERY)
 _WITH_VERSIONS: Final = (Kind.SECRET, Kind.CONFIG)
@@ -97,6 +108,7 @@ _INDEXED: Final = {
     Kind.TASK, Kind.TASK_HISTORY, Kind.RECEIPT, Kind.SERVICE, Kind.ROTATION, Kind.SECRET,
     Kind.NAME, Kind.TEAM, Kind.OPERATOR, Kind.EXPOSED_VALUE, Kind.IMAGE_SIGNATURE, Kind.ROLLOUT,
 }  # fmt: skip
+"""The kinds for which `terms_of` has a case."""
 
 
 class Indexes:
@@ -116,17 +128,17 @@ class Indexes:
     def move(self, before: Record | None, after: Record | None) -> None:
         """Update the indexes after a change of one record; None: it does not exist."""
         if before is not None:
-            for term in terms(before):
+            for term in terms_of(before):
                 self._ids[term].discard(before.id)
                 if not self._ids[term]:
                     del self._ids[term]
         if after is not None:
-            for term in terms(after):
+            for term in terms_of(after):
                 self._ids[term].add(after.id)
 
 
-def terms(record: Record) -> Iterable[Term]:  # noqa: C901, PLR0911, PLR0912  # a case for each kind
-    """Return the terms that a record is indexed by."""
+def terms_of(record: Record) -> Iterable[Term]:  # noqa: C901, PLR0911, PLR0912  # a case for each kind
+    """Return the terms under which a record is found. A method of `View` reads each index."""
     if record.kind not in _INDEXED:
         return ()
     match record:
@@ -192,7 +204,7 @@ def _receipt_terms(receipt: ReceiptRecord) -> Iterable[Term]:
 
 
 def _secret_terms(secret: SecretRecord) -> Iterable[Term]:
-    """Return the terms that duties and `status` find secrets by; most secrets have none."""
+    """Return the terms by which background work and `status` find a secret; most have none."""
     if secret.schedule is not None:
         yield "secret.scheduled", ""
     if secret.confined_to:
@@ -201,7 +213,8 @@ def _secret_terms(secret: SecretRecord) -> Iterable[Term]:
         yield "secret.owing", ""
     if any(version.exposed_at is not None for version in secret.versions):
         yield "secret.exposed", ""
-    # Looking up members of an enum is slow.
+    # "secret.passing" has the secrets of `View.secrets_with_deadlines`. The states are put into
+    # variables because looking up a member of an enum is slow.
     active, primary, retired = VersionState.ACTIVE, VersionState.PRIMARY, VersionState.RETIRED
     kept = 0
     for version in secret.versions:
@@ -233,14 +246,14 @@ KEYRING: Final = "keyring"
 
 
 class IntegrityFault(NamedTuple):
-    """A stored record that failed its integrity check."""
+    """Damage that was found: the kind of record that it affects, and a description."""
 
     kind: str
     what: str
 
 
 class RecordChange(NamedTuple):
-    """A change of one record."""
+    """A change of one record. `before` is None if it is new, and `after` if it was removed."""
 
     kind: Kind
     id: str
@@ -252,7 +265,7 @@ class RecordChange(NamedTuple):
 class ViewChange:
     """All changes of one revision.
 
-    Without secret values: the record of their secret changes with them.
+    The values of secrets are not listed: the record of their secret changes with them.
     """
 
     revision: int
@@ -267,8 +280,11 @@ class View:
         blind_value: Callable[[str], bytes],
         engine_key: Callable[[str, str], bytes] | None = None,
     ) -> None:
-        """`engine_key`: returns the key of a kind and id; without it a fault affects its whole
-        kind."""
+        """Create an empty view.
+
+        `blind_value` returns the engine key of a secret's value, given its id. `engine_key` returns
+        that of any kind and id; without it, one damaged record poisons its whole table.
+        """
         self._engine_key = engine_key
         self.cluster = Table(ClusterRecord)
         self.authorities = Table(AuthorityRecord)
@@ -284,10 +300,10 @@ class View:
         self.task_statuses = Table(TaskStatusRecord)
         self.task_histories = Table(TaskHistoryRecord)
         self.receipt_records = Table(ReceiptRecord)
-        """Only the receipts with a record of their own, as format 1 has them."""
+        """Only the receipts with a record of their own, as in format 1. Read `receipts` instead."""
         self.deliveries = Table(DeliveryRecord)
         self.rollouts = Table(RolloutRecord)
-        """With all their steps applied."""
+        """Each with the later steps from `rollout_steps` already applied."""
         self.rollout_steps = RolloutJournal(self.rollouts)
         self.rotations = Table(RotationRecord)
         self.requests = Table(RequestRecord)
@@ -310,15 +326,16 @@ class View:
         tables = (table for table in vars(self).values() if isinstance(table, Table))
         self._tables: dict[Kind, Table[Record]] = {table.kind: table for table in tables}
         self.receipts = ReceiptTable()
+        """Which node was sent which version; derived from `receipt_records` and `deliveries`."""
         self.receipt_ages = ReceiptAges()
         self._reported: set[str] = set()
         """Tasks whose status or receipts changed since the last revision."""
         self._indexes = Indexes()
         self._holds = RolloutHolds()
         self.project_use = ProjectUse()
-        """Changed only by `put` and `drop`."""
+        """What counts towards each project's quota. Changed only by `put` and `drop`."""
         self.format = NEWEST_FORMAT
-        """Format of the store, updated by `ingest`; determines which fields may be written."""
+        """The store's format, which decides what fields may be written. `ingest` updates it."""
         self._revision = 0
         self._faults: list[IntegrityFault] = []
         self.suspensions = Suspensions()
@@ -351,14 +368,17 @@ class View:
         collection.check_record(record_id)
 
     def services_with_damage(self, service_ids: Iterable[str]) -> frozenset[str]:
-        """Return the services whose record is damaged, or a secret, config or signing policy that
-        they need."""
+        """Return those of the services that need a damaged record.
+
+        That is their own record, or that of a secret, a config or a signing policy that they use.
+        """
         collections = (self.services, self.secrets, self.configs, self.secret_values)
-        if not any(one.has_damage for one in (*collections, self.signing_policies)):
+        if not any(table.has_damage for table in (*collections, self.signing_policies)):
             return frozenset()
         return frozenset(filter(self._needs_damaged_record, service_ids))
 
     def _needs_damaged_record(self, service_id: str) -> bool:
+        """Read everything that a service needs, and return whether one of the reads raises."""
         try:
             service = self.services.get(service_id)
             if service is None:
@@ -377,23 +397,23 @@ class View:
 
     def secret_by_name(self, name: str) -> Stored[SecretRecord] | None:
         """Return the secret with a name, ignoring case."""
-        return self.secrets.get(self._owner(Kind.SECRET, name))
+        return self.secrets.get(self._owner_of(Kind.SECRET, name))
 
     def config_by_name(self, name: str) -> Stored[ConfigRecord] | None:
         """Return the config with a name, ignoring case."""
-        return self.configs.get(self._owner(Kind.CONFIG, name))
+        return self.configs.get(self._owner_of(Kind.CONFIG, name))
 
     def source(self, secret_id: SecretId) -> Stored[VersionedRecord] | None:
-        """Return the secret or config of a reference; their ids are distinct."""
+        """Return the secret or config that a service refers to; no id belongs to both."""
         return self.secrets.get(secret_id) or self.configs.get(secret_id)
 
     def service_by_name(self, name: str) -> Stored[ServiceRecord] | None:
         """Return the service with a name, ignoring case."""
-        return self.services.get(self._owner(Kind.SERVICE, name))
+        return self.services.get(self._owner_of(Kind.SERVICE, name))
 
     def node_by_name(self, name: str) -> Stored[NodeRecord] | None:
         """Return the node with a name, ignoring case."""
-        return self.nodes.get(self._owner(Kind.NODE, name))
+        return self.nodes.get(self._owner_of(Kind.NODE, name))
 
     def tasks_of_node(self, node_id: NodeId) -> tuple[Stored[TaskRecord], ...]:
         """Return the tasks placed on a node."""
@@ -404,7 +424,10 @@ class View:
         return self.tasks.pick(self._indexes.get("task.service", service_id))
 
     def has_former_tasks_concerning(self, node_id: NodeId) -> bool:
-        """Return whether a node has a former task, or may have the replacement of another's."""
+        """Return whether a node has a former task, or may have the replacement of another's.
+
+        A *former task* was moved while its node was down, and that node may still need its files.
+        """
         own = self._indexes.get("history.former-task", node_id)
         return bool(own or self._indexes.get("history.kept", ""))
 
@@ -445,15 +468,19 @@ class View:
 
     def service_ids_with_secret(self, secret_id: str) -> frozenset[str]:
         """Return the ids of `services_referring_to`, also while other services are damaged."""
-        found = self._indexes.get("service.secret", secret_id)
-        return found | self.holds.services_holding(SecretId(secret_id))
+        referring = self._indexes.get("service.secret", secret_id)
+        return referring | self.holds.services_holding(SecretId(secret_id))
 
     def open_rollouts(self) -> tuple[Stored[RolloutRecord], ...]:
         """Return the rollouts that have not finished, the oldest first."""
         self.rollouts.check()
         rows = self.rollouts.rows
-        found = [rows[one] for one in self._indexes.get("rollout.open", "") if one in rows]
-        return tuple(sorted(found, key=attrgetter("record.started_at", "record.id")))
+        rollouts = [
+            rows[rollout_id]
+            for rollout_id in self._indexes.get("rollout.open", "")
+            if rollout_id in rows
+        ]
+        return tuple(sorted(rollouts, key=attrgetter("record.started_at", "record.id")))
 
     @property
     def holds(self) -> RolloutHolds:
@@ -489,8 +516,8 @@ class View:
 
     def signatures_of_team(self, team: str) -> list[ImageSignatureRecord]:
         """Return the intact signatures that were accepted for a team, withdrawn ones too."""
-        found = self.image_signatures.intact(self._indexes.get("image-signature.team", team))
-        return [stored.record for stored in found]
+        signatures = self.image_signatures.intact(self._indexes.get("image-signature.team", team))
+        return [stored.record for stored in signatures]
 
     def rotations_of(self, secret_id: SecretId) -> tuple[Stored[RotationRecord], ...]:
         """Return the running and the recorded past rotations of a secret."""
@@ -498,8 +525,10 @@ class View:
 
     def teams_with(self, operator: str, groups: Iterable[str]) -> tuple[Stored[TeamRecord], ...]:
         """Return the teams that an operator is in, by name or by one of their groups."""
-        found = self._indexes.get("team.member", operator)
-        return self.teams.pick(found.union(*(self._indexes.get("team.group", g) for g in groups)))
+        by_name = self._indexes.get("team.member", operator)
+        return self.teams.pick(
+            by_name.union(*(self._indexes.get("team.group", group) for group in groups))
+        )
 
     def gives_rights(self, label: tuple[str, str]) -> bool:
         """Return whether a label decides over rights or limits: of a team, deployer or project."""
@@ -517,7 +546,8 @@ class View:
         self.names.check()
         return len(self._indexes.get("name.taken-by", taken_by))
 
-    def _owner(self, kind: Kind, name: str) -> str:
+    def _owner_of(self, kind: Kind, name: str) -> str:
+        """Return the id of the object that has a name; "" if there is none."""
         stored = self.names.get(name_id(kind, name))
         return "" if stored is None else stored.record.owner
 
@@ -558,7 +588,7 @@ class View:
     # --- updating (only by `ingest`) ------------------------------------------------------------
 
     def put(self, stored: Stored[Record]) -> tuple[RecordChange, ...]:
-        """Add or replace a record."""
+        """Add or replace a record, update the indexes, and return the changes for `publish`."""
         record = stored.record
         table = self._tables[record.kind]
         before = table.rows.get(record.id)
@@ -576,7 +606,10 @@ class View:
             self.rollout_steps.note(record)
         elif isinstance(record, ProjectRecord):
             kinds = (self.secrets, self.configs, self.services)
-            self.project_use.follow(record, (s.record for t in kinds for s in t.rows.values()))
+            self.project_use.follow(
+                record,
+                (counted.record for kind_table in kinds for counted in kind_table.rows.values()),
+            )
         if record.kind is Kind.TASK_STATUS:
             self._reported.add(record.id)
         elif record.kind in _WITH_VERSIONS:
@@ -584,7 +617,7 @@ class View:
         return (RecordChange(record.kind, record.id, before.record if before else None, record),)
 
     def drop(self, kind: Kind, record_id: str) -> tuple[RecordChange, ...]:
-        """Remove a record."""
+        """Remove a record, update the indexes, and return the changes for `publish`."""
         table = self._tables[kind]
         before = table.rows.pop(record_id, None)
         if before is None:
@@ -607,6 +640,7 @@ class View:
     def _move_receipts(
         self, before: Stored[Record] | None, after: Stored[Record] | None
     ) -> tuple[RecordChange, ...]:
+        """Apply the change of a record that contains receipts, as changes of single receipts."""
         self.receipt_ages.move(before, after)
         changes = []
         for receipt_id, was, now in self.receipts.move(before, after):
@@ -616,16 +650,21 @@ class View:
                 self._reported.add(task_id(receipt.service_id, receipt.node_id))
         return tuple(changes)
 
-    def _mount(self) -> Iterator[RecordChange]:
-        """Show in the statuses of tasks what their receipts tell, and yield the changes."""
+    def _update_mounted_versions(self) -> Iterator[RecordChange]:
+        """Update the mounted versions in the tasks' statuses, and yield the changes.
+
+        They are derived from the receipts, so that a rotation need not write the status of every
+        task.
+        """
         for task in self._reported:
             stored = self.task_statuses.rows.get(task)
             if stored is None:
                 continue
             before = stored.record
-            # Not by `pick`, which may raise: a revision is always published.
-            rows, found = self.receipts.rows, self._indexes.get("receipt.task", task)
-            mounted = mounted_versions(rows[receipt_id] for receipt_id in found)
+            # Not by `pick`, which raises if a receipt is damaged: a revision must be published
+            # anyway.
+            rows, receipt_ids = self.receipts.rows, self._indexes.get("receipt.task", task)
+            mounted = mounted_versions(rows[receipt_id] for receipt_id in receipt_ids)
             if mounted and mounted != before.mounted:
                 after = with_mounted(before, mounted)
                 self.task_statuses.rows[task] = msgspec.structs.replace(stored, record=after)
@@ -633,15 +672,17 @@ class View:
         self._reported.clear()
 
     def _advance_rollouts(self) -> Iterator[RecordChange]:
-        """Show in rollouts what their new steps changed, and yield the changes."""
+        """Apply the new steps of large rollouts to their records, and yield the changes."""
         for before, after in self.rollout_steps.apply():
             self._holds.put(after)
             yield RecordChange(Kind.ROLLOUT, after.id, before, after)
 
-    def fault(self, kind: str, what: str, key: bytes | None = None) -> None:
-        """Report an integrity fault and refuse all further reads that depend on the record.
+    def report_fault(self, kind: str, what: str, key: bytes | None = None) -> None:
+        """Mark a record as damaged, so that every read that depends on it raises IntegrityError.
 
-        `key`: its engine key; None if any record of the kind may be affected.
+        `what` describes the damage for the log and for `strongroom status`. `key` is the record's
+        engine key; with None, all records of the kind are marked. The mark stays until the manager
+        restarts, and other kinds of records stay usable.
         """
         fault = IntegrityFault(kind, what)
         log.error("store.integrity", kind=kind, what=what)
@@ -651,15 +692,16 @@ class View:
                 collection.poison_record(what, key, partial(self._engine_key, kind))
             elif kind in (collection.kind, ALL_KINDS):
                 collection.poison(what)
+        # These two tables are derived from other records, and it is unknown which of their rows the
+        # damaged one would have changed.
         if kind in (*_WITH_RECEIPTS, ALL_KINDS):
             self.receipts.poison(what)
         if kind == Kind.ROLLOUT_STEP:
             self.rollouts.poison(what)
 
     def publish(self, revision: int, changed: tuple[RecordChange, ...]) -> None:
-        """Make a revision visible once all its changes are applied; notify waiters and
-        subscribers."""
-        changed = (*changed, *self._mount(), *self._advance_rollouts())
+        """Announce a revision whose changes are all applied, to waiters and to subscribers."""
+        changed = (*changed, *self._update_mounted_versions(), *self._advance_rollouts())
         self._revision = max(self._revision, revision)
         due = [waiter for waiter in self._waiting if waiter[0] <= self._revision]
         self._waiting = [waiter for waiter in self._waiting if waiter[0] > self._revision]

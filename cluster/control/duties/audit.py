@@ -91,7 +91,7 @@ class AuditDuty:
             self._broken = True
             log.warning("audit.not_trimmed", code=error.code, reason=error.message)
             if not self._store.view.faults:
-                self._store.view.fault(AUDIT, error.message)
+                self._store.view.report_fault(AUDIT, error.message)
         except errors.ClusterError as error:
             if isinstance(error, errors.Conflict) and not isinstance(
                 error, errors.StaleVersion | errors.AlreadyExists

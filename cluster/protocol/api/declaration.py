@@ -1,6 +1,8 @@
-"""The building blocks of a declaration: request bodies, responses and operations.
+"""How an operation of the API is declared, once for the manager and for its clients.
 
-An operation is a function without code. Its signature is the contract::
+If a client and a manager each spelled out paths and fields, they could disagree, and only a test
+would notice. So both use one declaration, from which the API's reference is generated too. An
+operation is declared as a function without code, whose signature is the contract::
 
     @operation("PATCH", "/v1/teams/{name}")
     def update_team(name: str, *, body: TeamUpdate, keep_services: bool = False) -> Team:
@@ -98,12 +100,14 @@ class Body:  # noqa: PLW1641  # compared by its fields, some of which have no ha
 
     def without_nulls(self) -> Self:
         """Return the body without the fields that are None, such as flags that were not given."""
-        return type(self)(**{name: one for name, one in vars(self).items() if one is not None})
+        return type(self)(
+            **{name: value for name, value in vars(self).items() if value is not None}
+        )
 
     def without_defaults(self) -> Self:
         """Return the body without the fields that have their default, for older managers."""
         cls, fields = type(self), vars(self).items()
-        return cls(**{name: one for name, one in fields if one != getattr(cls, name, UNSET)})
+        return cls(**{name: value for name, value in fields if value != getattr(cls, name, UNSET)})
 
     def over(self, base: "Body | Mapping[str, object] | None") -> Self:
         """Return a body to send, with the fields of `base` where this one has none.
@@ -113,7 +117,7 @@ class Body:  # noqa: PLW1641  # compared by its fields, some of which have no ha
         """
         inherited = vars(base) if isinstance(base, Body) else base or {}
         own = {name.rstrip("_") for name in vars(self)}
-        others = {name: one for name, one in inherited.items() if name.rstrip("_") not in own}
+        others = {name: value for name, value in inherited.items() if name.rstrip("_") not in own}
         return type(self)(**others, **vars(self))
 
     def to_json(self) -> dict[str, Any]:
@@ -242,7 +246,7 @@ class Operation(Generic[P, R_co]):
         self.path_parameters = code.co_varnames[: code.co_argcount]
         self.defaults: Mapping[str, object] = function.__kwdefaults__ or {}
         self.types: dict[str, Any] = dict(function.__annotations__)
-        """Of the parameters of path and query."""
+        """The types of the parameters in the path and in the query."""
         self.response: Any = self.types.pop("return")
         self.body: Any = self.types.pop("body", None)
 
@@ -275,8 +279,9 @@ def operation(
 ) -> Callable[[Callable[P, R_co]], Operation[P, R_co]]:
     """Declare an operation.
 
-    `status`: that of a successful response. `other_statuses`: further ones with the same type of
-    body, and what they mean. `media_type`: of a file or a stream, if it is not the usual one.
+    `status` is that of a successful response. `other_statuses` are further ones with the same type
+    of body, each with its meaning. `media_type` is that of a file or a stream, if it is not the
+    usual one.
     """
     return lambda function: Operation(
         function, method, path, status, listener, other_statuses or {}, media_type

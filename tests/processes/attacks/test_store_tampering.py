@@ -221,10 +221,10 @@ async def test_every_byte_of_every_stored_value_counts(lab: StoreLab, store: Sea
             entry = await lab.entry(key)
             forged = type(entry)(key, bytes(changed), entry.create_revision, entry.mod_revision)
             fresh = await unwatched(lab, store)
-            assert fresh._ingest._open(kind, forged) is None
+            assert fresh._ingest._open_or_report(kind, forged) is None
             assert [kind for kind, _ in fresh.view.faults] == [kind]
         control = await unwatched(lab, store)
-        assert control._ingest._open(kind, await lab.entry(key)) is not None
+        assert control._ingest._open_or_report(kind, await lab.entry(key)) is not None
         assert control.view.faults == ()
 
 

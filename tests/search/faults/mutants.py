@@ -154,8 +154,8 @@ MUTANTS: Final = (
         (
             (
                 "cluster/store/batcher.py",
-                "                return record, request_id\n",
-                "                self._committed(batch, record, 0)\n",
+                "                return link, request_id\n",
+                "                self._finish_batch(batch, link, 0)\n",
             ),
         ),
         "leader-alone,pause-engine",
@@ -170,7 +170,7 @@ MUTANTS: Final = (
                 "                    case interface.Cancelled():\n",
                 (
                     "                    case interface.Cancelled():\n"
-                    "                        self.head = self.head.after(record)\n"
+                    "                        self.head = self.head.after(link)\n"
                 ),
             ),
         ),
@@ -372,7 +372,7 @@ MUTANTS: Final = (
     Mutant(
         "start-without-log",
         "a member that forgot everything takes part under its old name (etcd on another disk)",
-        (("cluster/engine/etcd_member.py", "            await self._until_log_is_there()\n", ""),),
+        (("cluster/engine/etcd_member.py", "            await self._wait_for_wal()\n", ""),),
         "disk-gone",
         1.0,
     ),

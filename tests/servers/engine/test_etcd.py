@@ -10,7 +10,7 @@ import pytest
 
 from strongroom.cluster.engine import etcd_pb2 as pb
 from strongroom.cluster.engine.etcd import EtcdEngine
-from strongroom.cluster.engine.etcd_calls import transaction
+from strongroom.cluster.engine.etcd_calls import build_transaction
 from strongroom.cluster.engine.etcd_channel import LEASE_REVOKE, TXN, EtcdChannel
 from strongroom.cluster.engine.etcd_lease import (
     FEW_IDS,
@@ -193,7 +193,7 @@ async def test_a_refusal_tells_what_was_there_then(
     engine: EtcdEngine, monkeypatch: pytest.MonkeyPatch, freed: bool
 ) -> None:
     first = await commit(engine, Put(b"k", b"one"))
-    look = engine._calls.found
+    look = engine._calls.fetch_compared
 
     async def late(compares: Sequence[Compare], revision: int) -> CompareFailed:
         await commit(engine, Put(b"k", b"two"))
@@ -201,7 +201,7 @@ async def test_a_refusal_tells_what_was_there_then(
             await engine.recover_space()
         return await look(compares, revision)
 
-    monkeypatch.setattr(engine._calls, "found", late)
+    monkeypatch.setattr(engine._calls, "fetch_compared", late)
     outcome = await engine.transact(request_id(), [Absent(b"k")], [Put(b"k", b"mine")])
     then = Entry(b"k", b"one", first.revision, first.revision)
     assert outcome == CompareFailed(() if freed else (then,))
@@ -211,5 +211,5 @@ async def test_a_refusal_tells_what_was_there_then(
 def test_a_transaction_reads_no_more_with_more_compares() -> None:
     """Each member keeps and parses all of it, and nearly none is refused."""
     compares = [Absent(b"%d" % number) for number in range(40)]
-    message = transaction(request_id(), compares, [Put(b"k", b"v")], lease=0)
+    message = build_transaction(request_id(), compares, [Put(b"k", b"v")], lease=0)
     assert (len(message.compare), len(message.success), len(message.failure)) == (41, 2, 1)

@@ -250,7 +250,7 @@ async def test_damaged_store_is_reported_as_not_ready(config: Config) -> None:
     async with lifecycle(config) as life:
         await life.init(founding(life.new_unlock_key()))
         assert life._unlocked is not None
-        life._unlocked.store.view.fault(Kind.NODE, "a record cannot be opened")
+        life._unlocked.store.view.report_fault(Kind.NODE, "a record cannot be opened")
         ready, reason = life.health()
         assert not ready
         assert "node" in reason

@@ -194,7 +194,7 @@ async def test_nodes_are_counted_and_their_faults_reported(founded: Founded) -> 
 
 
 async def test_integrity_fault_is_unhealthy(founded: Founded) -> None:
-    founded.store.view.fault(Kind.ROLLOUT, "a record cannot be opened")
+    founded.store.view.report_fault(Kind.ROLLOUT, "a record cannot be opened")
     found = await findings(founded)
     assert any("rollout" in why and level == "unhealthy" for why, level in found.items())
 

@@ -120,7 +120,7 @@ async def test_recovery_keys_are_limited(lab: BackupLab) -> None:
 
 async def test_store_that_is_not_intact_is_not_backed_up(lab: BackupLab) -> None:
     """Such a backup could replace the last good one."""
-    lab.founded.store.view.fault("node", "changed by the test")
+    lab.founded.store.view.report_fault("node", "changed by the test")
     with pytest.raises(IntegrityError):
         await lab.backups.create(ADA)
 

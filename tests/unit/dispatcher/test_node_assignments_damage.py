@@ -209,7 +209,7 @@ async def test_a_kind_that_is_damaged_as_a_whole_names_no_object(
     lab: DispatchLab, node_id: NodeId
 ) -> None:
     """As after a broken audit chain."""
-    lab.view.fault(Kind.SERVICE, "a record is newer than in the audit chain")
+    lab.view.report_fault(Kind.SERVICE, "a record is newer than in the audit chain")
     (finding,) = status_of(lab)
     assert "kind service failed its integrity check (no record of this kind is trusted)" in finding
 

@@ -8,7 +8,7 @@ import pytest
 from strongroom.cluster.engine.interface import Absent, Compare, Delete, Entry, Put, Unchanged
 from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, OutcomeUnknown, StaleVersion
 from strongroom.cluster.seal.keyring import new_keyring
-from strongroom.cluster.store.batch import MAX_WRITES, Pending, PlainPut, take
+from strongroom.cluster.store.batch import MAX_WRITES, Pending, PlainPut, take_batch
 from tests.harness.entropy import SeededEntropy
 
 ENTROPY = SeededEntropy(1)
@@ -40,7 +40,7 @@ def pending(
 def taken(*writes: Pending) -> list[list[int]]:
     """Return the batches of a queue, as indexes of its writes."""
     queue, batches = deque(writes), []
-    while batch := take(queue):
+    while batch := take_batch(queue):
         batches.append([writes.index(write) for write in batch])
     return batches
 
@@ -86,16 +86,16 @@ async def test_a_write_whose_caller_left_is_dropped() -> None:
     left = pending(puts=(b"a",))
     left.done.cancel()
     queue = deque([left, pending(puts=(b"b",))])
-    assert len(take(queue)) == 1
+    assert len(take_batch(queue)) == 1
     assert not queue
 
 
 async def test_a_merged_again_write_keeps_its_seal_until_the_keyring_changes() -> None:
     write = pending(puts=(b"a",))
-    first = write.operations(KEYRING, ENTROPY)
-    assert write.operations(KEYRING, ENTROPY) == first
+    first = write.seal_operations(KEYRING, ENTROPY)
+    assert write.seal_operations(KEYRING, ENTROPY) == first
     newer = KEYRING.with_new_epoch(ENTROPY)
-    assert write.operations(newer, ENTROPY) != first
+    assert write.seal_operations(newer, ENTROPY) != first
 
 
 async def test_a_violation_is_told_by_what_was_met() -> None:
@@ -108,17 +108,17 @@ async def test_a_violation_is_told_by_what_was_met() -> None:
         require: Entry(b"r", b"", 1, 4),
         guard: Entry(b"g", b"", 2, 2),
     }
-    assert write.violated(held) is None
-    exists = write.violated({**held, create: Entry(b"c", b"", 8, 9)})
+    assert write.find_conflict(held) is None
+    exists = write.find_conflict({**held, create: Entry(b"c", b"", 8, 9)})
     assert isinstance(exists, AlreadyExists)
     assert exists.revision == 9
-    stale = write.violated({**held, require: Entry(b"r", b"", 1, 7)})
+    stale = write.find_conflict({**held, require: Entry(b"r", b"", 1, 7)})
     assert isinstance(stale, StaleVersion)
     assert stale.revision == 7
-    removed = write.violated({**held, require: None})
+    removed = write.find_conflict({**held, require: None})
     assert isinstance(removed, StaleVersion)
     assert removed.revision == 0
-    assert type(write.violated({**held, guard: None})) is Conflict
+    assert type(write.find_conflict({**held, guard: None})) is Conflict
 
 
 async def test_a_caller_who_left_is_not_answered() -> None:
@@ -138,4 +138,4 @@ async def test_what_an_engine_cannot_commit_is_known_before(
 ) -> None:
     write = pending(puts=tuple(b"%d" % n for n in range(puts)), size=size)
     assert write.fits_alone is fits
-    assert all(isinstance(operation, Put) for operation in write.operations(KEYRING, ENTROPY))
+    assert all(isinstance(operation, Put) for operation in write.seal_operations(KEYRING, ENTROPY))

@@ -102,7 +102,7 @@ async def test_the_engine_reads_the_next_page_while_one_is_opened(
     engine.asked = 0
     prefix = lab.keyring.kind_prefix(Kind.NODE.value)
     seen = []
-    async for entries in other._ingest._pages(prefix, revision):
+    async for entries in other._ingest._fetch_entries(prefix, revision):
         await asyncio.sleep(0)
         seen.append((len(entries), engine.asked))
     assert seen == [(2, 2), (2, 3), (1, 3)]

@@ -32,8 +32,8 @@ def pending(*keys: bytes, plaintext: bytes = b"content") -> Pending:
 
 
 def sealed(write: Pending, place: int) -> bytes:
-    write.operations(KEYRING, ENTROPY)
-    found = write.sealed(place)
+    write.seal_operations(KEYRING, ENTROPY)
+    found = write.get_ciphertext(place)
     assert found is not None
     return found
 
@@ -42,10 +42,10 @@ async def test_each_put_is_known_by_its_own_bytes_under_its_own_key() -> None:
     own, write = OwnWrites(), pending(b"a", b"b")
     own.expect(write)
     first, second = sealed(write, 0), sealed(write, 1)
-    assert own.plaintext(b"a", first) == b"contenta"
-    assert own.plaintext(b"b", second) == b"contentb"
-    assert own.plaintext(b"a", second) is own.plaintext(b"b", first) is None
-    assert own.plaintext(b"c", first) is None
+    assert own.get_plaintext(b"a", first) == b"contenta"
+    assert own.get_plaintext(b"b", second) == b"contentb"
+    assert own.get_plaintext(b"a", second) is own.get_plaintext(b"b", first) is None
+    assert own.get_plaintext(b"c", first) is None
 
 
 async def test_every_byte_counts() -> None:
@@ -55,23 +55,23 @@ async def test_every_byte_counts() -> None:
     for place in range(len(bytes_)):
         changed = bytearray(bytes_)
         changed[place] ^= 1
-        assert own.plaintext(b"a", bytes(changed)) is None
-    assert own.plaintext(b"a", bytes_[:-1]) is own.plaintext(b"a", b"") is None
-    assert own.plaintext(b"a", bytes_) == b"contenta", "the control"
+        assert own.get_plaintext(b"a", bytes(changed)) is None
+    assert own.get_plaintext(b"a", bytes_[:-1]) is own.get_plaintext(b"a", b"") is None
+    assert own.get_plaintext(b"a", bytes_) == b"contenta", "the control"
 
 
 async def test_nothing_is_known_before_it_is_sealed() -> None:
     own, write = OwnWrites(), pending(b"a")
     own.expect(write)
-    assert own.plaintext(b"a", b"") is None
+    assert own.get_plaintext(b"a", b"") is None
 
 
 async def test_what_was_sealed_under_an_earlier_keyring_is_not_known_any_more() -> None:
     own, write = OwnWrites(), pending(b"a")
     own.expect(write)
     before = sealed(write, 0)
-    write.operations(KEYRING.with_new_epoch(ENTROPY), ENTROPY)
-    assert own.plaintext(b"a", before) is None
+    write.seal_operations(KEYRING.with_new_epoch(ENTROPY), ENTROPY)
+    assert own.get_plaintext(b"a", before) is None
 
 
 async def test_a_forgotten_write_is_not_known_and_another_of_its_key_stays() -> None:
@@ -79,9 +79,9 @@ async def test_a_forgotten_write_is_not_known_and_another_of_its_key_stays() -> 
     own.expect(first)
     own.expect(second)
     own.forget(first)
-    assert own.plaintext(b"a", sealed(second, 0)) == b"latera"
+    assert own.get_plaintext(b"a", sealed(second, 0)) == b"latera"
     own.forget(second)
-    assert own.plaintext(b"a", sealed(second, 0)) is None
+    assert own.get_plaintext(b"a", sealed(second, 0)) is None
 
 
 async def test_a_manager_reads_of_its_own_write_what_another_opens(

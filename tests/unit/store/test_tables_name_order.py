@@ -82,7 +82,7 @@ def test_names_are_sorted_once_whatever_comes_and_is_asked() -> None:
 def test_a_poisoned_kind_is_not_listed() -> None:
     view = View(str.encode)
     put(view, "a", "a")
-    view.fault(Kind.NODE.value, "a test")
+    view.report_fault(Kind.NODE.value, "a test")
     with pytest.raises(IntegrityError):
         view.nodes.by_name()
 

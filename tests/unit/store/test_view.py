@@ -157,7 +157,7 @@ def test_a_subscriber_hears_each_revision_once_until_it_leaves(view: View) -> No
 
 def test_a_poisoned_kind_is_never_served_and_others_are(view: View) -> None:
     put(view, node("n1"), secret("s1", 1), task("a", "n1"))
-    view.fault(Kind.NODE, "went back")
+    view.report_fault(Kind.NODE, "went back")
     reads: list[Callable[[], object]] = [
         lambda: view.nodes.get("n1"),
         lambda: view.nodes.get("other"),
@@ -176,7 +176,7 @@ def test_a_poisoned_kind_is_never_served_and_others_are(view: View) -> None:
 
 
 def test_a_fault_of_the_whole_store_poisons_every_kind(view: View) -> None:
-    view.fault(ALL_KINDS, "went back")
+    view.report_fault(ALL_KINDS, "went back")
     for kind in Kind:
         with pytest.raises(IntegrityError):
             view.check(kind)
@@ -186,7 +186,7 @@ def test_a_subscriber_that_meets_poison_does_not_keep_others_from_hearing(view: 
     heard: list[ViewChange] = []
     view.subscribe(lambda _change: view.check(Kind.NODE))
     view.subscribe(heard.append)
-    view.fault(Kind.NODE, "went back")
+    view.report_fault(Kind.NODE, "went back")
     view.publish(3, ())
     assert len(heard) == 1
 

@@ -71,7 +71,7 @@ def view(*changed: Record, damaged: Record | None = None) -> View:
     for record in (NODE, DB, WEB, TASK, *changed):
         records.put(Stored(record, 1, 1))
     if damaged is not None:
-        records.fault(damaged.kind, "altered", damaged.id.encode())
+        records.report_fault(damaged.kind, "altered", damaged.id.encode())
     return records
 
 
