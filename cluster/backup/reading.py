@@ -1,7 +1,17 @@
-"""Opens and verifies a backup, on any machine, without a cluster.
+"""Opens and verifies a backup, on any machine, without a cluster. Changes nothing.
 
-Verifying opens every record and audit link, and compares the records with the audit chains, as a
-manager does when it starts: a backup that passes can be restored. Changes nothing.
+A backup is needed when the cluster is gone, which is too late to learn that it is damaged. So it
+can be checked beforehand, at three depths:
+
+    check_file     needs no key; finds a file that was cut off or damaged
+    OpenBackup     needs a key; yields the sealed records, and finds a file that was forged
+    Verification   opens every record and audit link, and compares the records with the audit
+
+The last is what a manager does when it starts, so a backup that passes can be restored.
+
+A backup is one whole file, which *increments* may follow. Each increment lists all records of its
+time, but contains only the new ones, so `OpenBackup` puts the store together from all files.
+`backup.file` defines the format.
 """
 
 import os
@@ -46,21 +56,22 @@ PROGRESS_EVERY: Final = 1_000
 
 @dataclass(frozen=True, slots=True)
 class Cover:
-    """The parts of a backup that come before its records."""
+    """The parts of a backup that come before its records; they can be read without a key."""
 
     head: Head
     encoded_head: bytes
     slots: tuple[KeySlot, ...]
+    """The root key, sealed once for each key that opens the backup."""
     wrapped_keyring: bytes
 
 
 def read_cover(path: Path) -> Cover:
     """Return the beginning of a backup. Raises InvalidRequest, IntegrityError, OSError."""
     with path.open("rb") as file:
-        return _cover(read_parts(file.read))
+        return _decode_cover(read_parts(file.read))
 
 
-def _cover(parts: Iterator[Part]) -> Cover:
+def _decode_cover(parts: Iterator[Part]) -> Cover:
     head, slots, keyring = (next(parts).content for _ in range(3))
     return Cover(decode_head(head), head, decode_slots(slots), keyring)
 
@@ -127,6 +138,7 @@ def check_files(paths: Sequence[Path]) -> None:
 
 @contextmanager
 def _name_file(path: Path, paths: Sequence[Path]) -> Iterator[None]:
+    """Put the file's name before the message of an error, if the backup has several files."""
     try:
         yield
     except (errors.IntegrityError, errors.InvalidRequest) as error:
@@ -163,11 +175,15 @@ class OpenBackup:
 
     @classmethod
     def with_root_key(cls, paths: tuple[Path, ...], root_key: SecretBytes) -> "OpenBackup":
-        """Open a backup of this manager's own cluster. Raises the same but PermissionDenied."""
+        """Open a backup of this manager's own cluster, which needs no other key.
+
+        Raises the errors of `open`, except PermissionDenied.
+        """
         covers = read_covers(paths)
         keyrings = [Keyring.unwrap(root_key, cover.wrapped_keyring) for cover in covers]
-        # An epoch has the same key in every file, and was perhaps destroyed before the last one.
-        epochs = {epoch: key for one in keyrings for epoch, key in one.epochs.items()}
+        # An old record may be sealed with the key of an epoch that the last file no longer has. An
+        # epoch has the same key in every file, so the keyrings can be merged.
+        epochs = {epoch: key for earlier in keyrings for epoch, key in earlier.epochs.items()}
         keyring = replace(keyrings[-1], epochs=epochs)
         kinds = {keyring.kind_prefix(kind.value): kind.value for kind in Kind}
         return cls(paths, covers, root_key, keyring, kinds)
@@ -183,6 +199,7 @@ class OpenBackup:
         Raises IntegrityError for a file that was cut off or changed.
         """
         counts = [check_file(path) for path in self.paths]
+        # The links of all files count, but of the records only those that the last file lists.
         links = sum(counts) - sum(cover.head.records for cover in self.covers)
         return links + (self.cover.head.listed or self.cover.head.records)
 
@@ -226,24 +243,28 @@ class OpenBackup:
         Raises IntegrityError, at the end at the latest, for a file that was cut off or changed.
         """
         if len(self.paths) > 1:
-            yield from self._joined()
+            yield from self._join_files()
             return
-        for part in self._parts(0):
+        for part in self._read_parts_of(0):
             if part.type is not PartType.EXPORT:
-                yield self._sealed(part)
+                yield self._entry_in(part)
 
     def export_pieces(self) -> Iterator[ExportPiece]:
         """Yield the audit exports of all files. Raises IntegrityError as `entries` does."""
         for number, cover in enumerate(self.covers):
-            for part in self._parts(number) if cover.head.exports else ():
+            for part in self._read_parts_of(number) if cover.head.exports else ():
                 if part.type is PartType.EXPORT:
                     yield decode_export_piece(part)
 
-    def _joined(self) -> Generator[Sealed, None, None]:
-        """Yield the content of several files, each of which is read twice."""
+    def _join_files(self) -> Generator[Sealed, None, None]:
+        """Yield the records and links of a backup with increments.
+
+        Each file is read twice: from the newest to the oldest for the records, and then from the
+        oldest to the newest for the links.
+        """
         streams: list[str] = []
         trimmed: dict[str, int] = {}
-        for sealed in self._newest_records():
+        for sealed in self._read_newest_records():
             if sealed.kind in {Kind.AUDIT_STREAM, Kind.AUDIT_CHECKPOINT}:
                 match decode(Kind(sealed.kind), self.open_entry(sealed).plaintext):
                     case audit.AuditStreamRecord() as stream:
@@ -253,26 +274,30 @@ class OpenBackup:
                     case _:
                         pass
             yield sealed
-        # Links that were trimmed after the file was created are left out, and removed chains. So
-        # are repeated links, which an increment of a backup without a quorum may have.
-        behind = {self.keyring.stream_prefix(one): trimmed.get(one, 0) for one in streams}
+        # Three kinds of links are left out: those that were trimmed after their file was created,
+        # those of removed chains, and repetitions, which an increment may have if it was made
+        # without a majority.
+        last_sequences = {
+            self.keyring.stream_prefix(stream_id): trimmed.get(stream_id, 0)
+            for stream_id in streams
+        }
         for number in range(len(self.paths)):
-            for part in self._parts(number):
+            for part in self._read_parts_of(number):
                 if part.type is not PartType.LINK:
                     continue
-                key, _sealed = entry_of(part)
+                key, _entry_in = entry_of(part)
                 prefix, sequence = key[:PREFIX_SIZE], int.from_bytes(key[PREFIX_SIZE:])
-                if sequence > behind.get(prefix, sequence):
-                    behind[prefix] = sequence
-                    yield self._sealed(part)
+                if sequence > last_sequences.get(prefix, sequence):
+                    last_sequences[prefix] = sequence
+                    yield self._entry_in(part)
 
-    def _newest_records(self) -> Generator[Sealed, None, None]:
+    def _read_newest_records(self) -> Generator[Sealed, None, None]:
         """Yield the last content of every record that the last file lists."""
         wanted: dict[bytes, int] = {}
         """Generation by engine key of the records that are still to be found."""
         last = len(self.paths) - 1
         for number in range(last, -1, -1):
-            for part in self._parts(number):
+            for part in self._read_parts_of(number):
                 if part.type is PartType.LIST and number == last:
                     wanted.update(listed_in(part))
                 if part.type is not PartType.RECORD:
@@ -282,12 +307,12 @@ class OpenBackup:
                 if generation is None:
                     continue  # removed, or in a later file
                 if peek(sealed).generation != generation:
-                    raise _incomplete()
-                yield self._sealed(part)
+                    raise _incomplete_error()
+                yield self._entry_in(part)
         if wanted:
-            raise _incomplete()
+            raise _incomplete_error()
 
-    def _sealed(self, part: Part) -> Sealed:
+    def _entry_in(self, part: Part) -> Sealed:
         """Return the record or link in a part."""
         key, sealed = entry_of(part)
         if part.type is PartType.LINK:
@@ -300,13 +325,13 @@ class OpenBackup:
             )
         return Sealed(kind, key, sealed)
 
-    def _parts(self, number: int) -> Iterator[Part]:
+    def _read_parts_of(self, number: int) -> Iterator[Part]:
         """Yield the parts of one file between its beginning and its end, which is checked."""
         count: Counter[PartType] = Counter()
         cover = self.covers[number]
         with self.paths[number].open("rb") as file, _name_file(self.paths[number], self.paths):
             parts = read_parts(file.read)
-            if _cover(parts) != cover:
+            if _decode_cover(parts) != cover:
                 raise errors.IntegrityError("the backup was replaced while it was read; try again")
             for part in parts:
                 if part.type is PartType.END:
@@ -318,7 +343,7 @@ class OpenBackup:
             raise errors.IntegrityError("the backup does not have as many records as it says")
 
 
-def _incomplete() -> errors.IntegrityError:
+def _incomplete_error() -> errors.IntegrityError:
     return errors.IntegrityError(
         "the increments need records that the backups before them lack; use an earlier backup"
     )
@@ -359,9 +384,9 @@ class Verification:
     def _verify(self) -> Iterator[int]:
         for number, sealed in enumerate(self._backup.entries()):
             if sealed.kind == AUDIT_KIND:
-                self._take_link(sealed)
+                self._verify_link(sealed)
             else:
-                self._take_record(Kind(sealed.kind), sealed)
+                self._verify_record(Kind(sealed.kind), sealed)
             if number % PROGRESS_EVERY == 0:
                 yield number
         self._check_chains()
@@ -369,7 +394,8 @@ class Verification:
         for piece in self._backup.export_pieces():
             self.exports.add(piece.name)
 
-    def _take_record(self, kind: Kind, sealed: Sealed) -> None:
+    def _verify_record(self, kind: Kind, sealed: Sealed) -> None:
+        """Check that a record opens and lies under its own key, and note it for `_check_chains`."""
         opened = self._backup.open_entry(sealed)
         record = decode(kind, opened.plaintext)
         if self._keyring.engine_key(kind.value, record.id) != sealed.key:
@@ -392,12 +418,13 @@ class Verification:
             case _:
                 pass
 
-    def _take_link(self, sealed: Sealed) -> None:
+    def _verify_link(self, sealed: Sealed) -> None:
         """Check that a link follows the one before it in its chain."""
         opened = self._backup.open_entry(sealed)
         link = decode_audit(opened.plaintext)
         stream = link.stream
         heads = self._chains.heads
+        # All records come before the first link, so the checkpoint is known by now.
         if not heads:
             heads.update(self._trimmed_heads())
         start = ChainHead(link.manager_id, link.boot, link.lane)

@@ -1,7 +1,13 @@
 """`secret where`, `node exposure` and `node evict`: which nodes may have received which secrets.
 
-The tables show the managers' receipts, which are written before a value is sent. That a node has
-dropped a file is only the node's own report.
+When a node is stolen, the first question is what the thief has. A manager writes a *receipt* before
+it sends a value, so the receipts answer that without trusting the node: by secret in `secret
+where`, and by node in `node exposure`. That a node has dropped a file is only the node's own
+report.
+
+`node evict` acts on the answer. One request shuts the node out, and with `--rotate` starts the
+rotations of its secrets. The rest of the command only watches: it waits briefly for the node to
+report that it wiped its files, and then until the old versions no longer work.
 """
 
 import time
@@ -44,7 +50,7 @@ def _secret_cell(receipt: api.Receipt) -> str:
     return f"{name} (config)" if receipt.get("config") else name
 
 
-def _in_use(receipt: api.Receipt) -> str:
+def _in_use_cell(receipt: api.Receipt) -> str:
     """Return the cell IN USE; "no" only where nothing is left for the third party to revoke."""
     if receipt.get("live"):
         return "yes"
@@ -73,7 +79,7 @@ _WHERE: Final[Columns[api.Receipt]] = (
 _EXPOSURE: Final[Columns[api.Receipt]] = (
     ("SECRET", _secret_cell),
     *_VERSION,
-    ("IN USE", _in_use),
+    ("IN USE", _in_use_cell),
     *_DELIVERY,
 )
 _REPORT: Final[Columns[api.SecretOutcome]] = (
@@ -143,13 +149,16 @@ def print_files(
     """Print a table of files on nodes, with the containers that read them if there are any."""
     # A waiting task has no volumes, nor has a response of an older manager.
     if any(place_of(row)[1] for row in rows):
-        columns = (*columns, ("CONTAINERS", lambda row: _containers(place_of(row)[1] or ())))
+        columns = (*columns, ("CONTAINERS", lambda row: _containers_cell(place_of(row)[1] or ())))
     print_rows(args, rows, columns, for_people=for_people, exact=exact)
-    for message in dict.fromkeys(one for row in rows for one in _volume_errors(place_of(row))):
+    for message in dict.fromkeys(
+        error for row in rows for error in _list_volume_errors(place_of(row))
+    ):
         warn(message)
 
 
 def _describe_held(args: Namespace, node: api.NodeExposure) -> str:
+    """Return how many files a node still has, and how far that number can be trusted."""
     basis = "or more" if node.get("incomplete") else "by its own report"
     if not is_for_people(args):
         return f"{cell(node.get('held'))} {basis}"
@@ -164,21 +173,21 @@ def _place_of(receipt: api.Receipt) -> Place:
     return receipt.get("node"), receipt.get("volumes"), None
 
 
-def _volume_errors(place: Place) -> list[str]:
+def _list_volume_errors(place: Place) -> list[str]:
     """Return the errors of a row's volumes that the row does not show itself."""
     node, volumes, row_error = place
     return [
-        f"volume {cell(one.get('name'))} on node {cell(node)}: {one['error']}"
-        for one in volumes or ()
-        if one.get("error") and one["error"] not in (row_error or "")
+        f"volume {cell(volume.get('name'))} on node {cell(node)}: {volume['error']}"
+        for volume in volumes or ()
+        if volume.get("error") and volume["error"] not in (row_error or "")
     ]
 
 
-def _containers(volumes: Sequence[Volume]) -> str:
-    return ", ".join(f"{one.get('name')} ({_readers(one)})" for one in volumes)
+def _containers_cell(volumes: Sequence[Volume]) -> str:
+    return ", ".join(f"{volume.get('name')} ({_describe_readers(volume)})" for volume in volumes)
 
 
-def _readers(volume: Volume) -> str:
+def _describe_readers(volume: Volume) -> str:
     """Return a volume's containers. One with a stale or covered file is in its error instead."""
     none = "none reads it" if volume.get("error") else "none runs"
     return " ".join(volume["containers"]) or none
@@ -197,12 +206,12 @@ def _where(args: Namespace) -> None:
             say(node)
     else:
         print_files(args, rows, _WHERE, _place_of)
-        _warn_about(response, args.version)
+        _warn_about_secret(response, args.version)
     if left_out := response.get("left_out"):
         warn(f"{left_out} older rows are not shown; select a version with --version N")
 
 
-def _warn_about(response: api.SecretExposure, version: int | None) -> None:
+def _warn_about_secret(response: api.SecretExposure, version: int | None) -> None:
     name = cell(response.get("name"))
     if not response["receipts"]:
         what = f"secret {name}" if version is None else f"version {version} of secret {name}"
@@ -240,8 +249,8 @@ def _exposure(args: Namespace) -> None:
         received = _plural(response.get("versions", 0), "version")
         say(f"received     {received}, {cell(response.get('live'))} in use")
         say(f"still holds  {_describe_held(args, response)}")
-        for other in response["same_name"]:
-            say(f"same name    {other}")
+        for namesake in response["same_name"]:
+            say(f"same name    {namesake}")
         say("")
         print_files(args, rows, _EXPOSURE, _place_of)
         if removed:
@@ -268,7 +277,9 @@ def _evict(args: Namespace) -> int:
     try:
         exposure = None if args.detach else _wait_for_wipe(connection, response)
         if args.format == "json" and exposure is not None and exposure.get("left_out"):
-            exposure = _exposure_of(connection, response, connection.max_bytes) or exposure
+            # The wait fetched the necessary receipts only; JSON gets as many as a response can
+            # have.
+            exposure = _fetch_exposure(connection, response, connection.max_bytes) or exposure
             _warn_of_left_out(exposure)
         if args.rotate and not args.detach:
             code, response = _wait_for_rotations(args, connection, response)
@@ -289,15 +300,15 @@ def _wait_for_wipe(connection: Connection, response: api.EvictionReport) -> api.
     """Return the node's exposure after its agent reported the wipe, or after `WIPE_S`."""
     end_s = connection.clock.monotonic_s() + WIPE_S
     while True:
-        exposure = _exposure_of(connection, response)
-        held = exposure is None or exposure.get("held", 0) > 0
-        if not held or connection.clock.monotonic_s() >= end_s:
+        exposure = _fetch_exposure(connection, response)
+        has_files = exposure is None or exposure.get("held", 0) > 0
+        if not has_files or connection.clock.monotonic_s() >= end_s:
             return exposure
         with waiting_for("the node to report that it wiped its files"):
             time.sleep(PAUSE_S)
 
 
-def _exposure_of(
+def _fetch_exposure(
     connection: Connection, response: api.EvictionReport, max_bytes: int = 0
 ) -> api.NodeExposure | None:
     """Return the evicted node's exposure, by default with the necessary receipts only."""
@@ -321,29 +332,30 @@ def _wait_for_rotations(
     end_s = connection.clock.monotonic_s() + args.timeout
     while waiting:
         asked_s = connection.clock.monotonic_s()
-        exposure = _exposure_of(connection, response)
+        exposure = _fetch_exposure(connection, response)
         if exposure is not None:
             outcomes = _present_outcomes(exposure, report)
             waiting = {
-                one
-                for one in started & outcomes.keys()
-                if outcomes[one].get("outcome") == _ROTATING
+                name
+                for name in started & outcomes.keys()
+                if outcomes[name].get("outcome") == _ROTATING
             }
-            report |= {one: _updated(report[one], outcomes.get(one)) for one in started}
+            report |= {name: _update_row(report[name], outcomes.get(name)) for name in started}
         if not waiting or connection.clock.monotonic_s() >= end_s:
             break
-        # With a long history, polling would take the manager's time from the rotations.
         show_progress(f"{len(started) - len(waiting)} of {len(started)} secrets rotated")
+        # Pause for as long as the request took: with a long history, polling would otherwise take
+        # the manager's time from the rotations.
         time.sleep(max(PAUSE_S, connection.clock.monotonic_s() - asked_s))
     clear_progress()
-    left = {name for name in started if report[name].get("outcome") == _MUST_ROTATE}
+    unrotated = {name for name in started if report[name].get("outcome") == _MUST_ROTATE}
     response = {
         **response,
-        "rotating": response.get("rotating", 0) - len(left),
-        "must_rotate": response.get("must_rotate", 0) + len(left),
+        "rotating": response.get("rotating", 0) - len(unrotated),
+        "must_rotate": response.get("must_rotate", 0) + len(unrotated),
         "secrets": list(report.values()),
     }
-    if failed := sorted(name for name in left if report[name].get("is_primary")):
+    if failed := sorted(name for name in unrotated if report[name].get("is_primary")):
         why = f"not rotated: {', '.join(failed)}; see `strongroom secret rotation {failed[0]}`"
         return complain(why), response
     if waiting:
@@ -371,8 +383,11 @@ def _present_outcomes(
     }
 
 
-def _updated(row: api.SecretOutcome, present: api.SecretOutcome | None) -> api.SecretOutcome:
-    """Return a row of the report for a secret that was rotating."""
+def _update_row(row: api.SecretOutcome, present: api.SecretOutcome | None) -> api.SecretOutcome:
+    """Return the row of a secret that was rotating, with its present outcome.
+
+    If that is no longer "rotating" or "must be rotated", the rotation is done.
+    """
     if present is not None and present.get("outcome") in {_ROTATING, _MUST_ROTATE}:
         return {**row, **present}
     detail = present.get("detail") if present is not None else ""

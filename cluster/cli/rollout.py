@@ -1,8 +1,16 @@
 """`strongroom rollout`, and how a command waits for the rollout of its change.
 
-The change is durable before the wait starts: after a timeout it stays and continues, and the nodes
-that have not applied it are named. A rollout in steps is reported task by task, until it is
-finished, paused or rolled back.
+When a manager answers `secret rotate` or `service update`, the change is stored, but the nodes may
+not have it yet. A script that goes on at once would meet the old value. So these commands call
+`follow`, which polls the rollout, and turns its end into an exit code:
+
+    DONE            every task has the change, or `--detach` was given
+    STILL_WAITING   the time is up, or nodes that are down were left behind; they are named
+    STOPPED         the rollout is paused, was rolled back, or has failed
+    FAILED          a newer change replaced it
+
+Waiting changes nothing: after a timeout or Ctrl-C, the rollout continues. A rollout *in steps*,
+which is one with an update policy, is reported task by task.
 """
 
 import math
@@ -51,13 +59,13 @@ from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.protocol.notices import UNDER_WAY, parts_of
 
 
-def _what(rollout: api.Rollout) -> str:
+def _describe_change(rollout: api.Rollout) -> str:
     if rollout.get("what") == "rotate":
         return f"version {rollout.get('version')}"
     return f"spec {rollout.get('spec_number')}"
 
 
-def _kind(rollout: api.Rollout) -> str:
+def _kind_of(rollout: api.Rollout) -> str:
     return "rollback" if is_rollback(rollout) else rollout["what"]
 
 
@@ -65,7 +73,7 @@ _COLUMNS: Columns[api.Rollout] = (
     ("ROLLOUT", lambda rollout: rollout.get("id")),
     ("WHAT", lambda rollout: rollout.get("what")),
     ("NAME", lambda rollout: rollout.get("name")),
-    ("TO", _what),
+    ("TO", _describe_change),
     ("STATE", lambda rollout: rollout.get("state")),
     ("TASKS", lambda rollout: f"{rollout.get('reached')}/{rollout.get('total')}"),
     ("STARTED", lambda rollout: rollout.get("started_at")),
@@ -101,7 +109,7 @@ def add_commands(parser: arguments.Parser) -> None:
 
 def _list(args: Namespace) -> None:
     rollouts = connect(args).send(api.list_rollouts())["rollouts"]
-    print_rows(args, rollouts, _COLUMNS, for_people=[("WHAT", _kind)])
+    print_rows(args, rollouts, _COLUMNS, for_people=[("WHAT", _kind_of)])
 
 
 def _inspect(args: Namespace) -> None:
@@ -111,6 +119,7 @@ def _inspect(args: Namespace) -> None:
 
         show_rollout(progress)
     else:
+        # Scripts read this output, so a pipe gets only the fields of the released layout.
         newer = {"nodes_down", "retained", "rollback_version", "taking_up", "waiting"}
         newer |= {"before_revoked", "repair"}
         print_object(args, progress, name=progress.get("id"), newer=newer)
@@ -120,7 +129,7 @@ def _wait(args: Namespace) -> int:
     connection = connect(args)
     progress = connection.send(api.inspect_rollout(args.rollout))
     awaited: api.RolloutChanged = {"name": progress["name"], "rollout": args.rollout}
-    return follow(args, connection, change_of(awaited), _what(progress))
+    return follow(args, connection, change_of(awaited), _describe_change(progress))
 
 
 def _pause(args: Namespace) -> None:
@@ -132,7 +141,9 @@ def _pause(args: Namespace) -> None:
 def _resume(args: Namespace) -> int:
     connection = connect(args)
     response = connection.send(api.resume_rollout(args.rollout))
-    return follow(args, connection, change_of(response), _named(connection, args.rollout))
+    return follow(
+        args, connection, change_of(response), _fetch_description(connection, args.rollout)
+    )
 
 
 def _roll_back(args: Namespace) -> int:
@@ -143,11 +154,13 @@ def _roll_back(args: Namespace) -> int:
         warn(exposed)
     if repair := progress.get("repair"):
         warn(describe_revoked(progress.get("before"), repair))
-    return follow(args, connection, change_of(response), _what(progress), wanted="rolled_back")
+    return follow(
+        args, connection, change_of(response), _describe_change(progress), wanted="rolled_back"
+    )
 
 
-def _named(connection: Connection, rollout: str) -> str:
-    return _what(connection.send(api.inspect_rollout(rollout)))
+def _fetch_description(connection: Connection, rollout: str) -> str:
+    return _describe_change(connection.send(api.inspect_rollout(rollout)))
 
 
 # Progress bars, one for each task, as `docker service` draws them.
@@ -163,9 +176,9 @@ def bars(progress: api.RolloutProgress, heading: str, width: int, height: int) -
 
     Failed and unfinished tasks come first, because the screen may not have room for all.
     """
-    targets = [one for one in progress["targets"] if one.get("state") != "gone"]
+    targets = [target for target in progress["targets"] if target.get("state") != "gone"]
     # The sort is stable: within a state the manager's order stays, so lines do not jump.
-    ordered = sorted(targets, key=lambda one: _rank(str(one.get("state"))))
+    ordered = sorted(targets, key=lambda target: _rank(str(target.get("state"))))
     room = max(height - 2, 1)
     visible = ordered if len(ordered) <= room else ordered[: max(room - 1, 0)]
     lines = [heading, *_task_lines(visible)]
@@ -176,15 +189,17 @@ def bars(progress: api.RolloutProgress, heading: str, width: int, height: int) -
 
 
 def _task_lines(targets: Sequence[api.RolloutTarget]) -> list[str]:
-    names = [f"{one.get('node')} ({one.get('service') or 'another team'})" for one in targets]
+    names = [
+        f"{target.get('node')} ({target.get('service') or 'another team'})" for target in targets
+    ]
     widest = max(map(len, names), default=0)
     return [
-        f"{name.ljust(widest)}  {_bar(one)}  {_state(one)}"
-        for name, one in zip(names, targets, strict=True)
+        f"{name.ljust(widest)}  {_draw_bar(target)}  {_describe_state(target)}"
+        for name, target in zip(names, targets, strict=True)
     ]
 
 
-def _bar(target: api.RolloutTarget) -> str:
+def _draw_bar(target: api.RolloutTarget) -> str:
     state = str(target.get("state"))
     if state in _FAILED:
         return f"[{'!' * BAR}]"
@@ -193,12 +208,13 @@ def _bar(target: api.RolloutTarget) -> str:
     return f"[{('=' * filled + tip).ljust(BAR)}]"
 
 
-def _state(target: api.RolloutTarget) -> str:
+def _describe_state(target: api.RolloutTarget) -> str:
     error = target.get("error")
     return f"{target.get('state')}: {error}" if error else str(target.get("state"))
 
 
 def _rank(state: str) -> int:
+    """Return where tasks in a state are listed: the failed ones first, the finished ones last."""
     if state in _FAILED:
         return 0
     return {"released": 1, "pending": 2}.get(state, 3)
@@ -216,6 +232,7 @@ NOTIFICATION_WAIT_S: Final = 3.0
 """How long a restart or an on-change command may take before it is reported as outstanding."""
 _NAMED: Final = 10
 _WAITING: Final = frozenset({"pending", "gone"})
+"""The states that are not printed when a task is first seen in them."""
 
 
 class Change(NamedTuple):
@@ -252,26 +269,30 @@ def follow(
     try:
         progress = watch.wait()
     except KeyboardInterrupt:
-        return complain(f"interrupted; {_continues(change)}", ExitCode.INTERRUPTED)
+        return complain(f"interrupted; {_advise_inspect(change)}", ExitCode.INTERRUPTED)
     clear_progress()
     if progress is not None:
         warn_of_old_values(args, connection, progress)
     if progress is None or progress.get("done") is not True:
-        return _still_waiting(args, change, progress, what, watch.shortage())
+        return _report_timeout(args, change, progress, what, watch.shortage())
     if progress.get("superseded_by"):
         _report(args, change, progress, None)
         return complain(f"{what} was superseded by a newer change before it was on every node")
     if progress.get("state", wanted) != wanted or progress.get("reason"):
-        return _stopped(args, change, progress, what, wanted)
+        return _report_stop(args, change, progress, what, wanted)
     if progress.get("total", 0) == 0 and (shortage := watch.shortage()):
         warn(shortage)
-    return _report(args, change, progress, _done_line(progress, what))
+    return _report(args, change, progress, _describe_success(progress, what))
 
 
 def warn_of_old_values(
     args: Namespace, connection: Connection, progress: api.RolloutProgress
 ) -> None:
-    """Name the programs that may not use a change yet, and update `not_notified` in `progress`."""
+    """Name the programs that may not use a change yet, and update `not_notified` in `progress`.
+
+    A restart that is under way gets `NOTIFICATION_WAIT_S` first, so that a quick one causes no
+    warning.
+    """
     end_s = connection.clock.monotonic_s() + min(NOTIFICATION_WAIT_S, args.timeout)
     with suppress(ClusterError):  # the rollout's result is known
         while _is_notifying(progress) and connection.clock.monotonic_s() < end_s:
@@ -300,9 +321,9 @@ class _Watch:
         self._service = service
         self._has_explained = False
         self._rollout = rollout
-        self._what = what
+        self._describe_change = what
         self._timeout_s: float = args.timeout
-        self._ends_itself = not args.timeout_given
+        self._has_default_timeout = not args.timeout_given
         self._prints = args.format == "table" and not args.quiet
         self._draws = self._prints and arguments.on_terminal()
         self._printed: dict[tuple[str, str], str] = {}
@@ -318,7 +339,7 @@ class _Watch:
             if self._service and not self._has_explained:
                 poll_s = min(poll_s, EARLY_POLL_S)
             latest = self._poll(progress, min(max(left_s, 0.0), poll_s))
-            if latest is not None and latest.get("taking_up") and self._ends_itself:
+            if latest is not None and latest.get("taking_up") and self._has_default_timeout:
                 began_s = clock.monotonic_s()  # the managers limit this wait
             progress = latest or progress
             if progress is not None:
@@ -336,7 +357,7 @@ class _Watch:
                 return progress
             if progress is not None and self._draws:
                 screen = shutil.get_terminal_size()
-                heading = f"{self._what}: {describe_reach(progress)}"
+                heading = f"{self._describe_change}: {describe_reach(progress)}"
                 heading += f"; {progress['waiting']}" if progress.get("waiting") else ""
                 show_progress(*bars(progress, heading, screen.columns, screen.lines))
 
@@ -353,16 +374,17 @@ class _Watch:
     def _limit_s(self, progress: api.RolloutProgress | None) -> float:
         """Return how long to wait. A rollout in steps always ends, so it has no default limit."""
         stepwise = progress is not None and bool(progress.get("policy"))
-        return math.inf if stepwise and self._ends_itself else self._timeout_s
+        return math.inf if stepwise and self._has_default_timeout else self._timeout_s
 
     def _poll(self, seen: api.RolloutProgress | None, wait_s: float) -> api.RolloutProgress | None:
+        """Return the progress once it differs from `seen`, or after `wait_s`; None in an outage."""
         step = 0 if seen is None else seen.get("step", 0)
         wait_s = math.ceil(wait_s * 1000) / 1000  # upwards: 0 would poll without a pause
         request = api.inspect_rollout(
             self._rollout, wait=wait_s, after=step, changes=seen is not None
         )
         try:
-            return _completed(
+            return _merge_progress(
                 seen, self._connection.send(request, timeout_s=wait_s + POLL_MARGIN_S)
             )
         except Unavailable:
@@ -383,10 +405,14 @@ class _Watch:
             self._printed[key] = state
 
 
-def _completed(
+def _merge_progress(
     seen: api.RolloutProgress | None, progress: api.RolloutProgress
 ) -> api.RolloutProgress:
-    """Return a response with all tasks, also those that it left out because they are as seen."""
+    """Return a response with all tasks.
+
+    A rollout may have thousands, so after the first poll the manager sends only those that changed,
+    with their `places` in the list.
+    """
     places = progress.pop("places", None)
     if seen is not None and places is not None:
         targets = list(seen["targets"])
@@ -408,13 +434,13 @@ def _report(
     return ExitCode.DONE
 
 
-def _done_line(progress: api.RolloutProgress, what: str) -> str:
+def _describe_success(progress: api.RolloutProgress, what: str) -> str:
     if progress.get("total", 0) == 0:
         return f"{what} is {describe_no_tasks(progress)}"
-    return f"{what} on {describe_reach(progress)} in {_elapsed(progress)}"
+    return f"{what} on {describe_reach(progress)} in {_describe_elapsed(progress)}"
 
 
-def _stopped(
+def _report_stop(
     args: Namespace, change: Change, progress: api.RolloutProgress, what: str, wanted: str
 ) -> ExitCode:
     """Print how a rollout ended if not as `wanted`, and the next commands."""
@@ -458,14 +484,15 @@ def _stopped(
             )
 
 
-def _still_waiting(
+def _report_timeout(
     args: Namespace, change: Change, progress: api.RolloutProgress | None, what: str, shortage: str
 ) -> ExitCode:
+    """Print what the rollout still waits for, and the commands that show more."""
     if args.format == "json":
         print_json({**change.output, "progress": progress})
     if progress is None:
         return complain(
-            f"{what} is stored, but no manager reports its progress; {_continues(change)}",
+            f"{what} is stored, but no manager reports its progress; {_advise_inspect(change)}",
             ExitCode.STILL_WAITING,
         )
     missing = list_missing(progress)
@@ -483,7 +510,7 @@ def _still_waiting(
     nodes = "" if shortage or are_nodes_ready else " and `strongroom node ls`"
     return complain(
         f"{what} on {describe_reach(progress)} after {args.timeout:g} s{names}; "
-        f"{_continues(change)}{nodes}",
+        f"{_advise_inspect(change)}{nodes}",
         ExitCode.STILL_WAITING,
     )
 
@@ -494,11 +521,11 @@ def _describe_down(progress: api.RolloutProgress | None) -> str:
     return f"down: {join_first(nodes, _NAMED)}" if nodes else ""
 
 
-def _continues(change: Change) -> str:
+def _advise_inspect(change: Change) -> str:
     return f"the change stays and continues, see `strongroom rollout inspect {change.rollout}`"
 
 
-def _elapsed(progress: api.RolloutProgress) -> str:
+def _describe_elapsed(progress: api.RolloutProgress) -> str:
     elapsed_s = progress.get("elapsed_s")
     if elapsed_s is None:
         return "an unknown time"

@@ -1,7 +1,13 @@
-"""Versions of a secret: generated values, schedules, and how long versions are kept.
+"""The commands and flags that decide how a secret's versions come about, and how long they last.
 
-Holds `strongroom secret versions`, `rollback`, `update` and `prune`, and flags that other verbs
-share. Requests contain only what the flags name; the manager validates the combination.
+The first half has the flags for generated values and schedules, which `secret create`, `rotate` and
+`update` share. The second has `secret versions`, `rollback`, `update` and `prune`, and the flags
+for a version's *terms*: its overlap, its expiry, and how many old values are kept.
+
+One command can take several requests, since the API sets a secret, its schedule and its
+restrictions separately. A refusal halfway would leave half a change, so such a command first has
+the manager validate the whole, in a *preview*. Requests contain only what the flags name, so all
+other settings stay as they are.
 """
 
 import argparse
@@ -23,7 +29,7 @@ from strongroom.cluster.protocol.api.declaration import ApiRequest
 
 
 class _Generators(tuple[str, ...]):
-    """The kinds of generated values, for `choices`; also contains every format, such as {b:32}."""
+    """The `choices` of `--generate`: help lists the kinds, but a format like {b:32} passes too."""
 
     __slots__ = ()
 
@@ -39,7 +45,7 @@ SCHEDULE: Final = "schedule"
 def add_generation(parser: arguments.Parser, default: str | None = None) -> None:
     """Add the flags for a generated value. `default`: the KIND if none is given."""
     by_schedule = default == SCHEDULE
-    said = "as in the secret's schedule" if by_schedule else default
+    default_text = "as in the secret's schedule" if by_schedule else default
     parser.add_argument(
         "--generate",
         choices=_Generators((*KINDS, SCHEDULE) if by_schedule else KINDS),
@@ -48,7 +54,7 @@ def add_generation(parser: arguments.Parser, default: str | None = None) -> None
         metavar="KIND",
         help="let the manager generate the value: password, hex, rsa, ed25519, ssh-ed25519, or "
         "text with random parts, such as 'web:{b:32}'"
-        + (f" (default: {said})" if default else "")
+        + (f" (default: {default_text})" if default else "")
         + "; no command ever prints the value",
     )
     parser.add_argument(
@@ -87,7 +93,7 @@ def add_schedule_change(parser: arguments.Parser) -> None:
 
 
 def add_give_up(parser: arguments.Parser) -> None:
-    """Add the flag that takes back a rotation."""
+    """Add the flag that cancels a rotation."""
     parser.add_switch(
         "--give-up",
         help="cancel the rotation that is in progress; nodes keep or return to the old version, "
@@ -284,7 +290,7 @@ _COLUMNS: output.Columns[api.VersionUse] = (
     ("REVOCATION", lambda version: version.get("revocation")),
 )
 _WHOLE_LISTS: output.Columns[api.VersionUse] = (
-    ("PINNED BY", lambda one: with_others(one.get("pinned_by", ()), one.get("pinned_by_others"))),
+    ("PINNED BY", lambda row: with_others(row.get("pinned_by", ()), row.get("pinned_by_others"))),
     ("NODES", lambda version: version["nodes"]),
 )
 
@@ -310,7 +316,7 @@ def add_terms(parser: arguments.Parser, *, keep: bool, never: bool = False) -> N
     )
     parser.add_argument(
         "--expires",
-        type=expiry if never else _coming,
+        type=expiry if never else _parse_new_expiry,
         metavar="WHEN",
         help="when the credential stops working: 30d, 2027-01-31 or 2027-01-31T18:00 (local time "
         f"or +01:00){', or never' if never else ''}; only causes a warning",
@@ -345,7 +351,7 @@ def add_version_verbs(verbs: arguments.Verbs) -> None:
     versions = verbs.add_parser(
         "versions", help="list a secret's versions and the nodes that have them"
     )
-    versions.set_defaults(run=_versions)
+    versions.set_defaults(run=_list_versions)
     rollback = verbs.add_parser(
         "rollback",
         help="make an earlier version primary again on every node",
@@ -407,9 +413,9 @@ def add_version_verbs(verbs: arguments.Verbs) -> None:
     arguments.set_api_handler(prune, _prune)
 
 
-def _versions(args: Namespace) -> None:
+def _list_versions(args: Namespace) -> None:
     versions = connect(args).send(api.list_versions(args.name))["versions"]
-    has_hook = any(one.get("revocation") for one in versions)
+    has_hook = any(version.get("revocation") for version in versions)
     output.print_rows(
         args, versions, _COLUMNS if has_hook else _COLUMNS[:-1], for_people=_WHOLE_LISTS
     )
@@ -430,7 +436,11 @@ def _roll_back(args: Namespace) -> int:
 
 
 def _validate_settings(args: Namespace) -> bool:
-    """Return whether flags change more than restrictions; validate them if requests are several."""
+    """Return whether the flags change anything besides confinement and signing policy.
+
+    If the update takes several requests, a preview validates the settings first. Raises the
+    manager's refusal.
+    """
     from strongroom.cluster.protocol.api.previews import SecretPlan, preview_secret
 
     schedule = _schedule_of(args)
@@ -449,7 +459,10 @@ def _validate_settings(args: Namespace) -> bool:
 
 
 def _update_restrictions(args: Namespace, *, has_settings: bool) -> output.ExitCode | None:
-    """Change the confinement and the signing policy; return None if other changes follow."""
+    """Change the confinement and the signing policy.
+
+    Returns the exit code if the command ends here, and None if other changes follow.
+    """
     from strongroom.cluster.cli.restrictions import update_confinement
     from strongroom.cluster.cli.signing_policy import agree_to_policy, update_policy
 
@@ -472,6 +485,7 @@ def _update_restrictions(args: Namespace, *, has_settings: bool) -> output.ExitC
 
 
 def _update(args: Namespace) -> int:
+    """Send one request for each part that the flags change: restrictions, terms and schedule."""
     terms = terms_of(args)
     has_terms, update = bool(terms.to_json()), api.update_secret(args.name, body=terms)
     if args.rotate_every and (terms.overlap_s or 0) >= args.rotate_every:
@@ -485,16 +499,16 @@ def _update(args: Namespace) -> int:
         return code
     connection = connect(args)
     response: api.SecretUpdated = {"name": args.name}
-    is_late = False
+    must_retry = False
     if has_terms:
         try:
             response = connection.send(update)
         except errors.Conflict:
-            # The new overlap may fit only the new schedule.
-            is_late = True
+            # The new overlap may fit only the new schedule, so try again after that is set.
+            must_retry = True
     abandoned = _abandon_revocation(args, connection)
     scheduled = update_schedule(args, connection)
-    if is_late or not (has_terms or scheduled or abandoned):
+    if must_retry or not (has_terms or scheduled or abandoned):
         response = connection.send(update)
     line = f"secret {args.name} updated{_describe_remaining_hook(args, scheduled)}"
     output.print_result(
@@ -546,12 +560,12 @@ def _prune(args: Namespace) -> int:
     connection = connect(args)
     pruned = [
         response
-        for name in (_all_names(connection) if args.all else args.names)
+        for name in (_fetch_all_names(connection) if args.all else args.names)
         if (response := _prune_one(connection, name, args)) is not None
     ]
     if args.format == "json":
         output.print_json(pruned)
-    elif args.all and not args.quiet and not any(one.get("destroyed") for one in pruned):
+    elif args.all and not args.quiet and not any(result.get("destroyed") for result in pruned):
         output.say("nothing to destroy")
     return output.ExitCode.DONE
 
@@ -567,7 +581,7 @@ def _prune_one(connection: Connection, name: str, args: Namespace) -> api.Secret
     destroyed = response.get("destroyed")
     if args.format == "json":
         return response
-    listed = _list_versions if output.is_for_people(args) else output.cell
+    listed = _describe_versions if output.is_for_people(args) else output.cell
     if args.quiet:
         output.say(name)
     elif destroyed:
@@ -577,16 +591,21 @@ def _prune_one(connection: Connection, name: str, args: Namespace) -> api.Secret
     return response
 
 
-def _list_versions(numbers: Sequence[int]) -> str:
+def _describe_versions(numbers: Sequence[int]) -> str:
     """Return version numbers so that they do not read as counts."""
     return f"version{'s' * (len(numbers) > 1)} {output.cell(numbers)}" if numbers else "none"
 
 
-def _all_names(connection: Connection) -> Sequence[str]:
-    return [one["name"] for page in connection.pages(api.list_secrets()) for one in page["secrets"]]
+def _fetch_all_names(connection: Connection) -> Sequence[str]:
+    return [
+        secret["name"]
+        for page in connection.pages(api.list_secrets())
+        for secret in page["secrets"]
+    ]
 
 
-def _coming(text: str) -> api.VersionTerms:
+def _parse_new_expiry(text: str) -> api.VersionTerms:
+    """Do as `expiry` for a new version, for which `never` is refused."""
     if text == "never":
         raise argparse.ArgumentTypeError("never is the default; leave the flag out")
     return expiry(text)

@@ -1,4 +1,18 @@
-"""The three steps of `strongroom compose adopt`: the plan, `--apply` and `--remove-originals`."""
+"""The three steps of `strongroom compose adopt`: the plan, `--apply` and `--remove-originals`.
+
+A working compose project has its passwords in `.env` and in its compose file. They are to move into
+Strongroom, and a mistake must neither stop the application nor lose the only copy of a password. So
+each step is a run of its own, and only the last one destroys anything:
+
+1. Without a flag, the command prints the plan, and changes nothing.
+2. `--apply` stores the secrets, waits until the node has them, and only then writes the *override*:
+   a second compose file, which makes the containers use them.
+3. `--remove-originals` takes the values out of the user's files, once the running containers and a
+   backup are seen to have the same bytes, and the user has said that the application works.
+
+The override is also the record of what was moved. Every run reads it and plans what is still
+missing, so each step can be repeated, also after the project or an image has changed.
+"""
 
 import sys
 from argparse import Namespace
@@ -108,7 +122,7 @@ def _check_flags(args: Namespace) -> None:
 
 
 class _Run:
-    """One run on one project."""
+    """One run on one project. Creating it makes the plan; its public methods are the steps."""
 
     def __init__(self, args: Namespace, project: Project, resolved: Resolved) -> None:
         self._args, self._project, self._resolved = args, project, resolved
@@ -116,13 +130,16 @@ class _Run:
         exists = project.override.exists()
         self._override = project.override.read_text("utf-8-sig", "replace") if exists else ""
         self._connection = self._connect()
+        # What earlier runs moved. It passes through the repair, the renewal after an image update,
+        # this run's flags and the merges; only then are new credentials added.
         self._before = self._read_adoption() if exists else self._begin_adoption()
         self._refuse_stray_guards()
         self._repair = plan_repair(
             project, resolved, self._before, self._override, inspect_image, args.harmless
         )
+        # If the override's record does not give the same text again, the user has edited the file.
         self._is_edited = exists and self._override != render_override(self._before)
-        corrections = self._correct(self._before.corrections)
+        corrections = self._merge_corrections(self._before.corrections)
         self._renewal = renewal = plan_renewal(
             project,
             resolved,
@@ -167,13 +184,16 @@ class _Run:
         return self._report_unchanged()
 
     def apply(self) -> int:
-        """Create the objects; write the override once the node has the files; repair."""
+        """Create the objects, write the override once the node has the files, and add missing
+        guards.
+        """
         objects = self._check_plan()
         repair = self._repair
         additions = self._note_additions(objects)
         has_work = self._plan.new or self._has_updates or additions
         if not has_work or objects is None or self._connection is None:
             return self._report_unchanged()
+        # Files first: with the override, a container does not start without them.
         for name, spec_number in objects.create().items():
             node, timeout_s = self._before.node, self._args.timeout
             with redirect_stdout(sys.stderr):
@@ -181,7 +201,7 @@ class _Run:
             if code:
                 warn("the override is not written yet; run the same command again")
                 return code
-        override = self._new_override()
+        override = self._render_new_override()
         changed = []
         if override != self._override:
             self._write_override(override)
@@ -192,8 +212,8 @@ class _Run:
                 changed += [f"{self._project.display_path(path)} edited" for path in edited]
             except InvalidRequest as error:
                 repair.obstacles.append(error.message)
-        later = NextSteps() if repair.obstacles else self._later_steps()
-        steps = self._steps_after_repair(later) if repair.findings else [*later.sentences]
+        later = NextSteps() if repair.obstacles else self._list_later_steps()
+        steps = self._list_steps_after_repair(later) if repair.findings else [*later.sentences]
         steps += [
             f"the project no longer uses {name}; run `strongroom secret rm {name} --drop-rollback`"
             for name in self._plan.merges
@@ -203,7 +223,7 @@ class _Run:
         return complain(repair.obstacles[0]) if repair.obstacles else code
 
     def remove_originals(self) -> int:
-        """Remove the originals of the services whose containers and backup hold the values."""
+        """Remove the originals of the services whose containers and backup have the values."""
         if not self._override or self._connection is None:
             raise InvalidRequest("nothing was moved yet; run this command with --apply first")
         if self._repair.wrapped or self._repair.obstacles:
@@ -218,24 +238,24 @@ class _Run:
                 "compose would start the services without the override, and then without their "
                 f"passwords; {explain_override(self._project)}"
             )
-        proven = self._prove(self._connection)
+        proven = self._verify_copies(self._connection)
         removal = plan_removal(self._project, self._resolved, proven)
         if not any(removal):
             return self._report("unchanged", [], [])
         for line in list_reader_lines(find_readers(self._project, self._resolved, proven)):
             warn(line)
-        self._confirm()
+        self._confirm_application_works()
         overrides = [self._override]
         if proven != list(self._before.moves):
             overrides.append(render_override(replace(self._before, moves=tuple(proven))))
-        deleted = dict.fromkeys(one for path in removal.deleted for one in (path, path.resolve()))
+        deleted = dict.fromkeys(file for path in removal.deleted for file in (path, path.resolve()))
         edited = carry_out(self._project, removal, overrides, proven)
         changed = [f"{self._project.display_path(path)} edited" for path in edited]
         changed += [f"{self._project.display_path(path)} deleted" for path in deleted]
         steps = [
-            self._script_step(),
+            self._describe_script_step(),
             "old disk blocks, snapshots and backups may have the values, until you change them",
-            *self._change_steps(),
+            *self._list_change_steps(),
         ]
         return self._report("removed", changed, steps)
 
@@ -279,7 +299,8 @@ class _Run:
         ]
         return bool(secrets or services)
 
-    def _new_override(self) -> str:
+    def _render_new_override(self) -> str:
+        """Return the override's next text. Without new credentials it is patched, so edits stay."""
         if self._plan.new:
             return render_override(self._plan.adoption)
         text = self._renewal.override
@@ -289,6 +310,7 @@ class _Run:
         return list(list_rotations(self._resolved.configuration, self._plan.adoption.moves))
 
     def _write_override(self, text: str) -> None:
+        """Write the override. It keeps its mode; a new one gets that of the compose file."""
         path = self._project.override.resolve()
         mode = (path if self._override else self._project.files[0]).stat().st_mode & 0o666
         write = durable.replace if self._override else durable.create
@@ -296,7 +318,10 @@ class _Run:
         path.chmod(mode)
 
     def _refuse_stray_guards(self) -> None:
-        """A new move would replace the guard, and deliver none of the removed values."""
+        """Raise InvalidRequest if a service has lost its originals, but the override lacks it.
+
+        A new move would replace its guard, and deliver none of the removed values.
+        """
         if stray := self._resolved.guarded - {move.service for move in self._before.moves}:
             raise InvalidRequest(
                 f"no override has the credentials of {', '.join(sorted(stray))}; restore the "
@@ -304,26 +329,27 @@ class _Run:
                 f"mount of {GUARD_VOLUME} there"
             )
 
-    def _steps_after_repair(self, later: NextSteps) -> list[str]:
-        steps = [self._script_step()] if self._repair.unguarded else []
+    def _list_steps_after_repair(self, later: NextSteps) -> list[str]:
+        steps = [self._describe_script_step()] if self._repair.unguarded else []
         if self._repair.obstacles:
             return [
                 *steps,
                 "correct what the notes name, and run this command again before a start",
             ]
-        return [*steps, *later.sentences, *self._change_steps()]
+        return [*steps, *later.sentences, *self._list_change_steps()]
 
-    def _script_step(self) -> str:
+    def _describe_script_step(self) -> str:
         return (
             f"add `-f {self._project.display_path(self._project.override)}` as the last file to "
             "every script and unit that runs compose with -f: compose now refuses to run without it"
         )
 
-    def _change_steps(self) -> list[str]:
-        originals = [original for found in self._originals.values() for original in found]
+    def _list_change_steps(self) -> list[str]:
+        originals = [original for of_service in self._originals.values() for original in of_service]
         return list(list_change_steps(originals, self._project.command_line()))
 
     def _connect(self) -> Connection | None:
+        """Return a connection, or None if there is no context and only the plan is asked for."""
         try:
             return connect(self._args)
         except NotFound:
@@ -340,22 +366,25 @@ class _Run:
         return Adoption(self._name, node, owner)
 
     def _read_adoption(self) -> Adoption:
-        found = parse_override(self._override)
+        """Return what the override records, without the services that the project no longer has."""
+        saved = parse_override(self._override)
         file = self._project.override.name
-        if found.project != self._name or self._args.node not in {None, found.node}:
+        if saved.project != self._name or self._args.node not in {None, saved.node}:
             raise InvalidRequest(
-                f"{file} is for project {found.project} on node {found.node}; name those with -p "
+                f"{file} is for project {saved.project} on node {saved.node}; name those with -p "
                 "and --node, or delete it from a copy that is to have its own secrets"
             )
         services = services_of(self._resolved.configuration)
-        if gone := [move.service for move in found.moves if move.service not in services]:
+        if gone := [move.service for move in saved.moves if move.service not in services]:
             # The user has removed it from the override too, or compose fails here.
             self._project.resolve(self._override, ignore_guards=True)
-            found = replace(found, moves=tuple(m for m in found.moves if m.service not in gone))
-        return found
+            saved = replace(
+                saved, moves=tuple(move for move in saved.moves if move.service not in gone)
+            )
+        return saved
 
-    def _correct(self, before: Corrections) -> Corrections:
-        """Return the corrections of earlier runs with those of this one."""
+    def _merge_corrections(self, before: Corrections) -> Corrections:
+        """Return the corrections of earlier runs, such as `--exclude`, with those of this one."""
         args, configuration = self._args, self._resolved.configuration
         known = {*self._resolved.inputs, *mapping(configuration, "services")}
         for name, service in services_of(configuration).items():
@@ -368,8 +397,9 @@ class _Run:
             ("harmless", args.harmless),
             ("secret-name", names),
         ):
-            # By position: a mistyped command line may have a value in place of a name.
-            if wrong := [place for place, one in enumerate(given, 1) if one not in known]:
+            # The error gives the position and not the text: a mistyped command line may have a
+            # value in place of a name.
+            if wrong := [place for place, selector in enumerate(given, 1) if selector not in known]:
                 raise InvalidRequest(
                     f"--{flag} number {wrong[0]} names nothing in this project; write NAME or "
                     "SERVICE.NAME as in the compose file"
@@ -382,13 +412,16 @@ class _Run:
         )
 
     def _check_plan(self) -> storing.Objects | None:
-        """Raise ClusterError unless the plan can be carried out; changes nothing."""
+        """Raise ClusterError unless the plan can be carried out; changes nothing.
+
+        Returns the objects that the plan needs in the cluster, or None without a connection.
+        """
         if self._plan.new:
             if self._is_edited:
                 raise InvalidRequest(
                     f"{self._project.override.name} was edited, and is never replaced; move your "
                     "changes to the compose file, or --exclude "
-                    f"{', '.join(sorted({f'{one.service}.{one.key}' for one in self._plan.new}))}"
+                    f"{', '.join(sorted({f'{new.service}.{new.key}' for new in self._plan.new}))}"
                 )
             result = self._project.resolve(render_override(self._plan.adoption))
             check_result(self._resolved, self._plan, result)
@@ -398,7 +431,7 @@ class _Run:
             self._connection, self._plan, dict(self._args.label), self._list_rotations()
         )
         objects.check()
-        originals = [original for found in self._originals.values() for original in found]
+        originals = [original for of_service in self._originals.values() for original in of_service]
         self._notes += [
             f"{name} is not known to have the value that your files have now, and the services get "
             "the secret's; to change that, see docs/how-to/adopt.md#change-a-credential"
@@ -410,13 +443,17 @@ class _Run:
         return objects
 
     def _plan_without_new(self) -> Plan:
+        """Return the plan with its new credentials listed as left, instead of moved."""
         plan = self._plan
-        waiting = dict.fromkeys((one.service, one.key) for one in plan.new)
+        waiting = dict.fromkeys((credential.service, credential.key) for credential in plan.new)
         left = [Left(service, (key,), "--apply would move it") for service, key in waiting]
         return Plan(self._updated, [], [*plan.unmoved, *plan.new], [*plan.left, *left])
 
-    def _prove(self, connection: Connection) -> list[Move]:
-        """Return the moves whose containers hold the bytes of the backup and of the originals."""
+    def _verify_copies(self, connection: Connection) -> list[Move]:
+        """Return the moves whose containers have the same bytes as the backup and the originals.
+
+        A service without a container is left out. Raises ClusterError if any bytes differ.
+        """
         from strongroom.cluster.cli.backup import opening_key
         from strongroom.cluster.features.adopt import evidence
 
@@ -434,7 +471,9 @@ class _Run:
             raise InvalidRequest("the containers cannot be checked; make `docker ps` work first")
         proven = []
         for move in moves:
-            originals = [one for one in self._originals[move.service] if one.secret in values]
+            originals = [
+                original for original in self._originals[move.service] if original.secret in values
+            ]
             evidence.require_originals_stored(originals, values, secrets)
             own = evidence.containers_of(move, containers)
             for container in own:
@@ -448,7 +487,7 @@ class _Run:
             raise InvalidRequest(f"the project has no containers to check; run `{self._up}`")
         return proven
 
-    def _confirm(self) -> None:
+    def _confirm_application_works(self) -> None:
         if self._args.application_works:
             return
         if sys.stdin.isatty():
@@ -460,7 +499,7 @@ class _Run:
             "uses them; try it, and add --application-works"
         )
 
-    def _later_steps(self) -> NextSteps:
+    def _list_later_steps(self) -> NextSteps:
         steps = list_steps_to_start(self._project, self._renewal.rewritten)
         if not any(plan_removal(self._project, self._resolved, self._plan.adoption.moves)):
             return steps if self._plan.new or self._has_updates else NextSteps()
@@ -492,14 +531,14 @@ class _Run:
     def _list_splits(self) -> list[str]:
         """Return where one value is several secrets, with the flags that merge them."""
         adoption = self._plan.adoption
-        originals = [original for found in self._originals.values() for original in found]
+        originals = [original for of_service in self._originals.values() for original in of_service]
         return [
             *list_equal_secrets(adoption.moves, originals),
             *merging.list_split_passwords(self._resolved, self._updated),
         ]
 
     def _report_unchanged(self) -> int:
-        later = self._later_steps()
+        later = self._list_later_steps()
         return self._report("unchanged", [], later.sentences, later)
 
     def _report(
@@ -511,11 +550,11 @@ class _Run:
     ) -> int:
         plan, resolved = self._plan, self._resolved
         moves = plan.adoption.moves
-        values = {service: list(found) for service, found in self._originals.items()}
-        originals = [one for found in values.values() for one in found]
-        for one in plan.unmoved:
-            values.setdefault(one.service, []).append(
-                Original(f"{one.service}.{one.key}", one.value)
+        values = {service: list(of_service) for service, of_service in self._originals.items()}
+        originals = [original for of_service in values.values() for original in of_service]
+        for credential in plan.unmoved:
+            values.setdefault(credential.service, []).append(
+                Original(f"{credential.service}.{credential.key}", credential.value)
             )
         on_disk = find_places(self._project, resolved, values)
         notes = list(list_notes(resolved, moves, originals)) if plan.new else []
@@ -530,7 +569,9 @@ class _Run:
             override=str(self._project.override),
             result=result,
             services={move.service: move.name for move in moves},
-            moved=list(list_rows(moves, {(one.service, one.key) for one in plan.new})),
+            moved=list(
+                list_rows(moves, {(credential.service, credential.key) for credential in plan.new})
+            ),
             left=[*plan.left, *find_suspects(self._project, resolved, plan)],
             notes=[*notes, *self._list_lasting_notes(on_disk)],
             changed_files=changed,

@@ -1,4 +1,25 @@
-"""Finds the credentials in a resolved project."""
+"""Finds the credentials in a compose project, and every place where one is repeated.
+
+A password seldom stands in one place. It is `POSTGRES_PASSWORD` of the database, a part of the
+application's `DATABASE_URL`, and an argument of a healthcheck. A place that is missed keeps the
+value on disk, and breaks at the first rotation. So the search has two passes:
+
+1. by name and form: variables and options that are named like a credential, passwords in URLs, and
+   the entries of `secrets:`;
+2. the same again, and also by value: wherever a value of the first pass, or a credential of `.env`,
+   is repeated.
+
+Equal text is not always the same credential, though. `postgres` may be a password, and also a user
+and an image; and `changeme` may be the default of two unrelated keys. Such a value counts only
+where a password usually stands, or where both places get it from one variable.
+
+A text with credentials in it is returned as `Pieces`:
+
+    postgres://app:hunter2@db   ->   ["postgres://app:", Credential(value="hunter2"), "@db"]
+
+The project's files are not parsed here: `resolve_project` asks compose what they mean. Begin with
+`find_credentials`.
+"""
 
 import json
 import re
@@ -31,13 +52,17 @@ _PROBE: Final = "strongroom-probe"
 _DISTINCT_LENGTH: Final = 6
 """A shorter value appears by chance in other text."""
 _OWN_WORDS: Final = "/run/secrets strongroom password export"
+"""Words that adoption itself writes; a value that occurs in them counts as a name."""
 _NAMING: Final = re.compile(r"(?i)(user|username|name|db|database|host|hostname|type|engine)$")
+"""A key whose value is a name, and no credential."""
 _STAND_IN: Final = re.compile(
     r"(?i)<.*>|x+|\*+|(?:please|my|super|top|an?)?[_ -]?(?:(?:change|replace|your|insert)[a-z_ -]*"
     r"|invalid|example|secret|password|default|dummy|placeholder|todo|unset|not[_ -]?set|unused"
     r"|undefined|disabled|empty|sample|test(?:ing)?)[123!]*"
 )
+"""The usual placeholders, such as `changeme`, `<password>` and `xxx`."""
 _DEFAULT: Final = re.compile(r"\$\{(\w+):?-([^${}]+)\}")
+"""`${NAME:-default}`."""
 _ASSIGNMENT: Final = re.compile(
     r"""(?<![\w.-])(?P<name>[\w.-]++)["']?[ \t]*[:=][ \t]*(?:"([^"\\\n\0]+)"|'([^'\n\0]+)'(?!'))
       | ^[ \t-]*+(?P<line>[\w.-]++)[ \t]*(?::[ \t]|=)[ \t]*+
@@ -46,13 +71,15 @@ _ASSIGNMENT: Final = re.compile(
 )
 """A value of YAML, JSON or an ini file: in quotes, or up to the end of its line."""
 _WHOLE_REFERENCE: Final = re.compile(r"\$(\w+)|\$\{(\w+)(?::?[-?][^}]*)?\}")
+"""A text that is one variable and nothing else."""
 
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Resolved:
-    """The project without the override and its guards."""
+    """What compose makes of the project, without the override and its guards."""
 
     configuration: Tree
+    """The services, volumes and secrets, with all variables inserted."""
     written: Tree
     """The same before compose inserts variables."""
     inputs: Mapping[str, str]
@@ -67,7 +94,7 @@ class Resolved:
     """The defaults, as in `${NAME:-default}`, that several variables have."""
 
     def needle(self, value: str) -> patterns.Needle:
-        """Return the search for a value."""
+        """Return the search for a value; a short one or a name is found only by its context."""
         return patterns.Needle(value, len(value) < _DISTINCT_LENGTH or value in self.names)
 
     def is_stand_in(self, value: str) -> bool:
@@ -100,6 +127,9 @@ def resolve_project(project: Project) -> Resolved:
     services = services_of(configuration)
     wanted = referenced_names(written)
     wanted += [text for path, text in walk_texts(written.get("secrets")) if "environment" in path]
+    # Compose fills a variable that is `null` from `.env` or the shell. So one more run, in which
+    # all are `null`, shows which it would refill. A made-up service lists every variable that the
+    # files refer to, and so receives their values.
     nulled: dict[str, Tree] = {
         name: {"environment": dict.fromkeys(environment_of(service))}
         for name, service in services.items()
@@ -111,7 +141,9 @@ def resolve_project(project: Project) -> Resolved:
         for name, service in services_of(probe).items()
     }
     inputs = probed.pop(_PROBE)
-    refilled = frozenset((service, name) for service, found in probed.items() for name in found)
+    refilled = frozenset(
+        (service, name) for service, environment in probed.items() for name in environment
+    )
     names = [_OWN_WORDS, str(configuration.get("name"))]
     for path, text in walk_texts(configuration):
         is_name = path[-1] in {"image", "source", "target"} or _NAMING.search(path[-1])
@@ -136,6 +168,7 @@ class Credential:
     """What its secret is named after."""
     value: str
     url: bool = False
+    """Whether the value is percent-encoded in this place."""
     is_repetition: bool = False
     """Whether it was found by the value of another credential."""
     is_beside: bool = False
@@ -143,6 +176,7 @@ class Credential:
     recorded: str | None = None
     """In a text that an earlier run moved: its secret there, or "" if it is new."""
     secret: str = ""
+    """The name of its secret, which `naming` fills in."""
 
 
 Pieces = list[str | Credential]
@@ -153,9 +187,14 @@ class Findings:
     """The credentials of one service."""
 
     variables: dict[str, Pieces] = field(default_factory=dict)
+    """The variables that are or contain a credential, by name."""
     sources: dict[str, str] = field(default_factory=dict)
+    """For a variable that is a credential: the variable of `.env` that is its whole value, or "".
+    """
     words: dict[str, list[Pieces]] = field(default_factory=dict)
+    """The words of each of `WORD_FIELDS`."""
     files: list[tuple[Tree, Credential]] = field(default_factory=list)
+    """The entries of `secrets:`, each with its value."""
     unmovable: dict[str, str] = field(default_factory=dict)
     """The reason for each entry of `secrets:` that has no value to store."""
     added: list[Credential] = field(default_factory=list)
@@ -163,28 +202,37 @@ class Findings:
 
     def credentials(self) -> list[Credential]:
         """Return all occurrences."""
-        texts = [*self.variables.values(), *(one for words in self.words.values() for one in words)]
-        found = [piece for text in texts for piece in text if isinstance(piece, Credential)]
-        return found + [credential for _, credential in self.files] + self.added
+        texts = [
+            *self.variables.values(),
+            *(word for words in self.words.values() for word in words),
+        ]
+        inline = [piece for text in texts for piece in text if isinstance(piece, Credential)]
+        return inline + [credential for _, credential in self.files] + self.added
 
 
 def text_of(pieces: Sequence[str | Insert | Credential]) -> Text:
     """Return the pieces with the names of secrets in place of values."""
     return tuple(
-        Insert(one.secret, one.url) if isinstance(one, Credential) else one for one in pieces
+        Insert(piece.secret, piece.url) if isinstance(piece, Credential) else piece
+        for piece in pieces
     )
 
 
 def split_assignments(service: str, key: str, pieces: Pieces) -> Pieces:
-    """Return a variable's pieces with the further credentials of a configuration in it."""
+    """Return a variable's pieces, split further at assignments such as `api_key: VALUE`.
+
+    A variable may contain a whole configuration file. If one value in it is moved, the rest is
+    copied into the override, so its other credentials must be moved too.
+    """
     text, spans = "", []
     for piece in pieces:
         if isinstance(piece, Credential):
             spans.append((len(text), len(text) + 1, piece))
+        # NUL stands for a credential that is known; no value of `_ASSIGNMENT` can contain it.
         text += piece if isinstance(piece, str) else "\0"
-    for found in _ASSIGNMENT.finditer(text):
-        name, group = found["name"] or found["line"], found.lastindex or 0
-        value = found[group]
+    for match in _ASSIGNMENT.finditer(text):
+        name, group = match["name"] or match["line"], match.lastindex or 0
+        value = match[group]
         is_reference = re.search(r"\$[{(]|\{\{|%\(", value)
         if (
             patterns.is_credential_name(name)
@@ -192,11 +240,12 @@ def split_assignments(service: str, key: str, pieces: Pieces) -> Pieces:
             and not is_reference
         ):
             credential = Credential(service, key, f"{key}-{name}", value, is_beside=True)
-            spans.append((*found.span(group), credential))
+            spans.append((*match.span(group), credential))
     return _cut(text, spans)
 
 
 def _cut(text: str, spans: Iterable[tuple[int, int, Credential]]) -> Pieces:
+    """Cut a text at the spans. Of two that overlap, the earlier wins, and then the longer."""
     pieces: Pieces = []
     at = 0
     for start, end, credential in sorted(spans, key=lambda span: (span[0], -span[1])):
@@ -219,8 +268,8 @@ def find_credentials(resolved: Resolved, corrections: Corrections) -> dict[str, 
     ]
     # The second pass also finds where the values of the first are repeated.
     known = defaultdict(list)
-    for found in first:
-        for credential in found.credentials():
+    for findings in first:
+        for credential in findings.credentials():
             if not credential.is_beside:  # the second pass may find that it is a repetition
                 known[credential.value].append(credential.stem)
     for name, value in resolved.inputs.items():
@@ -251,9 +300,10 @@ def read_compose_secret(resolved: Resolved, key: str) -> str:
 
 
 class _Search:
-    """Searches one service.
+    """One pass over one service.
 
-    `known`: the stems of each value whose repetitions count. `needles`: the same values.
+    `known`: the values whose repetitions count, each with the stems under which it was found; empty
+    in the first pass. `needles`: the search for those values.
     """
 
     def __init__(
@@ -268,7 +318,7 @@ class _Search:
         self._known, self._needles = known, needles
         self._service = mapping(resolved.configuration, "services", name)
         self._written = mapping(resolved.written, "services", name)
-        self._found = Findings()
+        self._findings = Findings()
 
     def run(self) -> Findings:
         written = environment_of(self._written)
@@ -278,20 +328,23 @@ class _Search:
         for key in WORD_FIELDS:
             if (words := words_of(self._service, key)) and not self._is_excluded(key):
                 pairs = zip(["", *words], words, strict=False)
-                self._found.words[key] = [self._split(key, word, before) for before, word in pairs]
+                self._findings.words[key] = [
+                    self._split(key, word, before) for before, word in pairs
+                ]
         for entry in map(mapping, sequence(self._service.get("secrets"))):
             if not self._is_excluded(key := str(entry.get("source"))):
                 try:
                     value = read_compose_secret(self._resolved, key)
-                    self._found.files.append((entry, Credential(self._name, key, key, value)))
+                    self._findings.files.append((entry, Credential(self._name, key, key, value)))
                 except InvalidRequest as error:
-                    self._found.unmovable[key] = error.message
-        return self._found
+                    self._findings.unmovable[key] = error.message
+        return self._findings
 
     def _is_excluded(self, *names: str) -> bool:
         return selects(self._corrections.exclude, self._name, *names)
 
     def _search_variable(self, name: str, value: str, written: str | None) -> None:
+        """Record a variable as a credential, or else the credentials inside it, if it has any."""
         reference = _WHOLE_REFERENCE.fullmatch(written or "")
         source = name if written is None else (reference[1] or reference[2]) if reference else ""
         if self._is_excluded(name, source):
@@ -299,10 +352,10 @@ class _Search:
         is_named = patterns.is_credential_name(name) or patterns.is_credential_name(source)
         is_included = selects(self._corrections.include, self._name, name, source)
         if is_included or (is_named and patterns.is_credential_value(value)):
-            self._found.variables[name] = [Credential(self._name, name, source or name, value)]
-            self._found.sources[name] = source
+            self._findings.variables[name] = [Credential(self._name, name, source or name, value)]
+            self._findings.sources[name] = source
         elif (pieces := self._split(name, value, "")) != [value]:
-            self._found.variables[name] = split_assignments(self._name, name, pieces)
+            self._findings.variables[name] = split_assignments(self._name, name, pieces)
 
     def _split(self, key: str, text: str, before: str) -> Pieces:
         return _cut(text, self._find_spans(key, text, before))
@@ -310,6 +363,10 @@ class _Search:
     def _find_spans(
         self, key: str, text: str, before: str
     ) -> Iterator[tuple[int, int, Credential]]:
+        """Yield start, end and credential for each value in a text; the spans may overlap.
+
+        `before`: the preceding word of a command, which may be an option such as `--password`.
+        """
         names = self._resolved.inserted_names(self._name, key)
         inserted = {self._resolved.inputs.get(name): name for name in names}
         embedded = list(patterns.find_embedded(text))
@@ -324,7 +381,7 @@ class _Search:
                 continue  # a shell's variable or command; a known value is found below
             stem = inserted.get(value) or f"{self._name if key in WORD_FIELDS else key}-{label}"
             is_input = value in inserted
-            # Only an encoding that gives the same bytes again is undone.
+            # The secret gets the decoded value only if encoding that gives the same text again.
             url = in_url and quote(value if is_input else unquote(value), safe="") == value
             value = unquote(value) if url else value
             is_repetition = key == "healthcheck" and value in self._known
@@ -336,18 +393,20 @@ class _Search:
     def _find_repetitions(
         self, key: str, text: str, before: str, needle: patterns.Needle
     ) -> Iterator[tuple[int, int, Credential]]:
+        """Yield the places in a text where a known value stands, plain or percent-encoded."""
         value, stems = needle.value, self._known[needle.value]
-        found = Credential(self._name, key, stems[-1], value, is_repetition=True)
+        credential = Credential(self._name, key, stems[-1], value, is_repetition=True)
         if not needle.is_word and needle.is_in(text) and self._resolved.is_stand_in(value):
-            # An equal placeholder shows no connection; a shared variable does.
+            # An equal placeholder does not show that this is the same credential; a shared variable
+            # does.
             names = [*self._resolved.inserted_names(self._name, key), key]
             if shared := [name for name in names if name in stems]:
-                found = replace(found, stem=shared[0], is_repetition=False)
+                credential = replace(credential, stem=shared[0], is_repetition=False)
             else:
                 needle = self._resolved.narrow_needle(value)
                 if key not in WORD_FIELDS:
-                    found = replace(found, stem=key, is_repetition=False)
+                    credential = replace(credential, stem=key, is_repetition=False)
                     before = key if text == value else ""
         for start, end in needle.find(text, before):
             if text[start:end] in {value, quote(value, safe="", errors="surrogateescape")}:
-                yield start, end, replace(found, url=text[start:end] != value)
+                yield start, end, replace(credential, url=text[start:end] != value)

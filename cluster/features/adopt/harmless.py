@@ -1,9 +1,22 @@
 """Decides whether the text beside a moved value may be copied into the override and configs. Pure.
 
-For a variable, the rules list what is harmless: the parts of a URL, names of options, switches,
-numbers, paths, and the values of options that are known settings. No such list can cover shell
-text. So in a command, a word is in doubt only if it comes from `.env`, looks secret, or follows a
-secret's option. A shell's variable counts like a moved value: it has no text that could leak.
+When a password is moved out of a longer text, the rest of that text is copied to places that are
+not secret. But the rest may have a second credential, which the search did not recognise:
+
+    mysql://app:PASSWORD@db/shop?charset=utf8       the rest is harmless
+    mysql://app:PASSWORD@db/shop?x=Zk3vQ9pLw2Rt     `Zk3vQ9pLw2Rt` is in doubt
+
+Text in doubt keeps its service from being moved, until the user makes it a variable or declares it
+`--harmless`. Messages give its line or word, never the text.
+
+No list of secrets is complete. So for a variable, the rules list what is harmless: the parts of a
+URL, names of options, switches, numbers, paths, and the values of options that are known settings.
+No such list can cover shell text. So in a command, a word is in doubt only if it comes from `.env`,
+looks secret, or follows a secret's option. A shell's variable counts like a moved value: it has no
+text that could leak.
+
+`find_doubts` first makes an *outline* of the text, with a mark for each moved value. `_Judge` then
+cuts that into *lexemes*, and judges each together with the option whose value it is.
 """
 
 import re
@@ -29,11 +42,13 @@ _LEXEME: Final = re.compile(
       | \x01 | [^\s\0\x01=:;,&?"'`<>(){}\[\]|]+""",
     re.VERBOSE,
 )
+"""An address with its path, a moved value, or a word between separators."""
 _SECRET_NAME: Final = re.compile(
     r"(?i)(?:pass(?:wd|word|phrase)?|pwd?|secret(?:.?id)?|token|key|auth|authorization|bearer|salt"
     r"|pepper|psk|seed|licen[cs]e|credential|login|signature|cookie"
     r"|(?<![a-z])(?:pin|sig|otp|code))s?[0-9]*$|^(?:(?-i:-[apP])|basic)$"
 )
+"""An option whose value is likely to be secret."""
 _SETTING_NAME: Final = re.compile(
     r"(?i)(?:host|server|addr|address|port|domain|endpoint|ur[li]|name|user|id|db|database|schema"
     r"|catalog|source|driver|dialect|adapter|engine|provider|backend|plugin|class|type|mode|method"
@@ -42,11 +57,15 @@ _SETTING_NAME: Final = re.compile(
     r"|timeout|interval|size|memory|replica.?set|email|from|sync|isolation|encryption|ssl|tls)s?$"
     r"|^(?:-[dhu]|-XX|w)$"
 )
+"""An option whose value is an ordinary setting."""
 _PASSPHRASE: Final = re.compile(r"[A-Z][a-z]+-\w+-|[!#^]")
+"""Signs of a passphrase, such as `Correct-horse-battery`."""
 _SWITCH: Final = re.compile(
     r"(?i)true|false|yes|no|on|off|none|null|(?:en|dis)abled?|[01]|\W{1,3}|bearer|basic"
 )
+"""Words that say nothing secret after any option."""
 _NUMBER: Final = re.compile(r"(?i)-?[0-9]{1,5}(?:\.[0-9]{1,3}){0,3}[a-z%]{0,3}")
+"""A short number or version, perhaps with a unit."""
 _PART: Final = re.compile(
     r"\w{0,5}|[A-Z]{1,16}|[A-Z]{0,5}(?:[a-z]{1,20}[A-Z]{0,4}){1,6}+"
     r"|(?:python|sqlite|sha|base|apache|postgres|psycopg|tools|utf8mb|[A-Z]+PDB|X?m[sx])[0-9]+[kmgMG]?"
@@ -64,12 +83,14 @@ _SHELL_VARIABLE: Final = re.compile(
 )
 _END_OF_COMMAND: Final = re.compile(r"""[|;&)}`]["']?\s|^[ "']*\n|`$""")
 _BEFORE_PROGRAM: Final = re.compile(r"(?:^|CMD|SHELL|sh.-\w*c|exec|--|[|;&(\n])[\0 \t]*$")
+"""Text after which the next word is the name of a program."""
 _ADMIN: Final = re.compile(r"(?i)(?:^|[_-])admin$")
 """An option that may take a password, but also an address or a number."""
 _PORT: Final = re.compile(r"[0-9]{1,5}")
 _ASSIGNS: Final = re.compile(r"[=>]|:.|.:")
 """Between an option and its value. A colon alone may join a user and a password."""
 _SHORT: Final = 3
+"""A value up to this length is harmless, except after a secret's option."""
 
 
 def accept_copies(
@@ -122,11 +143,14 @@ def _advise(move: Move, key: str, further: str) -> str:
 
 
 def find_doubts(resolved: Resolved, move: Move, key: str) -> dict[str, int]:
-    """Return the parts of a copy that are not known to be harmless, with their line or word."""
+    """Return the lexemes of a copy that are not known to be harmless, with their line or word.
+
+    `key`: the name of a variable, or one of `WORD_FIELDS`.
+    """
     words, is_command = move.copies().get(key, ()), key in WORD_FIELDS
     service = mapping(resolved.configuration, "services", move.service)
     if is_command and words_of(service, key) is None and key not in move.texts_by_key():
-        return {}  # the image's
+        return {}  # copied from the image, and not from the user's files
     inserted = "\n".join(
         resolved.inputs.get(name, "")
         for name in resolved.inserted_names(move.service, key)
@@ -136,10 +160,10 @@ def find_doubts(resolved: Resolved, move: Move, key: str) -> dict[str, int]:
         "".join(part if isinstance(part, str) else _VALUE for part in word) for word in words
     )
     if is_command:
-        outline = _SHELL_VARIABLE.sub(lambda found: _mask_variable(found, inserted), outline)
+        outline = _SHELL_VARIABLE.sub(lambda match: _mask_variable(match, inserted), outline)
     judge = _Judge(outline, _split_names(resolved.names), inserted, is_command=is_command)
     separator = "\0" if is_command else "\n"
-    return {found[0]: outline.count(separator, 0, found.start()) + 1 for found in judge.run()}
+    return {match[0]: outline.count(separator, 0, match.start()) + 1 for match in judge.run()}
 
 
 @lru_cache(maxsize=1)  # every text of a project is judged with the same names
@@ -147,46 +171,54 @@ def _split_names(names: str) -> frozenset[str]:
     return frozenset(names.splitlines())
 
 
-def _mask_variable(found: re.Match[str], inserted: str) -> str:
+def _mask_variable(match: re.Match[str], inserted: str) -> str:
     """Return what stands for a shell's variable, or for `${NAME:-` before its default."""
-    name = found["braced"] or found["bare"]
-    if found["bare"] and (found[0] in inserted or not (name.isupper() or _is_name(name))):
-        return found[0]  # a password or a hash can contain `$` too
-    if (found["default"] or found["compared"]) and _SECRET_NAME.search(name):
+    name = match["braced"] or match["bare"]
+    if match["bare"] and (match[0] in inserted or not (name.isupper() or _is_name(name))):
+        return match[0]  # a password or a hash can contain `$` too
+    if (match["default"] or match["compared"]) and _SECRET_NAME.search(name):
+        # What follows is a password's default, or is compared with it: judge it as a password.
         return f"{_VALUE} password="
-    return "" if found["default"] else _VALUE
+    return "" if match["default"] else _VALUE
 
 
 class _Judge:
-    """Judges one outline. `names`: those of the project. `inserted`: text from `.env`."""
+    """Judges one outline.
+
+    `names`: the project's services, images, users and the like, which are no secrets. `inserted`:
+    the text that compose took from `.env`.
+    """
 
     def __init__(
         self, outline: str, names: frozenset[str], inserted: str, *, is_command: bool
     ) -> None:
         self._outline, self._names, self._is_command = outline, names, is_command
-        self._inserted = {found[0] for found in _LEXEME.finditer(inserted)}
+        self._inserted = {match[0] for match in _LEXEME.finditer(inserted)}
 
     def run(self) -> Iterator[re.Match[str]]:
         """Yield the lexemes in doubt."""
+        # `option`: the previous lexeme, of which this one may be the value; the text between them
+        # decides. `earlier`: the option of the previous lexeme.
         option, earlier, end = "", "", 0
-        for found in _LEXEME.finditer(self._outline):
-            gap, lexeme = self._outline[end : found.start()], found[0]
-            if "\n" in gap and self._is_option(found):
+        for match in _LEXEME.finditer(self._outline):
+            gap, lexeme = self._outline[end : match.start()], match[0]
+            if "\n" in gap and self._is_option(match):
                 option = ""
             elif gap == ":" and earlier in {"-u", "--user"}:
-                option = "password"
+                option = "password"  # as in `curl -u USER:PASSWORD`
             elif self._is_command:
                 option = _option_in_command(earlier, option, gap)
             elif option[:1] != "-" and not _ASSIGNS.search(gap):
                 option = option if _SECRET_NAME.search(option) else ""
-            if lexeme != _VALUE and not self._is_harmless(found, option):
-                yield found
-            earlier, option, end = option, "" if found["address"] else lexeme, found.end()
+            if lexeme != _VALUE and not self._is_harmless(match, option):
+                yield match
+            earlier, option, end = option, "" if match["address"] else lexeme, match.end()
 
-    def _is_harmless(self, found: re.Match[str], option: str) -> bool:
-        lexeme = found[0]
-        if found["address"]:
-            return _is_harmless_address(lexeme, found["host"], found["path"] or "")
+    def _is_harmless(self, match: re.Match[str], option: str) -> bool:
+        """Judge a lexeme by its own form, and then by whether `option` announces a secret."""
+        lexeme = match[0]
+        if match["address"]:
+            return _is_harmless_address(lexeme, match["host"], match["path"] or "")
         if _SWITCH.fullmatch(lexeme) or lexeme in {"CMD", "CMD-SHELL"}:
             return True
         if lexeme.startswith(("/", "./")) and _is_path(lexeme):
@@ -195,37 +227,40 @@ class _Judge:
             return False  # MySQL's way to give a password
         if lexeme.startswith("-") and _is_name(lexeme):
             return True
+        # MySQL's option for the port.
         if "-P" in {option, lexeme[:2]} and _PORT.fullmatch(lexeme.removeprefix("-P")):
             return True
         if _SECRET_NAME.search(option):
-            return option == "-p" and bool(_NUMBER.fullmatch(lexeme))
-        return self._is_harmless_value(found, option)
+            return option == "-p" and bool(_NUMBER.fullmatch(lexeme))  # a port
+        return self._is_harmless_value(match, option)
 
-    def _is_harmless_value(self, found: re.Match[str], option: str) -> bool:
-        lexeme = found[0].rstrip("/")
+    def _is_harmless_value(self, match: re.Match[str], option: str) -> bool:
+        """Judge a lexeme that follows no secret's option."""
+        lexeme = match[0].rstrip("/")
         if len(lexeme) <= _SHORT or _NUMBER.fullmatch(lexeme) or lexeme in self._names:
             return True
         if _SETTING_NAME.search(option):
             is_login = "/" in lexeme and "user" in option.lower()
             return not (is_login or looks_secret("", lexeme) or _PASSPHRASE.search(lexeme))
-        if self._is_option(found):
+        if self._is_option(match):
             return _is_name(lexeme)
-        if not self._is_command or found[0] in self._inserted or _ADMIN.search(option):
+        # In these places, whatever was not accepted above is in doubt.
+        if not self._is_command or match[0] in self._inserted or _ADMIN.search(option):
             return lexeme == "localhost"
-        if _BEFORE_PROGRAM.search(self._outline[max(0, found.start() - 40) : found.start()]):
+        if _BEFORE_PROGRAM.search(self._outline[max(0, match.start() - 40) : match.start()]):
             return not looks_secret("", lexeme)
         return _is_name(lexeme) and not _PASSWORD_SHAPE.search(lexeme)
 
-    def _is_option(self, found: re.Match[str]) -> bool:
+    def _is_option(self, match: re.Match[str]) -> bool:
         """Return whether a lexeme names an option, a section, a tag or the user of a password."""
-        before = self._outline[max(0, found.start() - 2) : found.start()]
-        after = self._outline[found.end() : found.end() + 40]
+        before = self._outline[max(0, match.start() - 2) : match.start()]
+        after = self._outline[match.end() : match.end() + 40]
         if before.strip("\n") == "[":
             return after.startswith("]\n")
         return before.endswith("<") or bool(
             re.match(r"""["']?[ \t]*:|[ \t]+=|=[^=\s]""", after)
             or (before[-1:] in {"", ";"} and re.match(r"(?: [A-Z]\w+){1,2}=", after))
-            or (found[0].endswith("/") and after.startswith(_VALUE))
+            or (match[0].endswith("/") and after.startswith(_VALUE))
         )
 
 
@@ -241,7 +276,10 @@ def _option_in_command(earlier: str, word: str, gap: str) -> str:
 
 
 def _is_harmless_address(url: str, host: str, path: str) -> bool:
-    """Notification URLs have a token in the host's place, and webhooks have one in the path."""
+    """Return whether an address has no token in it.
+
+    Notification URLs have one in the host's place, and webhooks have one in the path.
+    """
     if "." not in host and looks_secret("", host):
         return False
     is_database = not url.startswith(("http", "ws")) and path.count("/") == 1
@@ -249,6 +287,7 @@ def _is_harmless_address(url: str, host: str, path: str) -> bool:
 
 
 def _is_name(lexeme: str) -> bool:
+    """Return whether a lexeme is made of ordinary words, and not of random characters."""
     parts = re.split(r"[\W_]+", lexeme)
     is_pronounceable = not re.search(r"[b-df-hj-np-tv-xz]{7}", lexeme)
     return all(map(_PART.fullmatch, parts)) and is_pronounceable and not looks_secret("", lexeme)

@@ -1,4 +1,21 @@
-"""Decides how each service gets its credentials, and checks the result with compose."""
+"""Decides how each service gets its credentials, and checks the result with compose.
+
+A container that reads `DB_PASSWORD` from its environment must still get the password once that is a
+file in a volume, and its image is not ours to change. The plan for one service, its *move*, has one
+of these ways for each credential:
+
+    an entry of `secrets:`                the same file, now in the volume
+    a variable that the image is known    its *setting*, such as `POSTGRES_PASSWORD_FILE`, names
+      to read from a file (`images`)      the file
+    any other variable, or an argument    a *wrapper*: a shell reads the file, and then starts
+                                          the original entrypoint
+
+A service for which no way works stays as it is, and the report gives the reason. Inside
+`make_plan`, that reason travels as an InvalidRequest.
+
+The moves become an *override*, a second compose file. How compose merges the two is not taken on
+trust: `check_result` compares its output with the plan.
+"""
 
 import posixpath
 import re
@@ -45,6 +62,7 @@ _USUAL_DIRECTORY: Final = "/run/secrets"
 _OTHER_DIRECTORY: Final = "/run/strongroom"
 _SHELL_NAME: Final = re.compile(r"[A-Za-z_]\w*", re.ASCII)
 _REPLACED: Final = frozenset({"environment", "secrets", "volumes", *WORD_FIELDS})
+"""The fields of a service that the override may change."""
 _EDITED: Final = (
     "it has a further credential, but the override was edited; move your changes to the compose "
     "file, and run this command again"
@@ -52,7 +70,7 @@ _EDITED: Final = (
 
 
 class Left(NamedTuple):
-    """Something that stays as it is."""
+    """Variables or fields of a service that are not moved, and why."""
 
     service: str
     names: tuple[str, ...]
@@ -65,7 +83,9 @@ class Plan:
 
     adoption: Adoption
     new: list[Credential] = field(default_factory=list)
+    """The credentials that this run moves."""
     unmoved: list[Credential] = field(default_factory=list)
+    """Those that it found, but cannot move."""
     left: list[Left] = field(default_factory=list)
     repaired: list[str] = field(default_factory=list)
     """The services whose files change without a new credential."""
@@ -96,42 +116,55 @@ def make_plan(
     *,
     is_edited: bool = False,
 ) -> Plan:
-    """Return `before` with every further credential that can be moved.
+    """Return `before`, the result of earlier runs, with every further credential that can be moved.
 
-    `harmless`: the selectors of `--harmless`. `is_edited`: the override's texts must stay.
+    `inspect`: returns an image by its name, or None if it is not available. `harmless`: the
+    selectors of `--harmless`. `is_edited`: the user has edited the override, so its texts must
+    stay.
     """
     plan = Plan(before)
     moves = {move.service: move for move in before.moves}
     findings = find_credentials(resolved, before.corrections)
     edits = {name: align_copies(resolved, move, findings[name]) for name, move in moves.items()}
-    credentials = [credential for found in findings.values() for credential in found.credentials()]
+    credentials = [
+        credential
+        for own_findings in findings.values()
+        for credential in own_findings.credentials()
+    ]
+    # For all services at once, because several may share a secret.
     name_secrets(resolved.configuration, credentials, before)
-    for name, found in findings.items():
+    for name, own_findings in findings.items():
         earlier, extended = moves.get(name), dict(moves)
         if earlier is not None:
-            _forget_moved(found, earlier)
+            _forget_moved(own_findings, earlier)
             further = {key: words for key, words in edits[name].items() if list_added(words)}
             if is_edited and further:
                 plan.left.append(Left(name, tuple(further), _EDITED))
             else:
-                extended[name] = _add_to_copies(earlier, further, found)
-        planner = _ServicePlanner(resolved, name, found, inspect)
+                extended[name] = _add_to_copies(earlier, further, own_findings)
+        planner = _ServicePlanner(resolved, name, own_findings, inspect)
         try:
             move = planner.plan(extended, before)
-            if found.credentials():
+            if own_findings.credentials():
                 move = accept_copies(resolved, earlier, move, harmless)
         except InvalidRequest as error:
-            if found.credentials():
-                keys = tuple(dict.fromkeys(one.key for one in found.credentials()))
+            if own_findings.credentials():
+                keys = tuple(
+                    dict.fromkeys(credential.key for credential in own_findings.credentials())
+                )
                 plan.left.append(Left(name, keys, error.message))
-                plan.unmoved += found.credentials()
+                plan.unmoved += own_findings.credentials()
         else:
-            if found.credentials():
+            if own_findings.credentials():
                 moves[name] = move.numbered_after(earlier) if earlier else move
-                plan.new += found.credentials()
-                plan.leaked += [one for one in found.added if is_copied(resolved, earlier, one)]
+                plan.new += own_findings.credentials()
+                plan.leaked += [
+                    credential
+                    for credential in own_findings.added
+                    if is_copied(resolved, earlier, credential)
+                ]
         plan.unmoved += planner.unmoved
-        plan.left += [Left(name, (key,), reason) for key, reason in found.unmovable.items()]
+        plan.left += [Left(name, (key,), reason) for key, reason in own_findings.unmovable.items()]
     plan.adoption = replace(before, moves=tuple(moves[name] for name in sorted(moves)))
     plan.left += _find_emptied(resolved, moves)
     return plan
@@ -144,7 +177,10 @@ def wrap_variables(
     inspect: Callable[[str], Image | None],
     harmless: Sequence[str],
 ) -> Move:
-    """Return the move with a wrapper in place of these file settings. Raises InvalidRequest."""
+    """Return the move with a wrapper for these variables, in place of their file settings.
+
+    Raises InvalidRequest.
+    """
     for credential in find_credentials(resolved, Corrections())[move.service].credentials():
         key = credential.key
         if key in {"entrypoint", "healthcheck"} and getattr(move, key) is None:
@@ -160,10 +196,16 @@ def wrap_variables(
 
 def _find_emptied(resolved: Resolved, moves: Mapping[str, Move]) -> Iterator[Left]:
     """Yield the variables that were added after the original of their value was removed."""
-    sources = {one.source for move in moves.values() for one in move.variables}
+    sources = {
+        moved_variable.source for move in moves.values() for moved_variable in move.variables
+    }
     for name, service in project.services_of(resolved.configuration).items():
         written = project.environment_of(project.mapping(resolved.written, "services", name))
-        moved = {one.name for one in moves[name].variables} if name in moves else set()
+        moved = (
+            {moved_variable.name for moved_variable in moves[name].variables}
+            if name in moves
+            else set()
+        )
         for variable, value in project.environment_of(service).items():
             is_moved_source = sources.intersection(project.referenced_names(written.get(variable)))
             is_gone = PLACEHOLDER in (value or "") or (value == "" and is_moved_source)
@@ -172,30 +214,49 @@ def _find_emptied(resolved: Resolved, moves: Mapping[str, Move]) -> Iterator[Lef
                 yield Left(name, (variable,), reason)
 
 
-def _add_to_copies(move: Move, edits: Mapping[str, Aligned], found: Findings) -> Move:
-    """Return the move with these texts, and add their further credentials to `found`."""
+def _add_to_copies(move: Move, edits: Mapping[str, Aligned], findings: Findings) -> Move:
+    """Return the move with these texts, and add their further credentials to `findings`."""
     for key, words in edits.items():
-        found.added += list_added(words)
+        findings.added += list_added(words)
         move = move.with_copy(key, [*map(text_of, words)])
     return move
 
 
-def _forget_moved(found: Findings, move: Move) -> None:
-    moved = {one.name for one in move.variables} | {one.key for one in move.files}
-    found.variables = {name: one for name, one in found.variables.items() if name not in moved}
-    found.words = {key: one for key, one in found.words.items() if getattr(move, key) is None}
-    found.files = [(entry, one) for entry, one in found.files if one.key not in moved]
-    found.unmovable = {key: one for key, one in found.unmovable.items() if key not in moved}
+def _forget_moved(findings: Findings, move: Move) -> None:
+    """Remove from a service's findings what an earlier run has moved."""
+    moved = {item.name for item in move.variables} | {item.key for item in move.files}
+    findings.variables = {
+        name: pieces for name, pieces in findings.variables.items() if name not in moved
+    }
+    findings.words = {
+        key: words for key, words in findings.words.items() if getattr(move, key) is None
+    }
+    findings.files = [
+        (entry, credential) for entry, credential in findings.files if credential.key not in moved
+    ]
+    findings.unmovable = {
+        key: reason for key, reason in findings.unmovable.items() if key not in moved
+    }
 
 
 class _ServicePlanner:
     """Plans one service. It is moved completely or not at all, apart from its `secrets:`."""
 
     def __init__(
-        self, resolved: Resolved, name: str, found: Findings, inspect: Callable[[str], Image | None]
+        self,
+        resolved: Resolved,
+        name: str,
+        findings: Findings,
+        inspect: Callable[[str], Image | None],
     ) -> None:
-        self._resolved, self._name, self._found, self._inspect = resolved, name, found, inspect
+        self._resolved, self._name, self._findings, self._inspect = (
+            resolved,
+            name,
+            findings,
+            inspect,
+        )
         self._service = project.mapping(resolved.configuration, "services", name)
+        # The name that compose gives to an image that it builds.
         built = f"{resolved.configuration.get('name')}-{name}"
         self._image = str(self._service.get("image") or built)
         self.unmoved: list[Credential] = []
@@ -206,23 +267,23 @@ class _ServicePlanner:
             raise InvalidRequest("you excluded it")
         before = moves.get(self._name)
         move = self._plan_files(before, adoption.corrections.prefix or adoption.project)
-        if any(one.name == move.name and one.service != self._name for one in moves.values()):
+        if any(rival.name == move.name and rival.service != self._name for rival in moves.values()):
             raise InvalidRequest(f"another service becomes {move.name} too; rename one of them")
-        if not self._found.credentials():
+        if not self._findings.credentials():
             return move
         if before is None and move.volume in project.mapping(
             self._resolved.configuration, "volumes"
         ):
             raise InvalidRequest(f"the project has a volume {move.volume} already; rename it")
         self._refuse_other_fields()
-        added = [self._plan_variable(*one) for one in self._found.variables.items()]
+        added = [self._plan_variable(*item) for item in self._findings.variables.items()]
         move = replace(move, variables=(*move.variables, *added))
         if move.volume_options and added:
             raise InvalidRequest(
                 "its volume is for the owner of its key files only; add the secret by hand"
             )
-        needs_wrapper = any(not one.setting for one in added) or any(
-            has_secret(self._texts(key)) for key in ("entrypoint", "command")
+        needs_wrapper = any(not variable.setting for variable in added) or any(
+            has_secret(self._texts_of(key)) for key in ("entrypoint", "command")
         )
         if needs_wrapper:
             move = self.wrap(move)
@@ -230,25 +291,28 @@ class _ServicePlanner:
 
     def _plan_files(self, before: Move | None, prefix: str) -> Move:
         """Choose the volume's directory, and move the entries of `secrets:` that can be in it."""
-        entries = [project.mapping(one) for one in project.sequence(self._service.get("secrets"))]
-        movable = [entry for entry, _ in self._found.files if _file_name(entry)]
+        entries = [
+            project.mapping(entry) for entry in project.sequence(self._service.get("secrets"))
+        ]
+        movable = [entry for entry, _ in self._findings.files if _file_name_of(entry)]
         staying = [entry for entry in entries if entry not in movable]
         mounts = [
             *project.sequence(self._service.get("volumes")),
             *project.sequence(self._service.get("configs")),
         ]
-        taken = [str(project.mapping(one).get("target")) for one in mounts] + [
-            *map(_target, staying)
+        taken = [str(project.mapping(mount).get("target")) for mount in mounts] + [
+            *map(_target_of, staying)
         ]
         taken += [
             text.partition(":")[0] for _, text in project.walk_texts(self._service.get("tmpfs"))
         ]
+        # The volume would cover, or collide with, whatever else is mounted in its directory.
         free = [
             directory
             for directory in (_USUAL_DIRECTORY, _OTHER_DIRECTORY)
             if not any(f"{path}/".startswith(f"{directory}/") for path in taken)
         ]
-        for entry, credential in list(self._found.files):
+        for entry, credential in list(self._findings.files):
             if entry not in movable:
                 reason = f"its target is not a plain file name in {_USUAL_DIRECTORY}"
             elif _USUAL_DIRECTORY not in free:
@@ -257,15 +321,21 @@ class _ServicePlanner:
                 reason = "it was added after the service was moved; add it to the service by hand"
             else:
                 continue
-            self._found.files.remove((entry, credential))
-            self._found.unmovable[credential.key] = reason
+            self._findings.files.remove((entry, credential))
+            self._findings.unmovable[credential.key] = reason
             self.unmoved.append(credential)
         if before is not None:
             return before
         if not free:
             raise InvalidRequest(f"it has mounts in both {_USUAL_DIRECTORY} and {_OTHER_DIRECTORY}")
-        files = [SecretFile(one.key, one.secret, _file_name(at)) for at, one in self._found.files]
-        others = [{k: v for k, v in one.items() if isinstance(v, str | int)} for one in staying]
+        files = [
+            SecretFile(credential.key, credential.secret, _file_name_of(entry))
+            for entry, credential in self._findings.files
+        ]
+        others = [
+            {key: value for key, value in entry.items() if isinstance(value, str | int)}
+            for entry in staying
+        ]
         return Move(
             self._name,
             object_name(prefix, self._name),
@@ -276,30 +346,44 @@ class _ServicePlanner:
         )
 
     def _private_file_options(self, files: list[SecretFile]) -> dict[str, str]:
-        """Retain owner and mode of private files: programs refuse keys that others can read."""
+        """Return volume options that retain the owner and mode of private files.
+
+        Programs refuse keys that others can read. The options apply to the whole volume, so there
+        are none unless all credentials are such files, with one owner and mode.
+        """
         entries = [
-            project.mapping(self._resolved.configuration, "secrets", one.key) for one in files
+            project.mapping(self._resolved.configuration, "secrets", file.key) for file in files
         ]
-        found = [Path(str(entry["file"])).stat() for entry in entries if "file" in entry]
-        owners = {(one.st_uid, one.st_gid, stat.S_IMODE(one.st_mode) & 0o444) for one in found}
-        if len(owners) == 1 and len(found) == len(self._found.credentials()):
+        statuses = [Path(str(entry["file"])).stat() for entry in entries if "file" in entry]
+        owners = {
+            (status.st_uid, status.st_gid, stat.S_IMODE(status.st_mode) & 0o444)
+            for status in statuses
+        }
+        if len(owners) == 1 and len(statuses) == len(self._findings.credentials()):
             uid, gid, mode = owners.pop()
             if not mode & stat.S_IROTH:
                 return {"uid": str(uid), "gid": str(gid), "mode": f"{mode:04o}"}
         return {}
 
     def _refuse_other_fields(self) -> None:
-        needles = [self._resolved.needle(one.value) for one in self._found.credentials()]
+        """Raise InvalidRequest if a value is also in a field that the override cannot change."""
+        needles = [
+            self._resolved.needle(credential.value) for credential in self._findings.credentials()
+        ]
         for path, text in project.walk_texts(self._service):
-            if path[0] not in _REPLACED and any(one.is_in(text, path[-1]) for one in needles):
+            if path[0] not in _REPLACED and any(needle.is_in(text, path[-1]) for needle in needles):
                 raise InvalidRequest(
                     f"its `{path[0]}` repeats a value, and cannot read a file; remove it"
                 )
 
     def _plan_variable(self, name: str, pieces: Pieces) -> Variable:
+        """Return a variable with the image's file setting if that is sure to work, else without.
+
+        The image's own entrypoint is what reads the setting, so it must be the one that runs.
+        """
         emptied = (self._name, name) in self._resolved.refilled
         variable = Variable(
-            name, text_of(pieces), self._found.sources.get(name, ""), emptied=emptied
+            name, text_of(pieces), self._findings.sources.get(name, ""), emptied=emptied
         )
         convention = None if "build" in self._service else find_convention(self._image, name)
         if convention is None or project.words_of(self._service, "entrypoint") is not None:
@@ -324,11 +408,11 @@ class _ServicePlanner:
                 "it needs a shell as a wrapper, which drops variables with `.` or `-`"
             )
         if move.entrypoint is not None:
-            command = self._texts("command")
+            command = self._texts_of("command")
             is_new = move.command is None and has_secret(command)
             return replace(move, command=command) if is_new else move
         image = self._require_shell()
-        entrypoint, command = self._texts("entrypoint"), self._texts("command")
+        entrypoint, command = self._texts_of("entrypoint"), self._texts_of("command")
         if entrypoint is None:
             entrypoint = as_texts(image.entrypoint)
             if command is None:
@@ -338,10 +422,14 @@ class _ServicePlanner:
         return replace(move, entrypoint=entrypoint, command=command if inline else None)
 
     def wrap_healthcheck(self, move: Move) -> Move:
-        """The engine starts a healthcheck itself, so it gets nothing from the wrapper."""
+        """Return the move with a wrapper around the healthcheck too, if that may need a value.
+
+        The Docker Engine starts a healthcheck itself, so it gets nothing from the program's
+        wrapper.
+        """
         if move.healthcheck is not None:
             return move
-        test = self._texts("healthcheck")
+        test = self._texts_of("healthcheck")
         if test is None and move.entrypoint is not None:
             test = as_texts(self._require_shell().healthcheck)
         is_disabled = project.mapping(self._service, "healthcheck").get(
@@ -350,20 +438,24 @@ class _ServicePlanner:
         if not test or test[0] == ("NONE",) or is_disabled:
             return move
         words = project.words_of(self._service, "healthcheck") or []
-        reads = any(not one.setting or _mentions(words, one.name) for one in move.variables)
+        reads = any(
+            not variable.setting or _mentions(words, variable.name) for variable in move.variables
+        )
         if not reads and not has_secret(test):
             return move
         if test[0] != ("CMD-SHELL",):
             self._require_shell()
         return replace(move, healthcheck=test)
 
-    def _texts(self, key: str) -> tuple[Text, ...] | None:
-        if key in self._found.words:
-            return tuple(map(text_of, self._found.words[key]))
+    def _texts_of(self, key: str) -> tuple[Text, ...] | None:
+        """Return the words of one of `WORD_FIELDS`, with secrets in place of values, or None."""
+        if key in self._findings.words:
+            return tuple(map(text_of, self._findings.words[key]))
         words = project.words_of(self._service, key)
         return None if words is None else as_texts(tuple(words))
 
     def _require_shell(self) -> Image:
+        """Return the service's image. Raises InvalidRequest if it cannot run a wrapper."""
         cause = "its image is not known to read this from a file"
         if "wasm" in f"{self._service.get('platform')} {self._service.get('runtime')}":
             raise InvalidRequest(f"{cause}, and WebAssembly has no shell for a wrapper")
@@ -380,14 +472,14 @@ class _ServicePlanner:
         return image
 
 
-def _target(entry: project.Tree) -> str:
+def _target_of(entry: project.Tree) -> str:
     return posixpath.join(_USUAL_DIRECTORY, str(entry.get("target") or entry.get("source")))
 
 
-def _file_name(entry: project.Tree) -> str:
+def _file_name_of(entry: project.Tree) -> str:
     """Return the name of a secret's file in /run/secrets; "" if a volume cannot have it."""
     try:
-        return check_target(_target(entry).removeprefix(f"{_USUAL_DIRECTORY}/"))
+        return check_target(_target_of(entry).removeprefix(f"{_USUAL_DIRECTORY}/"))
     except InvalidName:
         return ""
 
@@ -405,21 +497,24 @@ def check_result(resolved: Resolved, plan: Plan, result: project.Tree) -> None:
         planned = service
         if networks:
             planned = {**service, "networks": {**networks, **project.mapping(service, "networks")}}
-        if wrong := next(_differences(planned, after.get(name, {}), moves.get(name)), None):
+        if wrong := next(_find_differences(planned, after.get(name, {}), moves.get(name)), None):
             raise InvalidRequest(
                 f"with the override, `{wrong}` of {name} would not be as planned, and may retain a "
                 f"value; update compose, or add --exclude {name}"
             )
 
 
-def _differences(before: project.Tree, after: project.Tree, move: Move | None) -> Iterator[str]:
+def _find_differences(
+    before: project.Tree, after: project.Tree, move: Move | None
+) -> Iterator[str]:
+    """Yield the fields of a service that differ from what its move should make of `before`."""
     for key in sorted({*before, *after} - (set() if move is None else _REPLACED)):
         if before.get(key) != after.get(key):
             yield key
     if move is None:
         return
     expected = project.environment_of(before) | overridden_environment(move)
-    if _with_values(expected) != _with_values(project.environment_of(after)):
+    if _drop_unset(expected) != _drop_unset(project.environment_of(after)):
         yield "environment"
     words = overridden_words(move)
     for key in WORD_FIELDS:
@@ -436,5 +531,5 @@ def _differences(before: project.Tree, after: project.Tree, move: Move | None) -
         yield "volumes"
 
 
-def _with_values(environment: Mapping[str, str | None]) -> dict[str, str]:
+def _drop_unset(environment: Mapping[str, str | None]) -> dict[str, str]:
     return {name: value for name, value in environment.items() if value is not None}

@@ -1,4 +1,11 @@
-"""The result of a run, as JSON and as text. It has names and places, never a value."""
+"""The report of `strongroom compose adopt`, as JSON and as text.
+
+Adoption has to guess, and it cannot make every credential safe. So besides what was moved, the
+report says what was left, where values still lie on disk, and what the user should check or decide.
+Each `list_` function yields one kind of row or note; `command` collects them into a `Report`.
+
+Reports end up in terminals and logs, so they have names and places, never a value.
+"""
 
 from argparse import Namespace
 from collections import defaultdict
@@ -28,19 +35,22 @@ _COLUMNS: Final[Columns[Mapping[str, object]]] = (
 
 
 class Row(NamedTuple):
-    """A credential of a service."""
+    """One moved credential of a service."""
 
     service: str
     name: str
+    """Its variable, its entry of `secrets:`, or one of `WORD_FIELDS`."""
     secrets: tuple[str, ...]
     way: str
-    """`file`, `wrapper`, `secrets` or `healthcheck`."""
+    """How it is delivered: `file`, `wrapper`, `secrets` or `healthcheck`."""
     detail: str
+    """The same for people."""
     new: bool
+    """Whether this run moves it."""
 
 
 class Report(NamedTuple):
-    """What a run found and did."""
+    """What a run found and did. The fields are the keys of the JSON."""
 
     project: str
     node: str
@@ -48,6 +58,7 @@ class Report(NamedTuple):
     result: str
     """`planned`, `applied`, `removed` or `unchanged`."""
     services: Mapping[str, str]
+    """Name in the compose file -> name in Strongroom."""
     moved: Sequence[Row]
     left: Sequence[Left]
     notes: Sequence[str]
@@ -61,14 +72,17 @@ class Report(NamedTuple):
 def list_rows(moves: Sequence[Move], new: set[tuple[str, str]]) -> Iterator[Row]:
     """Yield a row for each moved credential. `new`: service and name of those of this run."""
     for move in moves:
-        for name, secrets, way, detail in _describe(move):
+        for name, secrets, way, detail in _describe_credentials(move):
             yield Row(move.service, name, secrets, way, detail, (move.service, name) in new)
 
 
-def _describe(move: Move) -> Iterator[tuple[str, tuple[str, ...], str, str]]:
-    for one in move.variables:
-        way = ("file", f"file, by {one.setting}") if one.setting else ("wrapper", "wrapper")
-        yield one.name, secrets_of([one.text]), *way
+def _describe_credentials(move: Move) -> Iterator[tuple[str, tuple[str, ...], str, str]]:
+    """Yield `name`, `secrets`, `way` and `detail` of each `Row` of a service."""
+    for variable in move.variables:
+        way = (
+            ("file", f"file, by {variable.setting}") if variable.setting else ("wrapper", "wrapper")
+        )
+        yield variable.name, secrets_of([variable.text]), *way
     for file in move.files:
         yield file.key, (file.secret,), "secrets", f"file {move.directory}/{file.target}"
     for key in WORD_FIELDS:
@@ -79,7 +93,7 @@ def _describe(move: Move) -> Iterator[tuple[str, tuple[str, ...], str, str]]:
 def list_notes(
     resolved: Resolved, moves: Sequence[Move], originals: Sequence[Original]
 ) -> Iterator[str]:
-    """Yield what the user should know or decide."""
+    """Yield notes on wrappers, on values that are easy to guess, and on values inside others."""
     if wrapped := [move.service for move in moves if move.entrypoint is not None]:
         yield (
             f"{', '.join(wrapped)}: a shell as a wrapper puts the values into the program's "
@@ -96,13 +110,17 @@ def list_notes(
             )
             continue
         needle = resolved.needle(value)
-        outer = {one.secret for one in originals if one.value != value and needle.is_in(one.value)}
+        outer = {
+            original.secret
+            for original in originals
+            if original.value != value and needle.is_in(original.value)
+        }
         for secret in sorted(outer):
             yield f"{secret} contains the value of {names}, and does not follow its rotation"
 
 
 def list_guessed_words(resolved: Resolved, new: Sequence[Credential]) -> Iterator[str]:
-    """Yield the words of commands that may be a name, although they stand where passwords do."""
+    """Yield a note for each word of a command that was taken for a password, but may be a name."""
 
     def names_in(credential: Credential) -> list[str]:
         return resolved.inserted_names(credential.service, credential.key)
@@ -115,7 +133,7 @@ def list_guessed_words(resolved: Resolved, new: Sequence[Credential]) -> Iterato
         if credential.value not in map(resolved.inputs.get, names_in(credential))
     )
     for service, key, secret in dict.fromkeys(
-        (one.service, one.key, one.secret) for one in guessed
+        (guess.service, guess.key, guess.secret) for guess in guessed
     ):
         yield (
             f"{service} ({key}): a word after an option such as -p or -a is taken for the value of "
@@ -155,7 +173,7 @@ def list_exec_notes(moves: Sequence[Move], compose: str) -> Iterator[str]:
 
 
 def list_equal_secrets(moves: Sequence[Move], originals: Sequence[Original]) -> Iterator[str]:
-    """Yield the flags that merge secrets with the same original."""
+    """Yield a note for each value that became several secrets, with the flag that merges them."""
     selectors = {row.secrets: f"{row.service}.{row.name}" for row in list_rows(moves, set())}
     for secrets in _group_by_value(originals).values():
         first, *others = sorted(secrets)
@@ -170,8 +188,12 @@ def list_equal_secrets(moves: Sequence[Move], originals: Sequence[Original]) -> 
 def list_chance_sharing(
     resolved: Resolved, moves: Sequence[Move], originals: Sequence[Original]
 ) -> Iterator[str]:
-    """Yield the variables that an earlier run gave a secret for an equal placeholder alone."""
-    stand_ins = {one.secret for one in originals if resolved.is_stand_in(one.value)}
+    """Yield a note for each variable that may share a secret by mistake.
+
+    An earlier run may have joined two variables only because both had a placeholder such as
+    `changeme`.
+    """
+    stand_ins = {original.secret for original in originals if resolved.is_stand_in(original.value)}
     for move in moves:
         for variable in move.variables:
             match variable.text:
@@ -218,16 +240,17 @@ def print_report(args: Namespace, report: Report, following: NextSteps | None = 
             say(name)
     elif args.format == "json":
         objects = {
-            "moved": [one._asdict() for one in report.moved],
-            "left": [one._asdict() for one in report.left],
-            "rotations": [one._asdict() for one in report.rotations],
-            "scripts": [one._asdict() for one in report.scripts],
-            "on_disk": [one._asdict() for one in report.on_disk],
+            "moved": [row._asdict() for row in report.moved],
+            "left": [left._asdict() for left in report.left],
+            "rotations": [rotation._asdict() for rotation in report.rotations],
+            "scripts": [script._asdict() for script in report.scripts],
+            "on_disk": [place._asdict() for place in report.on_disk],
         }
         print_json(report._asdict() | objects)
     else:
         following = following or NextSteps()
-        if is_for_people(args):  # who read each thing once
+        if is_for_people(args):
+            # Say nothing twice: not as a note and a step, nor as a step and a command.
             steps = [step for step in report.next_steps if step not in following.sentences]
             notes = [note for note in report.notes if note not in steps]
             report = report._replace(notes=notes, next_steps=steps)
@@ -241,9 +264,9 @@ def _print_text(args: Namespace, report: Report) -> None:
         say("")
         print_rows(args, [row._asdict() for row in report.moved], _COLUMNS, exact=True)
     sections = {
-        "to rotate": [f"{one.secret}: {one.advice}" for one in report.rotations],
+        "to rotate": [f"{rotation.secret}: {rotation.advice}" for rotation in report.rotations],
         "left as it is": [
-            f"{one.service} ({', '.join(one.names)}): {one.reason}" for one in report.left
+            f"{left.service} ({', '.join(left.names)}): {left.reason}" for left in report.left
         ],
         "notes": report.notes,
         "scripts that use a moved name": list_reader_lines(report.scripts),

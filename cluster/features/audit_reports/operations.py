@@ -1,12 +1,22 @@
 """The audit for operators: reads and verifies it, its exported files and its signed checkpoints.
 
-A read is itself audited before it is answered. A verification reports contradictions; the start
-check and the audit duty act on them. No entry has a field that could hold a secret value.
-`store.audit_export` defines the format of the files, which only local root reads.
+An audit log is worth little if whoever can write the store can also edit it. So its entries are
+stored in *links*, each with the digest of the one before, which form *chains*; and the links say
+which records should exist. Each class here answers one question:
 
-The chains alone cannot show that their newest links were cut off together with the records they
-describe. A signed checkpoint that is kept outside the cluster shows it. `pki.audit_statement`
-defines its file and verifies the signature. Source: ADR 0011.
+    AuditQuery        What happened, and do the chains and the records still agree?
+    AuditArchives     What happened earlier? A *trim* moves old links to export files.
+    AuditStatements   Is this still the history that we saw last time?
+
+The chains alone cannot answer the last one: they look whole if their newest links were cut off
+together with the records that they describe. So an operator keeps a *signed checkpoint*, in the
+code a *statement*, outside the cluster. A plain *checkpoint* is something else: the record in the
+store of where the last trim ended.
+
+A read is itself audited before it is answered. A verification only reports contradictions; the
+start check and the audit duty act on them. No entry has a field that could hold a secret value.
+`store.audit_export` defines the export files, which only local root reads, and
+`pki.audit_statement` defines the statement's file and verifies its signature. Source: ADR 0011.
 """
 
 import asyncio
@@ -56,9 +66,10 @@ READERS: Final = 16
 VERIFIERS: Final = 6
 """Verifications that run or wait: they run one by one, and each reads the whole store."""
 RESERVED: Final = 2
-"""Slots reserved for admins, of either."""
+"""How many of the `READERS`, and of the `VERIFIERS`, are reserved for admins."""
 _TERM: Final = re.compile(r"[A-Za-z0-9._:/@\[\]-]{1,200}")
 _END: Final = 2**62
+"""A position after every link."""
 
 LINKS_AT_ONCE: Final = 200
 Sign = Callable[[AuditStatement], bytes]
@@ -94,7 +105,7 @@ class AuditFilter:
         callers, actions, resources = [entry.caller], [entry.action], [entry.resource]
         if delivery is not None:
             callers.append(f"node/{delivery.node}")
-            actions += (f"{one.partition('/')[0]}.issue" for one in delivery.resources)
+            actions += (f"{resource.partition('/')[0]}.issue" for resource in delivery.resources)
             resources += delivery.resources
         elif entry.action == Action.SECRET_COMPARE and entry.allowed:
             resources += (f"secret/{name}" for name in compared_names(entry.detail))
@@ -103,9 +114,12 @@ class AuditFilter:
         return (
             (self.since is None or entry.at >= self.since)
             and (self.until is None or entry.at < self.until)
-            and (not self.caller or any(_ends(one, self.caller) for one in callers))
-            and (not self.action or any(_begins(one, self.action, ".") for one in actions))
-            and (not self.resource or any(_begins(one, self.resource, "/") for one in resources))
+            and (not self.caller or any(_matches_end(name, self.caller) for name in callers))
+            and (not self.action or any(_matches_start(name, self.action, ".") for name in actions))
+            and (
+                not self.resource
+                or any(_matches_start(name, self.resource, "/") for name in resources)
+            )
             and (not self.request_id or entry.request_id == self.request_id)
             and not (self.refused and entry.allowed)
         )
@@ -124,7 +138,8 @@ class AuditQuery:
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
         self._index = AuditIndex(requests.store)
-        self._noted: dict[tuple[str, str], float] = {}
+        self._audited_at: dict[tuple[str, str], float] = {}
+        """Caller and query -> when it was last audited, in monotonic time."""
         self._verifying = asyncio.Lock()
         self._readers = FairSlots(READERS, RESERVED)
         self._verifiers = FairSlots(VERIFIERS, RESERVED, each=2)
@@ -147,30 +162,34 @@ class AuditQuery:
         """
         busy = "too many requests read the audit on this manager; try again later"
         with self._readers.occupy(principal, busy):
-            await self._record(principal, f"read {wanted}".rstrip())
-            page = await self._found(wanted, newest=newest, cursor=cursor, limit=limit)
+            await self._audit_read(principal, f"read {wanted}".rstrip())
+            page = await self._search(wanted, newest=newest, cursor=cursor, limit=limit)
         return {**page, "checkpoint": _checkpoint_response(checkpoint_of(self._requests.store))}
 
-    async def _found(
+    async def _search(
         self, wanted: AuditFilter, *, newest: bool, cursor: int | None, limit: int
     ) -> api.AuditPosition:
+        """Return the matching entries of the next `SCAN_LINKS` links, or fewer if `limit` is
+        reached.
+
+        A page ends only between two links, so it can have a few more entries than `limit`.
+        """
         up_to = await self._index.refresh()
         entries: list[api.AuditLogEntry] = []
-        places = self._places(newest=newest, cursor=cursor)
+        places = self._list_places(newest=newest, cursor=cursor)
         names = DeliveryNames(self._requests.store.view)
         at: int | None = None
-        for run in _runs(places):
-            found = await self._index.read(run)
-            for placed in reversed(found) if newest else found:
+        for run in _split_into_runs(places):
+            links = await self._index.read(run)
+            for placed in reversed(links) if newest else links:
                 entries += _matching_entries(placed, wanted, names, newest=newest)
                 at = placed.position
                 if len(entries) >= min(limit, MAX_ENTRIES):
-                    return _page(entries, at, up_to)
-        return _page(entries, at if len(places) == SCAN_LINKS else None, up_to)
+                    return _page_response(entries, at, up_to)
+        return _page_response(entries, at if len(places) == SCAN_LINKS else None, up_to)
 
     async def verify(self, principal: Principal) -> api.AuditVerdict:
-        """Recompute every chain from the checkpoint on, compare every record with them, and return
-        the verdict.
+        """Return whether all chains are whole since the last trim, and all records agree with them.
 
         Raises PermissionDenied, and Unavailable if the engine cannot be read.
         """
@@ -184,16 +203,19 @@ class AuditQuery:
         """
         busy = "too many requests verify the audit on this manager; try again later"
         with self._verifiers.occupy(principal, busy):
-            await self._record(principal, detail)
+            await self._audit_read(principal, detail)
             async with self._verifying:
-                chains = await self._intact_summary()
+                chains = await self._summarize_between_trims()
                 # Records that were rolled back while this manager ran are in its list of faults:
                 # it keeps the newer ones in memory.
                 faults = [(fault.kind, fault.what) for fault in self._requests.store.view.faults]
                 chains.wrong += [fault for fault in faults if fault not in chains.wrong]
                 return chains
 
-    async def _intact_summary(self) -> ChainSummary:
+    async def _summarize_between_trims(self) -> ChainSummary:
+        """Summarize the chains, and again if a trim deleted links meanwhile, which looks like
+        damage.
+        """
         store = self._requests.store
         while True:
             await store.barrier()
@@ -205,34 +227,37 @@ class AuditQuery:
             if checkpoint_of(store) == chains.checkpoint:
                 return chains
 
-    def _places(self, *, newest: bool, cursor: int | None) -> list[Place]:
+    def _list_places(self, *, newest: bool, cursor: int | None) -> list[Place]:
         if newest:
             before = _END if cursor is None else cursor
             return list(self._index.newest_first(before, SCAN_LINKS))
         return list(self._index.oldest_first(cursor or 0, SCAN_LINKS))
 
-    async def _record(self, principal: Principal, detail: str) -> None:
+    async def _audit_read(self, principal: Principal, detail: str) -> None:
+        """Check the caller's right to read, and audit the read unless it repeats a recent one."""
         self._requests.check(principal, Action.AUDIT_READ, RESOURCE)
         now_s = self._requests.clock.monotonic_s()
         key = (principal.name, detail)
-        noted_s = self._noted.get(key)
-        if noted_s is not None and now_s - noted_s < AUDIT_INTERVAL_S:
+        audited_s = self._audited_at.get(key)
+        if audited_s is not None and now_s - audited_s < AUDIT_INTERVAL_S:
             return
         now = self._requests.clock.now()
         entry = authorize(principal, Action.AUDIT_READ, RESOURCE, now, detail)
         await self._requests.store.commit(Write((), (entry,)))
-        if len(self._noted) >= MAX_REMEMBERED_QUERIES:
+        if len(self._audited_at) >= MAX_REMEMBERED_QUERIES:
             # Clearing only means that the next read of each caller is audited again.
-            self._noted.clear()
-        self._noted[key] = now_s
+            self._audited_at.clear()
+        self._audited_at[key] = now_s
 
 
-def _runs(places: list[Place]) -> Iterator[list[Place]]:
+def _split_into_runs(places: list[Place]) -> Iterator[list[Place]]:
     for start in range(0, len(places), MAX_RUN):
         yield places[start : start + MAX_RUN]
 
 
-def _page(entries: list[api.AuditLogEntry], at: int | None, up_to: int) -> api.AuditPosition:
+def _page_response(
+    entries: list[api.AuditLogEntry], at: int | None, up_to: int
+) -> api.AuditPosition:
     return {"entries": entries, "next": at, "up_to": up_to}
 
 
@@ -240,12 +265,12 @@ def _matching_entries(
     placed: Placed, wanted: AuditFilter, names: DeliveryNames, *, newest: bool
 ) -> list[api.AuditLogEntry]:
     """Return the matching entries of a link, each with its place in its chain."""
-    found: list[api.AuditLogEntry] = []
+    matching: list[api.AuditLogEntry] = []
     for entry in placed.link.entries:
         delivery = names.delivery_of(entry)
         if wanted.matches(entry, delivery):
-            found.append(_entry_response(placed.link, entry, delivery, placed.position))
-    return found[::-1] if newest else found
+            matching.append(_entry_response(placed.link, entry, delivery, placed.position))
+    return matching[::-1] if newest else matching
 
 
 def _entry_response(
@@ -299,11 +324,11 @@ def _checkpoint_response(checkpoint: AuditCheckpointRecord | None) -> api.AuditC
     }
 
 
-def _ends(text: str, wanted: str) -> bool:
+def _matches_end(text: str, wanted: str) -> bool:
     return text == wanted or text.endswith(f"/{wanted}")
 
 
-def _begins(text: str, wanted: str, separator: str) -> bool:
+def _matches_start(text: str, wanted: str, separator: str) -> bool:
     return text == wanted or text.startswith(f"{wanted}{separator}")
 
 
@@ -317,7 +342,7 @@ class AuditArchives:
 
     async def verify(self) -> api.ArchiveList:
         """Return every file with its verdict, for local root."""
-        await self._record("verify archives")
+        await self._audit_read("verify archives")
         checkpoint = checkpoint_of(self.requests.store)
         judged = await asyncio.to_thread(
             audit_export.verify_archive,
@@ -328,14 +353,14 @@ class AuditArchives:
             self._former_root_keys(),
         )
         judged = [
-            audit_export.Archived(one.name, wrong=why)
-            if (why := await self._find_forgery(one.name))
-            else one
-            for one in judged
+            audit_export.Archived(archive.name, wrong=why)
+            if (why := await self._find_forgery(archive.name))
+            else archive
+            for archive in judged
         ]
         return {
-            "archives": [_archive_response(one) for one in judged],
-            "whole": not any(one.wrong for one in judged),
+            "archives": [_archive_response(archive) for archive in judged],
+            "whole": not any(archive.wrong for archive in judged),
         }
 
     async def entries(self, name: str) -> AsyncIterator[api.AuditLogEntry]:
@@ -345,18 +370,19 @@ class AuditArchives:
         link: the entries yielded before it are verified.
         """
         path = audit_export.archive_path(self.directory, name)
-        await self._record(f"export {name}")
+        await self._audit_read(f"export {name}")
         if why := await self._find_forgery(name):
             raise AuditChainBroken(f"this audit export is not accepted: {why}")
         former = self._former_root_keys()
         links = audit_export.ExportReader(path, self.requests.store.root_key, former=former).links()
         names = DeliveryNames(self.requests.store.view)
-        while some := await asyncio.to_thread(_some, links):
-            for link in some:
+        while batch := await asyncio.to_thread(_read_some, links):
+            for link in batch:
                 for entry in link.entries:
                     yield _entry_response(link, entry, names.delivery_of(entry))
 
     async def _find_forgery(self, name: str) -> str:
+        """Return why an export from before new authorities cannot be trusted, or ""."""
         store = self.requests.store
         keys = {one.record.id: SecretBytes(one.record.key) for one in store.view.root_keys.values()}
         formers = store.cluster.former_authorities
@@ -368,26 +394,26 @@ class AuditArchives:
         records = self.requests.store.view.root_keys.values()
         return [SecretBytes(stored.record.key) for stored in records]
 
-    async def _record(self, detail: str) -> None:
+    async def _audit_read(self, detail: str) -> None:
         now = self.requests.clock.now()
         entry = authorize(LOCAL_ROOT, Action.AUDIT_READ, RESOURCE, now, detail)
         await self.requests.store.commit(Write((), (entry,)))
 
 
-def _some(links: Iterator[AuditRecord]) -> list[AuditRecord]:
+def _read_some(links: Iterator[AuditRecord]) -> list[AuditRecord]:
     return list(islice(links, LINKS_AT_ONCE))
 
 
-def _archive_response(one: audit_export.Archived) -> api.Archive:
-    end = one.checkpoint
+def _archive_response(archive: audit_export.Archived) -> api.Archive:
+    end = archive.checkpoint
     return {
-        "name": one.name,
-        "verdict": "broken" if one.wrong else "whole",
-        "links": one.links,
+        "name": archive.name,
+        "verdict": "broken" if archive.wrong else "whole",
+        "links": archive.links,
         "number": None if end is None else end.number,
         "up_to": None if end is None else iso_time(end.at),
-        "follows": one.behind,
-        "why": one.wrong,
+        "follows": archive.behind,
+        "why": archive.wrong,
     }
 
 
@@ -413,13 +439,13 @@ class AuditStatements:
                 "no checkpoint is signed: the store does not match its audit; run "
                 "`strongroom audit verify`"
             )
-        return self.sign(self._statement(chains))
+        return self.sign(self._create_statement(chains))
 
     async def compare(self, principal: Principal, file: bytes) -> api.AuditVerdict:
-        """Verify the audit as `AuditQuery.verify` does, and that the store still holds every link
-        in a signed checkpoint; return the verdict on both.
+        """Verify the audit as `AuditQuery.verify` does, and compare it with a signed checkpoint.
 
-        Raises the errors of `make` and `verify_statement`, and InvalidRequest for another
+        The store must still have every link that the checkpoint covers, unless a trim has removed
+        it. Raises the errors of `make` and `verify_statement`, and InvalidRequest for another
         cluster's checkpoint.
         """
         chains = await self.audit.chain_summary(principal, "verify against a checkpoint")
@@ -429,25 +455,30 @@ class AuditStatements:
         statement = former or verify_statement(file, bundle.control, cluster.trust_domain)
         if statement.cluster_id != cluster.cluster_id:
             raise InvalidRequest("the checkpoint is signed by a manager of another cluster")
-        forgotten = [h.chain for h in statement.chains if _is_forgotten(h, statement, chains)]
+        forgotten = [
+            head.chain for head in statement.chains if _is_forgotten(head, statement, chains)
+        ]
         lost = [
             what
             for head in statement.chains
             if head.chain not in forgotten
-            if (what := await self._lost(head, chains)) is not None
+            if (what := await self._explain_lost_links(head, chains)) is not None
         ]
         if lost:
-            # Links are deleted only after a checkpoint is committed, so a barrier shows a new one.
+            # A trim may have deleted them since the summary. It commits its checkpoint first, so
+            # after a barrier that would be visible.
             await self.store.barrier()
             if checkpoint_of(self.store) != chains.checkpoint:
                 raise Unavailable("the audit was trimmed while it was read; try again")
-        chains.wrong += [(AUDIT, what) for what in (*self._rolled_back(statement, chains), *lost)]
+        chains.wrong += [
+            (AUDIT, what) for what in (*self._list_signs_of_rollback(statement, chains), *lost)
+        ]
         compared = _compared_response(statement, forgotten)
         if former is not None:
             compared["former_authority"] = True
         return {**verdict(chains), "compared": compared}
 
-    def _statement(self, chains: ChainSummary) -> AuditStatement:
+    def _create_statement(self, chains: ChainSummary) -> AuditStatement:
         cluster = self.store.cluster
         return AuditStatement(
             cluster_id=cluster.cluster_id,
@@ -464,26 +495,26 @@ class AuditStatements:
             ),
         )
 
-    def _rolled_back(self, statement: AuditStatement, chains: ChainSummary) -> list[str]:
+    def _list_signs_of_rollback(self, statement: AuditStatement, chains: ChainSummary) -> list[str]:
         """Return every sign that the store is older than the statement."""
         present = self.store.incarnation
         number = 0 if chains.checkpoint is None else chains.checkpoint.number
-        found = []
+        signs = []
         if not present.supersedes(statement.incarnation):
-            found.append("the store is of an earlier incarnation than the signed checkpoint")
+            signs.append("the store is of an earlier incarnation than the signed checkpoint")
         elif present == statement.incarnation and chains.revision < statement.revision:
-            found.append(
+            signs.append(
                 f"the store was rolled back: it is at revision {chains.revision}, the signed "
                 f"checkpoint at {statement.revision}"
             )
         if number < statement.checkpoint:
-            found.append("the store was rolled back to before a trim in the signed checkpoint")
-        return found
+            signs.append("the store was rolled back to before a trim in the signed checkpoint")
+        return signs
 
-    async def _lost(self, head: StatedHead, chains: ChainSummary) -> str | None:
-        """Return which links of a chain in the statement the store lacks, or None."""
+    async def _explain_lost_links(self, head: StatedHead, chains: ChainSummary) -> str | None:
+        """Return how the store's chain differs from its end in the statement, or None."""
         heads = () if chains.checkpoint is None else chains.checkpoint.heads
-        trimmed_head = next((one for one in heads if one.stream == head.chain), None)
+        trimmed_head = next((trimmed for trimmed in heads if trimmed.stream == head.chain), None)
         last = chains.heads[head.chain].sequence if head.chain in chains.heads else 0
         if trimmed_head is not None:
             last = max(last, trimmed_head.sequence)
@@ -495,12 +526,12 @@ class AuditStatements:
         if trimmed_head is not None and head.last_link == trimmed_head.sequence:
             digest = trimmed_head.digest.hex()
         else:
-            digest = await self._digest(head)
+            digest = await self._fetch_digest(head)
         if digest != head.digest:
             return f"link {head.last_link} of {head.chain} is not the one in the signed checkpoint"
         return None
 
-    async def _digest(self, head: StatedHead) -> str:
+    async def _fetch_digest(self, head: StatedHead) -> str:
         """Return the digest of a link in the store, or "" if it cannot be read."""
         entry = await self.store.engine.read(
             self.store.keyring.stream_key(head.chain, head.last_link)
