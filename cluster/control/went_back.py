@@ -1,6 +1,7 @@
 """Suspends a node that shows that the store went back in time, before it gets a manifest.
 
-`rules.lost_writes` finds the evidence, and `rules.went_back` has the records. Source: ADR 0034.
+`rules.exposure.lost_writes` finds the evidence, and `rules.recovery.nodes_ahead` has the records.
+Source: ADR 0034.
 """
 
 from collections.abc import Callable

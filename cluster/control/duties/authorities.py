@@ -1,7 +1,7 @@
 """The duty that carries a rotation of an authority from step to step.
 
 Runs on the manager that holds the duties. Each step is one write, decided from the records, so the
-next holder continues where this one stopped. `rules.authorities` has the steps.
+next holder continues where this one stopped. `rules.identity.authorities` has the steps.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """The part of the rotation duty that carries out revocations which no open rotation owns.
 
 As in a rotation, each call is recorded before it is made, and is repeated with the same operation
-id until it succeeds. `rules.revocations` decides when. Source:
+id until it succeeds. `rules.rotations.revocations` decides when. Source:
 docs/how-to/hooks.md#owed-revocations.
 """
 

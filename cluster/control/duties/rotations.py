@@ -3,7 +3,8 @@
 The manager that holds the placement duty runs it. Each round starts the rotations that are due and
 makes the next move of every unfinished one, or attempts a revocation that is owed. Each move is an
 asyncio task of its own, one at a time for a secret, so a hook that hangs delays only its own
-secret. `rules.rotation` decides the moves. Source: docs/how-to/hooks.md#steps-of-a-rotation.
+secret. `rules.rotations.rotation` decides the moves. Source:
+docs/how-to/hooks.md#steps-of-a-rotation.
 """
 
 import asyncio

@@ -10,7 +10,7 @@ committed. Marks are computed from receipts and versions alone and are stored wi
 secret must be rotated while its live version is marked, so a rotation ends this, and a rollback to
 a marked version starts it again. No progress is stored: repeating an eviction does what is left.
 Other versions with the same value count as held (`exposed_values`), and so do the files that the
-node reported after a restore (`rules.lost_exposure`).
+node reported after a restore (`rules.exposure.lost_exposure`).
 """
 
 import hashlib
