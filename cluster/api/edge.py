@@ -162,9 +162,7 @@ class Edge:
     def _digest(self, content: bytes) -> str:
         """Return a keyed digest: from a plain one, a reader of the store could guess short
         values."""
-        return self.store.keyring.engine_key(
-            "request-digest", hashlib.sha256(content).hexdigest()
-        ).hex()
+        return self.store.engine_key("request-digest", hashlib.sha256(content).hexdigest()).hex()
 
     @asynccontextmanager
     async def waiting(self, principal: Principal, wait_s: float) -> AsyncIterator[None]:

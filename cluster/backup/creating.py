@@ -36,6 +36,7 @@ from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import recovery_keys as api
 from strongroom.cluster.protocol.api.backup_files import BackupsDue, StoredBackup
 from strongroom.cluster.protocol.ids import Revision
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal import aead, kept_key
 from strongroom.cluster.seal.envelope import seal_record
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3, Keyring
@@ -385,7 +386,7 @@ class RecoveryKeys:
             record = RecoveryKeyRecord(
                 id=key_id,
                 public_key=body.public_key,
-                proof_key=body.proof_key,
+                proof_key=SecretBytes(body.proof_key),
                 created_at=self._requests.clock.now_s(),
                 created_by=context.principal.name,
             )

@@ -39,8 +39,8 @@ def digest_keys_by_type(store: SealedStore) -> dict[str, str]:
     recovery_keys = (stored.record for stored in view.recovery_keys.values())
     return {
         "root key": _digest([str(cluster.root_key_at)]),
-        "record key": _digest([str(store.keyring.current)]),
-        "unlock keys": _digest(verifier.hex() for verifier in verifiers),
+        "record key": _digest([str(store.key_epoch)]),
+        "unlock keys": _digest(verifier.reveal().hex() for verifier in verifiers),
         "recovery keys": _digest(key.id for key in recovery_keys if not key.waiting),
         "certificate authorities": _digest(f"{one.id} {one.active}" for one in authorities),
     }

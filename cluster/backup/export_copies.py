@@ -142,7 +142,7 @@ class ExportCopies:
             own = await asyncio.to_thread(list_exports, self.directory)
             if find_first_gap(own) > through and self._has_newest(own):
                 return True
-            former = [SecretBytes(stored.record.key) for stored in store.view.root_keys.values()]
+            former = [stored.record.key for stored in store.view.root_keys.values()]
             peer = _Peer(manager.api_address, self.create_context(), store.cluster.trust_domain)
             offered = await asyncio.to_thread(peer.list_exports)
             for export in self._select_missing(own, offered, through):

@@ -120,9 +120,8 @@ def seal_root_key(
             for half in unlock_keys
         ]
     for record in recovery_keys:
-        proof = SecretBytes(record.proof_key)
         sealed = kept_key.seal(
-            record.public_key, proof, _PURPOSE, _SLOT_INFO, root_key, head, entropy
+            record.public_key, record.proof_key, _PURPOSE, _SLOT_INFO, root_key, head, entropy
         )
         slots.append(KeySlot(record.id, sealed))
     return tuple(slots)

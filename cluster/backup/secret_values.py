@@ -25,5 +25,5 @@ def read_verified_values(
         if sealed.kind == Kind.SECRET_VALUE:
             record = decode(Kind.SECRET_VALUE, backup.open_entry(sealed).plaintext)
             if isinstance(record, SecretValueRecord) and record.id in wanted:
-                found[wanted[record.id]] = SecretBytes(record.value)
+                found[wanted[record.id]] = record.value
     return found

@@ -98,7 +98,7 @@ class Presence:
         self.acks.note_sent(session.node_id)
         self.lost.note_session(session.assignments.lost)
         session.agent = (hello.boot_id, *(key.public_key for key in hello.envelope_keys))
-        has_format_2 = self.store.keyring.format >= FORMAT_2
+        has_format_2 = self.store.view.format >= FORMAT_2
         status = NodeStatusRecord(
             id=session.node_id,
             state=NodeState.READY,
@@ -121,7 +121,7 @@ class Presence:
 
     def _write_ready(self, session: "AgentSession", status: NodeStatusRecord, view: View) -> Write:
         before = view.node_statuses.get(status.id)
-        if self.store.keyring.format < FORMAT_2:
+        if self.store.view.format < FORMAT_2:
             return _write(before, status)
         seen = before.record if before is not None else None
         lost = seen.lost if seen is not None else ()
@@ -215,7 +215,7 @@ class Presence:
     async def record_rival(self, session: "AgentSession") -> None:
         """Record a session as the node's rival, after it answered although a newer one is open."""
         log.warning("node.two_agents", node_id=session.node_id, address=session.address)
-        if self.store.keyring.format < FORMAT_2:
+        if self.store.view.format < FORMAT_2:
             return
 
         def decide(view: View) -> Write | None:

@@ -101,13 +101,13 @@ class ManagerAdmission:
         `reads`: the newest store format that the joining manager's release can read. `etcd`: the
         version of its etcd, if its release sends it.
         """
-        if reads < self.store.keyring.format:
+        if reads < self.store.view.format:
             raise errors.Conflict(
                 "this cluster's store cannot be read by the release of the joining manager; join "
                 "with the release that the other managers run"
             )
         # Checked before the token is used up.
-        if not is_unlock_key(self.store.cluster, request.unlock_verifier):
+        if not is_unlock_key(self.store.cluster, SecretBytes(request.unlock_verifier)):
             raise errors.PermissionDenied(
                 "the unlock key is not this cluster's; use a key that `strongroom key unlock ls` "
                 "shows"

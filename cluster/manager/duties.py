@@ -109,7 +109,7 @@ class Writability:
 
     def __post_init__(self) -> None:
         self._last_success_s = self.clock.monotonic_s()
-        self._key = self.store.keyring.stream_key(f"writable/{self.manager_id}", 0)
+        self._key = self.store.stream_key(f"writable/{self.manager_id}", 0)
 
     async def run(self, slow_writes: SlowWrites) -> None:
         """Test repeatedly until cancelled."""
@@ -234,7 +234,7 @@ class Duties:
     """Trims the audit; None if there is no directory for exports."""
     hooks: HookDirectory = field(default_factory=HookDirectory)
     entropy: Entropy = field(default_factory=Entropy)
-    root_key: RootKeyShares | None = None
+    root_key_shares: RootKeyShares | None = None
     """None where the root key cannot be replaced."""
     is_able: Callable[[], bool] = lambda: True
     """Whether this manager can write, and is not damaged beside an intact one; if not,
@@ -322,9 +322,9 @@ class Duties:
             return ()
         duty = AuditDuty(self.trim, self.clock, self.principal, (guard,))
         audit = self._start("audit", duty.run)
-        if self.root_key is None:
+        if self.root_key_shares is None:
             return (audit,)
-        root_key = RootKeyDuty(holder, self.root_key, duty.look_soon)
+        root_key = RootKeyDuty(holder, self.root_key_shares, duty.look_soon)
         return audit, self._start("root-key", root_key.run)
 
     def _start(self, name: str, run: Callable[[], Awaitable[None]]) -> asyncio.Task[None]:

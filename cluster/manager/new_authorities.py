@@ -20,7 +20,6 @@ The result has the newest store format, whatever the backup has: it needs fields
 older manager belongs to it. Source: docs/how-to/disasters.md#restore-after-a-theft.
 """
 
-import hmac
 from collections.abc import Generator, Iterator
 from dataclasses import dataclass, field
 from hashlib import sha256
@@ -109,7 +108,7 @@ class _Survey:
             case ManagerRecord():
                 self.manager_id = record.id
             case secrets.SecretValueRecord():
-                self.digests[record.id] = keyring.value_digest(SecretBytes(record.value))
+                self.digests[record.id] = keyring.value_digest(record.value)
             case ExposedValueRecord():
                 self.recorded.add(record.id)
             case NameRecord() if record.id == waiting_rights_format2.PARKED_KEYS_ID:
@@ -150,7 +149,7 @@ class RekeyedBackup(OpenBackup):
         survey.read(backup, keyring)
         known = (*old.unlock_keys, *old.waiting_unlock_keys, *survey.parked.unlock_keys)
         verifiers = (old.unlock_verifier, *(key.verifier for key in known))
-        if any(hmac.compare_digest(half.verifier, verifier) for verifier in verifiers):
+        if half.verifier in verifiers:
             raise InvalidRequest("new authorities need a new unlock key, not one of the backup")
         cluster = replace(
             old,
@@ -275,7 +274,7 @@ def _former(
         root_key_ids=(*survey.root_key_ids, root_key_id(backup.root_key)),
         checkpoint_number=0 if checkpoint is None else checkpoint.number,
         checkpoint_digest=b"" if checkpoint is None else digest_checkpoint(checkpoint),
-        index_key=backup.keyring.index_key.reveal() if has_destroyed_values else b"",
+        index_key=backup.keyring.index_key if has_destroyed_values else SecretBytes(b""),
     )
 
 

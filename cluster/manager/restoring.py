@@ -202,7 +202,7 @@ class Restorer:
         """Store the backup's root key, which opens the audit archives of its time."""
         if store.view.format >= FORMAT_2:
             now_s = self.clock.now_s()
-            former = RootKeyRecord(id=root_key_id(key), key=key.reveal(), replaced_at=now_s)
+            former = RootKeyRecord(id=root_key_id(key), key=key, replaced_at=now_s)
             await store.commit(Write((Create(former),)))
 
     def _choose_unlock_key_entry(self, view: View) -> UnlockKeyEntry | None:

@@ -261,7 +261,7 @@ class RootKeyDuty:
         keyring = self._store.keyring.with_new_epoch(self._shares.entropy)
         old = self._store.root_key
         former = cluster.RootKeyRecord(
-            id=root_key_id(old), key=old.reveal(), replaced_at=self._clock.now_s()
+            id=root_key_id(old), key=old, replaced_at=self._clock.now_s()
         )
         resealing = msgspec.structs.replace(
             rotation, step=cluster.RootKeyStep.RESEAL, epoch=keyring.current

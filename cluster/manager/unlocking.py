@@ -159,7 +159,7 @@ class UnlockKeyFollower:
         config = self._config
         if config is None or key_source(config) is KeySource.OPERATOR:
             return
-        if self._store.keyring.format < FORMAT_3 or self._source_read_for == names:
+        if self._store.view.format < FORMAT_3 or self._source_read_for == names:
             return
         try:
             self._source_key_id = (await fetch_unlock_key(config)).half.id
@@ -170,7 +170,7 @@ class UnlockKeyFollower:
 
     async def look(self) -> None:
         """Take over the list if it was changed, and report the keys that open the seal file."""
-        if self._store.keyring.format < FORMAT_2:
+        if self._store.view.format < FORMAT_2:
             return
         if not self._store.cluster.unlock_keys:
             await self._store.update(self._record_first)

@@ -20,6 +20,7 @@ from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.pki.csr import key_to_pem, new_key
 from strongroom.cluster.protocol.errors import Conflict, IntegrityError, InvalidRequest
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 ROOT_LIFE = timedelta(days=20 * 365)
 INTERMEDIATE_LIFE = timedelta(days=10 * 365)
@@ -51,21 +52,21 @@ class Authority:
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey = field(repr=False)
 
-    def to_der(self) -> tuple[bytes, bytes]:
+    def to_der(self) -> tuple[bytes, SecretBytes]:
         """Return certificate and PKCS #8 key. Store the key in a sealed record only."""
         key_der = self.key.private_bytes(
             serialization.Encoding.DER,
             serialization.PrivateFormat.PKCS8,
             serialization.NoEncryption(),
         )
-        return self.certificate.public_bytes(serialization.Encoding.DER), key_der
+        return self.certificate.public_bytes(serialization.Encoding.DER), SecretBytes(key_der)
 
     @classmethod
-    def from_der(cls, certificate_der: bytes, key_der: bytes) -> "Authority":
+    def from_der(cls, certificate_der: bytes, key_der: SecretBytes) -> "Authority":
         """Return the authority from `to_der`; raise IntegrityError if its parts differ."""
         try:
             certificate = x509.load_der_x509_certificate(certificate_der)
-            key = serialization.load_der_private_key(key_der, password=None)
+            key = serialization.load_der_private_key(key_der.reveal(), password=None)
         except (ValueError, TypeError):
             raise IntegrityError(
                 "a stored certificate authority cannot be read; see docs/how-to/audit.md#integrity"

@@ -58,3 +58,9 @@ class SecretBytes:
 
     def __deepcopy__(self, memo: object) -> NoReturn:
         raise TypeError("a secret cannot be copied")
+
+
+class SecretText(SecretBytes):
+    """A secret in UTF-8. It differs only in how a record stores it: as a string, not as bytes."""
+
+    __slots__ = ()

@@ -65,7 +65,7 @@ class UnlockKeyHalf:
 
     public_key: bytes
     """X25519, 32 bytes."""
-    verifier: bytes = field(repr=False)
+    verifier: SecretBytes
     """32 bytes derived from the key, which its owner and the cluster have."""
 
     @property
@@ -84,8 +84,7 @@ class UnlockKeyHalf:
         self, purpose: str, info: bytes, secret: SecretBytes, bound: bytes, entropy: Entropy
     ) -> bytes:
         """Seal a secret for the unlock key; `UnlockKey.open` requires the same arguments."""
-        proof = SecretBytes(self.verifier)
-        return kept_key.seal(self.public_key, proof, purpose, info, secret, bound, entropy)
+        return kept_key.seal(self.public_key, self.verifier, purpose, info, secret, bound, entropy)
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,11 +115,11 @@ class UnlockKey:
     def half(self) -> UnlockKeyHalf:
         """What the cluster stores of this key."""
         public_key = aead.hpke_keypair(self._private_key).public_key
-        return UnlockKeyHalf(public_key, unlock_verifier(self))
+        return UnlockKeyHalf(public_key, SecretBytes(unlock_verifier(self)))
 
     def for_cluster(self) -> UnlockKeyDraft:
         """Return that half, as `POST /v1/unlock-keys` takes it."""
-        return UnlockKeyDraft(public_key=self.half.public_key, verifier=self.half.verifier)
+        return UnlockKeyDraft(public_key=self.half.public_key, verifier=unlock_verifier(self))
 
     def open(self, purpose: str, info: bytes, sealed: bytes, bound: bytes) -> SecretBytes:
         """Return the secret of `UnlockKeyHalf.seal`. Raises OpenFailed."""

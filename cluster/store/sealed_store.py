@@ -80,7 +80,7 @@ class SealedStore:
         self._cell = cell
         self._entropy = entropy
         self._history = History()
-        self.view = View(self._engine_key_of_value, self._engine_key)
+        self.view = View(self._engine_key_of_value, self.engine_key)
         self._own = OwnWrites()
         self._ingest = Ingest(engine, cell, self.view, self._history, self._own)
         self._commits = OwnCommits(self.view, clock)
@@ -175,6 +175,24 @@ class SealedStore:
         return self._cell.keyring
 
     @property
+    def key_epoch(self) -> int:
+        """The number of the key that seals new records; for callers that need no key."""
+        return self._cell.keyring.current
+
+    @property
+    def old_key_epochs(self) -> frozenset[int]:
+        """The numbers of the keys that only open older records."""
+        return frozenset(self._cell.keyring.epochs) - {self.key_epoch}
+
+    def engine_key(self, kind: str, record_id: str) -> bytes:
+        """Return the keyed hash under which a record is stored; for callers that need no key."""
+        return self._cell.keyring.engine_key(kind, record_id)
+
+    def stream_key(self, stream: str, sequence: int) -> bytes:
+        """Return the same for an entry of a stream, such as an audit chain."""
+        return self._cell.keyring.stream_key(stream, sequence)
+
+    @property
     def keyring_revision(self) -> int:
         """The revision at which the current keyring was stored. It opens all records since."""
         return self._cell.revision
@@ -265,7 +283,7 @@ class SealedStore:
             raise self._report_damaged_value(
                 "a secret value is stored under the key of another", key
             )
-        return SecretBytes(record.value)
+        return record.value
 
     def open_row(self, key: bytes, row: SealedRow) -> SecretValueRecord:
         """Decrypt the sealed value `row`, which is stored under the engine key `key`.
@@ -290,10 +308,7 @@ class SealedStore:
         return errors.IntegrityError(f"{what}; see docs/how-to/audit.md#integrity")
 
     def _engine_key_of_value(self, record_id: str) -> bytes:
-        return self._engine_key(Kind.SECRET_VALUE.value, record_id)
-
-    def _engine_key(self, kind: str, record_id: str) -> bytes:
-        return self._cell.keyring.engine_key(kind, record_id)
+        return self.engine_key(Kind.SECRET_VALUE.value, record_id)
 
     # --- writing --------------------------------------------------------------------------------
 

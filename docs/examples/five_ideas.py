@@ -87,7 +87,7 @@ async def put_secret(store: SealedStore, secret_id: ids.SecretId, name: str, val
             id=secret_id, name=name, versions=first, next_number=2, created_at=NOW, updated_at=NOW
         )
     value_id = secrets.value_id(secret_id, secret.primary.number)
-    content = Create(secrets.SecretValueRecord(id=value_id, value=value))
+    content = Create(secrets.SecretValueRecord(id=value_id, value=secret_bytes.SecretBytes(value)))
     await store.commit(Write((Replace(stored, secret) if stored else Create(secret), content)))
 
 

@@ -148,7 +148,7 @@ def cluster_record() -> ClusterRecord:
         created_at=1.0,
         incarnation_counter=1,
         incarnation_unique="first",
-        unlock_verifier=b"v",
+        unlock_verifier=SecretBytes(b"v"),
     )
 
 
@@ -185,7 +185,7 @@ def secret(secret_id: str, *numbers: int) -> SecretRecord:
 def value(secret_id: str, number: int, content: bytes) -> SecretValueRecord:
     """Return a version's value."""
     record_id = value_id(SecretId(secret_id), VersionNumber(number))
-    return SecretValueRecord(id=record_id, value=content)
+    return SecretValueRecord(id=record_id, value=SecretBytes(content))
 
 
 class UnreliableEngine:

@@ -2,11 +2,12 @@
 
 Everywhere: engine files, logs, error bodies, command lines, environments, temporary directories,
 run directories, what operators read, swap, a core dump. Each search first finds what was planted
-beside.
+beside. Every key of the manager is searched for too, except in temporary directories.
 """
 
 import base64
 import contextlib
+import json
 import os
 import re
 import resource
@@ -24,6 +25,7 @@ from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.https_client import request
 from tests.harness.attacker import RawSession, join_node
 from tests.harness.issuing import issue
+from tests.harness.leaks import collect_keys, forms, forms_of_keys
 from tests.harness.running import (
     TRUST_DOMAIN,
     Credential,
@@ -40,19 +42,11 @@ NODE = "canary-node-b7"
 NODE_LABEL = re.compile(rb'[{,]node="([^"]*)"')
 
 
-def forms(value: bytes) -> set[bytes]:
-    """Return how a value may lie around: as it is, in hex, in base64 at each of its offsets."""
-    found = {value, value.hex().encode(), value.hex().upper().encode()}
-    for shift in range(3):
-        # The first and the last letters depend on the neighbours.
-        encoded = base64.b64encode(bytes(shift) + value)[4:-4]
-        found |= {encoded, encoded.translate(bytes.maketrans(b"+/", b"-_"))}
-    return found
-
-
 def found_in(path: Path, needles: set[bytes]) -> bool:
     try:
         content = path.read_bytes()
+        # etcd's logs are 64 MB of zeros at first. No needle is as long as what stays of them.
+        content = content[: len(content.rstrip(b"\0")) + 100]
     except OSError:
         return False
     return any(needle in content for needle in needles)
@@ -86,6 +80,7 @@ class Stage:
 
     cluster: RunningCluster
     values: list[bytes]
+    keys: dict[str, bytes] = field(default_factory=dict)
     errors: bytes = b""
     needles: set[bytes] = field(default_factory=set)
     started_s: float = field(default_factory=lambda: Clock().now_s())
@@ -104,8 +99,9 @@ def stage(request: pytest.FixtureRequest) -> Iterator[Stage]:
     try:
         with running_cluster(agents=1, engine=request.param, needs_isolation=False) as cluster:
             stage = Stage(cluster, values)
-            stage.needles = set().union(*map(forms, values))
             use(stage)
+            stage.keys = collect_keys(cluster)
+            stage.needles = forms_of_keys(stage.keys.values()).union(*map(forms, values))
             yield stage
     finally:
         resource.setrlimit(resource.RLIMIT_CORE, hard)
@@ -172,6 +168,28 @@ def test_no_file_holds_a_value(stage: Stage) -> None:
     planted.unlink()
 
 
+@pytest.mark.threat("T-49")
+def test_every_key_is_found_in_every_form(stage: Stage, tmp_path: Path) -> None:
+    """The control of the searches for keys."""
+    assert sum(name.endswith(".private_key") for name in stage.keys) == 3, "of the authorities"
+    planted = tmp_path / "planted.log"
+    for name, key in stage.keys.items():
+        shown = f"failed with {key!r}"
+        for leak in (
+            key,
+            key.hex().encode(),
+            base64.b64encode(key),
+            base64.urlsafe_b64encode(b"x" + key),
+            shown.encode(),
+            repr(bytearray(key)).encode(),
+            json.dumps({"event": shown}).encode(),
+            repr(shown).encode(),
+        ):
+            planted.write_bytes(b"before " + leak + b" after")
+            assert found_in(planted, stage.needles), name
+    planted.unlink()
+
+
 @pytest.mark.threat("T-18")
 def test_no_temporary_file_holds_a_value(stage: Stage) -> None:
     """The usual places for what a program puts down for a moment."""
@@ -190,12 +208,14 @@ def temporary_with(stage: Stage, places: tuple[Path, ...]) -> list[Path]:
     """Return the files that came about since the start, outside of the cluster's own, with one.
 
     Mounts below the places are not searched: reading from another root's /proc may never end.
+    Only the values are searched for, because other programs may have written gigabytes there.
     """
+    needles = set().union(*map(forms, stage.values))
     return [
         path
         for place in places
         for path in _files_since(place, stage.started_s, (stage.cluster.base, *mounts(stage)))
-        if found_in(path, stage.needles)
+        if found_in(path, needles)
     ]
 
 
@@ -221,7 +241,7 @@ def _files_since(place: Path, started_s: float, own: tuple[Path, ...]) -> Iterat
 def test_no_error_holds_a_value(stage: Stage) -> None:
     """Seven refusals of requests that carried the third value; errors are kept as their repr."""
     third = stage.values[2]
-    needles = {*stage.needles, repr(third).encode()[2:-1]}
+    needles = stage.needles
     assert len(stage.errors) > 500
     assert [needle for needle in needles if needle in stage.errors] == []
     # What an answer that echoes would have left, in each way that it would.

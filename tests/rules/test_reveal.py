@@ -1,7 +1,14 @@
-"""A secret leaves its `SecretBytes` only where it must: each place is listed with its reason."""
+"""Values and keys are reached only where they must be: each place is listed with its reason.
+
+There are two steps. A module first takes a value or a key, as a `SecretBytes` (`MAY_TAKE`), and may
+then reveal its bytes (`MAY_REVEAL`). Both lists go by names in the source, so they stop a mistake,
+not a contributor who means harm. See docs/design/trusted-base.md.
+"""
 
 import ast
 from collections.abc import Mapping
+
+import pytest
 
 from tests.rules.imports import nodes_of
 
@@ -14,6 +21,7 @@ MAY_REVEAL = {
     "agent/features/volume_plugin/server.py": "answers the Swarm that gave the service its secret",
     "agent/mounts/rendering.py": "writes a template's secrets into its text",
     "agent/workload/connection.py": "answers the workload that proved which service it is",
+    "cluster/backup/due.py": "hashes the unlock keys' verifiers, to notice that they changed",
     "cluster/backup/keys.py": "hands keys to the cipher; sends the cluster its half of a new key",
     "cluster/client/admin_socket.py": "sends the unlock key to the local manager",
     "cluster/features/adopt/evidence.py": "compares a backup's values with the files in containers",
@@ -40,14 +48,7 @@ MAY_REVEAL = {
     "cluster/control/operations/configs.py": (
         "answers a config, which may be read back, to operators"
     ),
-    "cluster/control/duties/rotations.py": (
-        "puts a value it made into a record that the store seals"
-    ),
-    "cluster/control/operations/contents.py": (
-        "puts a new value into the record that the store seals"
-    ),
     "cluster/dispatcher/template_support.py": "reads which formats a template's text uses",
-    "cluster/manager/engine_start.py": "signs the engine's certificate",
     "cluster/hook/contract.py": "puts a new value into the message to the hook that takes it over",
     "cluster/features/hook_programs/mariadb_client.py": "logs the hook in, by a file in memory",
     "cluster/features/hook_programs/postgresql_client.py": "logs the hook in, by a file in memory",
@@ -64,9 +65,7 @@ MAY_REVEAL = {
     "cluster/manager/lifecycle.py": "hands a new unlock key to local root, for the caller to save",
     "cluster/manager/certificate.py": "hands the TLS key to the listener",
     "cluster/manager/admission.py": "seals the root key to a manager that joins",
-    "cluster/manager/new_authorities.py": "puts replaced keys into records that the store seals",
-    "cluster/manager/restoring.py": "puts the backup's root key into a record that the store seals",
-    "cluster/manager/root_key.py": "puts a replaced root key into a record that the store seals",
+    "cluster/pki/ca.py": "hands an authority's key to the library that signs with it",
     "cluster/pki/node_envelope.py": "hands values and message keys to the envelope's cipher",
     "cluster/pki/generated_keys.py": "derives the public half of a key that was just generated",
     "cluster/pki/join_token.py": "writes the token for the operator, and its digest for the store",
@@ -80,6 +79,133 @@ MAY_REVEAL = {
     "cluster/features/sign_on/ldap/connection.py": (
         "sends a password to a verified directory server"
     ),
+    "cluster/features/sign_on/client.py": "sends the client secret to the identity provider",
+    "cluster/features/sign_on/operations.py": "checks that a client secret is one line of ASCII",
+    "cluster/store/records/codec.py": "encodes a record's keys and values before it is sealed",
+}
+
+WAYS = {
+    # what a module gets: the attributes and functions that give it
+    "a value": {"open_value", "open_row"},
+    "any record, from its ciphertext": {"open_record", "open_entry"},
+    "the keyring": {"keyring", "index_key", "_cell"},
+    "a root key": {"root_key", "next_root_key", "root_keys", "RootKeyRecord"},
+    "a private key": {"private_key", "engine_ca_key", "tls_key"},
+    "a proof key": {"proof_key", "verifier", "unlock_verifier"},
+    "a secret of the sign-on": {"client_secret", "reader_password"},
+}
+NOT_A_KEY = {"cases.root_key"}  # the operations that rotate it
+
+MAY_TAKE = {
+    # what: {path below cluster/: why}
+    "a value": {
+        "control/duties/hook_calls.py": "gives a hook the old and the new credential",
+        "control/operations/configs.py": "answers a config, which may be read back",
+        "control/operations/exposed_values.py": "stores the digest of a value that was exposed",
+        "control/operations/scheduled.py": "gives a database hook its login, for a test",
+        "dispatcher/issue.py": "answers a node that asks for a secret of its own task",
+        "dispatcher/sessions.py": "sends a node the files of its tasks",
+        "dispatcher/template_support.py": "reads which formats a template's text uses",
+        "features/hook_programs/lost_credentials.py": "finds the database roles that are in use",
+        "store/key_epochs.py": "seals it again with a new key",
+        "store/sealed_store.py": "opens it for the others",
+        "store/start_check.py": "checks that it opens",
+    },
+    "any record, from its ciphertext": {
+        "backup/authorities.py": "finds the authority in a backup",
+        "backup/file.py": "checks the sealed end of a backup",
+        "backup/reading.py": "verifies a backup",
+        "backup/secret_values.py": "proves that a backup has a value before its original goes",
+        "features/backup_export/reading.py": "exports a backup's values, for its key",
+        "features/events/record_history.py": "reads records as of earlier revisions",
+        "manager/new_authorities.py": "seals a backup's records with new keys",
+        "store/audit_chain.py": "reads the audit",
+        "store/audit_export.py": "reads an export of the audit",
+        "store/ingest.py": "fills the view",
+        "store/migration.py": "copies the store to another storage engine",
+        "store/sealed_store.py": "opens values",
+    },
+    "the keyring": {
+        "backup/creating.py": "seals a backup",
+        "backup/reading.py": "opens a backup",
+        "control/operations/exposed_values.py": "computes digests of values, also with former keys",
+        "control/operations/keys.py": "adds a key epoch",
+        "control/operations/upgrade.py": "raises the store's format, which is in the keyring",
+        "control/requests.py": "commits a new keyring with the request that made it",
+        "features/audit_reports/operations.py": "opens the newest link of an audit chain",
+        "features/backup_export/reading.py": "finds a value in a backup",
+        "features/events/record_history.py": "opens records as of earlier revisions",
+        "manager/new_authorities.py": "replaces it in a backup",
+        "manager/new_cluster.py": "creates it",
+        "manager/restoring.py": "copies a backup into a new store",
+        "manager/root_key.py": "wraps it with a new root key",
+        "seal/keyring.py": "defines it",
+        "store/audit_index.py": "opens links of the audit",
+        "store/audit_trim.py": "finds the links to export and delete",
+        "store/batch.py": "seals records",
+        "store/batcher.py": "seals links of the audit",
+        "store/ingest.py": "opens records",
+        "store/key_epochs.py": "replaces it, and drops old epochs",
+        "store/migration.py": "copies the store to another storage engine",
+        "store/sealed_store.py": "has it for the others",
+        "store/start_check.py": "opens the audit chains",
+    },
+    "a root key": {
+        "backup/creating.py": "seals it for the keys that open a backup",
+        "backup/export_copies.py": "verifies the audit exports of other managers",
+        "features/audit_reports/operations.py": "opens audit exports",
+        "features/backup_schedule/schedule.py": "verifies the backup that it has written",
+        "features/store_migration/operations.py": "wraps the keyring of the copy",
+        "manager/admission.py": "seals it to a manager that joins",
+        "manager/backup_while_waiting.py": "opens the store that has no majority",
+        "manager/engine_start.py": "unwraps the keyring",
+        "manager/joining.py": "receives it",
+        "manager/lifecycle.py": "opens the store",
+        "manager/migration.py": "opens the copy of a store",
+        "manager/new_authorities.py": "passes on the backup's, which opens its audit exports",
+        "manager/new_cluster.py": "wraps the first keyring",
+        "manager/quorum_recovery.py": "wraps the keyring of the copy",
+        "manager/restoring.py": "wraps the new keyring, and stores the backup's root key",
+        "manager/root_key.py": "replaces it",
+        "seal/unlock.py": "keeps it in the seal file",
+        "store/sealed_store.py": "has it for the others",
+        "store/view.py": "has the table of former root keys",
+    },
+    "a private key": {
+        "backup/authorities.py": "reads the control authority of a backup",
+        "control/issuing.py": "signs certificates",
+        "control/operations/authorities.py": "signs a new authority, and trust anchors",
+        "control/operations/authority_renewal.py": "signs an authority's next certificate",
+        "manager/admission.py": "seals the engine CA's key to a manager that joins",
+        "manager/certificate.py": "serves TLS, and signs audit checkpoints",
+        "manager/engine_start.py": "signs the certificate of its etcd member",
+        "manager/joining.py": "proves who joins, and opens what the cluster sent",
+        "manager/new_cluster.py": "signs the first certificates",
+        "manager/root_key.py": "opens a new root key that another manager sent",
+        "seal/unlock.py": "keeps keys in the seal file",
+    },
+    "a proof key": {
+        "backup/creating.py": "stores that of a new recovery key",
+        "backup/due.py": "notices that the unlock keys changed",
+        "backup/keys.py": "seals the root key for a recovery key",
+        "control/operations/keys.py": "stores and recognises unlock keys",
+        "control/rules/rights/waiting_rights.py": "records the unlock key of a restore",
+        "manager/admission.py": "checks that a manager that joins has an unlock key",
+        "manager/joining.py": "shows that it has an unlock key",
+        "manager/new_authorities.py": "refuses an unlock key that the stolen cluster knew",
+        "manager/new_cluster.py": "stores that of the first unlock key",
+        "manager/restoring.py": "stores that of the unlock key of a restore",
+        "manager/unlocking.py": "checks that the key that unlocked it is the cluster's",
+        "seal/unlock.py": "seals for an unlock key",
+    },
+    "a secret of the sign-on": {
+        "features/sign_on/changes.py": "warns if new settings have none",
+        "features/sign_on/ldap/reader.py": "logs in at the directory",
+        "features/sign_on/ldap/settings.py": "stores the reader's password",
+        "features/sign_on/logins.py": "calls the identity provider",
+        "features/sign_on/operations.py": "checks the client secret",
+        "features/sign_on/routes.py": "stores the client secret",
+    },
 }
 
 MAY_TOUCH_THE_BUFFER = {"cluster/protocol/secret_bytes.py"}
@@ -92,6 +218,48 @@ def reveals(module: ast.Module) -> bool:
         or (isinstance(node, ast.Constant) and node.value == "reveal")
         for node in nodes_of(module, ast.Attribute, ast.Constant)
     )
+
+
+def takes(module: ast.Module, names: set[str]) -> bool:
+    """Return whether the module reads an attribute with one of the names, or imports one."""
+    for node in nodes_of(module, ast.Attribute, ast.ImportFrom, ast.MatchClass, ast.Call):
+        match node:
+            case ast.Attribute(attr=name, ctx=ast.Load()) if name in names:
+                if ast.unparse(node) not in NOT_A_KEY:
+                    return True
+            case ast.ImportFrom(names=aliases) if names & {alias.name for alias in aliases}:
+                return True
+            case ast.MatchClass(kwd_attrs=fields) if names & set(fields):
+                return True
+            case ast.Call(ast.Name("getattr"), [_, ast.Constant(name), *_]) if name in names:
+                return True
+            case _:
+                pass
+    return False
+
+
+@pytest.mark.parametrize("what", WAYS)
+def test_only_listed_modules_take_a_value_or_key(modules: Modules, what: str) -> None:
+    listed = {f"cluster/{path}" for path in MAY_TAKE[what]}
+    found = {path for path, module in modules.items() if takes(module, WAYS[what])}
+    assert found - listed == set(), f"takes {what}: use less, or justify it in MAY_TAKE"
+    assert listed - found == set(), f"no longer takes {what}: take it off the list"
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "log.info('signing', key=record.private_key)",
+        "store.open_value(secret_id, version)",
+        "from strongroom.cluster.seal.envelope import open_record as read",
+        "getattr(store, 'root_key', None)",
+        "match record:\n    case AuthorityRecord(private_key=key): pass",
+    ],
+)
+def test_taking_is_seen(line: str) -> None:
+    names = set().union(*WAYS.values())
+    assert takes(ast.parse(line), names)
+    assert not takes(ast.parse("store.key_epoch, record.certificate"), names)
 
 
 def test_only_listed_modules_reveal(modules: Modules) -> None:

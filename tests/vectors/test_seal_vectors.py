@@ -145,7 +145,7 @@ def test_seal_files_of_format_2_open_with_each_key(tmp_path: Path, name: str) ->
         assert contents == contents_of(vector["contents"])
         assert seal_key.key_ids == {one["id"] for one in vector["unlock_keys"]}
         half = unlock_key.half
-        assert (half.public_key.hex(), half.verifier.hex()) == (
+        assert (half.public_key.hex(), half.verifier.reveal().hex()) == (
             known["public_key"],
             known["verifier"],
         )

@@ -15,7 +15,7 @@ from strongroom.cluster.backup.reading import OpenBackup, Verification
 from strongroom.cluster.protocol.errors import AuditChainBroken, OpenFailed
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.audit_export import ExportReader
-from strongroom.cluster.store.records.codec import decode
+from strongroom.cluster.store.records.codec import decode, encode
 from strongroom.cluster.store.records.deliveries import DeliveryRecord
 from strongroom.cluster.store.records.kinds import Kind
 
@@ -64,11 +64,31 @@ def test_backups_of_later_store_formats_open(name: str, store_format: int) -> No
     list(Verification(backup).run())
     assert backup.keyring.format == store_format
     values = {
-        decode(Kind.SECRET_VALUE, backup.open_entry(sealed).plaintext).value
+        decode(Kind.SECRET_VALUE, backup.open_entry(sealed).plaintext).value.reveal()
         for sealed in backup.entries()
         if sealed.kind == Kind.SECRET_VALUE
     }
     assert values == {b"first", b"second", b"later", b"listen = 8080\n"}
+
+
+@pytest.mark.parametrize(
+    "name", ["backup_v1", "backup_v2", "backup_v0_3_0", "backup_v0_4_0", "backup_v0_5_0"]
+)
+def test_records_with_keys_are_written_again_byte_for_byte(name: str) -> None:
+    known = json.loads((HERE / f"{name}.json").read_text())
+    key = RecoveryKey.parse(SecretBytes(known["recovery_key"].encode()))
+    backup = OpenBackup.open(
+        HERE / ("backup_v1.bin" if name == "backup_v1" else f"{name}_whole.bin"), key
+    )
+    kinds = {Kind.AUTHORITY, Kind.CLUSTER, Kind.RECOVERY_KEY, Kind.SECRET_VALUE}
+    entries = [sealed for sealed in backup.entries() if sealed.kind in kinds]
+    assert {sealed.kind for sealed in entries} == kinds
+    for sealed in entries:
+        stored = backup.open_entry(sealed).plaintext
+        written = encode(decode(Kind(sealed.kind), stored))
+        assert msgspec.msgpack.decode(written).items() <= msgspec.msgpack.decode(stored).items()
+        # The first backups also have fields with default values, which are now left out.
+        assert written == stored or name in {"backup_v1", "backup_v2"}, sealed.kind
 
 
 def test_audit_exports_of_format_1_open(tmp_path: Path) -> None:

@@ -109,8 +109,7 @@ class AuditDuty:
 
     def _resealed(self) -> frozenset[int]:
         """Return the old epochs that no record uses, except perhaps audit links."""
-        keyring = self._store.keyring
-        old = frozenset(keyring.epochs) - {keyring.current}
+        old = self._store.old_key_epochs
         return old - record_epochs(self._store.view) if old else old
 
     async def _drop_epochs(self, growth: Growth) -> None:

@@ -86,7 +86,7 @@ class RotationMoves:
         first = self.holder.store.cluster.first_version
         number = VersionNumber(max(secret.record.next_number, first))
         record = secrets.SecretValueRecord(
-            id=secrets.value_id(rotation.secret_id, number), value=value.reveal()
+            id=secrets.value_id(rotation.secret_id, number), value=value
         )
         stores_public_keys = self.holder.store.view.format >= FORMAT_3
         after = msgspec.structs.replace(
@@ -97,9 +97,11 @@ class RotationMoves:
             step=secrets.RotationStep.PREPARE if rotation.hook else secrets.RotationStep.PUSH,
         )
         counted = msgspec.structs.replace(secret.record, next_number=number + 1)
-        value.wipe()
         steps: list[Step] = [Replace(secret, counted), Create(record), Replace(stored, after)]
-        await self.commit(steps, after, f"version {number} made")
+        try:
+            await self.commit(steps, after, f"version {number} made")
+        finally:
+            value.wipe()  # not earlier: the record has this very buffer
 
     async def _push(self, stored: Stored[secrets.RotationRecord]) -> None:
         """Make the new version primary and start its rollout."""

@@ -273,4 +273,4 @@ def value_record(
     secret_id: SecretId, number: VersionNumber, value: SecretBytes
 ) -> SecretValueRecord:
     """Return the record of a value, for the store to seal."""
-    return SecretValueRecord(id=value_id(secret_id, number), value=value.reveal())
+    return SecretValueRecord(id=value_id(secret_id, number), value=value)

@@ -80,7 +80,7 @@ class ExposedValues:
         """Yield a value's digests under replaced index keys: destroyed values have no others."""
         for former in self.store.cluster.former_authorities:
             if former.index_key:
-                keyring = replace(self.store.keyring, index_key=SecretBytes(former.index_key))
+                keyring = replace(self.store.keyring, index_key=former.index_key)
                 yield keyring.value_digest(value)
 
     def missing_records(self, secret: SecretRecord) -> list[Step]:

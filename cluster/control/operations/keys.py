@@ -13,7 +13,6 @@ Source: docs/design/keys.md, ADR 0019, ADR 0021.
 """
 
 import asyncio
-import hmac
 from collections.abc import Callable, Iterable
 from typing import Final, TypeAlias
 
@@ -28,6 +27,7 @@ from strongroom.cluster.host.system import Entropy, iso_time
 from strongroom.cluster.protocol.api import keys as api
 from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, NotFound, Unavailable
 from strongroom.cluster.protocol.ids import check_name
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.seal.unlock import MOST_KEYS, UnlockKeyHalf
 from strongroom.cluster.store.key_epochs import count_older, reseal
@@ -200,13 +200,13 @@ def unlock_key_entry(name: str, half: UnlockKeyHalf, at: float, by: str) -> Unlo
     )
 
 
-def is_unlock_key(cluster: ClusterRecord, verifier: bytes) -> bool:
+def is_unlock_key(cluster: ClusterRecord, verifier: SecretBytes) -> bool:
     """Return whether a verifier is that of a valid unlock key.
 
     The time reveals nothing: it is derived one way from a key of full entropy.
     """
     valid = [key.verifier for key in cluster.unlock_keys] or [cluster.unlock_verifier]
-    return any(hmac.compare_digest(verifier, one_verifier) for one_verifier in valid)
+    return verifier in valid
 
 
 def check_room_for_unlock_key(keys: tuple[UnlockKeyEntry, ...]) -> None:
@@ -237,7 +237,7 @@ class UnlockKeys:
         self, context: RequestContext, name: str, body: api.UnlockKeyDraft
     ) -> Result[api.ChangedUnlockKey]:
         """Add a key. Raises AlreadyExists for a known name or key, Conflict for too many."""
-        half = UnlockKeyHalf(body.public_key, body.verifier)
+        half = UnlockKeyHalf(body.public_key, SecretBytes(body.verifier))
         check_name(name)
         half.check()
 
@@ -256,7 +256,7 @@ class UnlockKeys:
         self, context: RequestContext, name: str, body: api.UnlockKeyDraft
     ) -> Result[api.ChangedUnlockKey]:
         """Replace the key of this name by another one. Raises NotFound, AlreadyExists."""
-        half = UnlockKeyHalf(body.public_key, body.verifier)
+        half = UnlockKeyHalf(body.public_key, SecretBytes(body.verifier))
         half.check()
 
         def change(keys: tuple[UnlockKeyEntry, ...]) -> tuple[UnlockKeyEntry, ...]:
@@ -292,7 +292,7 @@ class UnlockKeys:
     def verify(self, principal: Principal, body: api.UnlockKeyDraft) -> api.UnlockKeyVerdict:
         """Return which key this is, from what its owner derives from it; `valid`: whether the
         cluster has it."""
-        half = UnlockKeyHalf(body.public_key, body.verifier)
+        half = UnlockKeyHalf(body.public_key, SecretBytes(body.verifier))
         self._requests.check(principal, Action.UNLOCK_KEY_VERIFY, Resource(_KIND))
         view = self._requests.store.view
         known = next((row for row in _rows(view) if row["id"] == half.id), None)

@@ -384,7 +384,7 @@ class AuditArchives:
     async def _find_forgery(self, name: str) -> str:
         """Return why an export from before new authorities cannot be trusted, or ""."""
         store = self.requests.store
-        keys = {one.record.id: SecretBytes(one.record.key) for one in store.view.root_keys.values()}
+        keys = {one.record.id: one.record.key for one in store.view.root_keys.values()}
         formers = store.cluster.former_authorities
         return await asyncio.to_thread(
             former_authorities.find_forged_export, self.directory / name, formers, keys
@@ -392,7 +392,7 @@ class AuditArchives:
 
     def _former_root_keys(self) -> list[SecretBytes]:
         records = self.requests.store.view.root_keys.values()
-        return [SecretBytes(stored.record.key) for stored in records]
+        return [stored.record.key for stored in records]
 
     async def _audit_read(self, detail: str) -> None:
         now = self.requests.clock.now()

@@ -68,6 +68,6 @@ class SecretExport:
             if (secret := left.pop(sealed.key, None)) is not None:
                 record = decode(Kind.SECRET_VALUE, self.backup.open_entry(sealed).plaintext)
                 if isinstance(record, SecretValueRecord):
-                    yield secret, SecretBytes(record.value)
+                    yield secret, record.value
         if left:
             raise IntegrityError("the backup lacks the value of a secret; use an earlier backup")

@@ -51,7 +51,7 @@ def list_warnings(view: View, before: SignOnRecord | None, after: SignOnRecord) 
     if before is not None and (before.directory is None) != (after.directory is None):
         warnings += _warn_of_other_kind(view, people)
     if before is not None:
-        dropped = {
+        dropped: dict[str, object] = {
             "--client-secret-file": before.client_secret and not after.client_secret,
             "--require-group": before.required_groups and not after.required_groups,
             "--require-domain": before.required_domains and not after.required_domains,

@@ -7,7 +7,7 @@ machine's key by its nonce. Blocking. Source: RFC 6749, RFC 7636, RFC 8628.
 import json
 from base64 import b64encode
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Final, TypeVar
 from urllib.parse import quote, quote_plus
 
@@ -16,6 +16,7 @@ import msgspec
 from strongroom.cluster.features.sign_on.provider import Provider, Web
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api.sign_on import DeviceCode
+from strongroom.cluster.protocol.secret_bytes import SecretText
 
 LOOPBACK: Final = "127.0.0.1"
 PATH: Final = "/signed-on"
@@ -84,7 +85,7 @@ class Client:
     """Hex SHA-256 of the public key that gets the certificate."""
     scopes: Sequence[str] = ()
     """Empty: those for `claims` that the provider lists."""
-    secret: str = field(default="", repr=False)
+    secret: SecretText | None = None
     secret_in_form: bool = False
     """Whether the secret goes in the form even if the provider offers HTTP Basic."""
 
@@ -140,18 +141,19 @@ class Client:
     def _post(self, url: str, fields: Mapping[str, str], shape: type[A]) -> A:
         if not self.secret:
             return self.web.post(url, {**fields, "client_id": self.client_id}, shape)
-        login = f"{quote(self.client_id, safe='')}:{quote(self.secret, safe='')}"
+        secret = self.secret.reveal().decode()
+        login = f"{quote(self.client_id, safe='')}:{quote(secret, safe='')}"
         basic = b64encode(login.encode()).decode()
         methods = self.provider.token_endpoint_auth_methods_supported
         takes_only_form = "client_secret_post" in methods and "client_secret_basic" not in methods
         if self.secret_in_form or takes_only_form:
-            credentials = {"client_id": self.client_id, "client_secret": self.secret}
+            credentials = {"client_id": self.client_id, "client_secret": secret}
             answer = self.web.post(url, {**fields, **credentials}, shape)
         else:
             answer = self.web.post(url, fields, shape, {"authorization": f"Basic {basic}"})
         # The description goes to a caller without a certificate, and may quote the request.
         description = answer.error_description
-        for form in (basic, quote(self.secret, safe=""), quote_plus(self.secret), self.secret):
+        for form in (basic, quote(secret, safe=""), quote_plus(secret), secret):
             description = description.replace(form, "<redacted>")
         return msgspec.structs.replace(answer, error_description=description)
 

@@ -37,7 +37,7 @@ DEMOTIONS_PER_WRITE: Final = 10
 """Few, because the record of a person with many groups is large."""
 _SCOPE: Final = re.compile(r"[!#-\[\]-~]{1,200}")
 _DOMAIN: Final = re.compile(r"[a-z0-9-]+(\.[a-z0-9-]+)*")
-_SECRET: Final = re.compile(r"[ -~]{0,4096}")
+_SECRET: Final = re.compile(rb"[ -~]{0,4096}")
 _RESOURCE: Final = Resource(Kind.SIGN_ON.value)
 
 
@@ -186,7 +186,7 @@ def _check(sign_on: SignOnRecord) -> None:
         raise InvalidRequest("a scope is one word in ASCII; repeat --scope for each")
     if not all(_DOMAIN.fullmatch(domain) for domain in sign_on.required_domains):
         raise InvalidRequest("a domain reads example.org; repeat --require-domain for each")
-    if not _SECRET.fullmatch(sign_on.client_secret):
+    if sign_on.client_secret and not _SECRET.fullmatch(sign_on.client_secret.reveal()):
         raise InvalidRequest("a client secret is one line of ASCII; check the file")
     if sign_on.client_secret_in_form and not sign_on.client_secret:
         raise InvalidRequest("--client-secret-in-form needs a secret; add --client-secret-file")

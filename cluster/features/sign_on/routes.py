@@ -11,7 +11,7 @@ from strongroom.cluster.features.sign_on.operations import SignOn
 from strongroom.cluster.manager.feature_interfaces import ManagerParts, Routers
 from strongroom.cluster.protocol.api import directory as directory_api
 from strongroom.cluster.protocol.api import sign_on as api
-from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.secret_bytes import SecretBytes, SecretText
 from strongroom.cluster.store.records.cluster import SIGN_ON_ID, SignOnRecord
 
 
@@ -48,7 +48,7 @@ def _settings_routes(edge: Edge, sign_on: SignOn) -> Router:
             device_codes=body.device_codes,
             port=body.port,
             scopes=tuple(body.scopes),
-            client_secret=body.client_secret,
+            client_secret=SecretText(body.client_secret.encode()) if body.client_secret else None,
             client_secret_in_form=body.client_secret_in_form,
             required_groups=tuple(body.required_groups),
             required_domains=tuple(domain.lower() for domain in body.required_domains),

@@ -5,6 +5,7 @@ from enum import StrEnum
 import msgspec
 
 from strongroom.cluster.protocol.ids import Incarnation, TokenId
+from strongroom.cluster.protocol.secret_bytes import SecretBytes, SecretText
 from strongroom.cluster.protocol.service_ids import FIRST, LAST, IdRange
 from strongroom.cluster.store.records.directory import Directory
 from strongroom.cluster.store.records.kinds import FORMAT, Kind, Record
@@ -29,13 +30,10 @@ class UnlockKeyEntry(msgspec.Struct, frozen=True, kw_only=True):
     """The person or place that keeps it."""
     public_key: bytes
     """X25519, 32 bytes."""
-    verifier: bytes
+    verifier: SecretBytes
     """Checks a key without revealing it; 32 bytes."""
     created_at: float
     created_by: str
-
-    def __repr__(self) -> str:
-        return f"UnlockKeyEntry(name={self.name!r})"
 
 
 class RootKeyStep(StrEnum):
@@ -75,11 +73,8 @@ class FormerAuthorities(msgspec.Struct, frozen=True, kw_only=True):
     control: tuple[bytes, ...]
     """The certificates of the control authorities, without their keys."""
     root_key_ids: tuple[str, ...]
-    index_key: bytes
+    index_key: SecretBytes
     """Retained only for the digests of exposed values that were destroyed; otherwise empty."""
-
-    def __repr__(self) -> str:
-        return f"FormerAuthorities(replaced_at={self.replaced_at!r})"
 
 
 class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
@@ -92,7 +87,7 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     format: int = FORMAT
     incarnation_counter: int
     incarnation_unique: str
-    unlock_verifier: bytes
+    unlock_verifier: SecretBytes
     """Checks the first unlock key; where `unlock_keys` is not empty, those count alone."""
     node_ttl_s: float = 86_400.0
     operator_ttl_s: float = 30 * 86_400.0
@@ -155,7 +150,7 @@ class AuthorityRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     role: str
     """"root", "control" or "workload"."""
     certificate: bytes
-    private_key: bytes
+    private_key: SecretBytes
     """PKCS#8 DER; sealed with the record."""
     active: bool = True
     """Whether it signs new certificates; an inactive authority is only trusted."""
@@ -166,9 +161,6 @@ class AuthorityRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """While it replaces the old authority of its role: the current step."""
     step_since: float = 0.0
 
-    def __repr__(self) -> str:
-        return f"AuthorityRecord(id={self.id!r})"
-
 
 class RecoveryKeyRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """The cluster's half of a recovery key, to which backups are sealed; id is derived from it."""
@@ -176,26 +168,20 @@ class RecoveryKeyRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     kind = Kind.RECOVERY_KEY
     public_key: bytes
     """X25519, 32 bytes."""
-    proof_key: bytes
+    proof_key: SecretBytes
     """32 bytes that the offline half has too, so that only the cluster can seal a backup to it."""
     created_at: float
     created_by: str
     waiting: bool = False
     """Whether it opens no new backup until it is admitted after a restore. Format 3."""
 
-    def __repr__(self) -> str:
-        return f"RecoveryKeyRecord(id={self.id!r})"
-
 
 class RootKeyRecord(Record, frozen=True, kw_only=True):
     """A root key that was replaced; id is derived from it. It opens audit exports of its time."""
 
     kind = Kind.ROOT_KEY
-    key: bytes
+    key: SecretBytes
     replaced_at: float
-
-    def __repr__(self) -> str:
-        return f"RootKeyRecord(id={self.id!r})"
 
 
 class RootKeyShare(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -242,7 +228,7 @@ class SignOnRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """If set, only people with a verified email address in one of them sign on. Lower case."""
     scopes: tuple[str, ...] = ()
     """Requested besides `openid`; empty: chosen from those that the provider lists."""
-    client_secret: str = ""
+    client_secret: SecretText | None = None
     """If set, managers call the token endpoint in place of people's machines. Never shown."""
     directory: Directory | None = None
     """Set if people sign on at an LDAP directory, and not at an OpenID Connect provider."""
@@ -255,6 +241,7 @@ class SignOnRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
         return ", ".join(self.directory.urls) if self.directory else self.issuer
 
     def __repr__(self) -> str:
+        # An older manager may have stored a private key in `authorities`, among the certificates.
         return f"SignOnRecord(issuer={self.issuer!r})"
 
 

@@ -2,6 +2,7 @@
 
 import msgspec
 
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.kinds import Kind, Record
 
 
@@ -16,8 +17,7 @@ class Directory(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     name_attribute: str
     reader: str
     """The name of the account as which managers search."""
-    reader_password: bytes
-    """Never shown."""
+    reader_password: SecretBytes
     max_failures: int
     """Wrong passwords for one entry that are passed on to the directory in a period."""
     full_schema: bool = False
@@ -30,9 +30,6 @@ class Directory(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Why the last periodic check could not use the directory."""
     doubts: tuple[str, ...] = ()
     """What the last periodic check could not decide, and its warnings about the settings."""
-
-    def __repr__(self) -> str:
-        return f"Directory(urls={self.urls!r})"
 
     @property
     def settings(self) -> "Directory":

@@ -287,6 +287,7 @@ class NameRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
         return self.id.partition("/")[2]
 
     def __repr__(self) -> str:
+        # `owner` is a plain string also where it contains keys.
         return f"NameRecord(id={self.id!r})"
 
 

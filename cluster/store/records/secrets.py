@@ -9,6 +9,7 @@ from enum import StrEnum
 import msgspec
 
 from strongroom.cluster.protocol.ids import RolloutId, SecretId, VersionNumber
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.records.services import FailureAction
 
@@ -203,10 +204,7 @@ class SecretValueRecord(Record, frozen=True, kw_only=True):
     """
 
     kind = Kind.SECRET_VALUE
-    value: bytes
-
-    def __repr__(self) -> str:
-        return f"SecretValueRecord(id={self.id!r})"
+    value: SecretBytes
 
 
 def value_id(secret_id: SecretId, version: VersionNumber) -> str:

@@ -83,7 +83,7 @@ def test_engines_peer_port_takes_no_certificate_of_ours(cluster: RunningCluster)
     for name, credential in callers.items():
         assert ask_peer_port(cluster, credential) == b"", name
     contents = insider.contents
-    authority = Authority.from_der(contents.engine_ca_certificate, contents.engine_ca_key.reveal())
+    authority = Authority.from_der(contents.engine_ca_certificate, contents.engine_ca_key)
     chain, key = issue_engine_certificate(authority, "m1", ["127.0.0.1"])
     proper = Credential(chain, key, ())
     assert ask_peer_port(cluster, proper).startswith(b"HTTP/1.1 200")

@@ -80,7 +80,7 @@ def test_public_half_makes_no_seal_file(
     """A manager that starts from a forged file would serve a store of the thief."""
     entropy, path = SeededEntropy(seed), tmp_path / "seal"
     key = UnlockKey.generate(entropy)
-    thief = UnlockKeyHalf(key.half.public_key, verifier=bytes(32))
+    thief = UnlockKeyHalf(key.half.public_key, verifier=SecretBytes(bytes(32)))
     present = create_seal_file(tmp_path / "own", UnlockKey.generate(entropy), CONTENTS, entropy)
     rewrite_seal_file(path, present.for_keys([thief], entropy), CONTENTS, entropy)
     with pytest.raises(PermissionDenied):

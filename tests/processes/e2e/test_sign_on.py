@@ -11,6 +11,7 @@ import pytest
 from tests.harness.command_line import CommandLine, Done
 from tests.harness.hook_endpoint import system_bundle
 from tests.harness.id_tokens import claims_of, id_token, signing_provider
+from tests.harness.leaks import forms
 from tests.harness.lemonldap import lemonldap
 from tests.harness.ports import free_ports
 from tests.harness.provider import CLIENT_SECRET, OidcProvider, Visitor, identity_provider
@@ -170,7 +171,9 @@ def test_a_client_secret_stays_with_the_manager(changed: Stage) -> None:
     shown += stage.admin.ok("sign-on", "show") + stage.admin.ok("audit", "query")
     assert "c4n4ry" not in shown
     files = [path for path in stage.cluster.base.rglob("*") if path.is_file()]
-    assert [path for path in files if b"c4n4ry+" in path.read_bytes()] == []
+    needles = {b"c4n4ry+", *forms(CLIENT_SECRET.encode())}
+    contents = ((path, path.read_bytes()) for path in files)
+    assert [path for path, content in contents if any(form in content for form in needles)] == []
 
 
 def test_nested_groups_by_scope_and_proxy_are_required(changed: Stage) -> None:

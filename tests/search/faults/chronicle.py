@@ -71,7 +71,7 @@ def with_destroyed_epochs(lines: Iterable[str], keyring: Keyring, root_key: Secr
             elif sealed and key.startswith(keyring.kind_prefix(kind)):
                 with contextlib.suppress(OpenFailed):  # it was sealed again later
                     found = open_record(keyring, kind=kind.value, engine_key=key, sealed=sealed)
-                    root_keys.append(SecretBytes(decode(kind, found.plaintext).key))
+                    root_keys.append(decode(kind, found.plaintext).key)
     epochs = dict(keyring.epochs)
     for one, blob in itertools.product(root_keys, wrapped):
         with contextlib.suppress(OpenFailed):

@@ -5,6 +5,8 @@ from typing import Any
 
 import msgspec
 
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
 
 def plain(value: Any) -> Any:
     """Return a record, or what a field holds, as dictionaries, lists and scalars."""
@@ -19,5 +21,7 @@ def plain(value: Any) -> Any:
             return value.value
         case bytes():
             return value.hex()
+        case SecretBytes():
+            return value.reveal().hex()
         case _:
             return value

@@ -61,7 +61,7 @@ def test_epochs_that_a_new_root_key_destroyed_are_found_again() -> None:
     entropy = SeededEntropy(3)
     first, old_root = new_keyring(entropy), SecretBytes(entropy.token(32))
     present = first.with_new_epoch(entropy).without_epoch(1)
-    former = RootKeyRecord(id="r", key=old_root.reveal(), replaced_at=0.0)
+    former = RootKeyRecord(id="r", key=old_root, replaced_at=0.0)
     key = present.engine_key(former.kind.value, former.id)
     sealed = seal_record(
         present, kind=former.kind.value, engine_key=key, generation=1, plaintext=encode(former),

@@ -8,12 +8,16 @@ from typing import Any
 
 import msgspec
 
+from strongroom.cluster.protocol.secret_bytes import SecretBytes, SecretText
+from strongroom.cluster.store.records.codec import encode
 from tests.search.fuzz.target import CANARY
 
 _PLAIN: dict[object, object] = {
     object: "any",
     str: CANARY.decode(),
     bytes: CANARY,
+    SecretBytes: SecretBytes(CANARY),
+    SecretText: SecretText(CANARY),
     int: 1,
     float: 1.0,
     bool: True,
@@ -24,7 +28,7 @@ _PLAIN: dict[object, object] = {
 
 def filled(kind: type[msgspec.Struct]) -> bytes:
     """Return an example as msgpack."""
-    return msgspec.msgpack.encode(example(kind))
+    return encode(example(kind))
 
 
 def example(kind: type[msgspec.Struct]) -> msgspec.Struct:

@@ -45,7 +45,7 @@ from strongroom.cluster.store.records.audit import AuditRecord
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import NameRecord
 from tests.harness.entropy import SeededEntropy
-from tests.search.fuzz.messages import filled
+from tests.search.fuzz.messages import example, filled
 from tests.search.fuzz.networked import AUTHORITY, KEY, NODE
 from tests.search.fuzz.target import CANARY, Target
 
@@ -293,7 +293,7 @@ TARGETS: Final = (
     ),
     Target(
         "parked-keys", _parked_keys,
-        (msgspec.json.encode(msgspec.msgpack.decode(filled(ParkedKeys), type=ParkedKeys)),),
+        (codec.encode_nested(example(ParkedKeys)).encode(),),
     ),
     Target("audit-export", on_file(_audit_export), (bytes.fromhex(EXPORT["file"]),)),
     Target("manifest", _manifest, (filled(wire.ServiceAssignment),)),

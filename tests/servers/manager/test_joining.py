@@ -142,7 +142,7 @@ async def test_join_ends_soon_if_etcd_ends_at_every_start(
     contents = replace(
         admitted.contents,
         engine_ca_certificate=engine_ca[0],
-        engine_ca_key=SecretBytes(engine_ca[1]),
+        engine_ca_key=engine_ca[1],
     )
     started = await start_engine(config, "etcd", contents, clock, entropy)
     try:

@@ -201,7 +201,7 @@ async def test_old_keys_open_nothing(old: OldCluster, config: Config, tmp_path: 
         content = await _plaintexts(store)
         assert len(store.view.authorities) == 3
         assert not any(
-            one.record.private_key in content for one in stolen.view.authorities.values()
+            one.record.private_key.reveal() in content for one in stolen.view.authorities.values()
         )
         assert old.recovery_key.proof_key.reveal() not in content
         assert store.cluster.waiting_unlock_keys == ()
@@ -225,7 +225,9 @@ async def test_old_keys_open_nothing(old: OldCluster, config: Config, tmp_path: 
 async def test_plain_restore_retains_the_stolen_authorities(
     old: OldCluster, config: Config
 ) -> None:
-    stolen = [one.record.private_key for one in old.lab.founded.store.view.authorities.values()]
+    stolen = [
+        one.record.private_key.reveal() for one in old.lab.founded.store.view.authorities.values()
+    ]
 
     async def count_retained(*, new_authorities: bool) -> int:
         shutil.rmtree(config.data_dir)
@@ -274,7 +276,7 @@ async def test_value_of_an_unfinished_rotation_is_marked_too(
         id="r1", secret_id=secret_id, name="db", generator="password", previous=VersionNumber(1),
         version=number, step=RotationStep.PREPARE, hook="db", started_at=1.0, started_by="ada",
     )  # fmt: skip
-    value = SecretValueRecord(id=value_id(secret_id, number), value=b"generated")
+    value = SecretValueRecord(id=value_id(secret_id, number), value=SecretBytes(b"generated"))
     await store.commit(Write((Create(rotation), Create(value))))
     backup = await old.lab.create("rotating.backup")
     async with restored(config, old.unlock_key, backup.read_bytes()) as new:

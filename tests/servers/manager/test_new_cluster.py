@@ -59,7 +59,7 @@ def test_cluster_record_knows_the_unlock_key_by_its_verifier_alone(
     (cluster,) = (
         one for one in found(founder, unlock_key).records if isinstance(one, ClusterRecord)
     )
-    assert cluster.unlock_verifier == unlock_verifier(unlock_key)
+    assert cluster.unlock_verifier.reveal() == unlock_verifier(unlock_key)
 
 
 def test_founding_manager_is_the_one_in_the_seal_file(
@@ -77,7 +77,9 @@ def test_nothing_that_is_printed_shows_a_key(founder: Founder, unlock_key: Unloc
     founding = found(founder, unlock_key)
     shown = repr(founding) + repr(founding.contents) + repr(founding.keyring)
     secrets = [founding.contents.root_key.reveal(), founding.contents.tls_key.reveal()]
-    secrets += [one.private_key for one in founding.records if isinstance(one, AuthorityRecord)]
+    secrets += [
+        one.private_key.reveal() for one in founding.records if isinstance(one, AuthorityRecord)
+    ]
     for secret in secrets:
         assert repr(secret)[2:-1] not in shown
 

@@ -18,6 +18,7 @@ from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.api.admin import InitRequest, RecoverRequest
 from strongroom.cluster.protocol.ids import Incarnation
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import SealFileContents, UnlockKey
 from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState, RecoveryKeyRecord
 from strongroom.cluster.store.records.kinds import Kind, Record
@@ -80,7 +81,7 @@ def _records(lost: Config) -> tuple[Record, ...]:
         sign_on_record(),
         TeamRecord(id="red", members={}, groups={"dev": Level.USE}, grants={}, created_at=0.0),
         RecoveryKeyRecord(
-            id="k", public_key=b"k" * 32, proof_key=b"p" * 32, created_at=0.0,
+            id="k", public_key=b"k" * 32, proof_key=SecretBytes(b"p" * 32), created_at=0.0,
             created_by="",
         ),
         ManagerRecord(

@@ -48,7 +48,7 @@ async def test_backup_contains_the_whole_store(lab: BackupLab) -> None:
             )
             record = decode(RecordKind.SECRET_VALUE, opened.plaintext)
             assert isinstance(record, SecretValueRecord)
-            values.add(record.value)
+            values.add(record.value.reveal())
     assert values == {b"first", b"canary"}
 
 

@@ -6,6 +6,7 @@ import msgspec
 
 from strongroom.cluster.manager.migration import NewIncarnation
 from strongroom.cluster.protocol.ids import NodeId
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.cluster import CLUSTER_ID, FormerAuthorities
 from strongroom.cluster.store.steps import Write
 from tests.unit.control.lab import MANAGER, ControlLab
@@ -42,6 +43,6 @@ FORMER = FormerAuthorities(
     checkpoint_digest=b"",
     control=(),
     root_key_ids=(),
-    index_key=b"",
+    index_key=SecretBytes(b""),
 )
 """In a cluster's `former_authorities`, it says that a restore replaced the authorities."""

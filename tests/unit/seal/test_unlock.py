@@ -374,7 +374,7 @@ def test_a_file_with_more_slots_than_bytes_is_damaged_whatever_the_key(
         open_seal_file(path, UnlockKey.generate(entropy))
 
 
-@pytest.mark.parametrize("wrong", [{"verifier": bytes(31)}, {"public_key": bytes(32)}])
+@pytest.mark.parametrize("wrong", [{"verifier": SecretBytes(bytes(31))}, {"public_key": bytes(32)}])
 def test_a_half_to_which_nothing_can_be_sealed_is_refused(unlock_key: UnlockKey, wrong) -> None:
     unlock_key.half.check()
     with pytest.raises(InvalidRequest):
@@ -385,7 +385,7 @@ def test_neither_the_verifier_nor_the_slots_show_themselves(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     seal_key = create_seal_file(path, unlock_key, CONTENTS, entropy)
-    assert repr(unlock_key.half.verifier) not in repr(seal_key)
+    assert repr(unlock_key.half.verifier.reveal()) not in repr(seal_key)
     assert repr(seal_key.start) not in repr(seal_key)
 
 

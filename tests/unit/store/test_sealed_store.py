@@ -420,7 +420,8 @@ async def test_a_compacted_watch_lists_again(lab: StoreLab) -> None:
             ttl_s=1.0,
         ),
         RecoveryKeyRecord(
-            id="k", public_key=b"k" * 32, proof_key=b"p" * 32, created_at=0.0, created_by="ada"
+            id="k", public_key=b"k" * 32, proof_key=SecretBytes(b"p" * 32), created_at=0.0,
+            created_by="ada",
         ),
     ],
     ids=lambda record: record.kind,

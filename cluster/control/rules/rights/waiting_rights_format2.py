@@ -16,9 +16,8 @@ from typing import Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from strongroom.cluster.protocol.errors import OpenFailed
-from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.store.records.cluster import CLUSTER_ID, RecoveryKeyRecord, UnlockKeyEntry
+from strongroom.cluster.store.records.codec import decode_nested, encode_nested
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import (
     Level,
@@ -165,11 +164,7 @@ def _get_parked_keys(view: View) -> ParkedKeys:
 
 def decode_parked(record: NameRecord, content: type[_Parked]) -> _Parked:
     """Return what is parked in a record. Raises OpenFailed if it does not decode."""
-    try:
-        return msgspec.json.decode(record.owner, type=content)
-    except UNDECODABLE:
-        # msgspec's message may quote a value.
-        raise OpenFailed from None
+    return decode_nested(record.owner, content)
 
 
 def _read(view: View, record_id: str, content: type[_Parked]) -> _Parked | None:
@@ -182,5 +177,5 @@ def _write(view: View, record_id: str, parked: ParkedKeys | _ParkedTeam | None) 
     stored = view.names.get_intact(record_id)
     if parked is None:
         return [] if stored is None else [Remove(stored)]
-    record = NameRecord(id=record_id, owner=msgspec.json.encode(parked).decode())
+    record = NameRecord(id=record_id, owner=encode_nested(parked))
     return [Create(record) if stored is None else Replace(stored, record)]

@@ -271,7 +271,7 @@ class Servers:
         return await Connection.open(server, self._context)
 
     async def _bind_reader(self, connection: "Connection") -> None:
-        password = SecretBytes(self.settings.reader_password)
+        password = self.settings.reader_password
         if not await connection.bind(self.settings.reader, password):
             raise searches.ServerFailed("it refuses the reader's name or password")
 

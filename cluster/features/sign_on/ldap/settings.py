@@ -16,6 +16,7 @@ from strongroom.cluster.features.sign_on.ldap.searches import Match, SearchFaile
 from strongroom.cluster.features.sign_on.operations import check_ttl
 from strongroom.cluster.protocol.api.directory import DirectoryDraft
 from strongroom.cluster.protocol.errors import InvalidRequest, Unavailable
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.cluster import SIGN_ON_ID, SignOnRecord
 from strongroom.cluster.store.records.directory import Directory
 
@@ -51,7 +52,7 @@ def make_record(draft: DirectoryDraft) -> tuple[SignOnRecord, Directory]:
         group_base=_read_dn(draft.group_base or draft.base, "--group-base"),
         name_attribute=name_attribute,
         reader=draft.reader,
-        reader_password=draft.reader_password.encode(),
+        reader_password=SecretBytes(draft.reader_password.encode()),
         max_failures=draft.max_failures,
         full_schema=draft.full_schema,
         person_filter=draft.person_filter and _read_filter(draft.person_filter),

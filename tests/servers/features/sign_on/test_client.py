@@ -24,6 +24,7 @@ from strongroom.cluster.protocol.errors import (
     PermissionDenied,
     Unavailable,
 )
+from strongroom.cluster.protocol.secret_bytes import SecretText
 from tests.harness.id_tokens import SigningProvider, signing_provider
 
 CLAIMS = ("email", "groups")
@@ -163,7 +164,7 @@ def test_a_client_secret_is_sent_in_the_form_if_the_provider_takes_no_header(
 ) -> None:
     provider.described = {"token_endpoint_auth_methods_supported": ["client_secret_post"]}
     provider.replies = [{"error": "invalid_client", "error_description": "not c4n4ry%2B+7"}]
-    client = replace(client_of(provider), secret="c4n4ry+ 7")
+    client = replace(client_of(provider), secret=SecretText(b"c4n4ry+ 7"))
     answer = client.ask({})
     assert provider.forms == [("/token", {"client_id": "strongroom", "client_secret": "c4n4ry+ 7"})]
     assert "c4n4ry" not in answer.error_description + repr(client)

@@ -10,6 +10,7 @@ from strongroom.cluster.features.sign_on import logins
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.api.sign_on import CodeLogin, DeviceLogin
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied, Unavailable
+from strongroom.cluster.protocol.secret_bytes import SecretText
 from tests.servers.features.sign_on.scene import ADMIN, scene
 
 __all__ = ["scene"]
@@ -28,7 +29,7 @@ def answer_userinfo(scene, **claims):
 
 async def connect_with_secret(scene, **settings):
     scene.provider.replies = [{"error": "invalid_grant"}]
-    await scene.connect(client_secret="c4n4ry-secret", **settings)
+    await scene.connect(client_secret=SecretText(b"c4n4ry-secret"), **settings)
     scene.provider.forms.clear()
 
 

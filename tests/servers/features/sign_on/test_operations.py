@@ -27,6 +27,7 @@ from strongroom.cluster.protocol.errors import (
     Unavailable,
 )
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
+from strongroom.cluster.protocol.secret_bytes import SecretText
 from strongroom.cluster.store.records.members import OperatorRole
 from strongroom.cluster.store.view import View
 from tests.harness.id_tokens import (
@@ -241,7 +242,7 @@ async def test_a_provider_that_does_not_answer_is_named(scene: Scene) -> None:
         ({"required_groups": ("",)}, "not empty"),
         ({"required_domains": ("@example.org",)}, "reads example.org"),
         ({"scopes": ("two words",)}, "one word"),
-        ({"client_secret": "two\nlines"}, "one line"),
+        ({"client_secret": SecretText(b"two\nlines")}, "one line"),
     ],
 )
 async def test_wrong_settings_are_refused(scene: Scene, wrong: dict[str, Any], reason: str) -> None:

@@ -19,7 +19,7 @@ from strongroom.cluster.protocol.errors import (
     PermissionDenied,
     Unavailable,
 )
-from strongroom.cluster.seal.unlock import MOST_KEYS, UnlockKey, UnlockKeyHalf
+from strongroom.cluster.seal.unlock import MOST_KEYS, UnlockKey
 from strongroom.cluster.store.records.cluster import CLUSTER_ID, ManagerRecord, ManagerState
 from strongroom.cluster.store.steps import Create, Replace, Write
 from tests.harness.clock import ManualClock
@@ -68,7 +68,7 @@ async def test_keys_are_added_replaced_and_removed(founded: Founded) -> None:
 
 async def test_a_key_is_not_known_by_its_id_alone(founded: Founded) -> None:
     keys = UnlockKeys(founded.cases.requests)
-    half = UnlockKeyHalf(founded.unlock_key.half.public_key, bytes(32))
+    half = UnlockKeyDraft(public_key=founded.unlock_key.half.public_key, verifier=bytes(32))
     assert keys.verify(ADA, half)["valid"] is False
 
 

@@ -217,7 +217,7 @@ async def test_the_limit_does_not_tell_which_names_exist(scene):
 
 
 @pytest.mark.threat("T-160")
-@pytest.mark.control("T-160", without="cluster/store/records/directory.py::Directory.__repr__")
+@pytest.mark.control("T-160", without="cluster/protocol/secret_bytes.py::SecretBytes")
 async def test_no_password_is_recorded_and_the_readers_is_never_shown(scene, monkeypatch):
     scene.server.add_person("bob")
     founded, password = scene.founded, password_of("bob")
@@ -234,7 +234,7 @@ async def test_no_password_is_recorded_and_the_readers_is_never_shown(scene, mon
     for table in (view.operators, view.failed_logins, view.requests):
         assert table.rows
         assert not any(b"canary" in encode(one.record).lower() for one in table.values())
-    monkeypatch.delattr(type(directory), "__repr__")
+    monkeypatch.setattr(SecretBytes, "__repr__", lambda self: repr(self.reveal()))
     assert READER_PASSWORD in repr(shown)
 
 

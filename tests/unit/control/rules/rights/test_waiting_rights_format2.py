@@ -23,6 +23,7 @@ from strongroom.cluster.protocol.api.operators import OperatorDraft
 from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyDraft
 from strongroom.cluster.protocol.api.teams import TeamDraft, TeamUpdate
 from strongroom.cluster.protocol.errors import Conflict
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.seal.unlock import UnlockKey
 from strongroom.cluster.store.records.cluster import RecoveryKeyRecord
@@ -34,7 +35,11 @@ MEMBER, GROUP = "team/Red/member/bob", "team/Red/group/dev/ops"
 KEYS = ["recovery-key/safe", "unlock-key/bob"]
 ALL = [MEMBER, GROUP, *KEYS]
 SAFE = RecoveryKeyRecord(
-    id="safe", public_key=b"k" * 32, proof_key=b"\xff" * 32, created_at=1.0, created_by="ada"
+    id="safe",
+    public_key=b"k" * 32,
+    proof_key=SecretBytes(b"\xff" * 32),
+    created_at=1.0,
+    created_by="ada",
 )
 only_parked = pytest.mark.parametrize("formats", [(FORMAT_2, FORMAT_2)], ids=str)
 
