@@ -3,8 +3,9 @@
 A wrong password would stop every replica at once. A rollout therefore releases the change to one
 group of tasks, waits for their reports, and then continues, pauses or rolls back.
 
-    rollouts  creates a rollout, and finds the tasks that it affects; begin here
-    progress  the state machine: the next step, from the tasks' reports
-    windows   takes that step without judging each of thousands of tasks
-    waits     says what an unfinished rollout waits for
+    rollouts    creates a rollout, and finds the tasks that it affects; begin here
+    progress    the state machine: the next step, from the tasks' reports
+    windows     takes that step without judging each of thousands of tasks
+    waits       says what an unfinished rollout waits for
+    visibility  hides the errors of other teams' services
 """

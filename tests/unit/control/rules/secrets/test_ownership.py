@@ -163,7 +163,7 @@ async def test_foreign_service_without_its_files_is_reported_and_stops_nothing(s
     await shared.rotate()
     shown = shared.shown()
     assert (shared.has(), shown["state"]) == ((2, 2), "failed")
-    assert shown["reason"] == "another team's service on n1: no space"
+    assert shown["reason"] == "another team's service on n1: its agent reports an error"
 
 
 async def test_owners_own_check_still_counts_and_followers_come_last(shared):

@@ -1,0 +1,128 @@
+"""An agent's text about one team's service is not shown to another team that shares a secret."""
+
+import dataclasses
+
+import msgspec
+import pytest
+
+from strongroom.cluster.control.operations.exposure import Exposure
+from strongroom.cluster.control.operations.rollouts import RolloutStatus
+from strongroom.cluster.control.rules.rollouts import visibility
+from strongroom.cluster.control.rules.rollouts.progress import NO_FILES
+from strongroom.cluster.control.rules.secrets.ownership import describe_overruling
+from strongroom.cluster.features.events.operations import Events
+from strongroom.cluster.manager import object_findings
+from strongroom.cluster.protocol.api.service_specs import HealthDraft, UpdateDraft
+from strongroom.cluster.protocol.identity import Kind
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.store.records.members import Level
+from strongroom.cluster.store.records.services import FailureAction, TaskVolume, task_id
+from tests.unit.control.lab import ADMIN, AUDITOR
+from tests.unit.control.rules.owners import BLUE, RED, add_teams
+from tests.unit.features.events.reading import told
+
+CANARY = "reds-own"
+TEXT = f"cannot render {CANARY}.conf: secret {CANARY} has no value; run `update --add {CANARY}`"
+CHECK = HealthDraft(command=["/bin/check"])
+CASES = {
+    "files, all at once": ({}, {"error": TEXT}),
+    "files, paused": ({"health": CHECK, "update": UpdateDraft(parallelism=1)}, {"error": TEXT}),
+    "files, rolled back": (
+        {"health": CHECK, "update": UpdateDraft(on_failure=FailureAction.ROLLBACK)},
+        {"error": TEXT},
+    ),
+    "health": ({"health": CHECK}, {"healthy": False, "health_detail": TEXT}),
+    "notice": ({}, {"on_change_error": TEXT, "volumes": (TaskVolume(CANARY, (CANARY,), TEXT),)}),
+}
+
+
+async def fail_rotation(lab, settings, report):
+    """Rotate blue's secret while red's service reports a failure. Return the rollout's id."""
+    await add_teams(lab)
+    await lab.secret("db", **BLUE)
+    node = await lab.join("n1")
+    service = await lab.service("trial", "db", labels=RED, **settings)
+    duty = lab.duty()
+    await lab.settle(duty)
+    await lab.mounted("trial", node, {"db": 1})
+    response = await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"new"))
+    for _ in range(4):
+        await lab.settle(duty)
+        await lab.mounted("trial", node, {"db": 1 if "error" in report else 2})
+        status = lab.view.task_statuses[task_id(service.record.id, node)].record
+        await lab.write(msgspec.structs.replace(status, **report))
+    await lab.settle(duty)
+    return response.body["rollout"]
+
+
+def read_rollouts(lab, principal, rollout_id):
+    status = RolloutStatus(lab.requests)
+    progress = status.inspect(principal, rollout_id)
+    status.add_wait(principal, progress)
+    return str([progress, status.list(principal)])
+
+
+async def read_the_rest(lab, principal):
+    finders = (
+        object_findings.failing_services,
+        object_findings.services_not_notified,
+        object_findings.paused_rollouts,
+        object_findings.failed_rotations,
+    )
+    return str(
+        [
+            [list(find(lab.view, principal)) for find in finders],
+            Exposure(lab.requests).where(principal, "db"),
+            lab.secrets.inspect(principal, "db"),
+            await told(Events(lab.requests), None, principal),
+        ]
+    )
+
+
+@pytest.mark.threat("T-207")
+@pytest.mark.parametrize("case", CASES)
+async def test_only_those_who_see_the_service_read_its_agents_text(lab, case):
+    rollout_id = await fail_rotation(lab, *CASES[case])
+    blue = lab.principal(Kind.OPERATOR, "ann", "1")
+    assert CANARY not in read_rollouts(lab, blue, rollout_id) + await read_the_rest(lab, blue)
+    red = dataclasses.replace(blue, grants={**blue.grants, ("team", "red"): Level.VIEW})
+    for principal in (red, ADMIN, AUDITOR):
+        assert TEXT in read_rollouts(lab, principal, rollout_id)
+        assert CANARY in await read_the_rest(lab, principal)
+
+
+@pytest.mark.control("T-207", without="cluster/control/rules/rollouts/visibility.py::hide_error")
+async def test_without_hiding_a_rollout_names_the_other_teams_objects(lab, monkeypatch):
+    rollout_id = await fail_rotation(lab, *CASES["files, paused"])
+    blue = lab.principal(Kind.OPERATOR, "ann", "1")
+    assert CANARY not in read_rollouts(lab, blue, rollout_id)
+    monkeypatch.setattr(visibility, "hide_error", lambda error: error)
+    assert CANARY in read_rollouts(lab, blue, rollout_id)
+
+
+HIDDEN = "its agent reports an error"
+OVERRULE = describe_overruling("db")
+
+
+@pytest.mark.parametrize(
+    ("stored", "shown"),
+    [
+        ("paused by ann", "paused by ann"),
+        (f"pay on n1: {TEXT}", f"pay on n1: {TEXT}"),
+        (f"trial on n1: {TEXT}; pay on n2: a; b", f"trial on n1: {HIDDEN}; pay on n2: a; b"),
+        (f"trial on n1: {TEXT}\nmore; and 2 more", f"trial on n1: {HIDDEN}; and 2 more"),
+        (f"trial on n1: unhealthy: {TEXT}; {OVERRULE}", f"trial on n1: unhealthy; {OVERRULE}"),
+        (f"trial on n1: {NO_FILES}; left behind: pay on n2",) * 2,
+        (
+            f"pay on n1: a; the way back failed: trial on n1: {TEXT}; not back yet: pay on n2",
+            f"pay on n1: a; the way back failed: trial on n1: {HIDDEN}; not back yet: pay on n2",
+        ),
+        (
+            f"trial on n1: {TEXT}; it cannot be rolled back: a; b",
+            f"trial on n1: {HIDDEN}; it cannot be rolled back: a; b",
+        ),
+        (f"trial on n1: a; {CANARY} on {CANARY}: b", f"trial on n1: {HIDDEN}"),
+    ],
+)
+def test_the_managers_own_words_stay_in_a_reason(stored, shown):
+    assert visibility.hide_errors_in(stored, {"pay"}, "n1|n2") == shown
