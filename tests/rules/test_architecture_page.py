@@ -40,6 +40,14 @@ def test_code_that_guides_name_exists(root: Path) -> None:
     assert [one for one in places if not one.exists(root)] == []
 
 
+def test_files_and_tests_of_the_trusted_base_exist(root: Path) -> None:
+    text = (root / "docs/design/trusted-base.md").read_text()
+    assert [place for place in list_places(text) if not place.exists(root)] == []
+    rows = [line for line in text.splitlines() if line.startswith(("| `cluster/", "| `agent/"))]
+    assert rows
+    assert [row for row in rows if not re.search(r"`tests/\S+::test_\w+` \|$", row)] == []
+
+
 def test_steps_that_the_five_ideas_name_are_those_of_the_tour(root: Path) -> None:
     named = set(re.findall(r'step (\d+),\s+"([^"]+)"', (root / HOW_IT_WORKS).read_text()))
     steps = {(str(number), step.title) for number, step in enumerate(TOUR.steps, start=1)}
