@@ -402,7 +402,7 @@ class SealedStore:
     async def _submit(self, pending: Pending) -> int:
         """Commit a prepared write, unless it is clear beforehand that it cannot succeed."""
         # Without a majority, the write would wait until its time is up, and might take effect long
-        # after. An immediate refusal is certain.
+        # after. Refused here, it certainly has none.
         self.majority.check()
         if any(fault.kind == KEYRING for fault in self.view.faults):
             # Every transaction requires that the stored keyring is the one in use, so it would wait
