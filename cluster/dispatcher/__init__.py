@@ -1,1 +1,26 @@
-"""Serves agents: sessions, assignments and receipts."""
+"""The manager's side of delivery: gets each node the files of its tasks, and nothing else.
+
+Operators change only records in the store. Each agent keeps a connection to one manager, its
+*session*, and that manager turns the records into messages for it. A change takes this way:
+
+    presence        hears of the change, and wakes the sessions of the nodes in `affected_nodes`
+    sessions        runs one session, and takes the next three steps in a safe order; begin here
+    assignments     works out which versions the node must have, for each of its services
+    receipts        records that the node may have these versions, before any of them is sent
+    manifests       encrypts the values for the node, and builds the list of its files
+
+The agent writes the files and sends an acknowledgement (*ack*), which completes the receipts.
+`issue` takes the same steps for one value that a node requests outside its session.
+
+The other modules can wait for a second reading:
+
+    adapting to an agent   node_assignments, which applies capacity, confined_files, full_mounts,
+                           signing and template_support
+    large deliveries       rounds, batcher, ack_groups
+    a node was down        kept_files
+    after a restore        inventory, lost_files, lost_policies, lost_reports, refused_nodes
+    agents' reports        health_notes, engine_reports, unacknowledged
+    other messages         link, renewals, log_calls
+
+Source: docs/design/internals.md#sessions.
+"""

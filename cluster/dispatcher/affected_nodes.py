@@ -1,9 +1,15 @@
 """Finds the nodes whose assignments a change of records may affect. Pure.
 
-Naming a node too many costs a decision of its session; leaving one out would withhold a change or a
-withdrawal. So every node that has a task with a changed record is named, with one exception: if a
-secret that is on many nodes changes, the files of each task are compared. The start of a rollout in
-groups, and the end of an overlap, change none of them on most nodes.
+A manager may have thousands of sessions, and most writes concern few of them. So after each write,
+only the sessions of the nodes named here compute their assignments again.
+
+The two possible mistakes are unequal. One node too many costs a needless computation, but one too
+few would withhold a new value or a withdrawal. So the rule is generous: a changed record names
+every node with a task that depends on it.
+
+There is one exception, for speed. If a secret that is on many nodes changes, the files of each task
+are compared before and after. That is because the start of a rollout in groups, and the end of an
+overlap, change the secret's record but the files on few nodes or none.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -20,11 +26,13 @@ from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.view import View, ViewChange
 
 FEW_TASKS: Final = 64
-"""With no more tasks, a secret's change affects all their nodes."""
+"""If no more tasks refer to a secret, its change names all their nodes without a comparison."""
 _RESTRICTING: Final = frozenset({Kind.SERVICE, Kind.SECRET, Kind.ROLLOUT})
+"""Records whose change may take files from a node that keeps them without a task."""
 _ASSIGNING: Final = frozenset(
     {Kind.TASK, Kind.RECEIPT, Kind.SERVICE, Kind.SECRET, Kind.NODE, Kind.ROLLOUT}
 )
+"""Records that a node's assignments are computed from."""
 
 
 def affected_nodes(
@@ -32,8 +40,8 @@ def affected_nodes(
 ) -> Iterator[tuple[Kind, set[NodeId]]]:
     """Yield the kind of each changed record that affects nodes, with these nodes.
 
-    `has_lost_files`: whether a node keeps files of an earlier incarnation of the store; any change
-    of a secret may release those.
+    `has_lost_files`: whether a node keeps files that the store lost in a restore. Any change of a
+    secret may end that.
     """
     compared: set[str | None] = set()
     rollouts: list[tuple[Record | None, Record | None]] = []
@@ -41,17 +49,23 @@ def affected_nodes(
         if kind not in _ASSIGNING:
             continue
         record = after or before
+        # A receipt follows from an assignment, and changes none. The exception is the one by which
+        # an operator discards a file that a restore lost.
         if isinstance(record, ReceiptRecord) and record.service_id != DISCARDED:
             continue
         if isinstance(record, RolloutRecord):
             rollouts.append((before, after))
-        elif (found := _compared(view, change, before, after, has_lost_files)) is not None:
+        elif (nodes := _compare_files(view, change, before, after, has_lost_files)) is not None:
             compared.add(record_id)
-            yield kind, found
+            yield kind, nodes
         else:
             yield kind, {*_nodes_of(view, before), *_nodes_of(view, after)}
+    # Last, because the comparison of a secret's files has covered that secret's rollouts.
     for before, after in rollouts:
-        if isinstance(one := after or before, RolloutRecord) and one.secret_id not in compared:
+        if (
+            isinstance(rollout := after or before, RolloutRecord)
+            and rollout.secret_id not in compared
+        ):
             yield Kind.ROLLOUT, set(_nodes_released(view, before, after))
     if with_former_tasks := set(_nodes_with_former_tasks(view, change)):
         yield Kind.TASK, with_former_tasks
@@ -65,24 +79,24 @@ def _nodes_with_former_tasks(view: View, change: ViewChange) -> Iterator[NodeId]
             histories += before, after
         elif kind is Kind.NODE_STATUS:
             histories += (
-                one.record for one in view.histories_with_former_task_of(NodeId(record_id))
+                stored.record for stored in view.histories_with_former_task_of(NodeId(record_id))
             )
     kept = view.histories_with_kept_files()
-    if kept and any(one.kind in _RESTRICTING for one in change.changed):
-        yield from (ended.node_id for one in kept for ended in one.record.open_former_tasks())
+    if kept and any(entry.kind in _RESTRICTING for entry in change.changed):
+        yield from (ended.node_id for stored in kept for ended in stored.record.open_former_tasks())
     for history in histories:
         if isinstance(history, services.TaskHistoryRecord):
             former_tasks = [
-                one
-                for one in history.open_former_tasks()
-                if one.files_state is not services.FormerTaskState.ABSENT
+                ended
+                for ended in history.open_former_tasks()
+                if ended.files_state is not services.FormerTaskState.ABSENT
             ]
             tasks = view.tasks_of_service(ServiceId(history.id)) if former_tasks else ()
             yield from (ended.node_id for ended in former_tasks)
             yield from (task.record.node_id for task in tasks)
 
 
-def _compared(
+def _compare_files(
     view: View,
     change: ViewChange,
     before: Record | None,
@@ -91,7 +105,8 @@ def _compared(
 ) -> set[NodeId] | None:
     """Return the nodes whose files a change of a secret and of its rollouts alters.
 
-    None: it is no secret, its tasks are few, or more than files may depend on the change.
+    Returns None if the general rule applies: the record is no secret, its tasks are few, or the
+    change may affect more than files, as a label or a confinement does.
     """
     if not (isinstance(before, SecretRecord) and isinstance(after, SecretRecord)) or view.faults:
         return None
@@ -106,6 +121,8 @@ def _compared(
     if len(tasks) <= FEW_TASKS:
         return None
     then, now = _holds_before(view, change, secret_id), view.holds
+    # Tasks with the same service, spec and versions have the same files, so each such group is
+    # compared once.
     differs: dict[tuple[str, int | None, int | None, int | None], bool] = {}
     nodes: set[NodeId] = set()
     for task, service in tasks:
@@ -117,28 +134,30 @@ def _compared(
         key = (service.id, None if earlier is None else earlier.number, old, new)
         if key not in differs:
             spec = service.spec if earlier is None else earlier.spec
-            differs[key] = _files(spec, before, old) != _files(spec, after, new)
+            differs[key] = _list_files(spec, before, old) != _list_files(spec, after, new)
         if differs[key] or has_lost_files(task.node_id):
             nodes.add(task.node_id)
     return nodes
 
 
-def _files(
+def _list_files(
     spec: services.ServiceSpec, secret: SecretRecord, earlier: VersionNumber | None
 ) -> list[object]:
-    references = (one for one in spec.references if one.secret_id == secret.id)
-    return [file for one in references for file in files_of(one, secret, one.version or earlier)]
+    references = (ref for ref in spec.references if ref.secret_id == secret.id)
+    return [file for ref in references for file in files_of(ref, secret, ref.version or earlier)]
 
 
 def _holds_before(view: View, change: ViewChange, secret_id: SecretId) -> RolloutHolds:
     """Return what the rollouts of a secret kept back before a change."""
     rollouts: dict[str, Record | None] = {s.record.id: s.record for s in view.rollouts.values()}
     # A rollout may change twice in one listing; its first change has the state before.
-    rollouts |= {one.id: one.before for one in reversed(change.changed) if one.kind is Kind.ROLLOUT}
+    rollouts |= {
+        entry.id: entry.before for entry in reversed(change.changed) if entry.kind is Kind.ROLLOUT
+    }
     return RolloutHolds(
-        one
-        for one in rollouts.values()
-        if isinstance(one, RolloutRecord) and one.secret_id == secret_id
+        rollout
+        for rollout in rollouts.values()
+        if isinstance(rollout, RolloutRecord) and rollout.secret_id == secret_id
     )
 
 
@@ -149,9 +168,9 @@ def _nodes_released(view: View, before: Record | None, after: Record | None) -> 
     rollout = now or then
     if rollout is None:
         return
-    nodes, others = nodes_moved(then, now)
+    nodes, affects_all_tasks = nodes_moved(then, now)
     yield from nodes
-    if others:
+    if affects_all_tasks:
         changed = (rollout.secret_id, view.secrets), (rollout.service_id, view.services)
         for record_id, table in changed:
             stored = table.get(record_id) if record_id is not None else None
@@ -171,7 +190,9 @@ def _nodes_of(view: View, record: Record | None) -> Iterable[NodeId]:
             )
         case SecretRecord(id=secret_id, confined_to=confined_to):
             if confined_to:  # a failed update may have left it where no spec refers to it
-                receipts = (one.record for one in view.receipts_of_secret(SecretId(secret_id)))
+                receipts = (
+                    stored.record for stored in view.receipts_of_secret(SecretId(secret_id))
+                )
                 yield from (receipt.node_id for receipt in receipts if receipt.dropped_at is None)
             for service in view.services_referring_to(SecretId(secret_id)):
                 yield from (

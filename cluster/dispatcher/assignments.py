@@ -1,11 +1,23 @@
-"""Computes which files a node must hold, and the difference to what it was sent. Pure.
+"""Computes which files a node must have, and the difference to what it was sent. Pure.
 
-A secret version reaches a node only through a running task of a service that refers to it, and only
-if no rule of `control.rules.delivery.delivery` refuses that.
+A stolen node gives away whatever it was sent, so a node does not choose its secrets. The manager
+follows the records, beginning at the node:
 
-This module also decides which health check the node gets, and which results count: those for the
-spec and versions in the task's status. An agent reports a change of mounted versions first (Ack),
-which resets the result, and repeats a result of `on-change` that still holds with another spec.
+    node n1  ->  task of `web` on n1  ->  service `web`  ->  reference  ->  secret `db-password`
+                                                             target `password`   primary version 3
+
+The result for one service is its *assignment*: the names, owners and modes of its files, with the
+version that belongs in each. Here that is one file, `password`, with version 3. An assignment
+contains no value. A manager decrypts for a node only the versions that its assignments name, so a
+node without a task gets nothing. Nor does one that `control.rules.delivery.delivery` refuses.
+
+Begin with `assignments_of`. A rollout in groups keeps some tasks at the service's earlier settings
+(*spec*), or at an earlier version, until it is their turn; `view.holds` knows which.
+
+An assignment also has the service's health check, and this module decides which results count: only
+those for the spec and versions in the task's status, because an older result says nothing about the
+new files. An agent first reports a change of its mounted versions (Ack), which resets the results.
+If a result of `on-change` is still true with another spec, the agent repeats it.
 """
 
 from collections.abc import Container, Iterable, Mapping
@@ -23,8 +35,9 @@ from strongroom.cluster.store.records.secrets import ConfigRecord, VersionedReco
 from strongroom.cluster.store.view import View
 
 _ISSUED: Final = frozenset({VersionState.PRIMARY, VersionState.ACTIVE})
+"""The states in which a version may be sent to a node."""
 MAX_CACHED: Final = 10_000
-"""Services whose latest assignment is cached."""
+"""The most services whose latest assignment is cached."""
 
 
 Assignments = Mapping[str, wire.ServiceAssignment]
@@ -49,10 +62,10 @@ def health_assigned(health: services.Health | None) -> wire.HealthCheck | None:
 def with_health(
     status: services.TaskStatusRecord, before: services.TaskStatusRecord | None
 ) -> services.TaskStatusRecord:
-    """Return a new status with the previous results, if they still count."""
+    """Return a task's new status with the results in its previous one, if they still count."""
     if before is not None:
         status = msgspec.structs.replace(status, volumes=before.volumes)
-    if before is None or _versions(before) != _versions(status):
+    if before is None or _mounted_versions(before) != _mounted_versions(status):
         return status
     if before.spec_number != status.spec_number:
         return status
@@ -74,11 +87,11 @@ def is_about(
         return True  # volumes stay when versions change
     if isinstance(report, wire.HealthReport) and report.spec_number != status.spec_number:
         return False
-    return frozenset(report.mounted) == _versions(status)
+    return frozenset(report.mounted) == _mounted_versions(status)
 
 
-def _versions(status: services.TaskStatusRecord) -> frozenset[wire.VersionKey]:
-    return frozenset(wire.VersionKey(one.secret_id, one.version) for one in status.mounted)
+def _mounted_versions(status: services.TaskStatusRecord) -> frozenset[wire.VersionKey]:
+    return frozenset(wire.VersionKey(file.secret_id, file.version) for file in status.mounted)
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,13 +100,17 @@ class Difference:
 
     changed: tuple[wire.ServiceAssignment, ...]
     removed: tuple[str, ...]
+    """The ids of the services that the node must remove."""
 
     def __bool__(self) -> bool:
         return bool(self.changed or self.removed)
 
 
 def resolve(secret: VersionedRecord, wanted: VersionNumber | None) -> VersionNumber | None:
-    """Return the version number that a reference selects now, or None if it cannot be issued."""
+    """Return the version number that a reference selects now, or None if it may not be sent.
+
+    `wanted`: a fixed version; None: the reference follows the primary.
+    """
     if wanted is None:
         return secret.primary.number
     for version in secret.versions:
@@ -108,10 +125,13 @@ Sources = tuple[tuple[VersionedRecord | None, VersionNumber | None], ...]
 
 @dataclass(slots=True)
 class Assigned:
-    """Caches the latest assignment of each service, for tasks with the same sources.
+    """A cache of the latest assignment of each service.
 
-    Records are compared by identity, so only the same record objects match. The cache keeps them
-    alive, so no new object can get the address of an old one.
+    A service may have a task on each of a thousand nodes, and nearly all of them get the same
+    assignment. It is computed again only if one of the records that it came from differs.
+
+    Records are immutable, so they are compared by identity. The cache keeps them alive, so no new
+    object can get the address of an old one.
     """
 
     _last: dict[
@@ -126,8 +146,8 @@ class Assigned:
         if last is None or last[0] is not service or last[1] is not earlier:
             return None
         same = len(last[2]) == len(sources) and all(
-            one[0] is other[0] and one[1] == other[1]
-            for one, other in zip(last[2], sources, strict=True)
+            cached[0] is given[0] and cached[1] == given[1]
+            for cached, given in zip(last[2], sources, strict=True)
         )
         return last[3] if same else None
 
@@ -150,57 +170,66 @@ def assignments_of(
     assigned_before: Assigned | None = None,
     refused: Container[str] | None = None,
 ) -> dict[str, wire.ServiceAssignment]:
-    """Return what the node must hold, by service id.
+    """Return the assignments that a node must have, by service id: one for each of its tasks.
 
-    A reference whose secret or version is gone yields no file; operations on records prevent that
-    case. `assigned_before`: a cache shared with other nodes. `refused`: the result of
-    `find_refusals` for the caller's path; without it the assignments are only for a report.
+    `refused`: the ids of the services to leave out. A caller that delivers passes the result of
+    `find_refusals` for its own path; without it, the assignments are fit only for a report.
+    `assigned_before`: a cache that is shared with other nodes.
+
+    A reference whose secret or version is gone yields no file. Operations on records prevent that
+    case.
     """
-    known = Assigned() if assigned_before is None else assigned_before
+    cache = Assigned() if assigned_before is None else assigned_before
     assigned: dict[str, wire.ServiceAssignment] = {}
     if refused is None:
         refused = find_refusals(view, Path.REPORT, node_id)
     for task in running_tasks(view, node_id):
         if task.service_id not in refused and (service := view.services.get(task.service_id)):
-            assigned[service.record.id] = _assignment(view, task, service.record, known)
+            assigned[service.record.id] = _get_assignment(view, task, service.record, cache)
     return assigned
 
 
-def _assignment(
-    view: View, task: services.TaskRecord, service: services.ServiceRecord, known: Assigned
+def _get_assignment(
+    view: View, task: services.TaskRecord, service: services.ServiceRecord, cache: Assigned
 ) -> wire.ServiceAssignment:
+    """Return a task's assignment, from the cache if the same records have led to one before."""
     earlier = view.holds.spec(task)
     spec = earlier.spec if earlier is not None else service.spec
-    sources = tuple(_source(view, task, reference) for reference in spec.references)
-    found = known.find(service, earlier, sources)
-    if found is None:
-        found = _computed(service, earlier, sources)
-        known.put(service, earlier, sources, found)
-    return found
+    sources = tuple(_find_source(view, task, reference) for reference in spec.references)
+    assignment = cache.find(service, earlier, sources)
+    if assignment is None:
+        assignment = _build_assignment(service, earlier, sources)
+        cache.put(service, earlier, sources, assignment)
+    return assignment
 
 
-def _source(
+def _find_source(
     view: View, task: services.TaskRecord, reference: services.SecretReference
 ) -> tuple[VersionedRecord | None, VersionNumber | None]:
+    """Return the secret or config of a reference, and the task's version; None: the primary."""
     wanted = reference.version
     if wanted is None:
-        # An open rollout keeps the older version until it releases the primary to this task.
+        # The reference is not pinned. But a rollout may keep this task at the older version until
+        # it is the task's turn.
         wanted = view.holds.version(task, reference.secret_id)
     stored = view.source(reference.secret_id)
     return stored.record if stored is not None else None, wanted
 
 
-def _computed(
+def _build_assignment(
     service: services.ServiceRecord, earlier: EarlierSpec | None, sources: Sources
 ) -> wire.ServiceAssignment:
     spec = earlier.spec if earlier is not None else service.spec
-    # Computed once for each template, however many targets it has.
+    # A template is a config with placeholders for secrets, which the node fills in. What it inserts
+    # is computed once, however many files are made from it.
     templates = {
         secret.id: secret
         for secret, _ in sources
         if isinstance(secret, ConfigRecord) and secret.template is not None
     }
-    inserted = {str(i): _inserted(spec.references, sources, one) for i, one in templates.items()}
+    inserted = {
+        str(i): _list_inserted(spec.references, sources, config) for i, config in templates.items()
+    }
     files = [
         msgspec.structs.replace(file, template=inserted[file.secret_id])
         if file.secret_id in inserted
@@ -234,23 +263,26 @@ def files_of(
     secret: VersionedRecord | None,
     wanted: VersionNumber | None,
 ) -> Iterable[wire.FileSpec]:
-    """Yield the files of a reference; `wanted`: the version it is pinned to or kept at."""
+    """Yield the file of a reference, and with `previous` a second one for the version before.
+
+    `wanted`: the version that the reference is pinned to, or that a rollout keeps the task at.
+    """
     if secret is None:
         return
     version = resolve(secret, wanted)
     if version is None:
         return
-    yield _file(reference, secret, reference.target, version)
-    previous = _before(secret, version) if reference.previous else None
+    yield _build_file(reference, secret, reference.target, version)
+    previous = _find_previous_version(secret, version) if reference.previous else None
     if previous is not None:
-        yield _file(reference, secret, reference.targets[-1], previous)
+        yield _build_file(reference, secret, reference.targets[-1], previous)
 
 
-def _inserted(
+def _list_inserted(
     references: tuple[services.SecretReference, ...], sources: Sources, template: ConfigRecord
 ) -> tuple[wire.Inserted, ...]:
     """Return what a template inserts, in the versions that the task gets."""
-    found: list[wire.Inserted] = []
+    inserted: list[wire.Inserted] = []
     names = [(name, False) for name in template.template or ()]
     for name, config in (*names, *((name, True) for name in template.template_configs)):
         reference = services.inserted_reference(references, name, config=config)
@@ -261,18 +293,20 @@ def _inserted(
         if version is not None:
             wipes = reference.on_lease_loss is services.LeaseLoss.WIPE
             lease_s = reference.lease_s
-            found.append(wire.Inserted(name, reference.secret_id, version, wipes, lease_s, config))
-    return tuple(found)
+            inserted.append(
+                wire.Inserted(name, reference.secret_id, version, wipes, lease_s, config)
+            )
+    return tuple(inserted)
 
 
-def _before(secret: VersionedRecord, number: VersionNumber) -> VersionNumber | None:
+def _find_previous_version(secret: VersionedRecord, number: VersionNumber) -> VersionNumber | None:
     """Return the version before the one in a task's file, if it is still active."""
-    version = next(one for one in secret.versions if one.number == number)
+    version = next(v for v in secret.versions if v.number == number)
     before = secret.before(version)
     return before.number if before is not None and before.state is VersionState.ACTIVE else None
 
 
-def _file(
+def _build_file(
     reference: services.SecretReference,
     secret: VersionedRecord,
     target: str,

@@ -1,9 +1,12 @@
-"""Issues one secret to a node that requests it with its certificate (`POST /v1/issue`).
+"""Issues one value to a node that requests it with its certificate (`POST /v1/issue`).
 
-The rules are those of a session: only assigned versions, a receipt first, then a barrier and a
-second decision from the view at that revision. The value is sealed to the caller's key. "Not yours"
-and "not there" get the same answer. A service under a signing policy gets nothing this way: the
-caller shows no image.
+A session pushes all of a node's files. This route lets a caller with the node's key fetch one of
+them, and must not give it more than the session would. So the names in the request only select
+among the node's assignments, and the steps are those of `sessions`: a receipt first, then a
+barrier, then a second decision from the up-to-date view. The value is sealed to the caller's key.
+
+"Not yours" and "not there" get the same response, so a node cannot learn which secrets exist. A
+service under a signing policy gets nothing this way, because the caller shows no image.
 """
 
 from dataclasses import dataclass, field
@@ -44,7 +47,7 @@ class Issue:
     entropy: Entropy
     lost: LostReports
     _assigned: Assigned = field(default_factory=Assigned)
-    """Each request looks twice, and a service asks again and again."""
+    """A cache: each request computes the assignments twice, and a service asks again and again."""
 
     async def issue(
         self, node_id: NodeId, service: str, secret: str, recipient: Recipient
@@ -56,12 +59,12 @@ class Issue:
         """
         for _ in range(DECISIONS):
             begun = self.store.moment()
-            await self.receipts.ensure(node_id, (self._find(node_id, service, secret),))
+            await self.receipts.ensure(node_id, (self._find_assignment(node_id, service, secret),))
             await self.store.barrier(since=begun)
-            found = self._find(node_id, service, secret)
+            assignment = self._find_assignment(node_id, service, secret)
             # After a rotation in the meantime, the version assigned now has no receipt yet.
-            if not self.receipts.missing(node_id, (found,)):
-                (file,) = found.files
+            if not self.receipts.missing(node_id, (assignment,)):
+                (file,) = assignment.files
                 key = wire.VersionKey(file.secret_id, file.version)
                 (values,) = sealed_values((key,), self._open_value, recipient, self.entropy)
                 return Issued(VersionNumber(file.version), values)
@@ -70,16 +73,19 @@ class Issue:
     def _open_value(self, key: wire.VersionKey) -> SecretBytes:
         return self.store.open_value(SecretId(key.secret_id), VersionNumber(key.version))
 
-    def _find(self, node_id: NodeId, service: str, secret: str) -> ServiceAssignment:
+    def _find_assignment(self, node_id: NodeId, service: str, secret: str) -> ServiceAssignment:
         """Return the service's assignment narrowed to the one file asked for."""
         view = self.store.view
         lost_policies = {policy.service for policy in self.lost.list_policies(node_id)}
         caller = delivery.AgentFacts(checks_images=False, lost_policies=lost_policies)
         refusals = delivery.find_refusals(view, delivery.Path.ISSUE, node_id, caller)
+        # This one refusal is explained: the service is on the node, and its files are in a volume.
         for service_id, refusal in refusals.items():
             if refusal.reason == delivery.ONLY_VOLUMES and _has_name(view, service_id, service):
                 raise PermissionDenied(delivery.ONLY_VOLUMES)
-        skipped = {*refusals, *_other_services(view, node_id, service)} if view.faults else refusals
+        skipped = (
+            {*refusals, *_list_other_services(view, node_id, service)} if view.faults else refusals
+        )
         for assignment in assignments_of(view, node_id, self._assigned, skipped).values():
             if assignment.name == service:
                 # A secret comes before a config of the same name.
@@ -91,7 +97,7 @@ class Issue:
         raise PermissionDenied
 
 
-def _other_services(view: View, node_id: NodeId, name: str) -> set[str]:
+def _list_other_services(view: View, node_id: NodeId, name: str) -> set[str]:
     """Return the node's services whose damage must not fail a request for the named one."""
     service_ids: set[str] = {task.service_id for task in delivery.running_tasks(view, node_id)}
     named = {service_id for service_id in service_ids if _has_name(view, service_id, name)}

@@ -1,7 +1,20 @@
 """Decides which node keeps a task that moved while its first node was down.
 
-A kept service is sent as a placeholder. That names no file, so it causes neither a receipt nor a
-value, whatever the node reports. Source: docs/design/internals.md#a-node-returns.
+When a node is down, its tasks move to other nodes. But Strongroom moves only files, not programs.
+If only the agent was away, the program still runs on the first node, and would lose its files when
+the agent reconnects. So the managers first ask both agents whether a program uses the files:
+
+1. The returned node's session asks its agent, and records the response in the *former task*.
+2. The session of the *replacement*, the node that has the task now, sees that record and asks its
+   own agent. Then it moves the task back, ends the former task, or leaves it open, by the table in
+   `control.rules.placement.returned_nodes`.
+
+The two sessions may be at different managers, so they talk only through the store. Each session has
+one `KeptFiles`, which plays both parts.
+
+While a former task is open, its service is sent as a placeholder, with which the agent keeps the
+files that it has. A placeholder names no file, so a node cannot get a receipt or a value by
+reporting that it uses a service. Source: docs/design/internals.md#a-node-returns.
 """
 
 from collections.abc import Iterator
@@ -37,7 +50,7 @@ _STATES: Final = {
 
 @dataclass(slots=True)
 class KeptFiles:
-    """The state of one session."""
+    """What one session has asked its agent about the use of files, and the responses."""
 
     store: SealedStore
     clock: Clock
@@ -45,22 +58,24 @@ class KeptFiles:
     session_id: str
     capabilities: frozenset[str]
     held: frozenset[VersionKey]
-    """By the Hello of an agent that reports no use."""
+    """Only for an older agent, which cannot report use: the versions in its Hello."""
     _asked: frozenset[tuple[str, str]] = frozenset()
     """Service and node of the former tasks that the last request was for."""
     _number: int = 0
+    """The number of the last request; a response to an earlier one is ignored."""
     _uses: dict[str, Use] = field(default_factory=dict)
     """By service id; without those for which a response is awaited."""
 
     def take(self, report: wire.UseReport) -> None:
-        """Take the uses that the last request asked for."""
+        """Take the agent's report, if it responds to the last request."""
         if report.number == self._number:
             self._uses = {i: report.uses.get(i, Use.UNKNOWN) for i, _ in self._asked}
 
     async def settle(self, link: Link) -> bool:
-        """Ask the agent, and write what follows from its reports. Raises what the store raises.
+        """Write what follows from the agent's reports, and ask it about any new former task.
 
-        Returns False while the node's next manifest depends on a response.
+        Returns False while the node's next manifest must wait for a response. Raises what the store
+        raises.
         """
         view = self.store.view
         if not self._asked and not view.has_former_tasks_concerning(self.node_id):
@@ -71,7 +86,7 @@ class KeptFiles:
         if wire.USE not in self.capabilities:
             return True
         own = returned_nodes.list_of_node(view, self.node_id)
-        former_tasks = (*own, *self._replaced_here(view))
+        former_tasks = (*own, *self._find_replaced_here(view))
         asked = frozenset((former.service.id, former.ended.node_id) for former in former_tasks)
         if asked != self._asked:
             # An earlier report may be from before a program started.
@@ -90,19 +105,22 @@ class KeptFiles:
         refusals = delivery.find_refusals(view, delivery.Path.SESSION, self.node_id, agent, tasks)
         taken = {service_id for service_id, refusal in refusals.items() if not refusal.keeps_files}
         return {
-            former.service.id: self._placeholder(view, former)
+            former.service.id: self._build_placeholder(view, former)
             for former in former_tasks
             if former.service.id not in taken
-            and self._judge(view, former) is not FormerTaskState.CLOSED
+            and self._judge_former_task(view, former) is not FormerTaskState.CLOSED
         }
 
-    def _replaced_here(self, view: View) -> Iterator[returned_nodes.FormerTask]:
+    def _find_replaced_here(self, view: View) -> Iterator[returned_nodes.FormerTask]:
+        """Yield the former tasks of other nodes whose replacement is on this node."""
         for former in returned_nodes.list_reported(view):
             task = view.tasks.get(task_id(ServiceId(former.service.id), self.node_id))
             if task is not None and task.record in returned_nodes.find_replacements(view, former):
                 yield former
 
-    def _judge(self, view: View, former: returned_nodes.FormerTask) -> FormerTaskState | None:
+    def _judge_former_task(
+        self, view: View, former: returned_nodes.FormerTask
+    ) -> FormerTaskState | None:
         """Return the state of a former task of this node; None until the agent has responded."""
         if not returned_nodes.is_permitted(view, former):
             return FormerTaskState.CLOSED
@@ -111,7 +129,7 @@ class KeptFiles:
             use = self._uses.get(former.service.id) if is_asked else None
             return None if use is None else _STATES[use]
         # An older agent keeps all files or none, and applies no new policy or lease to them.
-        issued, kept = _issued(view, former), _select_kept(view, former)
+        issued, kept = _list_issued(view, former), _select_kept(view, former)
         may_keep = (
             not self.held.isdisjoint(issued)
             and len(kept) == len(issued)
@@ -120,7 +138,9 @@ class KeptFiles:
         )
         return FormerTaskState.UNKNOWN if may_keep else FormerTaskState.CLOSED
 
-    def _placeholder(self, view: View, former: returned_nodes.FormerTask) -> ServiceAssignment:
+    def _build_placeholder(
+        self, view: View, former: returned_nodes.FormerTask
+    ) -> ServiceAssignment:
         service, spec = former.service, former.service.spec
         empty = ServiceAssignment(service.id, service.name, spec.uid, spec.gid, wire.KEPT, ())
         return msgspec.structs.replace(
@@ -133,19 +153,23 @@ class KeptFiles:
         return status is not None and status.record.session_id == self.session_id
 
     def _record_use(self, view: View) -> Write | None:
+        """As the returned node: return the write that records its use in its former tasks."""
         changes = (
             Replace(former.history, former.history_with(state))
             for former in (
                 returned_nodes.list_of_node(view, self.node_id) if self._is_current(view) else ()
             )
-            if (state := self._judge(view, former)) is not None
+            if (state := self._judge_former_task(view, former)) is not None
             and state is not former.ended.files_state
         )
         steps = tuple(islice(changes, CHANGES_PER_WRITE))
         return Write(steps) if steps else None
 
     def _decide_as_replacement(self, view: View) -> Write | None:
-        for former in self._replaced_here(view) if self._uses and self._is_current(view) else ():
+        """As the replacement: return the write that settles one former task, or None."""
+        for former in (
+            self._find_replaced_here(view) if self._uses and self._is_current(view) else ()
+        ):
             if (former.service.id, former.ended.node_id) not in self._asked:
                 continue
             use, now_s = self._uses.get(former.service.id, Use.UNKNOWN), self.clock.now_s()
@@ -165,9 +189,9 @@ class KeptFiles:
         return None
 
 
-def _issued(view: View, former: returned_nodes.FormerTask) -> list[VersionKey]:
+def _list_issued(view: View, former: returned_nodes.FormerTask) -> list[VersionKey]:
     receipts = view.receipts_of_task(ServiceId(former.service.id), former.ended.node_id)
-    return [VersionKey(one.record.secret_id, one.record.version) for one in receipts]
+    return [VersionKey(stored.record.secret_id, stored.record.version) for stored in receipts]
 
 
 def _select_kept(view: View, former: returned_nodes.FormerTask) -> tuple[KeptVersion, ...]:
@@ -175,10 +199,11 @@ def _select_kept(view: View, former: returned_nodes.FormerTask) -> tuple[KeptVer
     earlier = view.holds.spec(former.as_task())
     references = (*former.service.spec.references, *(earlier.spec.references if earlier else ()))
     kept = []
-    for key in _issued(view, former):
-        same = [one for one in references if one.secret_id == key.secret_id]
-        leases = [one.lease_s for one in same if one.on_lease_loss is LeaseLoss.WIPE]
-        if same:
+    for key in _list_issued(view, former):
+        of_secret = [ref for ref in references if ref.secret_id == key.secret_id]
+        # If several references have a lease, the shortest counts. None stands for the node's.
+        leases = [ref.lease_s for ref in of_secret if ref.on_lease_loss is LeaseLoss.WIPE]
+        if of_secret:
             lease_s = min(filter(None, leases), default=None)
             kept.append(KeptVersion(key.secret_id, key.version, bool(leases), lease_s))
     return tuple(kept)

@@ -1,19 +1,29 @@
-"""Builds what a node is sent: manifests, adapted to older agents, and sealed values.
+"""Builds the two things that a node is sent: encrypted values, and the manifest that uses them.
 
-A manifest has the ids of the requests that caused its changes. They are for the node's log, so that
-a request can be found there and in the audit. They are computed when a manifest is sent, not
-stored: a task that a rollout holds gets a request's id when the change is released to it. A change
-is new if it was not sent in this session, or, for the first manifest, is not in the node's last
-report. No decision may depend on an id. Source: ADR 0017.
+**Values.** In the store, a value is encrypted with a key that no node has. `sealed_values` decrypts
+it, and encrypts it again for a key in the memory of the node's agent. On its way from the store to
+a node, a value is in plaintext only here. The caller has decided what may be sent, and nothing here
+awaits, so that decision still holds. Source: ADR 0012.
 
-An agent of 0.1.0 would write a template's text into the service's file, so it gets no service with
-a template. And it runs each command under the uid and gid it receives, even if they belong to an
-account of the node. For a service with ids outside the cluster's range it gets the files but no
-commands. Its `exec` health check is replaced by one that always succeeds, because a rollout waits
-for the result. Newer agents check the ids themselves.
+**Manifests.** A *manifest* tells the agent which services it must have, and which version belongs
+in each file. A Snapshot lists all of them, and a Delta the changes since the last manifest. A
+service that cannot be delivered now must not just be left out, because the agent would remove its
+files. It is listed as a `placeholder`.
 
-Between the store's seal and the node's envelope, values are in plaintext only here. The caller has
-decided what may be sent; nothing here awaits, so that decision still holds. Source: ADR 0012.
+A manifest also has the ids of the requests that caused its changes, so that an operator can find a
+request both in the node's log and in the audit. They are not stored, but computed when the manifest
+is sent, so a task that a rollout keeps back gets the id together with the change. A change is new
+if it was not sent in this session, or, for the first manifest, is not in the node's last report. No
+decision may depend on these ids. Source: ADR 0017.
+
+**Older agents.** `AgentAbilities` protects nodes that still run an agent of 0.1.0:
+
+- Such an agent would write a template's text into the service's file, so it gets no service with a
+  template.
+- It runs each command under the uid and gid that it receives, even if they belong to an account of
+  the node. So for a service with ids outside the cluster's range, it gets the files but no
+  commands. The service's `exec` health check is replaced by one that always succeeds, because a
+  rollout waits for the result. Newer agents check the ids themselves.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -58,12 +68,13 @@ _NO_CHECK: Final = (
     "who uses it; upgrade the agent"
 )
 OpenFromStore = Callable[[VersionKey], SecretBytes]
+"""Decrypts one version's value."""
 _Opened = list[tuple[VersionKey, SecretBytes]]
 
 
 @dataclass(frozen=True, slots=True)
 class _Known:
-    """What a node is known to have of a service."""
+    """What a node is known to have of a service; the rest of an assignment is new to it."""
 
     spec_number: int | None = None
     """None: not known to have applied any spec."""
@@ -95,30 +106,33 @@ def manifest_of(
 ) -> Snapshot | Delta:
     """Return a Snapshot of `desired`, or a Delta with the changes in `plan` since `sent`.
 
-    `revisions`: that of `sent`, or None for a Snapshot; then the present one.
+    `revisions`: the revision that the Delta builds on, or None for a Snapshot, and the present one.
     """
     base, revision = revisions
     if base is None:
         services = tuple(desired[key] for key in sorted(desired))
-        return Snapshot(revision, services, _request_ids(view, node_id, services, {}))
-    request_ids = _request_ids(view, node_id, plan.changed, sent)
+        return Snapshot(revision, services, _list_request_ids(view, node_id, services, {}))
+    request_ids = _list_request_ids(view, node_id, plan.changed, sent)
     return Delta(base, revision, plan.changed, plan.removed, request_ids)
 
 
-def _request_ids(
+def _list_request_ids(
     view: View, node_id: NodeId, assignments: Iterable[ServiceAssignment], sent: Assignments
 ) -> tuple[str, ...]:
     """Return the ids of the requests that made `assignments` new, up to `REQUEST_IDS`."""
-    found = dict.fromkeys(
+    request_ids = dict.fromkeys(
         request_id
         for assignment in assignments
-        for request_id in _requests_of(view, assignment, _known(view, node_id, assignment, sent))
+        for request_id in _find_requests(
+            view, assignment, _find_known(view, node_id, assignment, sent)
+        )
         if request_id
     )
-    return tuple(islice(found, REQUEST_IDS))
+    return tuple(islice(request_ids, REQUEST_IDS))
 
 
-def _requests_of(view: View, assignment: ServiceAssignment, known: _Known) -> Iterator[str]:
+def _find_requests(view: View, assignment: ServiceAssignment, known: _Known) -> Iterator[str]:
+    """Yield the ids of the requests that made the new spec and the new versions of a service."""
     service = view.services.get(assignment.service_id)
     number = assignment.spec_number
     # The record's request made the latest spec, not an older one that a rollout keeps.
@@ -130,10 +144,13 @@ def _requests_of(view: View, assignment: ServiceAssignment, known: _Known) -> It
             continue
         record, key = source.record, VersionKey(file.secret_id, file.version)
         if known.lacks(file.target, key, record.primary.number):
-            yield from (one.request_id for one in record.versions if one.number == file.version)
+            yield from (v.request_id for v in record.versions if v.number == file.version)
 
 
-def _known(view: View, node_id: NodeId, assignment: ServiceAssignment, sent: Assignments) -> _Known:
+def _find_known(
+    view: View, node_id: NodeId, assignment: ServiceAssignment, sent: Assignments
+) -> _Known:
+    """Return what the node has: what this session has sent, or else what the node last reported."""
     before = sent.get(assignment.service_id)
     if before is not None:
         targets = {file.target: VersionKey(file.secret_id, file.version) for file in before.files}
@@ -143,17 +160,17 @@ def _known(view: View, node_id: NodeId, assignment: ServiceAssignment, sent: Ass
     if placed is None or stored is None or stored.record.at < placed.record.created_at:
         return _NOTHING  # the status is that of an earlier task on this node
     status = stored.record
-    mounted = frozenset(VersionKey(one.secret_id, one.version) for one in status.mounted)
+    mounted = frozenset(VersionKey(file.secret_id, file.version) for file in status.mounted)
     # After a failure the status has the number of the requested spec, not of an applied one.
     return _Known(None if status.error else status.spec_number, mounted)
 
 
 @dataclass(frozen=True, slots=True)
 class AgentAbilities:
-    """What an agent can do, by its Hello."""
+    """What an agent can do, by its Hello, and the changes to messages that an older one needs."""
 
     is_blind: bool
-    """Whether it cannot check ids although they take effect on its mounts."""
+    """Whether it uses a service's uid and gid without checking who else on the node has them."""
     renders: bool
     """Whether it renders templates."""
     renews_early: bool = False
@@ -171,23 +188,29 @@ class AgentAbilities:
     ) -> dict[str, ServiceAssignment]:
         """Return the assignments in a form that is safe for this agent."""
         if not self.renders:
-            assignments = {i: _without_templates(one) for i, one in assignments.items()}
+            assignments = {i: _without_templates(service) for i, service in assignments.items()}
         if not self.is_blind:
             return assignments
-        return {i: _safe_assignment(service, allowed) for i, service in assignments.items()}
+        return {i: _without_unsafe_ids(service, allowed) for i, service in assignments.items()}
 
     def acked(self, ack: Ack, sent: Mapping[str, ServiceAssignment]) -> Ack:
-        """Return the ack, with the reason for each service that the agent was made to refuse, and
-        without the services that were deferred: they have not failed, nor have kept ones.
+        """Return an ack as it should be recorded.
+
+        An agent reports each placeholder as a failure, and an older one gives the invalid uid as
+        the reason. So the true reason is put in its place. A service that was only deferred, or
+        whose files are kept without a task, has not failed: the first is left out, and the second
+        gets no error.
         """
         refused = {
             i: service.fault or _NO_ACCOUNTS for i, service in sent.items() if service.uid == _NO_ID
         }
-        refused |= {one.service_id: "" for one in ack.services if one.spec_number == wire.KEPT}
+        refused |= {
+            result.service_id: "" for result in ack.services if result.spec_number == wire.KEPT
+        }
         results = tuple(
-            msgspec.structs.replace(one, error=refused.get(one.service_id, one.error))
-            for one in ack.services
-            if one.spec_number != DEFERRED
+            msgspec.structs.replace(result, error=refused.get(result.service_id, result.error))
+            for result in ack.services
+            if result.spec_number != DEFERRED
         )
         return msgspec.structs.replace(ack, services=results)
 
@@ -201,7 +224,11 @@ class AgentAbilities:
 
 
 def placeholder(service: ServiceAssignment, reason: str) -> ServiceAssignment:
-    """Return a short assignment that agents of all releases refuse, so that its files stay."""
+    """Return a stand-in for an assignment, with which a service's files stay as they are.
+
+    It names no file, so it causes neither a receipt nor a value. Its uid is invalid, so agents of
+    all releases refuse it, and an agent leaves the files of a refused service alone.
+    """
     is_replaced_check = service.health is not None and service.health.command == _ALWAYS_HEALTHY
     return ServiceAssignment(
         service_id=service.service_id,
@@ -230,17 +257,18 @@ def _without_templates(service: ServiceAssignment) -> ServiceAssignment:
     return placeholder(service, _NO_TEMPLATES)
 
 
-def _safe_assignment(service: ServiceAssignment, allowed: IdRange) -> ServiceAssignment:
+def _without_unsafe_ids(service: ServiceAssignment, allowed: IdRange) -> ServiceAssignment:
+    """Return an assignment that runs nothing as an account that the node may have."""
     if service.account:
         return msgspec.structs.replace(service, uid=_NO_ID)
     if service.uid in allowed and service.gid in allowed:
         return service
     return msgspec.structs.replace(
-        service, on_change_command=(), health=_safe_check(service.health)
+        service, on_change_command=(), health=_without_check_command(service.health)
     )
 
 
-def _safe_check(check: HealthCheck | None) -> HealthCheck | None:
+def _without_check_command(check: HealthCheck | None) -> HealthCheck | None:
     if check is None or check.kind != "exec":
         return check
     return msgspec.structs.replace(check, command=_ALWAYS_HEALTHY)
@@ -252,16 +280,19 @@ def sealed_values(
     recipient: Recipient,
     entropy: Entropy,
 ) -> list[wire.Values]:
-    """Return messages with the values of `keys`, each within the size limit."""
+    """Decrypt the versions in `keys`, and return messages that only `recipient` can decrypt.
+
+    Each message is within the size limit. Its plaintexts are wiped as soon as it is sealed.
+    """
     messages = []
-    for opened in _portions(keys, open_value):
+    for opened in _open_in_portions(keys, open_value):
         messages.append(recipient.seal(opened, entropy))
         for _, value in opened:
             value.wipe()
     return messages
 
 
-def _portions(keys: Iterable[VersionKey], open_value: OpenFromStore) -> Iterator[_Opened]:
+def _open_in_portions(keys: Iterable[VersionKey], open_value: OpenFromStore) -> Iterator[_Opened]:
     """Yield opened values in portions that fit into one message."""
     portion: _Opened = []
     size = 0

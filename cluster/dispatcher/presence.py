@@ -1,15 +1,28 @@
-"""Tracks the agent sessions of this manager, and records which nodes are up.
+"""Keeps the agent sessions of this manager, and records in the store which nodes are up.
 
-Wakes the sessions that a change affects. Writes a node's status record when its session opens, and
-when it has had none for `DOWN_AFTER_S`. A node that fails over opens its next session within a
-second, so a closed session alone does not mean that the node is down. If the record of a connected
-node says that it is down, or names a session that its agent has abandoned, it is written again.
+Only the manager with a node's session knows that the node is there. But placement may run on
+another manager, and must move the tasks of a node that is gone. So each manager writes a *status
+record* for the nodes that are connected to it:
 
-Two agents with one identity run after a machine was cloned. If a session opens while another agent
-of the node has one, that agent gets its assignments again. If it responds, both run. The record
-then names it as the node's `rival`, and the node's acks do not count: each would count for both.
+    event                                            the node's record
+    a session opens                                  ready, with this manager and this session
+    no session for `DOWN_AFTER_S`                    down, unless it names a newer session by then
+    the record says down, or names a session that    ready again, after the agent's next message
+    the agent has left, but the agent is connected
 
-After a restore or recovery a node also reports its files; `lost_reports` has those that the store
+A closed session alone does not mean that the node is down, because an agent that loses its manager
+opens a session with another one within a second.
+
+Since this module has the sessions, it also wakes those that a change of records affects:
+`Presence.on_change`.
+
+**Two agents with one identity** run after a machine was cloned. A second session proves nothing,
+because a restarted agent may leave a dead connection behind. So if a session opens while another
+agent of the node has one, that other agent gets its assignments again. If it responds, both run.
+The record then names it as the node's `rival`, and the node's acknowledgements do not count: each
+would count for both machines.
+
+After a restore or recovery, a node also reports its files. `lost_reports` has those that the store
 lacks.
 """
 
@@ -48,7 +61,10 @@ log = structlog.get_logger(__name__)
 def managers_of(view: View) -> Managers:
     """Return the addresses of all active managers, which agents need to fail over."""
     records = [stored.record for stored in view.managers.intact()]
-    active = sorted((m for m in records if m.state is ManagerState.ACTIVE), key=lambda m: m.id)
+    active = sorted(
+        (record for record in records if record.state is ManagerState.ACTIVE),
+        key=lambda record: record.id,
+    )
     return Managers(
         tuple(manager.api_address for manager in active),
         tuple(manager.join_address for manager in active),
@@ -58,16 +74,18 @@ def managers_of(view: View) -> Managers:
 DOWN_AFTER_S: Final = 15.0
 """A node without a session for this long is down, and its tasks are placed elsewhere."""
 SWEEP_S: Final = 2.0
+"""How often the status records are compared with the sessions."""
 SHOWN: Final = 3
 """How many later incarnations, and nodes that name them, `strongroom status` shows."""
 URGENT_NODES: Final = 64
-"""A rotation or update that affects at most so many nodes passes bulk work: larger ones, and the
-deliveries of new tasks."""
+"""A rotation or update that affects at most so many nodes goes before bulk work, which is larger
+changes and the deliveries of new tasks."""
 _FOR_ALL: Final = frozenset(
     {Kind.MANAGER, Kind.AUTHORITY, Kind.SIGNING_POLICY, Kind.IMAGE_SIGNATURE}
 )
-"""Agents need the managers' new addresses to fail over, and certificates of a new authority. A
-signing policy may apply on any node, also to a secret that no spec refers to any more."""
+"""Records whose change wakes every session. Agents need the managers' new addresses to fail over,
+and certificates of a new authority. A signing policy may apply on any node, also to a secret that
+no spec refers to any more."""
 
 
 @dataclass(slots=True)
@@ -79,12 +97,15 @@ class Presence:
     manager_id: ManagerId
     _sessions: dict[NodeId, list["AgentSession"]] = field(default_factory=dict)
     _gone_since: dict[NodeId, float] = field(default_factory=dict)
+    """For nodes that are recorded as ready here but have no session: since when, in monotonic
+    time."""
     _statuses: dict[str, NodeStatusRecord] = field(default_factory=dict)
     """What each open session has recorded, by its id."""
     _doubted: dict[str, tuple[NodeStatusRecord, int]] = field(default_factory=dict)
     """By session id: the record that contradicts it, and its count of messages at that time."""
     _later: dict[NodeId, Incarnation] = field(default_factory=dict)
-    """The incarnations that nodes say they obey, where this manager's is not later."""
+    """The *incarnation* that a node says it obeys, if this store does not supersede it. Each
+    restore of a cluster begins a new incarnation."""
     acks: AckWatch = field(init=False)
     lost: LostReports = field(init=False)
 
@@ -106,6 +127,7 @@ class Presence:
             session_id=session.session_id,
             since=self.clock.now_s(),
             address=session.address,
+            # The node chooses these texts, so their length is limited.
             agent_version=hello.agent_version[:32],
             mounts=hello.mounts[:16],
             strength=hello.strength[:16],
@@ -162,18 +184,23 @@ class Presence:
         return {node_id: state for node_id, state in states.items() if state is not None}
 
     def on_change(self, change: ViewChange) -> None:
-        """Wake every session whose node a change affects."""
+        """Wake every session whose node a change of records affects.
+
+        The view calls this after each change, whichever manager has written it. A session then
+        works out by itself what its node needs.
+        """
         affected: set[NodeId] = set()
         if any(kind in _FOR_ALL for kind, *_ in change.changed):
             affected.update(self._sessions)
         urgent: set[NodeId] = set()
         for kind, nodes in affected_nodes(self.store.view, change, self._has_lost_files):
             affected |= nodes
+            # New tasks come in thousands, and a small rotation should not wait behind them.
             if kind is not Kind.TASK and len(nodes) <= URGENT_NODES:
                 urgent |= nodes
         for kind, node_id, before, after in change.changed:
             if kind is Kind.NODE_STATUS and node_id in self._sessions:
-                self._on_status(before, after)
+                self._probe_older_sessions(before, after)
         for node_id in affected & self._sessions.keys():
             for session in self._sessions[node_id]:
                 session.wake()
@@ -186,7 +213,8 @@ class Presence:
     def note_incarnation(self, node_id: NodeId, obeyed: Incarnation) -> None:
         """Remember, for `strongroom status`, that a node says it obeys a later incarnation.
 
-        Nothing is decided by it: a node could end a cluster by such a word.
+        This manager may then belong to a cluster that a restored one has replaced. But nothing is
+        decided by it, because one lying node could otherwise stop a cluster.
         """
         if self.store.incarnation.supersedes(obeyed) or not is_id(obeyed.unique):
             self._later.pop(node_id, None)
@@ -231,13 +259,15 @@ class Presence:
 
         await self.store.update(decide)
 
-    def _on_status(self, before: Record | None, after: Record | None) -> None:
+    def _probe_older_sessions(self, before: Record | None, after: Record | None) -> None:
         """Have the node's older sessions answer if another agent has opened one."""
         if not isinstance(after, NodeStatusRecord):
             return
         sessions = self._sessions[NodeId(after.id)]
         was_contested = isinstance(before, NodeStatusRecord) and before.rival and not after.rival
-        newest = next((one for one in sessions if one.session_id == after.session_id), None)
+        newest = next(
+            (session for session in sessions if session.session_id == after.session_id), None
+        )
         for session in sessions:
             if session is newest:
                 is_other = False
@@ -256,17 +286,20 @@ class Presence:
             status = stored.record
             if not status.rival:
                 continue
-            here = {one.session_id for one in self._sessions.get(NodeId(status.id), ())}
+            here = {session.session_id for session in self._sessions.get(NodeId(status.id), ())}
             manager_id, _, session_id = status.rival.partition("/")
             both = (manager_id, session_id), (status.manager_id, status.session_id)
-            if any(manager == self.manager_id and one not in here for manager, one in both):
+            if any(manager == self.manager_id and key not in here for manager, key in both):
                 await self.store.update(lambda view, gone=status: _without_rival(view, gone))  # type: ignore[misc]  # mypy cannot infer a lambda with a default
 
     async def record_image_checks(self) -> None:
-        """Record whether agents check images, for sessions older than `upgrade finish`."""
+        """Record whether agents check images, for sessions that opened before the store could.
+
+        The field exists only after `strongroom upgrade finish` has raised the store's format.
+        """
         if self.store.view.format < FORMAT_3:
             return
-        for session in [one for sessions in self._sessions.values() for one in sessions]:
+        for session in [session for sessions in self._sessions.values() for session in sessions]:
             if _with_image_check(session, self.store.view) is not None:
                 await self.store.update(partial(_with_image_check, session))
 
@@ -275,11 +308,12 @@ class Presence:
         while True:
             await asyncio.sleep(SWEEP_S)
             if self.store.majority.is_lost:
-                self._gone_since.clear()  # no node can open a session meanwhile
+                # No node can open a session without a majority, so this time does not count.
+                self._gone_since.clear()
                 continue
             try:
-                await self._sweep()
-                await self._reconcile()
+                await self._mark_silent_nodes_down()
+                await self._correct_statuses()
                 await self._settle_rivals()
                 await self.lost.resume_rotations()
                 await self.record_image_checks()
@@ -287,14 +321,14 @@ class Presence:
             except ClusterError as error:
                 log.warning("presence.sweep_postponed", code=error.code)
 
-    async def _reconcile(self) -> None:
+    async def _correct_statuses(self) -> None:
         """Record connected nodes as ready again, once their agents have sent another message.
 
         An open connection alone proves nothing: its agent may have lost it and moved on.
         """
         earlier, self._doubted = self._doubted, {}
         confirmed = []
-        for session, record in self._contradicted_sessions():
+        for session, record in self._find_contradicted_sessions():
             seen, received = earlier.get(session.session_id, (None, 0))
             if seen != record:
                 received = session.received
@@ -304,7 +338,7 @@ class Presence:
                 confirmed.append(self._record_again(session, record))
         await asyncio.gather(*confirmed)
 
-    def _contradicted_sessions(self) -> Iterator[tuple["AgentSession", NodeStatusRecord]]:
+    def _find_contradicted_sessions(self) -> Iterator[tuple["AgentSession", NodeStatusRecord]]:
         """Yield the newest session of each node whose record is down, or of another session."""
         for node_id, (*_, session) in self._sessions.items():
             stored = self.store.view.node_statuses.get_intact(node_id)
@@ -330,7 +364,7 @@ class Presence:
         await self.store.update(decide)
         session.wake()  # it writes the report of its container engine again
 
-    async def _sweep(self) -> None:
+    async def _mark_silent_nodes_down(self) -> None:
         """Mark nodes down that left this manager and opened no session on any other."""
         now = self.clock.monotonic_s()
         ours = {

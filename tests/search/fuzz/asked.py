@@ -212,7 +212,7 @@ TARGETS: Final = (
         words=(b"=", b"\r\n"),
     ),
     Target("audit-moment", text(routes_audit._moment), (b"2026-01-31T12:00:00+23:59", CANARY)),
-    Target("expiry-moment", text(versions._parsed), (b"0001-01-01", b"9999-12-31", CANARY)),
+    Target("expiry-moment", text(versions._parse_time), (b"0001-01-01", b"9999-12-31", CANARY)),
     Target(
         "terminal-field", text(partial(describe, "ERROR")),
         (b"2026-01-31T12:00:00.000Z", b"2026-13-31T12:00:00Z", b"spiffe://x/node/y"), declared=(),

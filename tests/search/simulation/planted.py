@@ -27,9 +27,9 @@ BUGS: Final = {
     ),
     "rollback-delivers-newest": _bug(
         "cluster/dispatcher/assignments.py",
-        "    yield _file(reference, secret, reference.target, version)\n",
+        "    yield _build_file(reference, secret, reference.target, version)\n",
         "    newest = version if wanted else secret.versions[-1].number\n"
-        "    yield _file(reference, secret, reference.target, newest)\n",
+        "    yield _build_file(reference, secret, reference.target, newest)\n",
     ),
     "own-lease-ignored": _bug(
         "agent/session/lease.py",

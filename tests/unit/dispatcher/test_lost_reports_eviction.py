@@ -43,7 +43,7 @@ async def test_reported_secrets_must_be_rotated(lab: DispatchLab, state: str) ->
     assert {one.record.name for one in lab.view.secrets_exposed()} == {"newer", "unassigned"}
     for name in ("newer", "unassigned"):
         await lab.rotate(name, b"fresh")
-    await lab.receipts.wiped(node_id)
+    await lab.receipts.record_wipe(node_id)
     report = (await evictions.evict(lab.context(), NODE, Eviction(rotate=True))).body
     assert (report["must_rotate"], report["held"]) == (1, 0)
 

@@ -36,34 +36,34 @@ async def test_open_session_makes_a_node_ready(lab: DispatchLab) -> None:
 
 async def test_node_is_down_once_it_was_gone_long_enough(lab: DispatchLab) -> None:
     node_id = await gone(lab)
-    await lab.presence._sweep()
+    await lab.presence._mark_silent_nodes_down()
     lab.clock.advance(DOWN_AFTER_S - 1)
-    await lab.presence._sweep()
+    await lab.presence._mark_silent_nodes_down()
     assert status(lab, node_id).state is NodeState.READY
     lab.clock.advance(1)
-    await lab.presence._sweep()
+    await lab.presence._mark_silent_nodes_down()
     assert status(lab, node_id).state is NodeState.DOWN
     assert status(lab, node_id).since == lab.clock.now_s()
 
 
 async def test_node_that_came_back_starts_anew(lab: DispatchLab) -> None:
     node_id = await gone(lab)
-    await lab.presence._sweep()
+    await lab.presence._mark_silent_nodes_down()
     lab.clock.advance(DOWN_AFTER_S - 1)
     async with lab.talk(node_id) as talk:
         await talk.link.next(wire.Snapshot)
-        await lab.presence._sweep()
+        await lab.presence._mark_silent_nodes_down()
     lab.clock.advance(DOWN_AFTER_S - 1)
-    await lab.presence._sweep()
+    await lab.presence._mark_silent_nodes_down()
     assert status(lab, node_id).state is NodeState.READY
 
 
 async def test_node_that_went_to_another_manager_is_left_to_it(lab: DispatchLab) -> None:
     node_id = await gone(lab)
-    await lab.presence._sweep()
+    await lab.presence._mark_silent_nodes_down()
     await lab.state(node_id, NodeState.READY, manager_id=ManagerId("m2"))
     lab.clock.advance(DOWN_AFTER_S * 2)
-    await lab.presence._sweep()
+    await lab.presence._mark_silent_nodes_down()
     assert status(lab, node_id).state is NodeState.READY
 
 
@@ -85,9 +85,9 @@ async def test_restarted_manager_misses_the_nodes_it_had(lab: DispatchLab) -> No
     """Its sessions ended with it; nobody else would notice that they never came back."""
     node_id = await lab.join("one")
     again = Presence(lab.store, lab.clock, ManagerId("m1"))
-    await again._sweep()
+    await again._mark_silent_nodes_down()
     lab.clock.advance(DOWN_AFTER_S)
-    await again._sweep()
+    await again._mark_silent_nodes_down()
     assert status(lab, node_id).state is NodeState.DOWN
 
 

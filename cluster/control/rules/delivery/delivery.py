@@ -1,11 +1,28 @@
-"""May this node have this service's files, and if not, why? Pure.
+"""Decides whether a node may have a service's files, and if not, why. Pure.
 
-A node gets files only through a task. `RULES` lists what can still refuse them, and the first
-refusal counts. Every path asks the same list: placement may lag, and a rollout may hold a task at
-an earlier spec, so a task alone proves nothing. Where a path differs, the rule says so.
+A node gets files only through a *task*, the record that places a service on it. But a task alone
+proves too little. When an operator evicts a node, its tasks stay in the store until placement has
+moved them. And while a rollout is under way, a task may keep the service's earlier settings (its
+*spec*), which refer to other secrets.
 
-Reasons name no label and no constraint: whoever sees a service may not see those. Source:
-docs/design/internals.md#delivery-rules.
+So all code that hands out files or places a task asks one list, `RULES`. The first refusal counts:
+
+    rule          refuses if                                            the files on the node
+    _Evicted      the node was removed from the cluster                 are removed
+    _Reserved     the node is reserved for other services               are removed
+    _Confined     a secret of the service is confined to other nodes    are removed
+    _Signed       only signed images may have the files, and the        are removed
+                  agent cannot check images
+    _LostPolicy   the same, by a signing policy that a restore lost     are removed
+    _Waiting      an operator has yet to admit the node again           stay as they are
+    _Damaged      a record that the service needs cannot be read        stay as they are
+
+Begin with `find_refusals`. A caller names itself with a `Path`, and where a rule treats one caller
+differently, the rule says so. A node without a task meets no refusal here: `running_tasks` finds
+nothing for it, so there is nothing to refuse or to deliver.
+
+A reason names no label and no constraint, because an operator who may see a service may not see
+those. Source: docs/design/internals.md#delivery-rules.
 """
 
 # ruff: noqa: ARG002  # all rules have the same parameters
@@ -39,48 +56,59 @@ DAMAGED: Final = (
 
 
 class Path(Enum):
-    """Who asks."""
+    """The part of the manager that asks the rules."""
 
     PLACEMENT = auto()
-    """Also for the former task of a node that returns, and for the preview of a change."""
+    """Choosing the nodes of a service. Also for the former task of a node that returns, and for the
+    preview of a change."""
     SESSION = auto()
+    """Sending files to a connected agent, which is their usual way."""
     ISSUE = auto()
+    """Responding to a node that requests one of its assigned values with `POST /v1/issue`."""
     CERTIFICATE = auto()
+    """Signing a service's certificate for a node."""
     REPORT = auto()
-    """`service ps`, and the comparison of a node's files with a restored store."""
+    """Delivers nothing: `service ps`, and the comparison of a node's files with a restored
+    store."""
 
 
 @dataclass(frozen=True, slots=True)
 class Needs:
-    """What the rules know of a service."""
+    """What a service requires of a node: all that the rules know of the service."""
 
     name: str = ""
     labels: Mapping[str, str] | None = None
     """None: not known, or the question is about any service."""
     confined: Sequence[SecretRecord] = ()
+    """Those of its secrets that only certain nodes may have."""
     has_policy: bool | None = False
-    """Whether a signing policy applies; None: it is damaged."""
+    """Whether a signing policy applies to it; None: the policy's record is damaged."""
     is_damaged: bool = False
+    """Whether its own record cannot be read, or that of a secret, config or policy that it
+    needs."""
 
 
 @dataclass(slots=True)
 class AgentFacts:
-    """What the rules know of a node's agent."""
+    """What the rules know of a node's agent, mostly from its session."""
 
     checks_images: bool | None = None
-    """None: not known."""
+    """Whether it can check the signature of a container's image; None: not known."""
     lost_policies: Collection[str] = ()
     """The names of the services for which it has a signing policy that the store lacks."""
     sent: Mapping[str, ServiceAssignment] = field(default_factory=dict)
-    """Its assignments, by service id."""
+    """The assignments that it was sent, by service id."""
     present: Container[str] | None = None
-    """The services of the last manifest that it acked; None: not known."""
+    """The ids of the services in the last manifest that it acknowledged; None: not known."""
 
     def may_hold(self, service_id: str) -> bool:
-        """Return whether the policies of the secrets in a service's open receipts count.
+        """Return whether to assume that the node has the files in a service's receipts.
 
-        Receipts can outlive their files, and only an ack of the service closes them. So they must
-        not keep a service from the agent for ever.
+        If so, the signing policies of those secrets apply to the service. But a receipt can outlive
+        its file, and only an acknowledgement of the service closes it. An agent that checks no
+        images would be refused the service because of such a receipt, and so could never close it.
+        Its receipts therefore stop counting once it has acknowledged a manifest without the
+        service.
         """
         return self.checks_images or self.present is None or service_id in self.present
 
@@ -96,11 +124,14 @@ class Refusal(NamedTuple):
 class Rule(ABC):
     """One reason to refuse.
 
-    `may_refuse` and `select` give the results of `explain` for many services or nodes at once.
+    `explain` is the rule itself. The other two methods are short cuts for large clusters: they give
+    the results of `explain` for all services of a node, and for many nodes, at once.
     """
 
     keeps_files = False
+    """As in `Refusal`."""
     exempt: tuple[Path, ...] = ()
+    """The paths on which the rule does not apply."""
 
     @abstractmethod
     def explain(self, path: Path, needs: Needs, node: NodeRecord, agent: AgentFacts) -> str:
@@ -108,7 +139,7 @@ class Rule(ABC):
 
     @abstractmethod
     def may_refuse(self, view: View, node: NodeRecord, agent: AgentFacts) -> bool:
-        """Return False if the rule refuses this node no service."""
+        """Return False if the rule refuses this node no service; `explain` is then skipped."""
 
     @abstractmethod
     def select(self, needs: Needs, pool: NodePool, node_ids: set[str]) -> set[str]:
@@ -116,7 +147,7 @@ class Rule(ABC):
 
 
 class _Evicted(Rule):
-    """A removed node has nothing. Reports still show what it had."""
+    """A node that was removed from the cluster gets nothing. Reports still show what it had."""
 
     exempt = (Path.REPORT,)
 
@@ -131,7 +162,7 @@ class _Evicted(Rule):
 
 
 class _Reserved(Rule):
-    """A reserved node has only services with one of its labels."""
+    """A reserved node gets only services that have one of the labels that it is reserved for."""
 
     def explain(self, path: Path, needs: Needs, node: NodeRecord, agent: AgentFacts) -> str:
         if needs.labels is None or restrictions.accepts(node, needs.labels):
@@ -148,7 +179,7 @@ class _Reserved(Rule):
 
 
 class _Confined(Rule):
-    """A confined secret is only on nodes that satisfy its constraints."""
+    """A confined secret goes only to nodes that satisfy its constraints."""
 
     def explain(self, path: Path, needs: Needs, node: NodeRecord, agent: AgentFacts) -> str:
         for secret in needs.confined:
@@ -166,15 +197,20 @@ class _Confined(Rule):
 
 
 def _cannot_move(path: Path, needs: Needs) -> bool:
-    """Return whether a restriction would remove files that no other node can get."""
+    """Return whether a restriction would remove files that no other node can get.
+
+    A service with a damaged record cannot be delivered anywhere else, so a session leaves it to
+    `_Damaged`, which keeps the files.
+    """
     return needs.is_damaged and path is Path.SESSION
 
 
 class _Signed(Rule):
-    """A service under a signing policy is only with agents that check images.
+    """A service under a signing policy goes only to agents that check images.
 
-    A caller of `/v1/issue` shows no image. Where the agent is not known, a task stays, but no new
-    one is placed.
+    The policy gives the files only to containers with a signed image. A caller of `/v1/issue` shows
+    no image, so it is always refused. If it is not known whether an agent checks images, its tasks
+    stay, but it gets no new one.
     """
 
     def explain(self, path: Path, needs: Needs, node: NodeRecord, agent: AgentFacts) -> str:
@@ -190,7 +226,10 @@ class _Signed(Rule):
 
 
 class _LostPolicy(Rule):
-    """The same for a policy that a restore lost. Only the manager of the node's session knows."""
+    """Like `_Signed`, for a policy that a node still has and that a restored store lacks.
+
+    Only the manager of the node's session knows such a policy, from the agent's report.
+    """
 
     def explain(self, path: Path, needs: Needs, node: NodeRecord, agent: AgentFacts) -> str:
         if needs.name not in agent.lost_policies or agent.checks_images:
@@ -205,9 +244,11 @@ class _LostPolicy(Rule):
 
 
 class _Waiting(Rule):
-    """A node that waits for admission neither gets nor loses anything.
+    """A node that waits for admission, as after a restore, neither gets nor loses anything.
 
-    Reports show what it would get. Its own requests fail earlier: no certificate is on its record.
+    The store may be out of date about the node, so an operator has to compare the two first.
+    Reports show what the node would get. Its own requests fail before they come here, because its
+    record names no certificate.
     """
 
     keeps_files = True
@@ -226,8 +267,8 @@ class _Waiting(Rule):
 class _Damaged(Rule):
     """A service that needs a damaged record stays where it is, with the files that it has.
 
-    Its certificate is still renewed. `/v1/issue` fails when it reads such a record, and `service
-    ps` has the reason from the agent's ack.
+    Three paths are exempt. The service's certificate is still renewed. `/v1/issue` fails by itself
+    if it reads such a record. And `service ps` has the reason from the agent's acknowledgement.
     """
 
     keeps_files = True
@@ -252,7 +293,8 @@ RULES: Final = (
     _Waiting(),
     _Damaged(),
 )
-"""Those that take files come before those that keep them."""
+"""The first refusal counts, so the rules that remove files come before those that keep them: a
+damaged record must not let an evicted node keep a secret."""
 
 _ANY_SERVICE: Final = Needs()
 _ANY_AGENT: Final = AgentFacts()
@@ -267,12 +309,16 @@ def find_refusals(
     agent: AgentFacts = _ANY_AGENT,
     tasks: Sequence[services.TaskRecord] = (),
 ) -> dict[str, Refusal]:
-    """Return the refusals of `tasks`, by service id; without any, of the node's running tasks."""
+    """Return the services that a node is refused although it has their tasks, by service id.
+
+    `tasks`: the tasks to judge; by default, the node's running tasks. The result is usually empty.
+    """
     stored = view.nodes.get(node_id)
     if stored is None:
         gone = () if path is Path.REPORT else tasks or running_tasks(view, node_id)
         return {task.service_id: _NODE_GONE for task in gone}
     node = stored.record
+    # Most nodes are subject to no rule at all. Then their services need not be read.
     rules = [
         rule for rule in RULES if path not in rule.exempt and rule.may_refuse(view, node, agent)
     ]
@@ -281,25 +327,36 @@ def find_refusals(
     return {
         task.service_id: refusal
         for task in tasks or running_tasks(view, node_id)
-        if (refusal := _ask(rules, path, _needs_of_task(view, task, agent), node, agent))
+        if (
+            refusal := _find_first_refusal(
+                rules, path, _needs_of_task(view, task, agent), node, agent
+            )
+        )
     }
 
 
 def running_tasks(view: View, node_id: NodeId) -> list[services.TaskRecord]:
-    """Return the tasks through which a node can get files."""
+    """Return the tasks through which a node can get files: those that are placed on it now.
+
+    "Running" is the state of the task's record. It says nothing about the service's program.
+    """
     tasks = view.tasks_of_node(node_id)
     return [task.record for task in tasks if task.record.state is services.TaskState.RUNNING]
 
 
 def find_node_refusal(view: View, path: Path, node_id: str) -> Refusal | None:
-    """Return the refusal that holds for every service on a node, if there is one."""
+    """Return the refusal that applies to every service on a node, such as its eviction, or None."""
     node = view.nodes.get(node_id)
-    return _NODE_GONE if node is None else _ask(RULES, path, _ANY_SERVICE, node.record, _ANY_AGENT)
+    return (
+        _NODE_GONE
+        if node is None
+        else _find_first_refusal(RULES, path, _ANY_SERVICE, node.record, _ANY_AGENT)
+    )
 
 
 def explain_unplaceable(needs: Needs, node: NodeRecord, checks_images: bool | None = None) -> str:
-    """Return why placement takes a service from a node, or ""."""
-    refusal = _ask(RULES, Path.PLACEMENT, needs, node, AgentFacts(checks_images))
+    """Return why placement must take a service from a node, or ""."""
+    refusal = _find_first_refusal(RULES, Path.PLACEMENT, needs, node, AgentFacts(checks_images))
     return "" if refusal is None or refusal.keeps_files else refusal.reason
 
 
@@ -311,12 +368,12 @@ def select_nodes(needs: Needs, pool: NodePool, node_ids: set[str]) -> set[str]:
 
 
 def is_service_frozen(view: View, service_id: str) -> bool:
-    """Return whether placement must neither add nor remove a task of a service."""
+    """Return whether a service is damaged, so that placement must leave its tasks as they are."""
     needs = Needs(is_damaged=_is_damaged(view, service_id))
-    return _ask(RULES, Path.PLACEMENT, needs, _ANY_NODE, _ANY_AGENT) is not None
+    return _find_first_refusal(RULES, Path.PLACEMENT, needs, _ANY_NODE, _ANY_AGENT) is not None
 
 
-def _ask(
+def _find_first_refusal(
     rules: Iterable[Rule], path: Path, needs: Needs, node: NodeRecord, agent: AgentFacts
 ) -> Refusal | None:
     for rule in rules:
@@ -330,7 +387,7 @@ def needs_of(
 ) -> Needs:
     """Return the needs of a service's present spec, for placement.
 
-    `task`: the confined secrets of the spec that a rollout holds it at count too.
+    `task`: if a rollout keeps this task at an earlier spec, that spec's confined secrets count too.
     """
     confined = restrictions.confined_secrets(view, service.spec)
     if task is not None and (earlier := view.holds.spec(task)) is not None:
@@ -345,12 +402,13 @@ def needs_of(
 def _needs_of_task(view: View, task: services.TaskRecord, agent: AgentFacts) -> Needs:
     """Return the needs of the spec that the task would be sent.
 
-    The present labels count also for an earlier spec that a rollout keeps, because labels are
-    rights.
+    A rollout may keep the task at an earlier spec. Even then the service's present labels count,
+    because labels are rights, and the loss of a right does not wait for a rollout.
     """
     is_damaged = _is_damaged(view, task.service_id)
     stored = view.services.get_intact(task.service_id)
     if stored is None:
+        # The service's record is damaged or gone. Its name still selects a signing policy.
         sent = agent.sent.get(task.service_id)
         name, labels, confined = sent.name if sent else "", None, []
         references: Iterable[services.SecretReference] = ()
@@ -358,6 +416,8 @@ def _needs_of_task(view: View, task: services.TaskRecord, agent: AgentFacts) -> 
         spec = (view.holds.spec(task) or stored.record).spec
         name, labels, references = stored.record.name, stored.record.spec.labels, spec.references
         confined = restrictions.confined_secrets(view, spec)
+    # `_Signed` refuses only agents that are known not to check images. For all others, the policies
+    # need not be looked up.
     if agent.checks_images is not False or not signing.has_policies(view):
         return Needs(name, labels, confined, is_damaged=is_damaged)
     secrets = {reference.source for reference in references if not reference.config}
@@ -367,6 +427,7 @@ def _needs_of_task(view: View, task: services.TaskRecord, agent: AgentFacts) -> 
 
 
 def _has_policy(view: View, service: str, secrets: Iterable[str]) -> bool | None:
+    """Return whether a signing policy names the service or one of the secrets; None: damaged."""
     try:
         return bool(signing.policies_for(view, service, secrets))
     except IntegrityError:

@@ -1,8 +1,15 @@
-"""Reserved nodes and confined secrets. Pure.
+"""Reserved nodes and confined secrets: two limits on where a service's files may go. Pure.
 
-A *reserved* node takes only services that have one of its labels. A *confined* secret goes only to
-nodes that satisfy its constraints, whichever service refers to it. `delivery` applies both.
-Source: docs/how-to/teams.md#keep-teams-apart.
+Whoever may change a service chooses its nodes. Where teams share a cluster, that is too much
+freedom: a team could place a service on another team's machine, or send a shared secret to a
+machine that is easy to break into. So there are two restrictions that a service cannot override:
+
+- A *reserved* node takes only services that have one of certain labels, such as `team=shop`.
+- A *confined* secret goes only to nodes that satisfy its constraints, whichever service refers to
+  it.
+
+This module validates and evaluates both, and `delivery` applies them. Source:
+docs/how-to/teams.md#keep-teams-apart.
 """
 
 from collections.abc import Iterable, Mapping
@@ -64,15 +71,15 @@ def confined_secrets(view: View, spec: ServiceSpec) -> list[SecretRecord]:
     """
     if not view.has_confined_secrets:
         return []
-    found = map(view.secrets.get_intact, dict.fromkeys(one.secret_id for one in spec.references))
-    return [stored.record for stored in found if stored is not None and stored.record.confined_to]
+    secrets = map(view.secrets.get_intact, dict.fromkeys(ref.secret_id for ref in spec.references))
+    return [stored.record for stored in secrets if stored is not None and stored.record.confined_to]
 
 
 def holds_forbidden_secret(view: View, node: NodeRecord, service_id: str) -> bool:
-    """Return whether, by its receipts, a node has for a service a secret that it may not have."""
+    """Return whether a node has acknowledged a service's secret that is confined to other nodes."""
     receipts = view.receipts_of_task(ServiceId(service_id), NodeId(node.id))
-    held = {one.record.secret_id for one in receipts if one.record.acked_at is not None}
-    return not all(may_hold(node, one.record) for one in view.secrets.intact(frozenset(held)))
+    held = {stored.record.secret_id for stored in receipts if stored.record.acked_at is not None}
+    return not all(may_hold(node, stored.record) for stored in view.secrets.intact(frozenset(held)))
 
 
 def explain_exclusion(view: View, service: ServiceRecord, nodes: Iterable[NodeRecord]) -> str:

@@ -1,14 +1,32 @@
-"""The states of secret versions and the changes between them. Pure.
+"""The states of a secret's versions, and the changes between them. Pure.
 
-    primary --rotate, roll back--> active --due and not needed--> retired
-    retired --beyond `keep`--> value destroyed
-    active | retired, with its value --roll back--> primary
+Programs on many nodes cannot all switch to a new password at the same moment, and the new one may
+turn out not to work. So a rotation overwrites nothing: it adds a numbered version, and the old one
+is withdrawn in steps.
 
-Exactly one version is primary. An active version is due at its `retire_at`, or, without one, as
-soon as nothing needs it. A retired version is never issued. The values of the `keep` retired
-versions that were primary last stay sealed in the store for a rollback, and those whose revocation
-is owed for the hook. Numbers are never reused.
-Source: docs/reference/glossary.md#states-of-a-version.
+    primary   what services get; exactly one version is primary
+    active    replaced, but still delivered to services that pin it or ask for the previous version
+    retired   never delivered; its value stays in the store for a rollback, until it is destroyed
+
+For example, with an *overlap* of an hour and `keep` = 1:
+
+    event               version 1            version 2   version 3
+    create              primary
+    rotate              active               primary
+    an hour later       retired              primary
+    rotate              retired              active      primary
+    an hour later       retired, destroyed   retired     primary
+    roll back           retired, destroyed   primary     active
+
+An active version is *due* when its overlap ends, at its `retire_at`, or at once if it has no
+overlap. It retires when it is due and nothing needs it any more. Of the retired versions, the
+`keep` that were primary last keep their values, sealed in the store. So do those that the secret's
+hook has yet to revoke. A rollback can make any version with a value primary again. Numbers are
+never reused.
+
+Begin with `rotated` and `retire_due`. Records are immutable, so a function with a name like
+`rotated` returns a changed copy, which the caller commits. No function here sees a value. Source:
+docs/reference/glossary.md#states-of-a-version.
 """
 
 from collections.abc import Collection, Iterable
@@ -31,6 +49,7 @@ MAX_EXPIRY_S: Final = 100 * 366 * 86_400.0
 
 
 NO_TERMS: Final = VersionTerms()
+"""*Terms* are what a request may set beside a value, such as `keep`, the overlap and the expiry."""
 
 
 def check_terms(terms: VersionTerms) -> VersionTerms:
@@ -50,7 +69,7 @@ def expiry_of(terms: VersionTerms, now_s: float) -> float | None:
     if terms.expires_in_s is not None:
         at = now_s + terms.expires_in_s
     elif terms.expires_at is not None:
-        at = _parsed(terms.expires_at)
+        at = _parse_time(terms.expires_at)
     else:
         return None
     if not now_s < at <= now_s + MAX_EXPIRY_S:
@@ -59,16 +78,16 @@ def expiry_of(terms: VersionTerms, now_s: float) -> float | None:
 
 
 def overlap_of(
-    terms: VersionTerms, left: secrets.SecretVersion, expires_at: float | None, now_s: float
+    terms: VersionTerms, replaced: secrets.SecretVersion, expires_at: float | None, now_s: float
 ) -> float | None:
-    """Return the requested overlap, or None for the secret's own.
+    """Return the overlap that `terms` request, or None for the secret's own.
 
-    `left`: the version that it keeps active; `expires_at`: of the new version. Raises
-    InvalidRequest if either version expires before the overlap ends.
+    `replaced`: the version that stays active during the overlap. `expires_at`: when the new version
+    expires. Raises InvalidRequest if either version expires before the overlap ends.
     """
     if not terms.overlap_s:
         return terms.overlap_s
-    _check_outlives(terms.overlap_s, left.expires_at, f"version {left.number}", now_s)
+    _check_outlives(terms.overlap_s, replaced.expires_at, f"version {replaced.number}", now_s)
     _check_outlives(terms.overlap_s, expires_at, "the new version", now_s)
     return terms.overlap_s
 
@@ -83,8 +102,8 @@ def changed_terms(
             f"`strongroom secret rotate {secret.name}`"
         )
     primary = secret.primary
-    asked = expiry_of(terms, now_s)
-    expires_at = asked if asked is not None or terms.never_expires else primary.expires_at
+    new_expiry = expiry_of(terms, now_s)
+    expires_at = new_expiry if new_expiry is not None or terms.never_expires else primary.expires_at
     overlap_s = secret.overlap_s if terms.overlap_s is None else terms.overlap_s
     every_s = secret.schedule.every_s if secret.schedule is not None else 0.0
     if terms.overlap_s and 0 < every_s <= terms.overlap_s:
@@ -92,8 +111,9 @@ def changed_terms(
             f"the secret rotates every {every_s:g} seconds, and an overlap must be shorter; give a "
             "longer --rotate-every too"
         )
-    if asked is not None or terms.overlap_s:
+    if new_expiry is not None or terms.overlap_s:
         _check_outlives(overlap_s, expires_at, f"version {primary.number}", now_s)
+    # `warned` is cleared, so that the warning about the expiry is given again when it is due.
     versions = tuple(
         msgspec.structs.replace(version, expires_at=expires_at, warned="")
         if version is primary
@@ -118,7 +138,7 @@ def _check_outlives(overlap_s: float, expires_at: float | None, what: str, now_s
         )
 
 
-def _parsed(text: str) -> float:
+def _parse_time(text: str) -> float:
     try:
         at = datetime.fromisoformat(text)
     except ValueError:
@@ -150,7 +170,7 @@ def first_version(
     *,
     request_id: str = "",
 ) -> secrets.SecretVersion:
-    """Return version 1 as primary."""
+    """Return the first version of a new secret: number 1, and primary."""
     return secrets.SecretVersion(
         VersionNumber(1),
         secrets.VersionState.PRIMARY,
@@ -173,12 +193,16 @@ def rotated(
     request_id: str = "",
     first_version: int = 1,
 ) -> secrets.SecretRecord:
-    """Return `secret` with a new primary version; the caller stores its value.
+    """Return `secret` with a new primary version. The previous primary becomes active.
 
-    `overlap_s`: how long the previous version stays active; None: the secret's own overlap, or
-    none if that version is exposed; `first_version`: of the cluster's record.
+    Only the value's `size` is recorded here; the caller stores the value in the same write.
+
+    `overlap_s`: how long the previous primary stays active. None means the secret's own overlap, or
+    no overlap if that version is exposed: a thief may know it. `first_version`: the lowest number
+    to use, from the cluster's record; a restore raises it, so that lost numbers are not reused.
     """
     number = max(secret.next_number, first_version)
+    # It is added as active, so that `made_primary` serves for a rotation as for a rollback.
     newest = secrets.SecretVersion(
         VersionNumber(number),
         secrets.VersionState.ACTIVE,
@@ -204,14 +228,17 @@ def made_primary(
 ) -> secrets.SecretRecord:
     """Return `secret` with an existing version as primary; the previous primary becomes active.
 
-    `overlap_s` as in `rotated`; `taken_back`: the previous primary did not work; `request_id`: of
-    the request that caused it, which nodes log when they get the version (ADR 0017).
+    `overlap_s`: as in `rotated`. `taken_back`: the previous primary did not work, so a rollback
+    returns to it only on request. `request_id`: the id of the request that caused the change, which
+    nodes log when they get the version (ADR 0017).
     """
-    left = secret.primary
+    replaced = secret.primary
+    # After a rollback, the numbers no longer show in which order the versions were primary. So each
+    # version records its turn when it is replaced.
     turn = 1 + max(version.left_turn for version in secret.versions)
-    retire_at = _retire_at(secret, left, now_s, overlap_s)
+    retire_at = _compute_retire_at(secret, replaced, now_s, overlap_s)
 
-    def after(version: secrets.SecretVersion) -> secrets.SecretVersion:
+    def change_state(version: secrets.SecretVersion) -> secrets.SecretVersion:
         if version.number == number:
             return msgspec.structs.replace(
                 version,
@@ -221,7 +248,7 @@ def made_primary(
                 taken_back=False,
                 request_id=request_id,
             )
-        if version.number == left.number:
+        if version.number == replaced.number:
             return msgspec.structs.replace(
                 version,
                 state=secrets.VersionState.ACTIVE,
@@ -232,7 +259,7 @@ def made_primary(
             )
         return version
 
-    versions = tuple(after(version) for version in secret.versions)
+    versions = tuple(change_state(version) for version in secret.versions)
     return msgspec.structs.replace(secret, versions=versions, updated_at=now_s)
 
 
@@ -245,7 +272,7 @@ def with_version(
     secret: secrets.SecretRecord, changed: secrets.SecretVersion
 ) -> secrets.SecretRecord:
     """Return `secret` with new metadata for one of its versions."""
-    versions = tuple(changed if one.number == changed.number else one for one in secret.versions)
+    versions = tuple(changed if old.number == changed.number else old for old in secret.versions)
     return msgspec.structs.replace(secret, versions=versions)
 
 
@@ -258,7 +285,7 @@ def in_overlap(version: secrets.SecretVersion, now_s: float) -> bool:
 def with_overlaps_ended(
     secret: secrets.SecretRecord, now_s: float, numbers: Collection[int] | None = None
 ) -> secrets.SecretRecord:
-    """Return `secret` with its active versions, or those among `numbers`, due now."""
+    """Return `secret` with the overlap of each active version ended, or of those in `numbers`."""
     versions = tuple(
         msgspec.structs.replace(version, retire_at=now_s)
         if version.state is secrets.VersionState.ACTIVE
@@ -271,7 +298,7 @@ def with_overlaps_ended(
 
 
 def passed_over(secret: secrets.SecretRecord, number: int) -> secrets.SecretRecord:
-    """Return `secret` with a version that no rollback leads back to, unless it is named."""
+    """Return `secret` with a version marked, so that a rollback chooses it only on request."""
     versions = tuple(
         msgspec.structs.replace(version, taken_back=True) if version.number == number else version
         for version in secret.versions
@@ -282,17 +309,19 @@ def passed_over(secret: secrets.SecretRecord, number: int) -> secrets.SecretReco
 def rollback_target(
     secret: secrets.SecretRecord, number: int | None = None
 ) -> secrets.SecretVersion:
-    """Return the version that a rollback makes primary: `number`, or the one that was primary last
-    and was not rolled back.
+    """Return the version that a rollback makes primary.
 
-    Raises VersionNotFound for an unused number, Conflict for a version that cannot be primary.
+    That is `number`, or by default the version that was primary last and was not rolled back
+    itself. Raises VersionNotFound for an unused number, and Conflict for a version that cannot be
+    primary.
     """
     if number is None:
-        return _last_primary(secret)
+        return _find_rollback_default(secret)
     version = find(secret, number)
     if version is None:
+        # The record forgets the oldest of its destroyed versions.
         if 0 < number < secret.next_number:
-            raise Conflict(_destroyed(secret, number))
+            raise Conflict(_explain_destroyed(secret, number))
         raise VersionNotFound(
             f"secret {secret.name!r} has no version {number}; "
             f"see `strongroom secret versions {secret.name}`"
@@ -300,7 +329,7 @@ def rollback_target(
     if version.state is secrets.VersionState.PRIMARY:
         raise Conflict(f"version {number} of secret {secret.name!r} is already primary")
     if version.destroyed:
-        raise Conflict(_destroyed(secret, number))
+        raise Conflict(_explain_destroyed(secret, number))
     if version.state not in _WITH_VALUE:
         raise Conflict(
             f"version {number} of secret {secret.name!r} is still being prepared; "
@@ -330,12 +359,12 @@ def active_count(secret: secrets.SecretRecord) -> int:
 
 def previous_primary(secret: secrets.SecretRecord) -> secrets.SecretVersion | None:
     """Return the version that was primary before the current one, or None."""
-    left = (version for version in secret.versions if version.left_turn)
-    return max(left, key=lambda version: version.left_turn, default=None)
+    replaced = (version for version in secret.versions if version.left_turn)
+    return max(replaced, key=lambda version: version.left_turn, default=None)
 
 
 def may_retire(secret: secrets.SecretRecord) -> bool:
-    """Return whether `retire_due` may change something, now or later. Cheap."""
+    """Return whether `retire_due` may change something, now or later; a quick test before it."""
     # Called for every secret, and looking up members of an enumeration is slow.
     active, retired = secrets.VersionState.ACTIVE, secrets.VersionState.RETIRED
     kept = 0
@@ -354,11 +383,12 @@ def retire_due(
     keep: int | None = None,
     retained: Collection[int] = (),
 ) -> RetireResult:
-    """Return `secret` with due versions retired and values beyond `keep` marked as destroyed.
+    """Return `secret` with due versions retired, and values beyond `keep` marked as destroyed.
 
-    `needed`: versions that must not change, because a spec, rollout or rotation needs them. `keep`:
-    None: the secret's own. `retained`: versions that may retire, but whose values must stay. If
-    nothing is due, the result holds the same record object.
+    `needed`: versions that must not change, because a service's spec, a rollout or a rotation needs
+    them. `keep`: how many retired versions keep their values; None: the secret's own setting.
+    `retained`: versions that may retire, but whose values must stay. If nothing is due, the result
+    has the same record object.
     """
     retired = {
         version.number
@@ -374,14 +404,16 @@ def retire_due(
         for version in secret.versions
     ]
     kept = secret.keep if keep is None else keep
-    destroyed = {number for number in _beyond(before, kept) if number not in {*needed, *retained}}
+    destroyed = {
+        number for number in _select_beyond_keep(before, kept) if number not in {*needed, *retained}
+    }
     if not retired and not destroyed:
         return RetireResult(secret)
     after = [
         msgspec.structs.replace(version, destroyed=True) if version.number in destroyed else version
         for version in before
     ]
-    record = msgspec.structs.replace(secret, versions=_trimmed(after))
+    record = msgspec.structs.replace(secret, versions=_forget_oldest_destroyed(after))
     return RetireResult(record, tuple(sorted(retired)), tuple(sorted(destroyed)))
 
 
@@ -420,52 +452,63 @@ def pinned_by(secret_id: str, specs: Iterable[ServiceSpec]) -> frozenset[int]:
 def needed_by_specs(
     secret: secrets.SecretRecord, services: Iterable[ServiceRecord]
 ) -> frozenset[int]:
-    """Return the versions that specs need: the pinned ones, and, if no overlap is set, the one
-    before the primary that a reference with `previous` uses."""
+    """Return the versions that must not retire, because services refer to them.
+
+    These are the pinned versions. A reference with `previous` also needs the version before the
+    primary, unless an overlap says when that one retires.
+    """
     secret_id = SecretId(secret.id)
-    known = tuple(services)
-    pinned = list_pinned(secret_id, known)
+    all_services = tuple(services)
+    pinned = list_pinned(secret_id, all_services)
     before = secret.before_primary
     if before is None or before.retire_at is not None:
         return pinned
-    asked = any(
+    is_referred_to = any(
         reference.previous and reference.secret_id == secret_id
-        for service in known
+        for service in all_services
         for reference in service.spec.references
     )
-    return pinned | {before.number} if asked else pinned
+    return pinned | {before.number} if is_referred_to else pinned
 
 
 def follows_primary(secret_id: SecretId, spec: ServiceSpec) -> bool:
     """Return whether a spec has a file that follows the secret's primary version."""
-    return any(r.secret_id == secret_id and r.version is None for r in spec.references)
+    return any(ref.secret_id == secret_id and ref.version is None for ref in spec.references)
 
 
-def _retire_at(
-    secret: secrets.SecretRecord, left: secrets.SecretVersion, now_s: float, overlap_s: float | None
+def _compute_retire_at(
+    secret: secrets.SecretRecord,
+    replaced: secrets.SecretVersion,
+    now_s: float,
+    overlap_s: float | None,
 ) -> float | None:
+    """Return when the overlap of a replaced primary ends; None if it has no overlap."""
     if overlap_s is not None:
         return now_s + overlap_s
-    if left.exposed_at is not None:
+    # A thief may know the value, so it gets an overlap only if the request asks for one.
+    if replaced.exposed_at is not None:
         return now_s
     if not secret.overlap_s:
         return None
-    # The secret's default overlap ends with the credential: it was not chosen for this version.
+    # The secret's default overlap was not chosen for this version. So if the credential expires
+    # earlier, the overlap is shortened, where a requested one would be refused.
     end = now_s + secret.overlap_s
-    return end if left.expires_at is None else max(now_s, min(end, left.expires_at))
+    return end if replaced.expires_at is None else max(now_s, min(end, replaced.expires_at))
 
 
-def _last_primary(secret: secrets.SecretRecord) -> secrets.SecretVersion:
-    left = (one for one in secret.versions if one.left_turn and not one.taken_back)
-    last = max(left, key=lambda version: version.left_turn, default=None)
+def _find_rollback_default(secret: secrets.SecretRecord) -> secrets.SecretVersion:
+    candidates = (
+        version for version in secret.versions if version.left_turn and not version.taken_back
+    )
+    last = max(candidates, key=lambda version: version.left_turn, default=None)
     if last is None:
         raise Conflict(f"secret {secret.name!r} has no version before this one; rotate it instead")
     if last.destroyed:
-        raise Conflict(_destroyed(secret, last.number))
+        raise Conflict(_explain_destroyed(secret, last.number))
     return last
 
 
-def _destroyed(secret: secrets.SecretRecord, number: int) -> str:
+def _explain_destroyed(secret: secrets.SecretRecord, number: int) -> str:
     advice = "rotate to a new value"
     if not may_have_revoked(secret):
         advice += (
@@ -475,17 +518,21 @@ def _destroyed(secret: secrets.SecretRecord, number: int) -> str:
     return f"the value of version {number} of secret {secret.name!r} is destroyed; {advice}"
 
 
-def _beyond(versions: Iterable[secrets.SecretVersion], keep: int) -> set[VersionNumber]:
-    """Return the retired versions whose values are beyond the `keep` that were primary last.
+def _select_beyond_keep(versions: Iterable[secrets.SecretVersion], keep: int) -> set[VersionNumber]:
+    """Return the retired versions that lose their values: all but the `keep` most recent ones.
 
-    Versions that were rolled back go first, so that they do not displace working ones.
+    Recent means primary last. Versions that were rolled back lose their values first, so that they
+    do not displace working ones.
     """
     retired = [v for v in versions if v.state is secrets.VersionState.RETIRED and not v.destroyed]
-    retired.sort(key=lambda one: (not one.taken_back, one.left_turn, one.number), reverse=True)
+    retired.sort(key=lambda v: (not v.taken_back, v.left_turn, v.number), reverse=True)
     return {version.number for version in retired[keep:]}
 
 
-def _trimmed(versions: list[secrets.SecretVersion]) -> tuple[secrets.SecretVersion, ...]:
+def _forget_oldest_destroyed(
+    versions: list[secrets.SecretVersion],
+) -> tuple[secrets.SecretVersion, ...]:
+    """Keep `DESTROYED_KEPT` destroyed versions, so that the record does not grow for ever."""
     destroyed = [version for version in versions if version.destroyed]
     destroyed.sort(key=lambda version: (version.left_turn, version.number))
     forgotten = {version.number for version in destroyed[:-DESTROYED_KEPT]}

@@ -172,7 +172,7 @@ async def test_a_removed_secret_is_still_told_of_until_its_age(lab: DispatchLab)
     node_id = await lab.running("db")
     await deliver(lab, node_id)
     await lab.remove_service("red")
-    await lab.receipts.wiped(node_id)
+    await lab.receipts.record_wipe(node_id)
     await lab.secrets.remove(lab.context(), "db")
     answer = lab.exposure.where(AUDITOR, "db")
     assert (answer["removed"], answer["name"]) == (True, "db")
@@ -204,7 +204,7 @@ async def test_receipts_of_versions_on_record_are_kept_for_ever(lab: DispatchLab
 async def test_a_wipe_that_was_reported_is_recorded(lab: DispatchLab) -> None:
     node_id = await lab.running("db", "key")
     await deliver(lab, node_id)
-    await lab.receipts.wiped(node_id)
+    await lab.receipts.record_wipe(node_id)
     answer = lab.exposure.of_node(AUDITOR, "node-of-red")
     assert (answer["held"], answer["versions"]) == (0, 2)
     assert answer["live"] == 2, "what a node reports does not make a version safe"
