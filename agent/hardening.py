@@ -1,7 +1,10 @@
 """Keeps the agent's own memory out of core dumps, debuggers and swap, and lets it open many files.
 
-Reports what it achieved instead of failing, because a container may forbid part of it; `status`
-shows what is weak. Standard library only.
+Services' files stay in memory, but each value also passes through the agent's process. A core dump
+or swap would put it on a disk after all.
+
+A container may forbid locking memory. The agent still runs then: this module reports what it
+achieved instead of failing, and `status` shows what is weak. Standard library only.
 """
 
 import resource
@@ -20,8 +23,9 @@ def harden_process() -> tuple[Check, ...]:
 
 
 def _forbid_dumps() -> Check:
-    # A hard limit of 1 byte prevents dumps as well as 0 does. `exec` needs a limit
-    # of 1 for commands that the agent runs, and could not raise it from 0.
+    # The hard limit is 1 byte, which prevents dumps as well as 0 does. The commands that the agent
+    # runs inherit it. They need a limit of 1 (`agent.programs.privileges` says why), and could not
+    # raise it from 0.
     hard = resource.getrlimit(resource.RLIMIT_CORE)[1]
     resource.setrlimit(
         resource.RLIMIT_CORE, (0, 1 if hard == resource.RLIM_INFINITY else min(1, hard))

@@ -1,9 +1,18 @@
 """The node's identity on disk: key, certificate, trust bundle, managers, and highest revision.
 
-The node's private key is generated here and never leaves the node. A new key is saved before its
-certificate request is sent, so that a repeated request uses the same key. Identity is one file,
-replaced atomically, so key and certificate always match. The data directory (mode 0700) contains no
-secret of a service. Source: ADR 0007.
+A join token works only for a while, and a node must find its way back after every reboot. So the
+agent keeps three files in its data directory, which has mode 0700 and contains no secret of a
+service:
+
+    identity.json           the node's key and certificate, whom it trusts, the managers' addresses
+    pending-request.json    a new key and the request for its certificate, until that arrives
+    highest-revision.json   the newest state of the store that the node has seen
+
+A crash at any moment must not lock the node out. So the identity is one file that is replaced
+atomically, and key and certificate always match. And a new key is saved before its request is sent,
+so that a repeated request uses the same key.
+
+The node's private key is generated here, and never leaves the node. Source: ADR 0007.
 """
 
 import os
@@ -46,6 +55,8 @@ class AgentIdentity:
     chain: tuple[bytes, ...] = field(repr=False)
     """DER, leaf first."""
     bundle: TrustBundle = field(repr=False)
+    """The cluster's authorities, against which the node checks managers and its own
+    certificates."""
     managers: tuple[str, ...]
     join_addresses: tuple[str, ...]
 
@@ -70,8 +81,9 @@ class AgentIdentity:
     ) -> "AgentIdentity":
         """Return the identity with a new certificate for `key`.
 
-        Raises PermissionDenied unless it names this node and a control authority under the root
-        that it joined has signed it.
+        A manager sends both the certificate and the bundle, so the node checks them against the
+        root that it has trusted since its join. Raises PermissionDenied unless the certificate
+        names this node, and a control authority under that root has signed it.
         """
         bundle.verify(self.bundle.root_digest())
         if check_leaf(chain, key, bundle) != self.id:
@@ -151,8 +163,8 @@ class DataDirectory:
     def prepare(self) -> None:
         """Create the directory. Raises InvalidRequest if other users can access it."""
         self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
-        found = self.path.stat()
-        if found.st_uid != os.geteuid() or stat.S_IMODE(found.st_mode) & 0o077:
+        status = self.path.stat()
+        if status.st_uid != os.geteuid() or stat.S_IMODE(status.st_mode) & 0o077:
             raise errors.InvalidRequest(
                 f"{self.path} must belong to uid {os.geteuid()} with mode 0700; "
                 "fix it or name another"
@@ -182,9 +194,7 @@ class DataDirectory:
         durable.remove(self._identity)
 
     def load_identity(self) -> AgentIdentity | None:
-        """Return the stored identity, or None before a join. Raises IntegrityError if it is
-        damaged.
-        """
+        """Return the stored identity; None before a join. Raises IntegrityError if damaged."""
         content = durable.read(self._identity)
         if content is None:
             return None

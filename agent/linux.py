@@ -1,7 +1,12 @@
 """Linux system calls that Python does not wrap: mounts, namespaces, prctl, capabilities.
 
-Each function makes one call and raises OSError on failure; policy belongs to the callers. Standard
-library only.
+The agent needs them to give each service a tmpfs, and to run programs in isolation. The functions
+here are thin wrappers, through ctypes, that raise OSError on failure. What to mount or to forbid is
+for their callers to decide. Standard library only.
+
+Most mounts use the calls of Linux 5.2 and later instead of mount(2), because these work on
+descriptors. `new_tmpfs` and `clone_mount` return a *detached* mount, which has no path, so that it
+can be filled and restricted before any other process sees it. `attach_mount` then gives it a path.
 
 Sources: mount_setattr(2), fsopen(2), open_tree(2), move_mount(2), prctl(2), proc_pid_mountinfo(5).
 """
@@ -28,6 +33,7 @@ MOUNT_ATTR_NOSUID = 0x02
 MOUNT_ATTR_NODEV = 0x04
 MOUNT_ATTR_NOEXEC = 0x08
 ATTR_CLOSED = MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV | MOUNT_ATTR_NOEXEC
+"""For a mount that has only data: no setuid, no devices, and nothing can be executed."""
 
 MS_BIND = 0x1000
 MS_REC = 0x4000
@@ -106,6 +112,7 @@ def _checked(result: int, what: str) -> int:
 
 
 def _syscall(what: str, number: int, *arguments: int | bytes | None) -> int:
+    # syscall(2) reads each argument as a long, but ctypes passes a plain integer as an int.
     wide = [ctypes.c_long(value) if isinstance(value, int) else value for value in arguments]
     return _checked(int(_libc.syscall(ctypes.c_long(number), *wide)), what)
 
@@ -141,7 +148,7 @@ def _fsconfig(context: int, command: int, key: bytes | None, value: bytes | None
     except OSError as error:
         reason = ""
         with suppress(OSError):
-            # "e " marks an error.
+            # The kernel leaves its explanation in the context's descriptor; "e " marks an error.
             text = os.read(context, 4096).decode(errors="replace")
             reason = text.strip().removeprefix("e ")
         raise OSError(error.errno, reason or error.strerror) from None
@@ -280,12 +287,12 @@ def peer_pidfd(connection: _socket.socket) -> int | None:
             return None
         if error.errno not in (errno.ESRCH, errno.ENODATA, errno.EINVAL):
             raise  # such as EMFILE: this process has too many files open
-        # Depending on the kernel.
+        # Which of these three it is depends on the kernel.
         raise ProcessLookupError(error.errno, "the peer has ended") from None
 
 
 class MountEntry(NamedTuple):
-    """One line of mountinfo."""
+    """One mount, as a line of /proc/PID/mountinfo describes it."""
 
     mount_id: int
     root: str

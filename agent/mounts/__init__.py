@@ -1,1 +1,15 @@
-"""The tmpfs mounts of services, and their files."""
+"""Files in memory: each service's tmpfs on this node, and the files in it.
+
+Programs read their secrets from files, but a file on a disk outlives its use: in backups, in
+snapshots, and on a machine that is stolen or thrown away. So each service gets a *tmpfs* of its
+own, a file system in memory. From the top down:
+
+    table        all mounts of the node; applies a manager's assignments, and decrypts their values
+    file_sets    all files of one service: secrets, rendered templates and its certificate
+    mounts       one service's tmpfs, and who may enter it; begin here
+    proof        asks the kernel whether a mount is safe for secrets
+    generations  writes the files, so that no reader sees half a change, and erases old ones
+
+`rendering`, `filters` and `escapes` fill in templates. `budget` and `shortages` deal with a lack of
+memory, and `certificate_installer` with services' certificates. Source: docs/design/mounts.md.
+"""

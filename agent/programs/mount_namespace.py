@@ -1,5 +1,14 @@
 """Arranges what a program sees: its own service's files and socket, and nothing of the others.
 
+On the node, each service's files are under its own name, beside those of all others. File modes
+keep a program out of them, but it could still list mounts and learn which services run here, and it
+would have to know its own path. So `exec` gives it a *mount namespace*, a private copy of the table
+of mounts, and changes that copy:
+
+    /run/secrets              the service's tmpfs, read-only
+    /run/strongroom           the directory of its workload socket, read-only
+    the agent's directories   unmounted, and covered by an empty tmpfs
+
 Standard library only. Source: mount_namespaces(7).
 """
 
@@ -20,11 +29,13 @@ _PATH_FLAGS = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 
 def arrange_mounts(launch: Launch) -> None:
     """Hide all services, and show this one in /run. Call it in a new mount namespace."""
+    # From here on, no mount or unmount passes between this namespace and the machine's.
     linux.mount("none", "/", "", linux.MS_REC | linux.MS_PRIVATE)
     secrets = _private_copy(launch.mount_path)
     if linux.filesystem_magic(secrets) != linux.TMPFS_MAGIC:
         raise ValueError(f"{launch.mount_path} is not a tmpfs; is the service mounted?")
     runtime = _private_copy(launch.workload_socket.parent)
+    # Both were opened by the service's name, which another service may have taken meanwhile.
     launch.confirm()
     covered = {launch.mount_path.parent, launch.workload_socket.parent.parent, *launch.hidden}
     directories = sorted({path.resolve() for path in covered})
@@ -76,6 +87,7 @@ def _take_mounts_away(directories: Sequence[Path]) -> None:
 
 
 def _cover(directory: Path) -> None:
+    """Hide a directory's content under an empty, read-only tmpfs."""
     if not directory.is_dir():
         return
     options: dict[str, str | None] = {"size": "4k", "nr_inodes": "2", "mode": "0555"}
@@ -99,6 +111,6 @@ def _attach(mount_fd: int, directory: str) -> None:
 
 
 def mount_proc(options: str = "hidepid=2") -> None:
-    """Mount the /proc of the caller's pid namespace."""
+    """Mount the /proc of the caller's pid namespace; by default it hides other users' processes."""
     flags = os.ST_NOSUID | os.ST_NODEV | os.ST_NOEXEC
     linux.mount("proc", "/proc", "proc", flags, options)

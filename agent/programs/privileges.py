@@ -1,6 +1,11 @@
 """Takes root's rights from a service's process, and limits the agent's own commands.
 
-Standard library only. Source: capabilities(7), getrlimit(2).
+`exec` needs root to arrange a program's mounts, and the program must keep none of that. Changing
+the uid is not enough: groups and capabilities can survive it, and a setuid program could give root
+back. `drop_rights` closes each of these ways.
+
+Health checks and `on-change` commands also get resource limits, from `restriction`, because they
+run in the agent's own systemd unit. Standard library only. Source: capabilities(7), getrlimit(2).
 """
 
 import os
@@ -42,14 +47,14 @@ def restriction(uid: int) -> Callable[[], None]:
     `uid`.
     """
     # The kernel counts all processes of a uid, including the service's own.
-    processes = _count_of(uid) + PROCESSES
+    processes = _count_processes(uid) + PROCESSES
 
     def restrict() -> None:
-        _limit(resource.RLIMIT_NPROC, processes)
-        _limit(resource.RLIMIT_DATA, MEMORY_BYTES)
-        _limit(resource.RLIMIT_FSIZE, FILE_BYTES)
-        _limit(resource.RLIMIT_NOFILE, OPEN_FILES, _SOFT_OPEN_FILES)
-        _limit(resource.RLIMIT_MEMLOCK, _LOCKED_BYTES)
+        _lower_limit(resource.RLIMIT_NPROC, processes)
+        _lower_limit(resource.RLIMIT_DATA, MEMORY_BYTES)
+        _lower_limit(resource.RLIMIT_FSIZE, FILE_BYTES)
+        _lower_limit(resource.RLIMIT_NOFILE, OPEN_FILES, _SOFT_OPEN_FILES)
+        _lower_limit(resource.RLIMIT_MEMLOCK, _LOCKED_BYTES)
         Path("/proc/self/oom_score_adj").write_text(_KILLED_FIRST)
         # The agent's unit may give the agent a higher priority, which commands must not inherit.
         os.setpriority(os.PRIO_PROCESS, 0, max(0, os.getpriority(os.PRIO_PROCESS, 0)))
@@ -57,14 +62,14 @@ def restriction(uid: int) -> Callable[[], None]:
     return restrict
 
 
-def _limit(what: int, most: int, soft: int | None = None) -> None:
+def _lower_limit(what: int, most: int, soft: int | None = None) -> None:
     """Lower a limit; keep one that is already lower."""
     before = resource.getrlimit(what)[1]
     hard = most if before == resource.RLIM_INFINITY else min(most, before)
     resource.setrlimit(what, (hard if soft is None else min(soft, hard), hard))
 
 
-def _count_of(uid: int) -> int:
+def _count_processes(uid: int) -> int:
     """Return the number of processes and threads of a uid."""
     count = 0
     for process in os.scandir("/proc"):
@@ -78,6 +83,8 @@ def _count_of(uid: int) -> int:
 def drop_rights(uid: int, gid: int, groups: Sequence[int] = ()) -> None:
     """Drop all privileges permanently, for this process and its children."""
     _forbid_dumps()
+    # The order matters: the bounding set and the groups can be changed only while this process is
+    # still root.
     last = int(Path("/proc/sys/kernel/cap_last_cap").read_text())
     for capability in range(last + 1):
         linux.prctl(linux.PR_CAPBSET_DROP, capability)
@@ -86,8 +93,9 @@ def drop_rights(uid: int, gid: int, groups: Sequence[int] = ()) -> None:
     os.setresgid(gid, gid, gid)
     os.setresuid(uid, uid, uid)
     linux.clear_capabilities()
-    # After setresuid, which clears it.
+    # End this process when its parent dies. It comes after setresuid, which clears the setting.
     linux.prctl(linux.PR_SET_PDEATHSIG, signal.SIGKILL)
+    # No setuid program or file capability gives rights back. The filter below requires this too.
     linux.prctl(linux.PR_SET_NO_NEW_PRIVS, 1)
     if seccomp.is_supported():
         linux.set_seccomp_filter(seccomp.build_filter())

@@ -1,24 +1,32 @@
 """Runs a program as a service: in new namespaces, unprivileged, under a supervisor.
 
+`strongroom-agent exec` starts as root, and must end up with an ordinary program that finds its own
+secrets at a fixed path, and sees neither the files nor the processes of other services. Linux
+*namespaces* give a process its own view of mounts and processes. That takes three processes:
+
     supervisor (root, own mount namespace)      waits, forwards signals, returns the exit code
       init (pid 1 of a new pid namespace)       mounts /proc, drops all privileges, reaps children
         service                                 the program
 
-The supervisor is not a child of the agent, so the service survives the agent. It does not survive
-its supervisor: pid 1 then gets SIGKILL, which ends its whole namespace. The program sees its
-service's tmpfs at /run/secrets and its workload socket in /run/strongroom; an empty tmpfs covers
-the directories of all other services.
+A process cannot enter a new pid namespace itself; only its children do. And pid 1 gets no signal
+for which it has no handler, and must reap orphans, so an ordinary program is not fit to be it.
 
-The agent's own commands share the pid namespace of the service's running program, so that they can
-signal it (`nginx -s reload`). There a warden replaces pid 1:
+The program sees its service's tmpfs at /run/secrets and its workload socket in /run/strongroom. An
+empty tmpfs covers the directories of all other services. The supervisor is not a child of the
+agent, so the service survives the agent. It does not survive its supervisor: pid 1 then gets
+SIGKILL, which ends its whole namespace.
+
+The agent's own commands, such as health checks, share the pid namespace of the service's running
+program, so that they can signal it (`nginx -s reload`). That namespace has a pid 1 already, so a
+*warden* cleans up instead:
 
     supervisor (root)
       warden (root, in the program's pid namespace)   ends all that the command leaves behind
         command
 
 Everything is imported before privileges are dropped, because the service's uid may not be able to
-read Python's directory. Standard library only. Source: docs/design/exec.md,
-pid_namespaces(7), mount_namespaces(7), capabilities(7).
+read Python's directory. Standard library only. Source: docs/design/exec.md, pid_namespaces(7),
+mount_namespaces(7), capabilities(7).
 """
 
 import os
@@ -62,18 +70,20 @@ def exec_service(launch: Launch) -> int:
     code = INTERRUPTED
     try:
         with opened_by_name(launch):
-            code = _run(launch, cwd)
+            code = _run_supervisor(launch, cwd)
     finally:
         if captured is not None and (loss := captured.finish(was_signalled=code > _SIGNALLED)):
             launch.note_loss(loss)
     return code
 
 
-def _run(launch: Launch, cwd: str) -> int:
+def _run_supervisor(launch: Launch, cwd: str) -> int:
+    """Set up the namespaces, fork pid 1 or the warden, and wait for its exit code."""
+    # Only the supervisor keeps the writing end, so its child can see whether it has died.
     alive_read, alive_write = os.pipe()
     watch = MountWatch(launch.mount_path)
     linux.unshare(linux.CLONE_NEWNS | linux.CLONE_NEWIPC)
-    is_beside = launch.beside is not None and _entered(launch.beside)
+    is_beside = launch.beside is not None and _enter_pid_namespace(launch.beside)
     if not is_beside:
         linux.unshare(linux.CLONE_NEWPID)
     mount_namespace.arrange_mounts(launch)
@@ -92,8 +102,8 @@ def _run(launch: Launch, cwd: str) -> int:
         for inherited in watches:
             inherited.close()
         if is_beside:
-            _guarded(lambda: _run_warden(launch, cwd, mask, alive_read))
-        _guarded(lambda: _run_init(launch, cwd, mask, alive_read, stops))
+            _run_and_exit(lambda: _run_warden(launch, cwd, mask, alive_read))
+        _run_and_exit(lambda: _run_init(launch, cwd, mask, alive_read, stops))
     os.close(alive_read)
     os.close(stops.writer)
     try:
@@ -109,7 +119,10 @@ def _run(launch: Launch, cwd: str) -> int:
 
 
 def _fill_private_directory(launch: Launch) -> tuple[list[AccountEntries], "NotifyRelay | None"]:
-    """Add what the program needs of it. Most run without it, so a failure is only a warning."""
+    """Provide a user name and the relay of systemd's notifications, where they are needed.
+
+    Most programs run without them, so a failure is only a warning.
+    """
     # With `--env NOTIFY_SOCKET`, the program talks to systemd itself.
     is_relayed = "NOTIFY_SOCKET" in os.environ and "NOTIFY_SOCKET" not in (launch.environment or {})
     relay = None
@@ -126,7 +139,7 @@ def _fill_private_directory(launch: Launch) -> tuple[list[AccountEntries], "Noti
         return [], relay
 
 
-def _entered(program: int) -> bool:
+def _enter_pid_namespace(program: int) -> bool:
     """Have later children run in a program's pid namespace; return False if it has ended."""
     try:
         linux.enter_namespace(program, linux.CLONE_NEWPID)
@@ -135,7 +148,7 @@ def _entered(program: int) -> bool:
     return True
 
 
-def _guarded(body: Callable[[], int]) -> NoReturn:
+def _run_and_exit(body: Callable[[], int]) -> NoReturn:
     """Run `body` in a forked child, and always exit without the parent's cleanup."""
     code = FAILED_BEFORE_EXEC
     try:
@@ -151,6 +164,7 @@ def _guarded(body: Callable[[], int]) -> NoReturn:
 def _run_init(
     launch: Launch, cwd: str, mask: set[int | signal.Signals], alive: int, stops: StopReports
 ) -> int:
+    """Be pid 1: give up root's rights, start the program, and return its exit code."""
     mount_namespace.mount_proc()
     launch.restrict()
     share_pipes(launch)  # again: an `exec` at a pipe's other end may have set the mode at once
@@ -159,9 +173,9 @@ def _run_init(
         return FAILED_BEFORE_EXEC
     service = os.fork()
     if service == 0:
-        _guarded(lambda: run_program(launch, cwd, mask))
+        _run_and_exit(lambda: run_program(launch, cwd, mask))
     code = supervision.supervise_as_init(service, stops.send)
-    if code == 0 and _has_company():
+    if code == 0 and _has_other_processes():
         complain(
             f"{launch.argv[0]} went to the background, and its processes end now; run it in the "
             "foreground (nginx: -g 'daemon off;')"
@@ -169,9 +183,9 @@ def _run_init(
     return code
 
 
-def _has_company() -> bool:
+def _has_other_processes() -> bool:
     """Return whether other processes run in this pid namespace. Call it as its pid 1."""
-    return any(one.name.isdigit() and one.name != "1" for one in Path("/proc").iterdir())
+    return any(entry.name.isdigit() and entry.name != "1" for entry in Path("/proc").iterdir())
 
 
 def _is_orphan(alive: int) -> bool:
@@ -198,7 +212,7 @@ def _run_warden(launch: Launch, cwd: str, mask: set[int | signal.Signals], alive
         return FAILED_BEFORE_EXEC
     command = os.fork()
     if command == 0:
-        _guarded(lambda: _run_beside(launch, cwd, mask))
+        _run_and_exit(lambda: _run_beside(launch, cwd, mask))
     try:
         while signal.sigwait({signal.SIGCHLD, signal.SIGTERM}) == signal.SIGCHLD:
             status = supervision.reap(command)
@@ -210,6 +224,7 @@ def _run_warden(launch: Launch, cwd: str, mask: set[int | signal.Signals], alive
 
 
 def _run_beside(launch: Launch, cwd: str, mask: set[int | signal.Signals]) -> int:
+    """Become the service's user, and execute a command of the agent beside its program."""
     launch.restrict()
     drop_rights(launch.uid, launch.gid)
     # The command has the program's uid; without this it could read and change its memory in /proc.

@@ -1,12 +1,18 @@
 """Leases: how long files may stay without confirmation by a manager, and the stored grant.
 
-A file with `wipe_on_lease_loss` may stay until
+An evicted node wipes its files when a manager tells it to. But a node that is cut off never hears
+that. For secrets where this matters, a service can ask for a *lease*: the agent keeps requesting a
+confirmation, and removes the file by itself if none comes. A file with `wipe_on_lease_loss` may
+stay until
 
     the sending of the newest request that was granted + the file's lease
 
+For example, with a lease of 60 s: a request is sent at second 100, and granted at 103. Unless a
+later one is granted, the file is removed at 160.
+
 A file without its own lease uses the node's, which comes with each grant. The time counts from
 sending, on CLOCK_BOOTTIME, so a slow network, a suspended machine or a changed date cannot extend
-it. `Lease` must not read a clock or do any IO. Source:
+it. `Lease` must not read a clock or do any I/O. Source:
 docs/design/adr/0006-session-protocol.md#how-a-lease-is-counted.
 """
 
@@ -36,25 +42,31 @@ class Grant:
 
 
 class Lease:
-    """One agent's lease, shared by all its links. Times are CLOCK_BOOTTIME seconds."""
+    """One agent's lease, shared by its *links*: its numbered connections to managers.
+
+    Times are CLOCK_BOOTTIME seconds.
+    """
 
     def __init__(self, granted: Grant | None) -> None:
         self._granted = granted
         self._asked: dict[int, tuple[int, float]] = {}
+        """The unanswered requests by number, each with its link and the time of sending."""
         self._number = 0
         self._newest_s: dict[int, float] = {}
+        """By link: when its last request was sent."""
 
     def covers(self, file: FileSpec, now_s: float) -> bool:
-        """Return whether a file may exist at `now_s`: a rendered one ends with the first lease of
-        the secrets in it.
-        """
-        held: tuple[FileSpec | Inserted, ...] = (file, *(file.template or ()))
-        return all(self._lasts(one, now_s) for one in held if one.wipe_on_lease_loss)
+        """Return whether a file may exist at `now_s`.
 
-    def _lasts(self, held: FileSpec | Inserted, now_s: float) -> bool:
+        A rendered template contains other secrets, so it ends with the first of their leases too.
+        """
+        sources: tuple[FileSpec | Inserted, ...] = (file, *(file.template or ()))
+        return all(self._lasts(source, now_s) for source in sources if source.wipe_on_lease_loss)
+
+    def _lasts(self, source: FileSpec | Inserted, now_s: float) -> bool:
         if self._granted is None:
             return False
-        lease_s = self._granted.lease_s if held.lease_s is None else held.lease_s
+        lease_s = self._granted.lease_s if source.lease_s is None else source.lease_s
         return now_s < self._granted.sent_s + lease_s
 
     def left_s(self, now_s: float) -> float | None:
@@ -93,9 +105,10 @@ class Lease:
         return newest_s is None or now_s >= newest_s + lease_s / _REQUESTS_PER_LEASE
 
     def is_unanswered(self, link: int, lease_s: float, now_s: float) -> bool:
-        """Return whether a request over `link` has had no answer for so long that a search begins.
+        """Return whether `link` has left a request unanswered for so long that others are tried.
 
-        The last third of the lease then remains, or `_SEARCH_S` if that is more and fits.
+        That is so when the last third of the lease remains, or `_SEARCH_S` if that is more and
+        fits.
         """
         oldest = min((sent for on, sent in self._asked.values() if on == link), default=now_s)
         period_s = lease_s / _REQUESTS_PER_LEASE

@@ -1,4 +1,16 @@
-"""The agent's side of the session protocol, as a state machine (pure).
+"""The agent's side of the session with a manager, as a state machine (pure).
+
+A node must follow the cluster within a second, over connections that break, and with managers that
+may be behind, cut off or restored from a backup. Whatever arrives in whichever order, it must never
+go back to an older state, which could bring back a withdrawn secret. To make that testable, this
+module only decides: each `on_` method takes an event and the time, and returns the *effects* that
+`agent.main` carries out.
+
+The usual course is short. The agent sends Hello, and gets Welcome. The manager then sends the
+Values that the node lacks, and a *manifest*, which says which files each service gets. The first
+manifest is a Snapshot of everything, and each later one a Delta with the changes. For each, the
+agent writes the files (the effect Apply) and sends an Ack. Begin with `on_message`, `_stage` and
+`_accept`.
 
 Theory of operation
 -------------------
@@ -13,35 +25,38 @@ successor, which becomes current when its first Snapshot is accepted. The phases
     SYNCING    | -       | stage  | accept   | ignore         | take  | store       | wipe | leave
     STREAMING  | -       | stage  | accept   | accept, resync | take  | store       | wipe | leave
 
-"-" is a protocol violation: the agent closes the link and connects to another manager. Managers is
-stored in SYNCING and STREAMING, and is a violation in OPENING. Every wait has a time limit
-(`on_tick`).
+"-" is a protocol violation: the agent closes the link and connects to another manager. The message
+Managers, with their addresses, is stored in SYNCING and STREAMING, and is a violation in OPENING.
+Every wait has a time limit (`on_tick`).
 
-Revisions. `highest` is the highest revision that was ever accepted. It is saved to disk before any
-part of it is applied. A lower incarnation, or an equal counter with another id, belongs to another
-history of the store: the agent reports it and keeps its files. A lower number means that the
-manager is behind: the agent connects to another one. So no order of messages can return a node to
-an older revision.
+Revisions. Each manifest names its point in the store's history: a number, within an *incarnation*
+of the store. A restore begins a new incarnation, with a higher counter and a new id. `highest` is
+the highest revision that was ever accepted, and is saved to disk before any part of it is applied.
+A lower incarnation, or an equal counter with another id, belongs to another history of the store:
+the agent reports it and keeps its files. A lower number means that the manager is behind: the agent
+connects to another one. So no order of messages can return a node to an older revision.
 
-Values arrive before the manifest that needs them. They stay sealed here, are passed on with Apply,
-and are dropped when they are in a mount or do not open. A new manifest drops all staged values that
-it does not need. If values are missing, the agent sends Resync with the versions it has; if they
-are still missing in the answer, it closes the link. A large manifest arrives in parts, which are
-collected in the link; nothing of it is accepted unless all have arrived. Services that do not fit
-are suspended (`agent.session.holdings`), and their values do not count as missing.
+Values arrive before the manifest that needs them, and are *staged*: they wait here, still
+encrypted. They are passed on with Apply, and are dropped when they are in a mount or do not open. A
+new manifest drops all staged values that it does not need. If values are missing, the agent sends
+Resync with the versions it has; if they are still missing in the answer, it closes the link. A
+large manifest arrives in parts, which are collected in the link; nothing of it is accepted unless
+all have arrived. Services that do not fit are suspended (`agent.session.holdings`), and their
+values do not count as missing.
 
 After a restore. A manager may request the list of mounted files in OPENING, and name files in its
 manifests that stay as they are (`agent.session.retained`).
 
-Leases. A file with `wipe_on_lease_loss` is published only during a lease, its own or the node's
-(`agent.session.lease`). When the lease ends, the file is wiped and left out of every Apply until a
-manager grants a new lease. Then it is restored from staged values, or requested by Resync. The
-shortest lease determines how often the agent sends a LeaseRequest. `SaveLease` keeps the grant for
-the agent's next process; without it, all leases count as ended.
+Leases. A file with `wipe_on_lease_loss` may exist only while managers keep confirming the node:
+during a lease, its own or the node's (`agent.session.lease`). When the lease ends, the file has
+*lapsed*: it is wiped, and left out of every Apply until a manager grants a new lease. Then it is
+restored from staged values, or requested by Resync. The shortest lease determines how often the
+agent sends a LeaseRequest. `SaveLease` keeps the grant for the agent's next process; without it,
+all leases count as ended.
 
 The loop carries out all effects of one event, in order, before the next event, and calls
-`on_applied` while it handles Apply. Must not read a clock, draw randomness or do any IO. Source:
-ADR 0006; the messages are in `cluster.protocol.wire`.
+`on_applied` while it handles Apply. This module must not read a clock, draw randomness or do any
+I/O. Source: ADR 0006; the messages are in `cluster.protocol.wire`.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -58,6 +73,7 @@ from strongroom.cluster.protocol.message_parts import split_ack, split_held, spl
 from strongroom.cluster.protocol.wire import RevisionPair, ServiceAssignment, ServiceResult
 
 RETRY_FAILED_S: Final = 15.0
+"""How long after a service has failed it is applied again, without any change."""
 RENEWAL_RETRY_S: Final = 30.0
 OLDER_MANAGER_LEASE_S: Final = 18.0
 """A manager that does not report a lost majority gets requests as if the lease were this short."""
@@ -183,21 +199,25 @@ class Session:
         self._links.backoff.reset()
 
     def on_message(self, link: int, message: wire.FromManager, now_s: float) -> _Todo:
-        """Handle a message; ignore it if its link was already closed."""
-        state = self._links.find(link)
-        if state is None:
+        """Return the effects of a manager's message.
+
+        `_HANDLERS`, at the end of the class, has the method for each phase and type of message. A
+        message from a link that was closed already is ignored.
+        """
+        open_link = self._links.find(link)
+        if open_link is None:
             return []
-        handler = self._HANDLERS[state.phase].get(type(message))
+        handler = self._HANDLERS[open_link.phase].get(type(message))
         if handler is None:
-            return self._links.leave(state, "unexpected message", now_s)
-        return handler(self, state, message, now_s)
+            return self._links.leave(open_link, "unexpected message", now_s)
+        return handler(self, open_link, message, now_s)
 
     def on_tick(self, now_s: float) -> _Todo:
         """Handle everything that is due.
 
         The loop calls it at least every second, and before any other event after a pause.
         """
-        todo = self._lapse(now_s)
+        todo = self._wipe_lapsed(now_s)
         for link in self._links.all():
             todo += self._tick_link(link, now_s)
         todo += self._links.tick_renewal(now_s)
@@ -218,10 +238,10 @@ class Session:
         *,
         lasting: Collection[str] = (),
     ) -> _Todo:
-        """Handle the result of an Apply: acknowledge it, and drop staged values that are now in
-        mounts or could not be opened.
+        """Acknowledge an Apply, and drop the staged values that are in mounts or did not open.
 
-        `lasting`: services whose failure lasts until they change, or until `on_space_freed`.
+        `dropped`: the ids of the removed services. `lasting`: those of the services whose failure
+        lasts until they change, or until `on_space_freed`.
         """
         self._holdings.settle(results, lasting, complete=not self._wiped)
         self._holdings.discard(unopened)
@@ -254,7 +274,7 @@ class Session:
 
     # --- messages -------------------------------------------------------------------------------
 
-    def _welcome(self, link: links.Link, message: wire.Welcome, now_s: float) -> _Todo:
+    def _take_welcome(self, link: links.Link, message: wire.Welcome, now_s: float) -> _Todo:
         if message.format != wire.FORMAT or not message.lease_s > 0:
             return self._links.leave(link, "unknown format", now_s)
         if message.suite not in {key.suite for key in self._facts.envelope_keys}:
@@ -280,7 +300,7 @@ class Session:
         parts = split_inventory(self._holdings.inventory(), self._list_policies())
         return [effects.Send(link.number, part) for part in parts]
 
-    def _managers(self, _link: links.Link, message: wire.Managers, _now_s: float) -> _Todo:
+    def _store_managers(self, _link: links.Link, message: wire.Managers, _now_s: float) -> _Todo:
         return [effects.StoreManagers(message.managers, message.join_addresses)]
 
     def _note_majority(self, link: links.Link, message: wire.MajorityState, now_s: float) -> _Todo:
@@ -288,6 +308,11 @@ class Session:
         return [] if message.is_lost else [self._ask_lease(link, now_s)]
 
     def _stage(self, link: links.Link, message: wire.Values, now_s: float) -> _Todo:
+        """Keep values, still encrypted, until a manifest says which files they belong in.
+
+        There is no effect yet. The manager is making progress, so the wait for its manifest starts
+        anew.
+        """
         link.waits_until_s = now_s + links.ANSWER_LIMIT_S
         self._holdings.stage(staged(message, link.suite, link.session_id))
         return []
@@ -307,13 +332,13 @@ class Session:
         services = {service.service_id: service for part in parts for service in part}
         return self._holdings.with_retained(services)
 
-    def _snapshot(self, link: links.Link, message: wire.Snapshot, now_s: float) -> _Todo:
+    def _take_snapshot(self, link: links.Link, message: wire.Snapshot, now_s: float) -> _Todo:
         if message.parts != len(link.parts):
             return self._links.leave(link, _INCOMPLETE, now_s)
         desired = self._take_services(link, message.services)
         return self._accept(link, message, desired, now_s)
 
-    def _delta(self, link: links.Link, message: wire.Delta, now_s: float) -> _Todo:
+    def _take_delta(self, link: links.Link, message: wire.Delta, now_s: float) -> _Todo:
         if message.parts != len(link.parts):
             return self._links.leave(link, _INCOMPLETE, now_s)
         changed = self._take_services(link, message.changed)
@@ -322,6 +347,7 @@ class Session:
         verdict = self._holdings.judge(message.revision)
         if verdict is not Verdict.CURRENT:
             return self._decline(link, verdict, now_s)
+        # The Delta builds on a manifest that this link has not accepted.
         if message.base != link.received:
             return self._resync(link, now_s)
         desired = {**self._holdings.desired, **changed}
@@ -329,23 +355,23 @@ class Session:
             desired.pop(service_id, None)
         return self._accept(link, message, desired, now_s)
 
-    def _skip(self, link: links.Link, _message: wire.Delta, _now_s: float) -> _Todo:
+    def _skip_delta(self, link: links.Link, _message: wire.Delta, _now_s: float) -> _Todo:
         """Ignore a Delta that arrives before the awaited Snapshot, which includes it."""
         link.parts = []
         return []
 
-    def _grant(self, link: links.Link, message: wire.Lease, now_s: float) -> _Todo:
+    def _take_lease(self, link: links.Link, message: wire.Lease, now_s: float) -> _Todo:
         granted = self._lease.grant(link.number, message.number, message.lease_s)
         if granted is None:
             return []
         todo: _Todo = [effects.SaveLease(granted)]
-        back = self._wiped - self._holdings.uncovered(self._covers(now_s))
-        self._wiped -= back
-        if back:
+        restored = self._wiped - self._holdings.uncovered(self._covers(now_s))
+        self._wiped -= restored
+        if restored:
             todo += self._apply_again(now_s)
         return todo
 
-    def _certificate(self, link: links.Link, message: wire.Certificate, now_s: float) -> _Todo:
+    def _take_certificate(self, link: links.Link, message: wire.Certificate, now_s: float) -> _Todo:
         if self._links.renewal.asked_until_s is None or not self._links.is_current(link):
             return []
         self._links.renewal = links.Renewal(
@@ -353,7 +379,7 @@ class Session:
         )
         return [effects.StoreCertificate(message), effects.OpenSuccessor()]
 
-    def _service_certificate(
+    def _take_service_certificate(
         self,
         _link: links.Link,
         message: wire.ServiceCertificate | wire.ServiceCertificateRefused,
@@ -367,10 +393,11 @@ class Session:
     def _wipe(self, link: links.Link, message: wire.Wipe, now_s: float) -> _Todo:
         revision = self._holdings.highest or RevisionPair(0, "", 0)
         todo = self._evict(message.reason)
+        # An Ack without services confirms the wipe to the manager.
         todo.append(effects.Send(link.number, wire.Ack(revision, (), ())))
         return todo + self._links.leave(link, "evicted", now_s)
 
-    def _refused(self, link: links.Link, message: wire.Refusal, now_s: float) -> _Todo:
+    def _take_refusal(self, link: links.Link, message: wire.Refusal, now_s: float) -> _Todo:
         if message.code == Evicted.code:
             return self._evict("evicted") + self._links.leave(link, message.code, now_s)
         if self._links.renewal.asked_until_s is not None and self._links.is_current(link):
@@ -393,6 +420,10 @@ class Session:
         desired: Mapping[str, ServiceAssignment],
         now_s: float,
     ) -> _Todo:
+        """Apply a manifest, unless its revision is outdated or values for it are missing.
+
+        `desired`: all services that the node has with it, also if the manifest is a Delta.
+        """
         revision = manifest.revision
         verdict = self._holdings.judge(revision)
         if verdict is not Verdict.CURRENT:
@@ -407,6 +438,7 @@ class Session:
         return [*todo, *self._links.promote(link), self._apply(revision, now_s)]
 
     def _decline(self, link: links.Link, verdict: Verdict, now_s: float) -> _Todo:
+        """Refuse a manifest that is older than `highest`, or from another history of the store."""
         if verdict is Verdict.FOREIGN:
             error = StoreRolledBack(
                 "a manager serves another incarnation of the store; the files stay: check the"
@@ -432,6 +464,7 @@ class Session:
         return [self._apply(link.received, now_s)]
 
     def _resync(self, link: links.Link, now_s: float) -> _Todo:
+        """Ask for a Snapshot and the missing values; leave a manager that was asked in vain."""
         if link.resyncs:
             return self._links.leave(link, "values are missing", now_s)
         link.phase, link.resyncs = links.Phase.SYNCING, 1
@@ -446,7 +479,7 @@ class Session:
     def _covers(self, now_s: float) -> Covers:
         return lambda file: self._lease.covers(file, now_s)
 
-    def _lapse(self, now_s: float) -> _Todo:
+    def _wipe_lapsed(self, now_s: float) -> _Todo:
         """Wipe the files whose lease has ended since the last call."""
         lapsed = self._holdings.uncovered(self._covers(now_s))
         if lapsed <= self._wiped:
@@ -486,28 +519,28 @@ class Session:
     def _report_use(self, link: links.Link, message: wire.UseRequest, _now_s: float) -> _Todo:
         return [effects.ReportUse(link.number, message)]
 
-    _ALWAYS: ClassVar[_Table] = {wire.Wipe: _wipe, wire.Refusal: _refused}
+    _ALWAYS: ClassVar[_Table] = {wire.Wipe: _wipe, wire.Refusal: _take_refusal}
     _WELCOMED: ClassVar[_Table] = {
         **_ALWAYS,
-        wire.Managers: _managers,
+        wire.Managers: _store_managers,
         wire.MajorityState: _note_majority,
         wire.Values: _stage,
         wire.ManifestPart: _collect_part,
-        wire.Snapshot: _snapshot,
-        wire.Lease: _grant,
+        wire.Snapshot: _take_snapshot,
+        wire.Lease: _take_lease,
         wire.LogRequest: _read_logs,
         wire.UseRequest: _report_use,
-        wire.Certificate: _certificate,
-        wire.ServiceCertificate: _service_certificate,
-        wire.ServiceCertificateRefused: _service_certificate,
+        wire.Certificate: _take_certificate,
+        wire.ServiceCertificate: _take_service_certificate,
+        wire.ServiceCertificateRefused: _take_service_certificate,
         wire.RenewEarly: _renew_early,
     }
     _HANDLERS: ClassVar[Mapping[links.Phase, _Table]] = {
         links.Phase.OPENING: {
             **_ALWAYS,
-            wire.Welcome: _welcome,
+            wire.Welcome: _take_welcome,
             wire.InventoryRequest: _list_files,
         },
-        links.Phase.SYNCING: {**_WELCOMED, wire.Delta: _skip},
-        links.Phase.STREAMING: {**_WELCOMED, wire.Delta: _delta},
+        links.Phase.SYNCING: {**_WELCOMED, wire.Delta: _skip_delta},
+        links.Phase.STREAMING: {**_WELCOMED, wire.Delta: _take_delta},
     }

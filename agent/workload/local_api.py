@@ -1,7 +1,12 @@
 """Answers local requests: a service gets its own secrets, and root a description of a service.
 
-`agent.workload.socket` has the sockets and identifies the caller. Source:
-docs/reference/formats.md#workload-socket.
+Besides reading its files, a program can ask the agent for them over a socket. That must give it
+nothing that its mount would not. So every answer is read from the service's mount at that moment,
+and no request reaches a manager. A file whose lease has ended is refused even before it is wiped,
+and a service under a signing policy gets nothing, because a caller shows no image.
+
+`agent.workload.socket` has the sockets, and passes the id of the service that a socket belongs to.
+Source: docs/reference/formats.md#workload-socket.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -47,7 +52,7 @@ class ServiceDescription:
     labels: tuple[str, ...] = ()
     """Each as `KEY=VALUE`."""
     versions: dict[str, str] | None = None
-    """By target, for `agent.programs.starts`."""
+    """By target: a text that changes with the file's content, for `agent.programs.starts`."""
 
 
 @dataclass(eq=False, repr=False)
@@ -62,11 +67,11 @@ class LocalApi:
 
     def explain_refusal(self, service: str) -> str:
         """Return why a service gets nothing here, or "". `service`: its id."""
-        found = self.table.get_mounted(service)
-        if found is None or (found.signing is None and not self.has_policy(found.name)):
+        mounted = self.table.get_mounted(service)
+        if mounted is None or (mounted.signing is None and not self.has_policy(mounted.name)):
             return ""
         return (
-            f"service {found.name} has a signing policy, so only containers of signed images get"
+            f"service {mounted.name} has a signing policy, so only containers of signed images get"
             " its files; mount a volume with driver strongroom"
         )
 
@@ -95,6 +100,7 @@ class LocalApi:
         for file in files:
             if file.target == name and self.may_serve(file):
                 return file
+        # A secret comes before a config of the same name.
         for file in sorted((file for file in files if file.name == name), key=lambda f: f.config):
             if self.may_serve(file):
                 return file
@@ -113,25 +119,25 @@ class LocalApi:
 
         Raises PermissionDenied under a signing policy.
         """
-        for service_id, found in self.table.mounted.items():
-            if found.name == name:
+        for service_id, service in self.table.mounted.items():
+            if service.name == name:
                 self._require_no_policy(service_id)
                 return ServiceDescription(
                     service=name,
-                    uid=found.uid,
-                    gid=found.gid,
+                    uid=service.uid,
+                    gid=service.gid,
                     mount_path=str(self.table.path_of(service_id)),
                     workload_socket=workload_socket,
                     mounted=True,
                     hidden=(str(self.config.data_dir), str(self.config.mount_root)),
-                    logs=found.logs,
-                    has_account=bool(found.account),
+                    logs=service.logs,
+                    has_account=bool(service.account),
                     service_id=service_id,
                     complete=self.table.mount_of(service_id).is_complete
-                    and all(map(self.may_serve, found.files)),
+                    and all(map(self.may_serve, service.files)),
                     unisolated=self.config.unisolated,
-                    labels=found.labels,
-                    versions=describe_versions(found),
+                    labels=service.labels,
+                    versions=describe_versions(service),
                 )
         return None
 
@@ -141,8 +147,8 @@ class LocalApi:
 
     def _mounted_files(self, service: str) -> Sequence[FileSpec]:
         self._require_no_policy(service)
-        found = self.table.get_mounted(service)
-        return () if found is None else found.files
+        mounted = self.table.get_mounted(service)
+        return () if mounted is None else mounted.files
 
 
 AnswerHttp = Callable[[LocalApi, str, str, str], tuple[int, SecretBytes]]

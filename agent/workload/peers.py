@@ -1,4 +1,11 @@
-"""Identifies the process at the other end of a unix socket. Source: unix(7), pidfd_open(2)."""
+"""Identifies the process at the other end of a unix socket.
+
+A program that asks the agent for a secret has no credential yet: that is what it asks for. So the
+agent asks the kernel who has connected, which the caller cannot forge. But the kernel's answer is
+about the moment of connecting, and a connection can outlive its process in a child. So the agent
+also takes a *pidfd*, a descriptor that stands for that one process, and refuses a connection whose
+process has ended. Source: unix(7), pidfd_open(2).
+"""
 
 import os
 import select

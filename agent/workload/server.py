@@ -1,6 +1,8 @@
 """A server for a unix socket: sets its permissions, and shares time and memory among its callers.
 
-A service can only exhaust its own socket:
+One process and one event loop serve all services of a node, and also carry out rotations and wipes.
+A service that floods its socket, or never reads its responses, must not hold up the rest. So it can
+exhaust only its own socket:
 
 - Callers beyond MAX_CONNECTIONS wait in the kernel's queue, where they cost the agent nothing.
 - Only MAX_KEPT_ALIVE connections stay open after a response, for pipelined requests or with
@@ -8,8 +10,10 @@ A service can only exhaust its own socket:
   begins a request.
 - The connections of a socket are in an epoll set of their own, which returns them in rotation, one
   step each. The event loop sees one descriptor, and gives it TURN_S however many callers it has.
+- While MAX_UNSENT_BYTES of responses wait for their readers, further requests wait too.
 
-The caller supplies the operations as `answer`. `agent.workload.call` has the message format.
+Whoever creates a `LocalServer` supplies its operations as `answer`. `agent.workload.connection`
+checks each caller's uid, and `agent.workload.call` has the message format.
 """
 
 import asyncio
@@ -31,9 +35,11 @@ from strongroom.cluster.protocol.errors import AlreadyExists, InvalidReference, 
 MAX_CONNECTIONS = 96
 MAX_KEPT_ALIVE = 64
 MAX_WAITING: Final = 1_024
+"""The length of the kernel's queue of callers."""
 MAX_UNSENT_BYTES = 4 * 1024 * 1024
 """While responses of this size wait for their readers, no further request is answered."""
 TURN_S = 0.001
+"""How long one socket is served before the event loop goes on to other work."""
 _TIMEOUT_CHECK_S: Final = 0.1
 _KEPT_DESCRIPTOR_SHARE: Final = 4
 """Idle connections of all sockets together stay within a quarter of the agent's open files."""
@@ -90,12 +96,12 @@ class _Listener:
         self._poller: select.epoll | None = None
         """Exists only while there are callers, so that a quiet socket needs one descriptor."""
         self._open: dict[Connection, int] = {}
-        """With the events that the poller watches for; 0: none."""
+        """The open connections, each with the events that the poller watches for; 0: none."""
         self._by_descriptor: dict[int, Connection] = {}
-        """Also by the pidfd of the peer, for those that are kept alive."""
+        """The connections by descriptor, and those that are kept alive also by the peer's pidfd."""
         self._kept: set[Connection] = set()
         self._postponed: dict[Connection, None] = {}
-        """Those that wait until less is unsent, in their order."""
+        """The connections that wait until fewer bytes are unsent, in the order of arrival."""
         self._unsent_bytes = 0
         self._timer: asyncio.TimerHandle | None = None
         self._is_accepting = False
@@ -155,6 +161,7 @@ class _Listener:
                 return
 
     def _advance(self, connection: Connection) -> None:
+        """Let a connection take one step, unless it must wait for others' responses to be read."""
         if self._unsent_bytes >= MAX_UNSENT_BYTES and not connection.response_bytes:
             self._watch(connection, 0)
             self._postponed[connection] = None
@@ -232,7 +239,7 @@ class _Listener:
     def _check_timeouts(self) -> None:
         self._timer = None
         now = self._loop.time()
-        for connection in [one for one in self._open if one.deadline <= now]:
+        for connection in [connection for connection in self._open if connection.deadline <= now]:
             if connection not in self._postponed:
                 self._endpoint.log.info("local.connection_dropped")
                 self._drop(connection)
@@ -263,7 +270,7 @@ def _bind(path: Path, access: Access) -> socket.socket:
         with short_address(path) as address:
             listening.bind(address)
         # No client can connect before `listen`, so the permissions are complete in time.
-        _give(path, access)
+        _set_owner(path, access)
         path.chmod(access.mode)
         listening.listen(MAX_WAITING)
         listening.setblocking(False)
@@ -273,26 +280,27 @@ def _bind(path: Path, access: Access) -> socket.socket:
     return listening
 
 
-def _give(path: Path, access: Access) -> None:
-    found = path.stat()
-    if (found.st_uid, found.st_gid) == (access.uid, access.gid):
+def _set_owner(path: Path, access: Access) -> None:
+    status = path.stat()
+    if (status.st_uid, status.st_gid) == (access.uid, access.gid):
         return
     try:
         os.chown(path, access.uid, access.gid)
     except PermissionError:
         # The agent has no capabilities: a setgid directory has already set the group.
-        if found.st_gid != access.gid:
+        if status.st_gid != access.gid:
             raise InvalidReference(
                 f"cannot give {path} to group {access.gid}; make its directory setgid to it"
             ) from None
 
 
 def _remove_stale(path: Path) -> None:
+    """Remove a socket that an earlier agent has left; refuse if an agent still answers on it."""
     try:
-        found = path.lstat()
+        status = path.lstat()
     except FileNotFoundError:
         return
-    if not stat.S_ISSOCK(found.st_mode):
+    if not stat.S_ISSOCK(status.st_mode):
         raise AlreadyExists(f"{path} exists and is not a socket; remove it")
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe, short_address(path) as address:
         try:

@@ -1,11 +1,24 @@
 """The agent's local sockets: one for each service, and one for root.
 
-    <run dir>/workload/<service>/workload.sock   the service's uid: `ls`, `get`, HTTP
-    <run dir>/control.sock                       root and the agent only: `service`, `status`
+Some programs would rather ask for a secret than read a file. They must get only their own
+service's, so a request never names a service: each service has a socket of its own, and whoever is
+let in there is that service.
 
-A service gets the same answer for a secret that does not exist and for one of another service.
-Paths contain the service's name; everything else uses its id, because a program of a removed
-service may still run when a new service has its name.
+    socket                                       who is answered      requests
+    <run dir>/workload/<service>/workload.sock   the service's uid    `ls`, `get`, HTTP
+    <run dir>/control.sock                       root and the agent   `service`, `status`,
+                                                                      `mount-points`
+
+In containers, a service's socket is in a volume that only this service mounts, and every process
+that reaches it is answered. A service gets the same answer for a secret that does not exist and for
+one of another service.
+
+Paths contain the service's name, but everything else uses its id. That is because a program of a
+removed service may still run when a new service has its name, and must not get the new one's
+secrets.
+
+`ServiceSockets` decides which sockets exist, `agent.workload.server` serves each, and
+`agent.workload.local_api` has the answers.
 """
 
 import json
@@ -35,6 +48,7 @@ WORKLOAD_SOCKET = "workload.sock"
 WORKLOAD_DIRECTORY = "workload"
 
 _Owner = tuple[str, int, int]
+"""A service's name, uid and gid."""
 
 
 class WorkloadServer:
@@ -53,10 +67,10 @@ class WorkloadServer:
         return self._directory / check_service_name(name) / WORKLOAD_SOCKET
 
     def keep_only(self, names: Collection[str]) -> None:
-        """Remove the directories of all other services.
+        """Remove the socket directories of all services except those with these names.
 
-        A program that `exec` started keeps its mounted directory. The next service with the same
-        name gets a new directory, so the old program never sees its socket.
+        A program that `exec` started has its service's directory mounted, and keeps it. The next
+        service with the same name gets a new directory, so the old program never sees its socket.
         """
         with suppress(FileNotFoundError):
             for directory in list(self._directory.iterdir()):
@@ -135,7 +149,7 @@ def answer_request(source: LocalApi, service: str, request: Mapping[str, object]
 
 
 class ControlServer:
-    """The root-only socket of one agent."""
+    """The socket on which root's commands, such as `exec` and `status`, ask the agent."""
 
     def __init__(
         self,
@@ -234,7 +248,7 @@ class ServiceSockets:
 
         `staying`: the ids of all other services. Call it before a service is unmounted.
         """
-        await self._close([one for one in self._open if one not in staying])
+        await self._close([i for i in self._open if i not in staying])
         self._placed = {i: name for i, name in self._placed.items() if i in staying}
         if self._makes_directories:
             try:

@@ -244,8 +244,11 @@ MUTANTS: Final = (
         (
             (
                 "agent/mounts/generations.py",
-                "        before = set(self._links())\n",
-                "        self._remove_links(keep=())\n        before = set(self._links())\n",
+                "        before = set(self._list_targets())\n",
+                (
+                    "        self._remove_targets(keep=())\n"
+                    "        before = set(self._list_targets())\n"
+                ),
             ),
         ),
         "kill-one,pause-agent",
@@ -257,7 +260,7 @@ MUTANTS: Final = (
             (
                 "agent/mounts/generations.py",
                 (
-                    '        name = f"..{max((_number(name) for name in self._all()), '
+                    '        name = f"..{max((_number(name) for name in self._list_generations()), '
                     'default=0) + 1}"\n'
                 ),
                 (

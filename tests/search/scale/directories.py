@@ -15,7 +15,7 @@ from typing import Final
 
 from strongroom.agent import linux
 from strongroom.agent.config import AgentConfig, MountKind
-from strongroom.agent.mounts.mounts import ServiceMount, _accepted, _Owner
+from strongroom.agent.mounts.mounts import ServiceMount, _Owner, _require_not_insecure
 from strongroom.agent.mounts.proof import MountProof, prove
 from strongroom.agent.mounts.table import MountTable, Outcome, read_manifest
 from strongroom.cluster.pki.node_envelope import NodeKeys, SealedValue
@@ -50,7 +50,7 @@ def mounted_tmpfs(path: Path) -> Iterator[MountProof]:
     try:
         directory = os.open(path, _DIRECTORY_FLAGS)
         try:
-            proof = _accepted(prove(directory, str(path)))
+            proof = _require_not_insecure(prove(directory, str(path)))
         finally:
             os.close(directory)
         yield proof
@@ -79,7 +79,7 @@ class DirectoryMount(ServiceMount):
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
         directory = os.open(path, _DIRECTORY_FLAGS)
         self = cls(MountKind.GIVEN, service, path, _Owner(None, os.fstat(directory).st_gid))
-        self._use(directory)
+        self._use_directory(directory)
         self._proof = proof
         self._require_generations().adopt()
         return self

@@ -94,14 +94,14 @@ class SimulatedAgent(Agent):
         self._links.open()
         try:
             while not stop.is_set():
-                await self._turn()
+                await self._handle_next_event()
         finally:
             self._on_change.cancel()
             self._health.cancel()
             await self._links.close_all()
 
-    async def _turn(self) -> None:
-        await self._follow(await self._links.next_event(TICK_S))
+    async def _handle_next_event(self) -> None:
+        await self._handle_event(await self._links.next_event(TICK_S))
 
     async def _apply(self, work: effects.Apply) -> None:
         await super()._apply(work)

@@ -55,7 +55,7 @@ def test_tasks_callbacks_threads_and_finalisers_are_traced(configure):
     [
         "import strongroom.cluster.cli.main as m; m._dispatch = fail; sys.exit(m.main())",
         "import strongroom.agent.cli.main as m; m._dispatch = fail; sys.exit(m.main())",
-        "from strongroom.agent.programs.sandbox import _guarded; _guarded(fail)",
+        "from strongroom.agent.programs.sandbox import _run_and_exit; _run_and_exit(fail)",
     ],
     ids=["strongroom", "strongroom-agent", "a child of exec"],
 )

@@ -129,7 +129,7 @@ def test_planted_file_passes_for_none(root: Path, monkeypatch: pytest.MonkeyPatc
     with pytest.raises(MountRefused, match="unknown entries"):
         ServiceMount.given(path, "red")
     monkeypatch.setattr(Generations, "_is_ours", lambda *_: True)
-    monkeypatch.setattr(Generations, "_remove_links", lambda *_, **__: None)
+    monkeypatch.setattr(Generations, "_remove_targets", lambda *_, **__: None)
     ServiceMount.given(path, "red")
     assert (path / "db").read_bytes() == b"planted"
 
@@ -310,7 +310,7 @@ def test_command_takes_no_more_than_its_share(monkeypatch: pytest.MonkeyPatch) -
         ).returncode  # one thread
 
     assert takes() == 1
-    monkeypatch.setattr(privileges, "_limit", lambda *_: None)
+    monkeypatch.setattr(privileges, "_lower_limit", lambda *_: None)
     assert takes() == 0
 
 

@@ -92,7 +92,7 @@ def test_hard_link_is_no_way_past_the_mode_of_a_generation(path, monkeypatch):
     OPENINGS["mode"](path)
     mount.publish(files())
     assert opened_by(STRANGER, path) == set()
-    monkeypatch.setattr(Generations, "_guarded", lambda _self, _generation: set())
+    monkeypatch.setattr(Generations, "_find_guarded", lambda _self, _generation: set())
     mount.publish(files(b"2"))
     assert opened_by(STRANGER, path) == {"public", "writable"}
 
