@@ -4,14 +4,13 @@ Only the manager with a node's session knows that the node is there. But placeme
 another manager, and must move the tasks of a node that is gone. So each manager writes a *status
 record* for the nodes that are connected to it:
 
-    event                                            the node's record
-    a session opens                                  ready, with this manager and this session
-    no session for `DOWN_AFTER_S`                    down, unless it names a newer session by then
-    the record says down, or names a session that    ready again, after the agent's next message
-    the agent has left, but the agent is connected
+    event                           the node's record becomes
+    a session opens                 ready, with this manager and this session
+    no session for `DOWN_AFTER_S`   down, unless it names a newer session by then
 
 A closed session alone does not mean that the node is down, because an agent that loses its manager
-opens a session with another one within a second.
+opens a session with another one within a second. If the record of a connected node says that it is
+down, or names a session that its agent has left, it is corrected after the agent's next message.
 
 Since this module has the sessions, it also wakes those that a change of records affects:
 `Presence.on_change`.

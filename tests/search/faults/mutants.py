@@ -385,8 +385,8 @@ MUTANTS: Final = (
         (
             (
                 "agent/session/lease.py",
-                " if one.wipe_on_lease_loss)\n",
-                " if one.wipe_on_lease_loss and not now_s)\n",
+                " if source.wipe_on_lease_loss)\n",
+                " if source.wipe_on_lease_loss and not now_s)\n",
             ),
         ),
         "node-lease-lost",

@@ -17,8 +17,8 @@ BUGS: Final = {
     # Delivery rules.
     "confinement-skips-pins": _bug(
         _RESTRICTIONS,
-        "dict.fromkeys(one.secret_id for one in spec.references))",
-        "dict.fromkeys(one.secret_id for one in spec.references if not one.version))",
+        "dict.fromkeys(ref.secret_id for ref in spec.references))",
+        "dict.fromkeys(ref.secret_id for ref in spec.references if not ref.version))",
     ),
     "reservation-needs-a-confined-secret": _bug(
         "cluster/control/rules/delivery/delivery.py",
@@ -33,7 +33,7 @@ BUGS: Final = {
     ),
     "own-lease-ignored": _bug(
         "agent/session/lease.py",
-        "self._granted.lease_s if held.lease_s is None else held.lease_s",
+        "self._granted.lease_s if source.lease_s is None else source.lease_s",
         "self._granted.lease_s",
     ),
     # Rotations.

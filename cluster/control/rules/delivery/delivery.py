@@ -1,9 +1,9 @@
 """Decides whether a node may have a service's files, and if not, why. Pure.
 
 A node gets files only through a *task*, the record that places a service on it. But a task alone
-proves too little. When an operator evicts a node, its tasks stay in the store until placement has
-moved them. And while a rollout is under way, a task may keep the service's earlier settings (its
-*spec*), which refer to other secrets.
+proves too little. When an operator forbids a node a secret, its task stays in the store until
+placement has moved it. And while a rollout is under way, a task may keep the service's earlier
+settings (its *spec*), which refer to other secrets.
 
 So all code that hands out files or places a task asks one list, `RULES`. The first refusal counts:
 
