@@ -1,7 +1,11 @@
-"""Authenticates connections by their TLS certificates and keeps a register of them.
+"""Authenticates connections by their TLS certificates, and closes them when the certificate ends.
 
-This is the only place where an identity enters the API; no header is trusted for it. A connection
-is closed when its certificate expires or is revoked. Rights are checked elsewhere.
+TLS checks a certificate once, in the handshake, but an agent's connection stays open for days. So
+every authenticated connection is kept in a register, and closed when its certificate expires or its
+owner is removed. The register also limits how many connections one peer may have.
+
+This is the only place where an identity enters the API; no header is trusted for it. Rights are
+checked for each request, in `control.callers` and `control.policy`.
 
 uvicorn does not give the application the peer's certificate. Its protocol classes copy `app_state`
 into `scope["state"]` of every request and pass it to the WebSocket protocol. This is not public:
@@ -60,10 +64,10 @@ def caller_identity(scope: Mapping[str, Any]) -> tuple[str, bool] | None:
     """Return the caller's identity and whether it is preferred, computed once per connection; None
     without a client certificate."""
     known: tuple[str, bool] | None = scope.get("state", {}).get(_WHO)
-    return known or _who(caller_of(scope))
+    return known or _identify(caller_of(scope))
 
 
-def _who(caller: Caller | None) -> tuple[str, bool] | None:
+def _identify(caller: Caller | None) -> tuple[str, bool] | None:
     return None if caller is None else (str(caller.identity), is_preferred(caller))
 
 
@@ -84,7 +88,7 @@ class Connection:
 
 
 class ConnectionRegistry:
-    """Holds every authenticated connection and closes it at notAfter; `cut` closes revoked ones.
+    """Knows every authenticated connection, and closes it at its expiry or by `cut`.
 
     Use it on the event loop's thread only. Connections are aborted, because an orderly TLS close
     would wait for the revoked peer.
@@ -179,7 +183,7 @@ class ConnectionRegistry:
         `authorities`: the key ids of those that are trusted.
         """
         known = list(self._by_transport.values())
-        untrusted = [one for one in known if one.caller.issuer not in authorities]
+        untrusted = [watched for watched in known if watched.caller.issuer not in authorities]
         return self._cut_all(untrusted, "authority")
 
     def _count_anonymous(self, transport: asyncio.Transport) -> None:
@@ -202,7 +206,9 @@ class ConnectionRegistry:
         busiest, most = self._by_address.most_common(1)[0]
         if most <= self._by_address[address] + 1:
             return False
-        oldest = next(one for one, of in self._anonymous.items() if of == busiest)
+        oldest = next(
+            transport for transport, source in self._anonymous.items() if source == busiest
+        )
         self.forget(oldest)
         self._on_eviction()
         oldest.abort()
@@ -251,7 +257,7 @@ class PeerHttpProtocol(BoundedHttpProtocol):
             self.count_refused(Refused.CERTIFICATE)
             transport.abort()
             return
-        self.app_state = {**self.app_state, _CALLER: caller, _WHO: _who(caller)}
+        self.app_state = {**self.app_state, _CALLER: caller, _WHO: _identify(caller)}
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Forget the connection."""

@@ -1,7 +1,12 @@
-"""Maps a client certificate to a principal, with what the operator's teams grant.
+"""Turns the certificate of a request into its sender's present rights.
 
-A certificate proves an id and nothing more: role, state and teams are read from the records at each
-call. A certificate that its record no longer names is refused, even before it expires. Source:
+A certificate stays valid until it expires, but a stolen node or a dismissed operator has to lose
+access at once. So a certificate proves an id and nothing more: it gives a `Caller`. Role, state and
+teams are read from the records at each request, which gives a `Principal`; `policy` then decides
+what that principal may do.
+
+Each record lists the serial numbers of its owner's current certificates. Any other certificate is
+refused, even before it expires, so no list of revoked certificates is needed. Source:
 docs/how-to/certificates.md#identities.
 """
 
@@ -53,6 +58,7 @@ def granted(
     grants: dict[tuple[str, str], Level] = {}
     for team in teams:
         groups = (team.groups.get(name, Level.NONE) for name in operator.groups)
+        # A membership has a level of its own, which caps each grant of the team.
         highest = max((team.members.get(operator.id, Level.NONE), *groups))
         for text, level in team.grants.items():
             label = label_of(text)
@@ -85,17 +91,17 @@ def principal_of(caller: Caller | None, view: View, address: str = "unknown") ->
         raise Unauthenticated
     match caller.identity.kind:
         case Kind.NODE:
-            return _node(caller, view)
+            return _authenticate_node(caller, view)
         case Kind.OPERATOR:
-            return _operator(caller, view)
+            return _authenticate_operator(caller, view)
         case Kind.MANAGER:
-            return _manager(caller, view)
+            return _authenticate_manager(caller, view)
         case Kind.SERVICE:
             # Services have no rights here; TLS already refuses their certificates.
             raise Unauthenticated
 
 
-def _node(caller: Caller, view: View) -> Principal:
+def _authenticate_node(caller: Caller, view: View) -> Principal:
     stored = view.nodes.get(caller.identity.subject)
     if stored is None:
         raise Unauthenticated
@@ -105,9 +111,10 @@ def _node(caller: Caller, view: View) -> Principal:
     return Principal(caller.identity, str(caller.identity), Role.NODE)
 
 
-def _operator(caller: Caller, view: View) -> Principal:
+def _authenticate_operator(caller: Caller, view: View) -> Principal:
     stored = view.operators.get(caller.identity.subject)
     if stored is not None and stored.record.waits:
+        # Only the owner of a current certificate is told why they are refused.
         _check_serial(caller, stored.record.serials)
         raise Unauthenticated(
             "you wait for admission after a quorum recovery; ask an admin, or as root on the "
@@ -138,7 +145,7 @@ def operator_rights(
     return Principal(identity, str(identity or ""), role, operator.labels, grants, caller)
 
 
-def _manager(caller: Caller, view: View) -> Principal:
+def _authenticate_manager(caller: Caller, view: View) -> Principal:
     stored = view.managers.get(caller.identity.subject)
     if stored is None:
         raise Unauthenticated

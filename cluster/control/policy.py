@@ -1,7 +1,16 @@
-"""Authorisation: one table of who may do what, default deny.
+"""Decides who may do what: one table, and everything else is denied. Pure.
 
-Returns the decision as an audit entry. Pure: principal and time are arguments. Certificates are
-checked in `callers`, entries stored by `requests`. Source: docs/how-to/certificates.md#identities.
+If each route checked rights in its own way, nobody could say what a role may do. So every operation
+calls `authorize` with a principal (who), an action (what) and a resource (on which object), and the
+class `Action` has one row for each action:
+
+    SECRET_INSPECT = "secret.inspect", ADMIN, AUDITOR, VIEW
+
+Admins and auditors may inspect any secret. Deployers and members may inspect one if its labels give
+them at least the level `view` (`level_on`); such an object is *in their reach*.
+
+The decision is returned as an audit entry, which `requests` stores in the action's transaction.
+Certificates are checked before, in `callers`. Source: docs/how-to/certificates.md#identities.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -47,7 +56,7 @@ class Principal:
     labels: Mapping[str, str] = field(default_factory=dict)
     """A deployer's scope: objects with all of these labels are in reach."""
     grants: Mapping[tuple[str, str], Level] = field(default_factory=dict)
-    """What the teams of a deployer or member grant: by label, a pair of key and value."""
+    """The level that the teams of a deployer or member grant, for each label (key, value)."""
     caller: Caller | None = field(default=None, compare=False, repr=False)
     """An operator's certificate, with which a waiting request reads their rights again."""
 
@@ -66,8 +75,8 @@ class Resource:
     owner: str = ""
     """Id of the node, manager or operator that owns it, if only the owner may act on it."""
     is_outcome: bool = False
-    """The labels are those after the action. Authorised only after the object as it is, so a denial
-    need not hide that the object exists."""
+    """Whether the labels are those that the object would have after the action. The object as it is
+    was authorised before, so a denial need not hide that it exists."""
 
     def __str__(self) -> str:
         return f"{self.kind}/{self.name}" if self.name else self.kind
@@ -103,7 +112,7 @@ def check_hook_right(principal: Principal, secret: SecretRecord, now: datetime) 
 
 @dataclass(frozen=True, slots=True)
 class Allowed:
-    """Callers that an action is allowed for."""
+    """One group of callers that an action is allowed for; all its conditions have to be met."""
 
     roles: Collection[Role]
     level: Level | None = None
@@ -322,28 +331,29 @@ def authorize(
                 f"this would change the labels of {resource.kind} {resource.name} so that you no "
                 "longer control it; keep your own labels, or ask an admin to hand it over"
             )
-        raise PermissionDenied(_denial(principal, action))
-    return _entry(principal, action, resource, now, allowed=True, detail=detail)
+        raise PermissionDenied(_explain_denial(principal, action))
+    return _make_entry(principal, action, resource, now, allowed=True, detail=detail)
 
 
 def refusal(
     principal: Principal, action: Action, resource: Resource, now: datetime, detail: str = ""
 ) -> AuditEntry:
     """Return the audit entry of a denied action."""
-    return _entry(principal, action, resource, now, allowed=False, detail=detail)
+    return _make_entry(principal, action, resource, now, allowed=False, detail=detail)
 
 
 def level_on(principal: Principal, labels: Mapping[str, str]) -> Level:
     """Return what an operator may do with objects that have these labels.
 
-    The highest counts of a deployer's own scope and of each grant of a team.
+    A deployer controls what carries all of their own labels. Otherwise each grant of a team gives a
+    level for one label, and the highest counts.
     """
     match principal.role:
         case Role.ADMIN:
             return Level.CONTROL
         case Role.AUDITOR:
             return Level.VIEW
-        case Role.DEPLOYER if _carries(labels, principal.labels):
+        case Role.DEPLOYER if _has_labels(labels, principal.labels):
             return Level.CONTROL
         case Role.DEPLOYER | Role.MEMBER:
             grants = principal.grants
@@ -391,11 +401,11 @@ def _owns(principal: Principal, resource: Resource) -> bool:
     )
 
 
-def _carries(labels: Mapping[str, str], required: Mapping[str, str]) -> bool:
+def _has_labels(labels: Mapping[str, str], required: Mapping[str, str]) -> bool:
     return all(labels.get(key) == value for key, value in required.items())
 
 
-def _denial(principal: Principal, action: Action) -> str:  # one for each case
+def _explain_denial(principal: Principal, action: Action) -> str:
     """Return the message of a denial; nodes and managers get no details."""
     is_for_role = any(principal.role in allowed.roles for allowed in action.allowed_for)
     match principal.role:
@@ -416,7 +426,9 @@ def _denial(principal: Principal, action: Action) -> str:  # one for each case
                 f"`strongroom team update TEAM --member {name}`"
             )
         case Role.MEMBER if action in _CREATES:
-            controlled = [k for k, level in principal.grants.items() if level is Level.CONTROL]
+            controlled = [
+                label for label, level in principal.grants.items() if level is Level.CONTROL
+            ]
             if not controlled:
                 return "your teams may view or use objects; creating one needs a grant of `control`"
             labels = " or ".join(f"--label {key}={value}" for key, value in controlled)
@@ -444,7 +456,7 @@ def _advise_on_role(principal: Principal, action: Action) -> str:
     return "; ask an admin, or choose a context with another role from `strongroom context ls`"
 
 
-def _entry(
+def _make_entry(
     principal: Principal,
     action: Action,
     resource: Resource,

@@ -1,8 +1,17 @@
-"""Creates the certificate authorities (root, intermediates, the engine's) and issues leaves.
+"""Creates the cluster's certificate authorities, and the certificates that they sign.
 
-Defines the content of every certificate, but not who may have one: the caller authorises the
-request and chooses the identity. Everything uses P-256 and SHA-256. Source: RFC 5280, the
-X.509-SVID standard, ADR 0005, ADR 0007.
+Managers, nodes, operators and services prove who they are with a certificate, a *leaf*. But a
+service's certificate must not open the managers' API, and only managers may join etcd. So there are
+separate authorities, and each listener trusts only one of them:
+
+    root              a join token names it; signs only the next two, the *intermediates*
+      control         signs managers, nodes and operators
+      workload        signs services
+    engine            signs the members of etcd; not below the root
+
+This module defines the content of every certificate, but not who may have one: the caller
+authorises the request and chooses the identity. Everything uses P-256 and SHA-256. Source: RFC
+5280, the X.509-SVID standard, ADR 0005, ADR 0007.
 """
 
 import ipaddress
@@ -25,9 +34,10 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 ROOT_LIFE = timedelta(days=20 * 365)
 INTERMEDIATE_LIFE = timedelta(days=10 * 365)
 INTERMEDIATE_RENEWAL = timedelta(days=365)
-"""So long before its end an intermediate is renewed: every holder gets it with a normal renewal."""
+"""An intermediate is renewed this long before it expires, so that every holder of a leaf gets the
+new certificate with a normal renewal."""
 AUTHORITY_BACKDATE = timedelta(days=10 * 365)
-"""A cluster founded while the clock was ahead works as soon as the clock is right."""
+"""So that a cluster that was created while the clock was ahead works once the clock is right."""
 LEAF_BACKDATE = timedelta(minutes=5)
 """Allows for a peer whose clock is slightly behind."""
 
@@ -43,6 +53,7 @@ _USES = {
     Kind.OPERATOR: (ExtendedKeyUsageOID.CLIENT_AUTH,),
     Kind.SERVICE: (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH),
 }
+"""Nodes and operators are only clients, so TLS refuses a server with one of their certificates."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +111,7 @@ def new_intermediate(
 def is_due_for_renewal(
     certificate: x509.Certificate, root: x509.Certificate, now: datetime
 ) -> bool:
-    """Return whether an intermediate has expired or will soon, and the root can give it longer."""
+    """Return whether an intermediate has expired or will soon, and the root outlasts it."""
     ends = certificate.not_valid_after_utc
     return ends - now <= INTERMEDIATE_RENEWAL and max(ends, now) < root.not_valid_after_utc
 
@@ -108,7 +119,7 @@ def is_due_for_renewal(
 def renew_intermediate(
     authority: Authority, root: Authority, clock: Clock, entropy: Entropy
 ) -> Authority:
-    """Return an intermediate with the same name and key, and a new end.
+    """Return an intermediate with the same name and key, and a later expiry.
 
     Its leaves verify with either certificate, so holders need not change at the same time. The
     beginning stays, so that a clock that is far ahead does no harm.
@@ -119,7 +130,7 @@ def renew_intermediate(
         .subject_name(old.subject)
         .issuer_name(root.certificate.subject)
         .public_key(authority.key.public_key())
-        .serial_number(_serial(entropy))
+        .serial_number(_new_serial(entropy))
         .not_valid_before(old.not_valid_before_utc)
         .not_valid_after(min(now + INTERMEDIATE_LIFE, root.certificate.not_valid_after_utc))
     )
@@ -140,11 +151,11 @@ def trust_anchor(authority: Authority, entropy: Entropy) -> x509.Certificate:
         .subject_name(certificate.subject)
         .issuer_name(certificate.subject)
         .public_key(authority.key.public_key())
-        .serial_number(_serial(entropy))
+        .serial_number(_new_serial(entropy))
         .not_valid_before(certificate.not_valid_before_utc)
         .not_valid_after(certificate.not_valid_after_utc)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(_key_usage(authority=True), critical=True)
+        .add_extension(_choose_key_usage(authority=True), critical=True)
     )
     public_key = authority.key.public_key()
     return _add_key_ids(builder, public_key, public_key).sign(authority.key, hashes.SHA256())
@@ -168,7 +179,7 @@ def _new_authority(
     entropy: Entropy,
 ) -> Authority:
     key = new_key()
-    subject = _authority_name(role, trust_domain, entropy)
+    subject = _new_authority_name(role, trust_domain, entropy)
     now = clock.now().replace(microsecond=0)
     not_after = _NEVER if life is None else now + life
     if issuer is not None:
@@ -179,13 +190,14 @@ def _new_authority(
         .subject_name(subject)
         .issuer_name(issuer.certificate.subject if issuer is not None else subject)
         .public_key(key.public_key())
-        .serial_number(_serial(entropy))
+        .serial_number(_new_serial(entropy))
         .not_valid_before(now - AUTHORITY_BACKDATE)
         .not_valid_after(not_after)
+        # The root signs only one level of authorities, and the others sign none.
         .add_extension(
             x509.BasicConstraints(ca=True, path_length=1 if role == "root" else 0), critical=True
         )
-        .add_extension(_key_usage(authority=True), critical=True)
+        .add_extension(_choose_key_usage(authority=True), critical=True)
     )
     builder = _add_key_ids(builder, key.public_key(), signer.public_key())
     return Authority(builder.sign(signer, hashes.SHA256()), key)
@@ -200,11 +212,11 @@ def issue_leaf(
     entropy: Entropy,
     hosts: Sequence[str] = (),
 ) -> x509.Certificate:
-    """Return a leaf for `identity`, whose kind determines the extended key usage.
+    """Return a certificate that says: the owner of `public_key` is `identity`.
 
-    Only managers and services have `hosts`: names and addresses. The leaf is backdated by
-    `LEAF_BACKDATE` and ends no later than its issuer. Raises InvalidRequest, or Conflict if the
-    authority has expired.
+    The identity's kind determines whether it may also be a TLS server. Only managers and services
+    have `hosts`: names and addresses. The leaf is backdated by `LEAF_BACKDATE` and ends no later
+    than its issuer. Raises InvalidRequest, or Conflict if the authority has expired.
     """
     if ttl <= timedelta(0):
         raise InvalidRequest("a certificate needs a life above zero")
@@ -217,17 +229,17 @@ def issue_leaf(
             "the certificate authority has expired; check this machine's clock, and see "
             "docs/how-to/nodes.md#an-authority-expires"
         )
-    names, subject = _host_names(hosts), _leaf_name(identity)
+    names, subject = _encode_hosts(hosts), _choose_leaf_subject(identity)
     builder = (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(authority.certificate.subject)
         .public_key(public_key)
-        .serial_number(_serial(entropy))
+        .serial_number(_new_serial(entropy))
         .not_valid_before(now - LEAF_BACKDATE)
         .not_valid_after(min(now + ttl, issuer_end))
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(_key_usage(authority=False), critical=True)
+        .add_extension(_choose_key_usage(authority=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage(_USES[identity.kind]), critical=False)
         # RFC 5280 §4.2.1.6: critical if the subject is empty.
         .add_extension(
@@ -239,7 +251,7 @@ def issue_leaf(
     return builder.sign(authority.key, hashes.SHA256())
 
 
-def _leaf_name(identity: SpiffeId) -> x509.Name:
+def _choose_leaf_subject(identity: SpiffeId) -> x509.Name:
     """Return a service's name as subject, which PostgreSQL and others take for the user's name.
 
     Other kinds have an empty subject: only their SPIFFE id counts.
@@ -259,7 +271,7 @@ def issue_engine_certificate(
     """
     key = new_key()
     authority = engine_authority.certificate
-    names = _host_names([*hosts, "localhost", "127.0.0.1", "::1"])
+    names = _encode_hosts([*hosts, "localhost", "127.0.0.1", "::1"])
     subject = [
         x509.NameAttribute(NameOID.COMMON_NAME, ENGINE_NAME),
         x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, manager_id),
@@ -273,7 +285,7 @@ def issue_engine_certificate(
         .not_valid_before(authority.not_valid_before_utc)
         .not_valid_after(authority.not_valid_after_utc)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(_key_usage(authority=False), critical=True)
+        .add_extension(_choose_key_usage(authority=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage(_USES[Kind.MANAGER]), critical=False)
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
     )
@@ -282,7 +294,7 @@ def issue_engine_certificate(
     return certificate.public_bytes(serialization.Encoding.PEM), key_to_pem(key)
 
 
-def _authority_name(role: str, trust_domain: str, entropy: Entropy) -> x509.Name:
+def _new_authority_name(role: str, trust_domain: str, entropy: Entropy) -> x509.Name:
     """Return a unique subject, so that two authorities of one role can exist side by side."""
     common_name = f"strongroom {role} {entropy.token(4).hex()}"
     return x509.Name(
@@ -293,12 +305,12 @@ def _authority_name(role: str, trust_domain: str, entropy: Entropy) -> x509.Name
     )
 
 
-def _serial(entropy: Entropy) -> int:
+def _new_serial(entropy: Entropy) -> int:
     """Return a 1 bit and 144 random bits: a fixed length, within RFC 5280's 160 bits."""
     return 1 << 144 | int.from_bytes(entropy.token(18))
 
 
-def _host_names(hosts: Sequence[str]) -> list[x509.GeneralName]:
+def _encode_hosts(hosts: Sequence[str]) -> list[x509.GeneralName]:
     dns_names: list[str] = []
     addresses: list[ipaddress.IPv4Address | ipaddress.IPv6Address] = []
     for host in hosts:
@@ -313,7 +325,7 @@ def _host_names(hosts: Sequence[str]) -> list[x509.GeneralName]:
     return names + [x509.IPAddress(address) for address in dict.fromkeys(addresses)]
 
 
-def _key_usage(*, authority: bool) -> x509.KeyUsage:
+def _choose_key_usage(*, authority: bool) -> x509.KeyUsage:
     return x509.KeyUsage(
         digital_signature=not authority,
         key_cert_sign=authority,

@@ -1,12 +1,15 @@
-"""Leaf keys, certificate requests, and the proof with which an expired node returns.
+"""Private keys, and the requests with which their owners get a certificate.
 
-Only the public key of a request is used. Its names, extensions and attributes are ignored, because
-the issuer decides them. Its requester checks the new certificate before storing it: it must be for
-the requester's key, and signed by their cluster.
+A private key should never leave the machine that uses it. So the machine sends a *certificate
+signing request* (CSR): its public key, signed with the private one. Only the public key of a
+request is used. Its names, extensions and attributes are ignored, because the issuer decides them.
+The requester checks the new certificate before storing it: it must be for the requester's key, and
+signed by their cluster.
 
-TLS does not accept the expired certificate of a returning node any more, so its content counts only
-after `OldLeaf.signed_by` has verified it. The caller decides which node may return. Source: RFC
-2986, ADR 0007.
+A node that was switched off for long has an expired certificate, which TLS no longer accepts. To
+*return*, it sends that certificate in a request's body, and signs its new request with the old key.
+The certificate's content counts only after `OldLeaf.signed_by` has verified it. The caller decides
+which node may return. Source: RFC 2986, ADR 0007.
 
 `rsa_key` and `ed25519_key` make values of secrets; the cluster itself does not use them. RSA keys
 have 2048 to 4096 bits and exponent 65537 (FIPS 186-5, A.1.1); Ed25519 is RFC 8032. Both are PKCS#8
@@ -54,6 +57,7 @@ CSR_LIMIT = 4096
 
 _RETURN_DOMAIN = b"strongroom node return request v1\x00"
 MAX_BYTES = 8192
+"""The limit for the old certificate of a node that returns."""
 _EXPONENT = 65_537
 
 
@@ -94,7 +98,7 @@ def make_csr(key: ec.EllipticCurvePrivateKey) -> bytes:
 
 
 def check_csr(der: bytes) -> ec.EllipticCurvePublicKey:
-    """Return the public key whose possession `der` proves.
+    """Return the public key of a request, once its signature proves that the sender has the key.
 
     Raises PayloadTooLarge over `CSR_LIMIT` and InvalidRequest for anything but a well-signed P-256
     request.
@@ -225,7 +229,7 @@ def check_received(
         raise errors.PermissionDenied(
             "the received certificate is not from this cluster; check the address"
         )
-    return ReceivedLeaf(_identity(leaf), leaf.not_valid_before_utc, leaf.not_valid_after_utc)
+    return ReceivedLeaf(_read_identity(leaf), leaf.not_valid_before_utc, leaf.not_valid_after_utc)
 
 
 def is_signed(leaf: x509.Certificate, authority: bytes) -> bool:
@@ -237,7 +241,7 @@ def is_signed(leaf: x509.Certificate, authority: bytes) -> bool:
     return True
 
 
-def _identity(leaf: x509.Certificate) -> SpiffeId:
+def _read_identity(leaf: x509.Certificate) -> SpiffeId:
     try:
         names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         (uri,) = names.get_values_for_type(x509.UniformResourceIdentifier)

@@ -1,9 +1,13 @@
 """Join tokens: `SRTKN-1-<root CA digest>-<token id>-<secret>`.
 
-Parses and writes the text, and compares the secret with a stored digest. A token's record says whom
-it admits, how often and until when. With the root's digest a client checks the cluster before it
-sends the secret. The cluster stores only the secret's SHA-256, which is enough for 32 random bytes.
-Source: ADR 0007.
+A new machine and the cluster know nothing of each other, so each could be talking to an impostor.
+An operator carries a token from the cluster to the machine, and it serves both sides. With the
+digest of the root certificate, the machine checks the cluster before it sends anything secret. With
+the secret, the cluster checks the machine.
+
+This module parses and writes the text, and compares the secret with a stored digest. The id finds
+the token's record, which says whom it admits, how often and until when. The cluster stores only the
+secret's SHA-256, which is enough for 32 random bytes. Source: ADR 0007.
 """
 
 import base64
@@ -46,12 +50,12 @@ class JoinToken:
 
         Each token has exactly one valid text: unused bits of the base32 text must be zero.
         """
-        found = _TOKEN.fullmatch(text.strip())
-        if found is None:
+        matched = _TOKEN.fullmatch(text.strip())
+        if matched is None:
             raise MalformedJoinToken
-        digest, token_id, secret = found.groups()
+        digest, token_id, secret = matched.groups()
         token = cls(_decode(digest).hex(), TokenId(token_id), SecretBytes(_decode(secret)))
-        if token.format() != found.group():
+        if token.format() != matched.group():
             raise MalformedJoinToken
         return token
 

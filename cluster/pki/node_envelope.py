@@ -1,10 +1,17 @@
-"""The envelope for values: a manager seals them to a node's key, and the agent's mount opens them.
+"""Encrypts values a second time, inside TLS, for the one agent that is to get them.
 
-Each Values message has a new random message key, which seals its values by AES-256-GCM. HPKE seals
-the message key to a public key from the agent's Hello. So the WebSocket, queues and values that the
-agent has not written yet contain no plaintext. The node and the session are bound to the message
-key, and secret and version to each value. A recorded message therefore cannot be opened by another
-node, in another session, or as another version.
+TLS protects a value only on the wire. At both ends it would lie in clear in buffers and queues, and
+in the agent until its file can be written. So a manager seals each value to a public key that the
+agent sent in its Hello, and the agent opens it only to write the file.
+
+    manager   Recipient.choose(keys in the Hello).seal(values)   gives a Values message
+    agent     staged(message)                                    gives values that wait, sealed
+              NodeKeys.opening()                                 opens them
+
+Each message has a new random *message key*, which seals its values by AES-256-GCM. HPKE seals that
+key to the agent's public key. The node and the session are bound to the message key, and secret and
+version to each value. A recorded message therefore cannot be opened by another node, in another
+session, or as another version.
 
 The agent creates the key pairs at its start and keeps them in memory only, so recorded messages
 cannot be opened after the process ends. HPKE (base mode) does not authenticate the sender; the
@@ -74,10 +81,16 @@ class SealedValue:
 def staged(message: Values, suite: str, session_id: str) -> dict[VersionKey, SealedValue]:
     """Return the values of a received message, still sealed."""
     return {
-        VersionKey(one.secret_id, one.version): SealedValue(
-            suite, session_id, message.sealed_key, index, one.secret_id, one.version, one.sealed
+        VersionKey(value.secret_id, value.version): SealedValue(
+            suite,
+            session_id,
+            message.sealed_key,
+            index,
+            value.secret_id,
+            value.version,
+            value.sealed,
         )
-        for index, one in enumerate(message.values)
+        for index, value in enumerate(message.values)
     }
 
 
@@ -130,8 +143,10 @@ class NodeKeys:
     def _open_message_key(self, value: SealedValue) -> SecretBytes:
         try:
             suite = EnvelopeSuite(value.suite)
-            info = _info(suite, self._node_id, value.session_id)
-            key = _suite(suite).decrypt(value.sealed_key, self._pairs[suite].private, info)
+            info = _encode_context(suite, self._node_id, value.session_id)
+            key = _make_hpke_suite(suite).decrypt(
+                value.sealed_key, self._pairs[suite].private, info
+            )
         except (InvalidTag, ValueError, KeyError):
             raise OpenFailed from None
         return SecretBytes(key)
@@ -145,7 +160,7 @@ class Recipient:
     ) -> None:
         self.suite = suite
         self._key = key
-        self._info = _info(suite, node_id, session_id)
+        self._context = _encode_context(suite, node_id, session_id)
 
     @classmethod
     def choose(cls, offered: Iterable[EnvelopeKey], node_id: str, session_id: str) -> "Recipient":
@@ -153,9 +168,9 @@ class Recipient:
 
         Raises InvalidRequest if there is none: values are never sent without an envelope.
         """
-        keys = {one.suite: one.public_key for one in offered}
+        keys = {offer.suite: offer.public_key for offer in offered}
         for suite in EnvelopeSuite:
-            if suite in keys and (key := _public_key(suite, keys[suite])) is not None:
+            if suite in keys and (key := _read_public_key(suite, keys[suite])) is not None:
                 return cls(suite, key, node_id, session_id)
         raise InvalidRequest(
             "values are only sent sealed; send an envelope key of a supported suite"
@@ -167,7 +182,7 @@ class Recipient:
         message_key = entropy.token(_KEY_SIZE)
         cipher = AESGCM(message_key)
         try:
-            sealed_key = _suite(self.suite).encrypt(message_key, self._key, self._info)
+            sealed_key = _make_hpke_suite(self.suite).encrypt(message_key, self._key, self._context)
         except ValueError:
             # A point of low order: anyone could compute the shared secret.
             raise InvalidRequest("the envelope key is not valid; create a new one") from None
@@ -177,7 +192,11 @@ class Recipient:
                 Value(
                     key.secret_id,
                     key.version,
-                    cipher.encrypt(_nonce(index), value.reveal(), _associated(*_pair(key))),
+                    cipher.encrypt(
+                        _encode_nonce(index),
+                        value.reveal(),
+                        _encode_version(*_split_version_key(key)),
+                    ),
                 )
                 for index, (key, value) in enumerate(values)
             ),
@@ -187,30 +206,30 @@ class Recipient:
 def _open(message_key: SecretBytes, value: SealedValue) -> SecretBytes:
     try:
         cipher = AESGCM(message_key.reveal())
-        associated = _associated(value.secret_id, value.version)
-        return SecretBytes(cipher.decrypt(_nonce(value.index), value.sealed, associated))
+        associated = _encode_version(value.secret_id, value.version)
+        return SecretBytes(cipher.decrypt(_encode_nonce(value.index), value.sealed, associated))
     except (InvalidTag, ValueError):
         raise OpenFailed from None
 
 
-def _suite(suite: EnvelopeSuite) -> hpke.Suite:
+def _make_hpke_suite(suite: EnvelopeSuite) -> hpke.Suite:
     return hpke.Suite(_HPKE[suite], hpke.KDF.HKDF_SHA256, hpke.AEAD.AES_256_GCM)
 
 
-def _info(suite: EnvelopeSuite, node_id: str, session_id: str) -> bytes:
+def _encode_context(suite: EnvelopeSuite, node_id: str, session_id: str) -> bytes:
     # msgpack encodes the length of each part, so different lists give different bytes.
     return msgspec.msgpack.encode((_LABEL, str(suite), node_id, session_id))
 
 
-def _associated(secret_id: str, version: int) -> bytes:
+def _encode_version(secret_id: str, version: int) -> bytes:
     return msgspec.msgpack.encode((secret_id, version))
 
 
-def _nonce(index: int) -> bytes:
+def _encode_nonce(index: int) -> bytes:
     return index.to_bytes(_NONCE_SIZE)
 
 
-def _pair(key: VersionKey) -> tuple[str, int]:
+def _split_version_key(key: VersionKey) -> tuple[str, int]:
     return key.secret_id, key.version
 
 
@@ -228,7 +247,7 @@ def _new_pair(suite: EnvelopeSuite) -> _KeyPair | None:
     return _KeyPair(private, mlkem.public_key().public_bytes_raw() + x25519_public)
 
 
-def _public_key(suite: EnvelopeSuite, raw: bytes) -> _PublicKey | None:
+def _read_public_key(suite: EnvelopeSuite, raw: bytes) -> _PublicKey | None:
     """Return a public key, or None if it is invalid or the library does not support the suite."""
     try:
         x25519 = X25519PublicKey.from_public_bytes(raw[-_X25519_SIZE:])

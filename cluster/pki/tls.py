@@ -1,9 +1,15 @@
 """TLS contexts for servers and clients, and the identity in a verified certificate.
 
-TLS 1.3 only. Contexts trust the *control intermediates* with VERIFY_X509_PARTIAL_CHAIN, never the
-root, because with the root a service's certificate would pass too. Session tickets are off, because
-a resumed session skips the check of the client's certificate. `strongroom.cluster.api.peer` closes
-connections of revoked certificates.
+In mutual TLS, each side proves who it is with a certificate. The usual settings would accept too
+much here, so the contexts differ from them in three ways:
+
+- They trust the control authorities, never the root, because with the root a service's certificate
+  would pass too. VERIFY_X509_PARTIAL_CHAIN lets a chain end at such an intermediate.
+- Clients check the server's SPIFFE id in place of its host name (`peer_identity_of_server`).
+- Session tickets are off, because a resumed session skips the check of the client's certificate.
+
+Only TLS 1.3 is spoken. TLS knows nothing of removed nodes and operators: `control.callers` refuses
+their requests, and `api.peer` closes their connections.
 
 This module must not import `cryptography` at the top: it is slow to import, and every command needs
 `client_context`.
@@ -84,7 +90,7 @@ def _trust(context: ssl.SSLContext, authorities_der: Sequence[bytes]) -> None:
 
 
 def load_chain(context: ssl.SSLContext, chain_pem: bytes, key_pem: bytes) -> None:
-    """Load chain and key through anonymous memory, so that the key is never in a file."""
+    """Load chain and key through anonymous memory: `ssl` loads a key only from a path."""
     content = key_pem.rstrip() + b"\n" + chain_pem
     descriptor = create_memory_file("tls")
     try:
@@ -108,7 +114,7 @@ def peer_identity_of_server(
 def caller_from_der(der: bytes) -> Caller:
     """Return the caller in a client's leaf, whose chain and dates TLS has verified.
 
-    Reading one takes a tenth of a session's start, so those of who comes again are kept.
+    The result is cached, because parsing a certificate takes a tenth of a session's start.
     Raises Unauthenticated if the leaf is an authority, is not for clients, or does not have exactly
     one URI name with a SPIFFE id.
     """
@@ -120,7 +126,7 @@ def caller_from_der(der: bytes) -> Caller:
 
     try:
         leaf = x509.load_der_x509_certificate(der)
-        identity = _leaf_identity(leaf)
+        identity = _read_leaf_identity(leaf)
         key_digest = public_key_digest(leaf.public_key())
         issuer = leaf.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value
     except (*UNREADABLE, InvalidRequest):
@@ -143,7 +149,7 @@ def key_id_of(authority_der: bytes) -> str:
     return extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value.digest.hex()
 
 
-def _leaf_identity(leaf: "x509.Certificate") -> SpiffeId:
+def _read_leaf_identity(leaf: "x509.Certificate") -> SpiffeId:
     """Return the identity of a client leaf, or raise what `caller_from_der` catches."""
     from cryptography import x509  # noqa: PLC0415  # as above
     from cryptography.x509.oid import ExtendedKeyUsageOID  # noqa: PLC0415
@@ -161,14 +167,15 @@ def _leaf_identity(leaf: "x509.Certificate") -> SpiffeId:
 class LiveContext:
     """A server context whose certificate and authorities can be replaced; open connections stay.
 
-    The listener keeps `front`, whose callback gives each new handshake the current context. OpenSSL
+    A listener gets its context once, but a manager renews its certificate while it runs. So the
+    listener keeps `front`, whose callback gives each new handshake the current context. OpenSSL
     still uses the verification flags of `front`, so a new context must have the same ones.
     """
 
     def __init__(self, context: ssl.SSLContext) -> None:
         self.front = context
         self._current = context
-        context.sni_callback = self._choose
+        context.sni_callback = self._switch_to_current
 
     def reload(
         self, context: ssl.SSLContext, rehearsal_client: ssl.SSLContext, trust_domain: str
@@ -189,7 +196,7 @@ class LiveContext:
         self._current = context
         return identity
 
-    def _choose(
+    def _switch_to_current(
         self, connection: ssl.SSLObject, _server_name: str | None, _front: ssl.SSLContext
     ) -> None:
         connection.context = self._current
@@ -207,8 +214,8 @@ def try_handshake(server: ssl.SSLContext, client: ssl.SSLContext, trust_domain: 
     try:
         for _ in range(_REHEARSAL_ROUNDS):
             # The client finishes first; only the server's side shows that it accepted the client.
-            client_done = _step(client_end)
-            done = _step(server_end) and client_done
+            client_done = _continue_handshake(client_end)
+            done = _continue_handshake(server_end) and client_done
             if done:
                 break
     except ssl.SSLError as error:
@@ -220,7 +227,7 @@ def try_handshake(server: ssl.SSLContext, client: ssl.SSLContext, trust_domain: 
     return peer_identity_of_server(client_end, trust_domain)
 
 
-def _step(end: ssl.SSLObject) -> bool:
+def _continue_handshake(end: ssl.SSLObject) -> bool:
     try:
         end.do_handshake()
     except ssl.SSLWantReadError:

@@ -1,11 +1,16 @@
-"""The trust bundle, and the client that checks it before it asks for a first certificate.
+"""Lets a new machine find out that it talks to the right cluster, before it sends its token.
 
-The bundle holds the certificates of a cluster's authorities, without private keys. Each level is a
-list, so that an authority can be replaced by a second one beside it.
+The machine trusts no authority yet, so it cannot verify a manager's certificate. It has only the
+digest of the cluster's root certificate, from its join token. `ProvenCluster` goes on from there:
 
-Operators, nodes and joining managers use `ProvenCluster`. A join token contains the digest of the
-cluster's root certificate. The client checks it before it sends any secret, and accepts only a
-manager of this cluster. It blocks. Source: ADR 0007.
+1. It fetches the *trust bundle* without verifying the server. The bundle is public: it has the
+   certificates of the cluster's authorities, and no private key.
+2. It finds the root with that digest in the bundle, and checks that this root signed the others.
+3. It sends the token on a new connection, and only to a manager that these authorities have signed.
+
+An impostor can hand out the true bundle, but cannot pass the third step. Each level of a bundle is
+a list, so that an authority can be replaced by a second one beside it. Operators, nodes and joining
+managers all enrol in this way. The calls block. Source: ADR 0007.
 """
 
 import hashlib
@@ -153,13 +158,15 @@ class ProvenCluster:
             ) from None
         bundle = TrustBundle.from_dict(parse(checked(response)))
         bundle.verify(root_digest)
+        # The address that has answered comes first.
         order = sorted(addresses, key=lambda address: address not in reached)
         return cls(order, bundle.trust_domain(root_digest), bundle)
 
     def send(self, request: ApiRequest[R], headers: Mapping[str, str] | None = None) -> R:
         """Return the response to a request, or raise the error in it.
 
-        Passes over managers without a majority. The key in a request identifies its repetition.
+        Tries the next manager if one has no majority. That is safe, because a manager recognises a
+        repeated request by the public key in it.
         """
         failover, failures = Failover(self.addresses), list[errors.Unavailable]()
         while True:
@@ -172,6 +179,7 @@ class ProvenCluster:
                     raise
             failover.move_on()
             if not failover.untried:
+                # If any attempt may have taken effect, the caller has to know that.
                 raise max(failures, key=lambda failure: isinstance(failure, errors.OutcomeUnknown))
 
     def _send_once(

@@ -1,8 +1,15 @@
-"""SPIFFE ids, authenticated callers, and the check that a server is a manager.
+"""The names in certificates, and the check that a server is a manager.
 
-A certificate of a control authority does not prove a manager, because every node has one. Every
-command loads this module, so it uses named tuples: `dataclasses` is slow to import. Source: the
-SPIFFE ID standard, section 2; the X.509-SVID standard, section 5.2; ADR 0007.
+Each certificate names its owner by a *SPIFFE id*, a URI of three parts. The first, the *trust
+domain*, is the name of the cluster:
+
+    spiffe://example.org/node/<id>        spiffe://example.org/operator/alice
+
+TLS proves only that the control authority signed a certificate, and every node has such a one. So a
+client also checks that the server's id is that of a manager.
+
+Every command loads this module, so it uses named tuples: `dataclasses` is slow to import. Source:
+the SPIFFE ID standard, section 2; the X.509-SVID standard, section 5.2; ADR 0007.
 """
 
 import re

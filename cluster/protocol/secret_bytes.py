@@ -1,7 +1,13 @@
 """`SecretBytes`: bytes that cannot leak by accident.
 
-Representation, formatting and logging hide the value; pickling, copying, JSON and hashing fail.
-Only `reveal()` returns it, and tests/rules lists every place that calls it.
+A secret in plain `bytes` leaks through whatever prints an object: a log line, an exception, a
+debugger. Nobody can remember that at every place, so the type does. Representation, formatting and
+logging hide the value; pickling, copying, JSON and hashing fail.
+
+    >>> f"{SecretBytes(b'hunter2')}"
+    'SecretBytes(<redacted>)'
+
+Only `reveal()` returns the value, and tests/rules/test_reveal.py lists every module that calls it.
 """
 
 from typing import NoReturn, SupportsIndex
@@ -23,7 +29,7 @@ class SecretBytes:
         return bytes(self._buffer)
 
     def wipe(self) -> None:
-        """Overwrite the buffer with zeros; the length stays."""
+        """Overwrite the buffer with zeros, for everybody who has this object; the length stays."""
         self._buffer[:] = bytes(len(self._buffer))
 
     def __len__(self) -> int:
@@ -38,6 +44,7 @@ class SecretBytes:
         # Imported here, because every command loads this module and none compares secrets.
         import hmac  # noqa: PLC0415
 
+        # In constant time, so that the duration does not tell how much of a guess was right.
         return hmac.compare_digest(self._buffer, other._buffer)
 
     __hash__ = None  # type: ignore[assignment]  # a hash would let others test guesses of the value

@@ -1,8 +1,19 @@
-"""The cryptographic primitives: AES-256-GCM, HKDF-SHA256, HMAC-SHA256 and HPKE.
+"""The ciphers and hashes of the store: AES-256-GCM, HKDF-SHA256, HMAC-SHA256 and HPKE.
 
-Only this module and `cluster.pki` call them. Each function states sizes, associated data and why a
-nonce cannot repeat. Sources: NIST SP 800-38D, RFC 5869, RFC 2104, RFC 9180 (base mode;
-DHKEM(X25519, HKDF-SHA256), HKDF-SHA256, AES-256-GCM).
+AES-GCM loses its guarantees if one key is used twice with the same nonce. A stored counter cannot
+prevent that here, because several managers seal with the same keys, and a machine may be restored
+or cloned. So no stored key is given to the cipher. A `Sealer` derives a key of its own from a
+random salt, and writes the salt before each message, from which an `Opener` derives the same key.
+
+    key, salt, info  --HKDF-->  derived key  --AES-GCM-->  salt | nonce | ciphertext | tag
+
+`info` names the purpose, so that one key gives unrelated keys for different purposes. `associated`
+is data that is not stored in the message, but has to be the same when it is opened. HPKE seals for
+somebody of whom only a public key is known.
+
+Only this module and `cluster.pki` call these primitives. Each function states sizes, associated
+data and why a nonce cannot repeat. Sources: NIST SP 800-38D, RFC 5869, RFC 2104, RFC 9180 (base
+mode; DHKEM(X25519, HKDF-SHA256), HKDF-SHA256, AES-256-GCM).
 """
 
 import hashlib
@@ -34,6 +45,7 @@ def padded_size(size: int) -> int:
     marked = size + len(_END)
     if marked <= MINIMUM_SIZE:
         return MINIMUM_SIZE
+    # Padmé rounds up so that the size has no more significant bits than its exponent has.
     exponent = marked.bit_length() - 1
     free_bits = exponent - exponent.bit_length()
     mask = (1 << free_bits) - 1
@@ -131,9 +143,10 @@ def open_salted(key: SecretBytes, info: bytes, sealed: bytes, associated: bytes)
 
 
 def is_counted(sealed: bytes) -> bool:
-    """Return whether the nonce may start with a `Sealer`'s counter.
+    """Return whether the nonce may start with a `Sealer`'s counter, so that its salt may recur.
 
-    Release 0.1.0 used a new salt for each record, so keeping the keys of such salts has no use.
+    Release 0.1.0 used a new salt and a random nonce for each record. Caching the key of such a salt
+    has no use.
     """
     return int.from_bytes(sealed[SALT_SIZE : SALT_SIZE + _COUNT_SIZE]) < SEALS_PER_SALT
 
@@ -178,7 +191,8 @@ class Opener:
     def open(self, sealed: bytes, associated: bytes) -> bytes:
         """Return the plaintext of salt | nonce | ciphertext | tag. Raises OpenFailed.
 
-        The caller chooses the opener by the salt, which is not checked here.
+        The caller chooses the opener by the salt. With another salt the key is wrong, and the tag
+        does not match, just as after any change to the message or to `associated`.
         """
         if len(sealed) < SALTED_OVERHEAD:
             raise OpenFailed

@@ -1,7 +1,13 @@
-"""The record envelope: the format of a stored value.
+"""Seals one record for the storage engine, and opens it again.
 
-Defines the format of a sealed record and the data bound to it. The caller compares the id inside
-the record with the requested id, and the generation with the last one seen. Source: ADR 0004.
+Whoever can write to the storage engine cannot read a record, but could change it, move it to the
+place of another, or put an older copy back. The cipher's tag notices a change. Against a move, the
+tag also covers the record's kind and its *engine key*, the name under which it is stored. Against
+an older copy it covers the *generation*, which grows with each write of the record.
+
+An older copy still opens here: the caller has to compare the generation with the last one seen
+(`store.history`), and the id inside the record with the requested one. The *epoch* is the number of
+the keyring's key that sealed the record. Source: ADR 0004.
 
     format u8 = 1 | epoch u32 | generation u64 | salt 32 | nonce 12 | ciphertext | tag 16
     integers     big endian
@@ -40,7 +46,7 @@ class Header(msgspec.Struct, frozen=True, gc=False):
 
 
 class Opened(msgspec.Struct, frozen=True):
-    """An authentic record."""
+    """A record that has been decrypted and authenticated."""
 
     generation: int
     epoch: int
@@ -112,12 +118,12 @@ def _seal(
     entropy: Entropy,
 ) -> bytes:
     epoch = keyring.current
-    info, framed_kind = _info(kind)
+    info, framed_kind = _encode_kind(kind)
     return _HEADER.pack(FORMAT, epoch, generation) + keyring.record_keys.seal(
         keyring.epoch_key(epoch),
         info,
         padded,
-        _bound(framed_kind, engine_key, epoch, generation),
+        _build_associated_data(framed_kind, engine_key, epoch, generation),
         entropy,
     )
 
@@ -126,24 +132,26 @@ def _open(keyring: Keyring, kind: str, engine_key: bytes, sealed: bytes) -> tupl
     """Return a record's header, which is then authentic, and its padded content."""
     header = peek(sealed)
     epoch, generation = header.epoch, header.generation
-    info, framed_kind = _info(kind)
+    info, framed_kind = _encode_kind(kind)
     padded = keyring.record_keys.open(
         keyring.epoch_key(epoch),
         epoch,
         info,
         sealed[_HEADER.size :],
-        _bound(framed_kind, engine_key, epoch, generation),
+        _build_associated_data(framed_kind, engine_key, epoch, generation),
     )
     return header, padded
 
 
 @cache
-def _info(kind: str) -> tuple[bytes, bytes]:
+def _encode_kind(kind: str) -> tuple[bytes, bytes]:
     """Return the HKDF info, and the framed start of the associated data."""
     return b"strongroom record 1|" + kind.encode(), aead.frame(FORMAT.to_bytes(1), kind.encode())
 
 
-def _bound(framed_kind: bytes, engine_key: bytes, epoch: int, generation: int) -> bytes:
+def _build_associated_data(
+    framed_kind: bytes, engine_key: bytes, epoch: int, generation: int
+) -> bytes:
     # The engine key is an HMAC of kind and id, so binding it binds the id. The result equals
     # `aead.frame` over all five parts, and is faster to build.
     size = len(engine_key).to_bytes(4)

@@ -1,7 +1,11 @@
 """Keys that a person keeps and the cluster does not have: their text, and what is sealed for them.
 
-The text has letters that can be copied from paper. The digest in it tells a typing error from a
-wrong key.
+A manager has to write seal files and backups that such a key opens, at times when nobody is there
+to type it. And whoever breaks into the manager must not learn the key. So the cluster has only a
+half of it, with which it can seal but not open.
+
+The key's text has letters that can be copied from paper. The digest in it tells a typing error from
+a wrong key.
 
     text     PREFIX, then 8 groups of 7 base32 characters: 32 bytes of key, 3 bytes of their digest
     sealed   HPKE(public key, salted seal(proof key, secret))
@@ -86,11 +90,12 @@ class KeyText:
     """Hashed with the key, so that a key of another type has another digest."""
     article: str
     name: str
+    """With `article`, how messages call the key: "an", "unlock key"."""
 
     def write(self, key: SecretBytes) -> SecretBytes:
         """Return a key (32 bytes) as ASCII text."""
         content = key.reveal()
-        letters = base64.b32encode(content + self._check_bytes(content))
+        letters = base64.b32encode(content + self._compute_check_bytes(content))
         groups = [letters[at : at + _GROUP_SIZE] for at in range(0, _TEXT_SIZE, _GROUP_SIZE)]
         return SecretBytes(self.prefix + b"-".join(groups))
 
@@ -107,17 +112,19 @@ class KeyText:
                 f"this is not {self.article} {self.name}; copy it whole, it starts with "
                 f"{self.prefix.decode()}"
             )
-        content = _decoded(letters.removeprefix(self.prefix).replace(b"-", b"").replace(b"0", b"O"))
+        content = _decode_base32(
+            letters.removeprefix(self.prefix).replace(b"-", b"").replace(b"0", b"O")
+        )
         key, check = content[: aead.KEY_SIZE], content[aead.KEY_SIZE :]
-        if len(content) != aead.KEY_SIZE + _CHECK_SIZE or check != self._check_bytes(key):
+        if len(content) != aead.KEY_SIZE + _CHECK_SIZE or check != self._compute_check_bytes(key):
             raise InvalidRequest(f"the {self.name} has a typing error; compare it with your copy")
         return SecretBytes(key)
 
-    def _check_bytes(self, key: bytes) -> bytes:
+    def _compute_check_bytes(self, key: bytes) -> bytes:
         return aead.digest(self.label + key)[:_CHECK_SIZE]
 
 
-def _decoded(letters: bytes) -> bytes:
+def _decode_base32(letters: bytes) -> bytes:
     try:
         return base64.b32decode(letters)
     except binascii.Error:

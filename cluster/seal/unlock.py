@@ -1,9 +1,13 @@
 """The unlock key and the seal file, which a manager needs before it can read anything else.
 
-Defines the key's text form and the file's format. The unlock key is stored nowhere. It wraps a seal
-key, which an unlocked manager keeps in memory, so that it can store a renewed TLS key without the
-unlock key. The unlock key is 32 random bytes, so HKDF suffices: slow password hashing would add
-nothing. Source: ADR 0005.
+A manager has to keep the root key and its TLS key across a restart, but a thief of its disk must
+not get them. So they are in the *seal file*, which only an *unlock key* opens. A person keeps that
+key, and gives it to the manager after each start; the manager does not store it.
+
+A running manager has to rewrite the file, for example when it renews its TLS key. So the unlock key
+does not seal the file's body itself. It seals a *seal key*, in a *slot* at the start of the file,
+and an unlocked manager keeps that key in memory. The unlock key is 32 random bytes, so HKDF
+suffices: slow password hashing would add nothing. Source: ADR 0005.
 
     file   magic "SRSEAL" | format u16 = 1 | slot | body | SHA-256 of all before
     slot   salt 32 | nonce 12 | seal key 32 | tag 16, under the unlock key
@@ -66,7 +70,7 @@ class UnlockKeyHalf:
     public_key: bytes
     """X25519, 32 bytes."""
     verifier: SecretBytes
-    """32 bytes derived from the key, which its owner and the cluster have."""
+    """32 bytes derived from the key. It recognises the key, and is the proof key of `kept_key`."""
 
     @property
     def id(self) -> str:
@@ -78,6 +82,7 @@ class UnlockKeyHalf:
         size = len(self.verifier)
         if size != aead.KEY_SIZE:
             raise errors.InvalidRequest("the verifier of an unlock key has 32 bytes")
+        # Only a trial finds a public key that HPKE refuses.
         aead.hpke_seal(self.public_key, _SLOT_PURPOSE, b"", SecretBytes(b""))
 
     def seal(
@@ -146,10 +151,11 @@ class SealFileContents:
     pending: SecretBytes = field(default_factory=lambda: SecretBytes(b""))
     """State of an unfinished join, encoded by the joining manager; may contain a private key."""
     next_root_key: SecretBytes = field(default_factory=lambda: SecretBytes(b""))
-    """During a rotation of the root key the new one, which opens the store from some moment on."""
+    """The new root key while it is rotated, else empty. Every manager saves it before it is
+    used."""
 
     def with_root_key(self, root_key: SecretBytes) -> "SealFileContents":
-        """Return the contents once `root_key` opens the store; it is one of the two here."""
+        """Return the contents with `root_key` as the present one; a new one ends the rotation."""
         if root_key == self.root_key:
             return self
         return replace(self, root_key=root_key, next_root_key=SecretBytes(b""))
@@ -163,14 +169,16 @@ class SealKey:
     start: bytes = field(repr=False)
     """The file up to its body: format and slots."""
     opener: UnlockKeyHalf
-    """Of the unlock key that the file was created or opened with."""
+    """The cluster's half of the unlock key that the file was created or opened with."""
 
     @property
     def key_ids(self) -> frozenset[str]:
         """The ids of the unlock keys that open the file."""
         if self.start.startswith(_HEADER):
             return frozenset({self.opener.id})
-        return frozenset(kept_key.id_text(slot[: kept_key.ID_SIZE]) for slot in _slots(self.start))
+        return frozenset(
+            kept_key.id_text(slot[: kept_key.ID_SIZE]) for slot in _split_slots(self.start)
+        )
 
     def for_keys(self, halves: Iterable[UnlockKeyHalf], entropy: Entropy) -> "SealKey":
         """Return a new seal key that only these unlock keys open.
@@ -236,8 +244,9 @@ def open_seal_file(path: Path, unlock_key: UnlockKey) -> tuple[SealFileContents,
     Raises PermissionDenied for another cluster's key, IntegrityError for a damaged file or a newer
     format, NotFound.
     """
-    content = _undamaged_part(_read(path))
-    start = content[: _start_size(content)]
+    # The digest comes first, so that a damaged file is not reported as a wrong key.
+    content = _check_and_strip_digest(_read(path))
+    start = content[: _measure_start(content)]
     try:
         key = _open_start(unlock_key, start)
     except errors.OpenFailed:
@@ -249,8 +258,8 @@ def open_seal_file(path: Path, unlock_key: UnlockKey) -> tuple[SealFileContents,
         padded = aead.open_salted(key, _BODY_INFO, content[len(start) :], start)
         body = msgspec.msgpack.decode(aead.unpad(padded), type=_Body)
     except (errors.OpenFailed, *UNDECODABLE):
-        raise _damaged() from None
-    return _contents(body), SealKey(key, start, unlock_key.half)
+        raise _make_damage_error() from None
+    return _from_body(body), SealKey(key, start, unlock_key.half)
 
 
 def seal_beside(
@@ -285,24 +294,24 @@ def _open_start(unlock_key: UnlockKey, start: bytes) -> SecretBytes:
     if start.startswith(_HEADER):
         return _open_slot(unlock_key, start.removeprefix(_HEADER))
     own = kept_key.id_bytes(unlock_key.half.public_key)
-    for slot in _slots(start):
+    for slot in _split_slots(start):
         if slot.startswith(own):
             sealed = slot.removeprefix(own)
             return unlock_key.open(_SLOT_PURPOSE, _SLOT_INFO, sealed, _HEADER_2)
     raise errors.OpenFailed
 
 
-def _start_size(content: bytes) -> int:
+def _measure_start(content: bytes) -> int:
     """Return the size of the part before the body. Raises IntegrityError."""
     if content.startswith(_HEADER):
         return len(_HEADER) + _SLOT_SIZE
     size = len(_HEADER_2) + 1 + content[len(_HEADER_2)] * _SLOT_SIZE_2
     if size + aead.SALTED_OVERHEAD > len(content):
-        raise _damaged()
+        raise _make_damage_error()
     return size
 
 
-def _slots(start: bytes) -> list[bytes]:
+def _split_slots(start: bytes) -> list[bytes]:
     """Return the slots in the first part of a file of format 2."""
     slots = start[len(_HEADER_2) + 1 :]
     return [slots[at : at + _SLOT_SIZE_2] for at in range(0, len(slots), _SLOT_SIZE_2)]
@@ -322,7 +331,7 @@ def _read(path: Path) -> bytes:
 
 
 def _pack(seal_key: SealKey, contents: SealFileContents, entropy: Entropy) -> bytes:
-    padded = aead.pad(msgspec.msgpack.encode(_body(contents)))
+    padded = aead.pad(msgspec.msgpack.encode(_to_body(contents)))
     start = seal_key.start
     content = start + aead.seal_salted(seal_key.key, _BODY_INFO, padded, start, entropy)
     if len(content) + aead.DIGEST_SIZE > SIZE_LIMIT:
@@ -331,7 +340,7 @@ def _pack(seal_key: SealKey, contents: SealFileContents, entropy: Entropy) -> by
     return content + aead.digest(content)
 
 
-def _undamaged_part(file: bytes) -> bytes:
+def _check_and_strip_digest(file: bytes) -> bytes:
     """Return the file without its digest, after checking format and digest."""
     if file.startswith(_MAGIC) and not file.startswith(_HEADERS):
         raise errors.IntegrityError(
@@ -339,17 +348,17 @@ def _undamaged_part(file: bytes) -> bytes:
         )
     content, digest = file[: -aead.DIGEST_SIZE], file[-aead.DIGEST_SIZE :]
     if len(file) < _SMALLEST or not file.startswith(_HEADERS) or aead.digest(content) != digest:
-        raise _damaged()
+        raise _make_damage_error()
     return content
 
 
-def _damaged() -> errors.IntegrityError:
+def _make_damage_error() -> errors.IntegrityError:
     return errors.IntegrityError(
         "the seal file is damaged; put back a copy, or remove this manager and join it again"
     )
 
 
-def _body(contents: SealFileContents) -> _Body:
+def _to_body(contents: SealFileContents) -> _Body:
     return _Body(
         root_key=contents.root_key.reveal(),
         engine_ca_certificate=contents.engine_ca_certificate,
@@ -364,7 +373,7 @@ def _body(contents: SealFileContents) -> _Body:
     )
 
 
-def _contents(body: _Body) -> SealFileContents:
+def _from_body(body: _Body) -> SealFileContents:
     return SealFileContents(
         root_key=SecretBytes(body.root_key),
         engine_ca_certificate=body.engine_ca_certificate,

@@ -1,5 +1,12 @@
-"""Records about requests: stored responses, audit links, and the checkpoint up to which older links
-were trimmed.
+"""Records of the audit, and the stored responses that make a repeated request harmless.
+
+An audit is worth little if an entry can be removed unnoticed. So the entries of each transaction
+form a *link*, which contains the digest of the link before it. One such *chain* for the cluster
+would make every write wait for the one before. So there is a chain for each manager, each of its
+starts (`boot`), and each of its queues of writes (`lane`).
+
+Chains cannot grow for ever. To *trim* them, a manager exports their older links to a file, deletes
+those links, and stores a *checkpoint* that says where each chain continues. Source: ADR 0011.
 """
 
 import msgspec
@@ -11,8 +18,10 @@ CHECKPOINT_ID = "checkpoint"
 
 
 class RequestRecord(Record, frozen=True, kw_only=True):
-    """The response to an operator's write, kept for retries of the request; id is the request
-    id."""
+    """The response to an operator's write; id is the request id.
+
+    A client whose response was lost repeats the request, and gets this instead of a second write.
+    """
 
     kind = Kind.REQUEST
     caller: str
@@ -41,9 +50,9 @@ class AuditEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Id of the request. For a step of a rotation: the request that started it, or the rotation's
     own id if it started by schedule. Empty for refusals and other automatic actions of managers."""
     node: str = ""
-    """Of a delivery, since store format 3: the name of the node."""
+    """For a delivery, the name of the node. Format 3."""
     delivered: tuple[str, ...] = ()
-    """Of a delivery, since store format 3: `secret/NAME` or `config/NAME` for each id in `detail`.
+    """For a delivery, `secret/NAME` or `config/NAME` for each id in `detail`. Format 3.
 
     An earlier release would drop both fields, and so compute another digest of the link.
     """

@@ -1,4 +1,12 @@
-"""Records about the cluster itself, its certificate authorities and its managers."""
+"""Records about the cluster itself: its settings, keys, certificate authorities and managers.
+
+Replacing a key takes several steps, and the manager that began may stop between them. So the
+current step is stored here, and any manager can continue.
+
+An *incarnation* is one life of the store: a restore, a migration or a quorum recovery starts the
+next. After a restore, keys and settings that give access *wait* until an operator admits them,
+because they may have been removed since the backup. docs/design/keys.md explains each key.
+"""
 
 from enum import StrEnum
 
@@ -52,9 +60,9 @@ class RootKeyRotation(msgspec.Struct, frozen=True, kw_only=True):
 
     step: RootKeyStep = RootKeyStep.SHARE
     key_id: str = ""
-    """Of the new root key; empty until a manager has made it."""
+    """The id of the new root key; empty until a manager has made it."""
     epoch: int = 0
-    """The key epoch that begins with it; 0 in the first step."""
+    """The first key epoch that only the new root key opens; 0 in the first step."""
 
 
 class FormerAuthorities(msgspec.Struct, frozen=True, kw_only=True):
@@ -68,13 +76,14 @@ class FormerAuthorities(msgspec.Struct, frozen=True, kw_only=True):
     last_links: dict[str, int]
     """The sequence number of the last link, by audit chain."""
     checkpoint_number: int
-    """Of the last trim; 0: there was none."""
+    """The number of the audit's last checkpoint; 0 if it was never trimmed."""
     checkpoint_digest: bytes
     control: tuple[bytes, ...]
     """The certificates of the control authorities, without their keys."""
     root_key_ids: tuple[str, ...]
     index_key: SecretBytes
-    """Retained only for the digests of exposed values that were destroyed; otherwise empty."""
+    """The old index key, if exposed values were destroyed: they are known only by digests that were
+    made with it. Otherwise empty."""
 
 
 class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
@@ -88,12 +97,13 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     incarnation_counter: int
     incarnation_unique: str
     unlock_verifier: SecretBytes
-    """Checks the first unlock key; where `unlock_keys` is not empty, those count alone."""
+    """Recognises the cluster's first unlock key. It is ignored once `unlock_keys` has entries."""
     node_ttl_s: float = 86_400.0
     operator_ttl_s: float = 30 * 86_400.0
     manager_ttl_s: float = 90 * 86_400.0
     service_ttl_s: float = 3_600.0
     return_grace_s: float = 7 * 86_400.0
+    """How long after its certificate has expired a node may still get a new one."""
     lease_s: float = 60.0
     alive_at: float = 0.0
     """Written every few minutes by the manager with the placement duty; a gap is an outage."""
@@ -101,7 +111,8 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     first_service_id: int = FIRST
     last_service_id: int = LAST
     first_version: int = 1
-    """The lowest number of a version that is created in this incarnation."""
+    """The lowest number that a rotation may give a version. A restore raises it, so that the
+    numbers of versions that were lost with the old store are not used again."""
     unlock_keys: tuple[UnlockKeyEntry, ...] = ()
     """Empty until the first manager has recorded its key after `strongroom upgrade finish`."""
     previous_incarnation: str = ""
@@ -158,7 +169,7 @@ class AuthorityRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """For a workload authority: a self-signed certificate with the same name and key, which is the
     trust anchor of services. With the root they would also trust control certificates."""
     step: AuthorityStep = AuthorityStep.NONE
-    """While it replaces the old authority of its role: the current step."""
+    """The current step, while this authority replaces the old one of its role."""
     step_since: float = 0.0
 
 
@@ -192,7 +203,7 @@ class RootKeyShare(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     sealed: bytes = b""
     """The new root key, sealed to `public_key` by another manager."""
     key_id: str = ""
-    """Of the new root key, once it is in the manager's seal file."""
+    """The id of the new root key, once that is in the manager's seal file."""
 
 
 SIGN_ON_ID = "provider"
@@ -256,7 +267,7 @@ class ManagerState(StrEnum):
 
 
 class PendingJoin(msgspec.Struct, frozen=True):
-    """An admitted join, which can be repeated for the same reply until it expires."""
+    """An admitted join. If its reply was lost, a repetition gets it again, until it expires."""
 
     token_id: TokenId
     public_key_digest: str
@@ -270,7 +281,7 @@ class BackupStatus(msgspec.Struct, frozen=True, omit_defaults=True):
 
     every_s: float
     good_at: float = 0.0
-    """As of when the last good one is; 0 if there is none yet."""
+    """The time whose state the last good backup has; 0 if there is none yet."""
     error: str = ""
     """Why the last attempt failed; empty if it did not."""
 

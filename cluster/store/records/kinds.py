@@ -1,4 +1,8 @@
-"""The base class, the kinds and the format of all records."""
+"""The kinds of records, and their base class.
+
+The store is like a database with one table for each kind, in which a record is found by its id. The
+kind is part of what a record is sealed with, so no record can pass for one of another kind.
+"""
 
 from enum import StrEnum
 from typing import ClassVar, Self
@@ -6,7 +10,7 @@ from typing import ClassVar, Self
 import msgspec
 
 FORMAT = 1
-"""Version of the records' layout, stored in the cluster record."""
+"""Stored in the cluster record. The format that upgrades raise is another: `Keyring.format`."""
 _REUSES_IDS = True
 
 
@@ -14,7 +18,8 @@ class Kind(StrEnum):
     """The kinds of records; each has its own keyspace."""
 
     reuses_ids: bool
-    """Whether an id may be used again after its removal; `batch` refuses that for other kinds."""
+    """Whether an id may be used again after its removal, as a name may. For the other kinds, a
+    record that reappears can only be an old copy that somebody put back (`store.history`)."""
 
     def __new__(cls, name: str, reuses_ids: bool = False) -> Self:
         """Create a kind from its row."""

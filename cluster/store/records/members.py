@@ -1,5 +1,17 @@
-"""Records about nodes, operators, join tokens and the names of objects; about teams, and about
-projects, which limit what carries a label.
+"""Records about those who may talk to the cluster, and about what they may do.
+
+A certificate proves only an id. Whether its owner is still a member, and with which rights, is in
+these records, which `control.callers` reads at each request:
+
+    NodeRecord       a machine that gets secrets; NodeStatusRecord has what its agent reports
+    OperatorRecord   a person or program that gives commands
+    JoinTokenRecord  an invitation to become a node, operator or manager
+    TeamRecord       gives operators a level of access to the objects with a label
+    ProjectRecord    limits how many objects may have a label
+    NameRecord       keeps a name unique
+
+A restored backup may contain members that were removed after it was made. So after a restore they
+*wait*, without access, until an operator admits them.
 """
 
 from enum import IntEnum, StrEnum
@@ -19,7 +31,7 @@ class Availability(StrEnum):
 
 
 class NodeRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
-    """A worker node; id is its NodeId."""
+    """A node; id is its NodeId."""
 
     kind = Kind.NODE
     name: str
@@ -32,7 +44,7 @@ class NodeRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     created_at: float
     serials: tuple[str, ...] = ()
     """Serial numbers, in hex, of the certificates of the last two keys, newest first; only these
-    are accepted. None after a restore, until the node is admitted."""
+    are accepted. Empty after a restore, until the node is admitted."""
     public_keys: tuple[str, ...] = ()
     """SPKI digests of the certificates in `serials`."""
     not_after: float = 0.0
@@ -120,7 +132,7 @@ class NodeStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     unacknowledged_since: float | None = None
     """Since when the node has acknowledged nothing, once that is overdue. Format 3."""
     engine: EngineState | None = None
-    """By the last report of this session. Format 3."""
+    """What the agent last reported of its container engine in this session. Format 3."""
     checks_images: bool | None = None
     """Whether the agent enforces signing policies; None: not recorded yet. Format 3."""
 
@@ -188,7 +200,7 @@ class OperatorRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     enrolment: PendingJoin | None = None
     removed_at: float | None = None
     renewed_in: str = ""
-    """As in NodeRecord."""
+    """The step of an authority's rotation in which their newest certificate was issued."""
     groups: tuple[str, ...] = ()
     """The groups that the sign-on provider named last."""
     person: Person | None = None
@@ -198,7 +210,7 @@ class OperatorRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     created_by: str = ""
     """Who added them, or set the provider at which they first signed on. Format 3."""
     claim: NameClaim | None = None
-    """As of their last sign-on. Format 3."""
+    """What the provider said of them at their last sign-on. Format 3."""
 
     @property
     def waits(self) -> bool:
@@ -251,7 +263,7 @@ class JoinTokenRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class KeptName(msgspec.Struct, frozen=True):
-    """Reserves the name of a removed service."""
+    """Reserves the name of a removed service for those who had access to it."""
 
     labels: dict[str, str]
     """Labels of the removed service; operators with access to them may reuse the name."""
@@ -320,7 +332,7 @@ class TeamRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     groups: dict[str, Level]
     """Groups of the sign-on provider whose people belong to the team, likewise."""
     grants: dict[str, Level]
-    """By label, as `KEY=VALUE`."""
+    """The level that the team has on the objects with each label, which is written `KEY=VALUE`."""
     created_at: float
     waiting_members: dict[str, Level] = msgspec.field(default_factory=dict)
     """Members who get nothing until they are admitted after a restore. Format 3."""
@@ -338,9 +350,9 @@ class ProjectRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     label: str
     """As `KEY=VALUE`; no two projects have the same."""
     max_secrets: int | None = None
-    """Of secrets and configs together. None: no limit."""
+    """The most secrets and configs together. None: no limit."""
     max_bytes: int | None = None
-    """Of all their stored versions."""
+    """The limit for the size of all their stored versions."""
     max_services: int | None = None
     created_at: float
     closed: bool = False

@@ -1,7 +1,15 @@
 """Records of secrets and configs, and of the automatic rotations of secrets.
 
-Metadata and values are separate types. A config is delivered like a secret, but operators can read
-it. It has its own kind, so that a lookup of configs never returns a secret, or the reverse.
+A secret's description is listed, logged and shown all the time, and its value must be in none of
+these. So they are separate records. A `SecretRecord` has the name and the list of versions, and no
+field for a value. Each version's value is a `SecretValueRecord`, which stays sealed in memory.
+
+A rotation adds a version, which becomes *primary*: the one that tasks get. The one before stays
+*active* while it is still needed, and is then *retired* and no longer issued. A *hook* is a program
+that changes the credential at a *third party*, such as a database, and revokes the old one there.
+
+A config is delivered like a secret, but operators can read it. It has its own kind, so that a
+lookup of configs never returns a secret, or the reverse.
 """
 
 from enum import StrEnum
@@ -72,13 +80,14 @@ class QueuedRotation(msgspec.Struct, frozen=True):
 
 
 class ValueMark(msgspec.Struct, frozen=True):
-    """By which the operator who imported a value recognises it; no response contains it."""
+    """A digest by which the operator who imported a value recognises it; no response has it."""
 
     digest: bytes
     mismatches: int = 0
     """How many comparisons with it have failed."""
 
     def __repr__(self) -> str:
+        # The digest is no key, but it is derived from the value.
         return f"ValueMark(mismatches={self.mismatches})"
 
 
@@ -99,7 +108,8 @@ class SecretVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     destroyed: bool = False
     """Whether the value was deleted, so that a rollback to it is impossible."""
     left_turn: int = 0
-    """Number of the change, from 1, that replaced it as primary; 0: it is primary or never was."""
+    """Orders the versions by when they stopped being primary, from 1; after a rollback, their
+    numbers do not. 0: it is primary or never was."""
     taken_back: bool = False
     """Whether it was rolled back from, so that it is not the default target of a rollback."""
     exposed_at: float | None = None
@@ -113,7 +123,7 @@ class SecretVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     public_key: str = ""
     """The public half of a private key that a manager generated."""
     mark: ValueMark | None = None
-    """Only while it is primary, so that it never outlives the value. Format 3."""
+    """Set only while the version is primary, so that it never outlives the value. Format 3."""
 
 
 class RotationSchedule(msgspec.Struct, frozen=True):
@@ -143,7 +153,7 @@ class VersionedRecord(Record, frozen=True, kw_only=True):
     @property
     def primary(self) -> SecretVersion:
         """The primary version."""
-        return next(v for v in self.versions if v.state is VersionState.PRIMARY)
+        return next(version for version in self.versions if version.state is VersionState.PRIMARY)
 
     @property
     def before_primary(self) -> SecretVersion | None:
@@ -156,13 +166,13 @@ class VersionedRecord(Record, frozen=True, kw_only=True):
         Ignores later versions that were rolled back from.
         """
         earlier = (
-            one
-            for one in self.versions
-            if one.left_turn
-            and one.number < version.number
-            and (one.left_turn < version.left_turn or not version.left_turn)
+            candidate
+            for candidate in self.versions
+            if candidate.left_turn
+            and candidate.number < version.number
+            and (candidate.left_turn < version.left_turn or not version.left_turn)
         )
-        return max(earlier, key=lambda one: one.left_turn, default=None)
+        return max(earlier, key=lambda candidate: candidate.left_turn, default=None)
 
 
 class SecretRecord(VersionedRecord, frozen=True, kw_only=True, omit_defaults=True):
@@ -171,13 +181,14 @@ class SecretRecord(VersionedRecord, frozen=True, kw_only=True, omit_defaults=Tru
     kind = Kind.SECRET
     next_number: int
     keep: int = 1
-    """Retired versions whose values stay, for a rollback."""
+    """How many retired versions keep their values, for a rollback."""
     overlap_s: float = 0.0
     """How long a rotation keeps the previous version active by default."""
     schedule: RotationSchedule | None = None
     queued: QueuedRotation | None = None
     revocations: tuple[OwedRevocation, ...] = ()
-    """The values of these versions are retained, whatever `keep` says."""
+    """The versions that a hook has yet to revoke. Their values are retained, whatever `keep`
+    says."""
     other_passwords: tuple[str, ...] = ()
     """Descriptions of what else the account accepted at the last revocation; never a value."""
     confined_to: tuple[str, ...] = ()

@@ -1,5 +1,14 @@
-"""Records of services and tasks: specifications, placement, reports of agents, and ended tasks with
-node, time and reason. Never a secret value.
+"""Records of services and their tasks: what should be on which node, and what is there.
+
+A secret goes to a node only because a program there needs it. Three records say so, each with
+another author, and none contains a value:
+
+    ServiceRecord      an operator's settings (the *spec*): which secrets, as which files, where
+    TaskRecord         placement's decision that the service runs on one node
+    TaskStatusRecord   the report of that node's agent: which versions it has mounted
+
+Rollouts and `service ps` compare the last with the first two. A `TaskHistoryRecord` keeps the tasks
+that have ended, with node, time and reason.
 """
 
 from collections.abc import Iterable
@@ -35,6 +44,7 @@ class SecretReference(msgspec.Struct, frozen=True):
     source: str
     """Its name when the reference was made."""
     target: str
+    """The name of the file."""
     uid: int | None = None
     gid: int | None = None
     mode: int = 0o440
@@ -61,9 +71,12 @@ def inserted_reference(
     """Return the service's secret, or config, that a template means by `name`: its target, or else
     its name.
     """
-    found = [reference for reference in references if reference.config is config]
-    by_target = [one for one in found if one.target == name]
-    return next(iter((*by_target, *(one for one in found if one.source == name))), None)
+    candidates = [reference for reference in references if reference.config is config]
+    by_target = [reference for reference in candidates if reference.target == name]
+    return next(
+        iter((*by_target, *(reference for reference in candidates if reference.source == name))),
+        None,
+    )
 
 
 class FailureAction(StrEnum):
@@ -204,7 +217,8 @@ class TaskVolume(msgspec.Struct, frozen=True, omit_defaults=True):
     images: dict[str, tuple[str, ...]] = {}
     """The digests of each container's image, as far as the node reported them. Format 3."""
     is_fixed: bool | None = None
-    """As in `wire.VolumeUse`. Format 5."""
+    """Whether a wrapper reads it only at its start, and nothing restarts it; None: not known.
+    Format 5."""
 
 
 class TaskStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
@@ -218,6 +232,8 @@ class TaskStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """Number of the last spec it applied."""
     mounted: tuple[MountedVersion, ...] = ()
     error: str = ""
+    """Why files are not in place. Like every text of an agent, it may name the service's secrets,
+    so it is shown only to those who may see the service."""
     at: float
     healthy: bool | None = None
     """Result of the health check with the mounted versions; None: no check, or no result yet."""
@@ -229,7 +245,8 @@ class TaskStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     warning: str = ""
     """Why the next versions will fail, although the mounted ones are in place."""
     fixed_programs: dict[str, tuple[str, ...]] = msgspec.field(default_factory=dict)
-    """As in `wire.ServiceResult`. Format 5."""
+    """The programs that have the files as variables, and that nothing restarts; each with the
+    targets that it lacks. Format 5."""
 
 
 class EndedState(StrEnum):
@@ -260,8 +277,8 @@ class FormerTaskState(StrEnum):
 
 
 _OPEN = {
-    one.value: one
-    for one in (FormerTaskState.ABSENT, FormerTaskState.RUNNING, FormerTaskState.UNKNOWN)
+    state.value: state
+    for state in (FormerTaskState.ABSENT, FormerTaskState.RUNNING, FormerTaskState.UNKNOWN)
 }
 
 
@@ -299,5 +316,5 @@ class TaskHistoryRecord(Record, frozen=True, kw_only=True):
 
     def open_former_tasks(self) -> list[EndedTask]:
         """Return the tasks whose files may still be needed: at most the last one on each node."""
-        last = {one.node_id: one for one in reversed(self.ended)}
-        return [one for one in last.values() if one.files_state is not None]
+        last = {task.node_id: task for task in reversed(self.ended)}
+        return [task for task in last.values() if task.files_state is not None]

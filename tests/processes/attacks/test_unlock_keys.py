@@ -54,7 +54,7 @@ def test_removed_key_opens_no_later_seal_file(
         with pytest.raises(PermissionDenied):
             open_seal_file(path, left)
         file = path.read_bytes()[: -aead.DIGEST_SIZE]
-        start = file[: unlock._start_size(file)]
+        start = file[: unlock._measure_start(file)]
         return aead.open_salted(known.key, unlock._BODY_INFO, file[len(start) :], start)
 
     with pytest.raises(OpenFailed):

@@ -306,7 +306,7 @@ def test_contents_and_seal_key_do_not_show_themselves(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     seal_key = create_seal_file(path, unlock_key, CONTENTS, entropy)
-    shown = repr(CONTENTS) + repr(seal_key) + repr(unlock._body(CONTENTS))
+    shown = repr(CONTENTS) + repr(seal_key) + repr(unlock._to_body(CONTENTS))
     assert "in clear" not in shown
     assert "RRRR" not in shown
     assert repr(seal_key.key.reveal())[2:-1] not in shown

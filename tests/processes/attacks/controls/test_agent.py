@@ -207,7 +207,7 @@ def test_recorded_value_opens_in_no_other_session(monkeypatch: pytest.MonkeyPatc
 
     with pytest.raises(OpenFailed):
         replayed()
-    monkeypatch.setattr(node_envelope, "_info", lambda *_: b"the same for all")
+    monkeypatch.setattr(node_envelope, "_encode_context", lambda *_: b"the same for all")
     assert replayed() == VALUE
 
 

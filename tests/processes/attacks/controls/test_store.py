@@ -111,7 +111,7 @@ def test_place_is_bound(stores: StoreLab, monkeypatch: pytest.MonkeyPatch) -> No
 
     with pytest.raises(OpenFailed):
         exchanged()
-    monkeypatch.setattr(envelope, "_bound", lambda *_: b"")
+    monkeypatch.setattr(envelope, "_build_associated_data", lambda *_: b"")
     assert exchanged() == b"mine"
 
 
