@@ -1,6 +1,6 @@
 """What the store records of a node that is *ahead*: it has seen writes that the store lacks. Pure.
 
-That happens when a manager is reverted to a snapshot, and `dispatcher.went_back` notices it. But it
+That happens when a manager is reverted to a snapshot, and `control.went_back` notices it. But it
 is only what the node reports. So the node waits for admission, as after a restore, while for
 everything else it counts as down: it delays nothing that a silent node would not. An admin's
 admission accepts the report, and begins a new incarnation in the same engine (`admission`).
