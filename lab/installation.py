@@ -57,7 +57,7 @@ def find_service_python() -> str:
 
 
 def find_manual_page(page: str) -> str:
-    """Return where a reader finds a page such as `docs/tutorial/lab.md#encryption`."""
+    """Return where a reader finds a page such as `docs/tutorial/lab.md#take-the-tour`."""
     installed = find_programs().parent / "share" / "doc" / "strongroom"
     return f"{installed}/{page}" if find_checkout() is None and installed.is_dir() else page
 

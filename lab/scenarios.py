@@ -80,7 +80,7 @@ TOUR = Scenario(
 
 ENCRYPTION = Scenario(
     name="encryption",
-    tutorial="docs/tutorial/lab.md#encryption",
+    tutorial="docs/tutorial/scenarios.md#encryption",
     summary="search the store, disks and network for names and values; see what stays visible",
     steps=(
         setting.STEP,
@@ -93,7 +93,7 @@ ENCRYPTION = Scenario(
 
 STOLEN_WORKER = Scenario(
     name="stolen-worker",
-    tutorial="docs/tutorial/lab.md#stolen-worker",
+    tutorial="docs/tutorial/scenarios.md#stolen-node",
     summary="a node's disk is stolen: what its key gives access to, before and after eviction",
     steps=(
         setting.STEP,
@@ -107,7 +107,7 @@ STOLEN_WORKER = Scenario(
 
 FAILOVER = Scenario(
     name="failover",
-    tutorial="docs/tutorial/lab.md#failover",
+    tutorial="docs/tutorial/scenarios.md#failover",
     summary="kill -9 two leaders in turn during rotations; no acknowledged write is lost",
     steps=(
         setting.STEP,
@@ -120,7 +120,7 @@ FAILOVER = Scenario(
 
 LOCKED = Scenario(
     name="locked",
-    tutorial="docs/tutorial/lab.md#locked-managers",
+    tutorial="docs/tutorial/scenarios.md#locked-managers",
     summary="after a power cut the cluster restarts locked; a stolen disk is useless; unlock it",
     steps=(
         setting.STEP,
@@ -133,7 +133,7 @@ LOCKED = Scenario(
 
 HOSTILE_APP = Scenario(
     name="hostile-app",
-    tutorial="docs/tutorial/lab.md#hostile-application",
+    tutorial="docs/tutorial/scenarios.md#hostile-application",
     summary="blue is compromised: what it tries on its node, what stops it, and what it gets",
     steps=(
         setting.STEP,
@@ -147,7 +147,7 @@ HOSTILE_APP = Scenario(
 
 TWO_TEAMS = Scenario(
     name="two-teams",
-    tutorial="docs/tutorial/lab.md#two-teams",
+    tutorial="docs/tutorial/scenarios.md#two-teams",
     summary="red and blue share a node: how red's operator attacks blue, and what stops each "
     "attack",
     steps=(
@@ -165,7 +165,7 @@ TWO_TEAMS = Scenario(
 
 BY_ITSELF = Scenario(
     name="by-itself",
-    tutorial="docs/tutorial/lab.md#scheduled-rotation",
+    tutorial="docs/tutorial/scenarios.md#scheduled-rotation",
     summary="a hook rotates a credential at the third party automatically; then the hook fails",
     steps=(
         setting.STEP,
@@ -179,7 +179,7 @@ BY_ITSELF = Scenario(
 
 BAD_ROTATION = Scenario(
     name="bad-rotation",
-    tutorial="docs/tutorial/lab.md#bad-rotation",
+    tutorial="docs/tutorial/scenarios.md#bad-rotation",
     summary="a wrong credential reaches one node, fails its health check, and is rolled back",
     steps=(
         setting.STEP,
@@ -193,7 +193,7 @@ BAD_ROTATION = Scenario(
 
 COMPROMISE = Scenario(
     name="compromise",
-    tutorial="docs/tutorial/lab.md#compromised-node",
+    tutorial="docs/tutorial/scenarios.md#compromised-node",
     summary="an attacker is root on node2: list its secrets, evict the node, rotate the secrets",
     steps=(
         setting.STEP,
@@ -209,7 +209,7 @@ COMPROMISE = Scenario(
 
 DEADMAN = Scenario(
     name="deadman",
-    tutorial="docs/tutorial/lab.md#dead-mans-switch",
+    tutorial="docs/tutorial/scenarios.md#dead-mans-switch",
     summary="disconnect node2: a leased credential is wiped, other files stay, and it recovers",
     steps=(
         setting.STEP,
@@ -223,7 +223,7 @@ DEADMAN = Scenario(
 
 DISASTER = Scenario(
     name="disaster",
-    tutorial="docs/tutorial/lab.md#lost-site",
+    tutorial="docs/tutorial/scenarios.md#lost-site",
     summary="a site is lost and its backup is restored elsewhere; then the first site comes back",
     steps=(
         setting.STEP,
@@ -239,7 +239,7 @@ DISASTER = Scenario(
 
 RED_TO_RED = Scenario(
     name="red-to-red",
-    tutorial="docs/tutorial/lab.md#mutual-tls",
+    tutorial="docs/tutorial/scenarios.md#mutual-tls",
     summary="two copies of red use mutual TLS while their certificates are renewed; blue is "
     "refused",
     steps=(

@@ -110,10 +110,10 @@ def test_scenario_shows_what_its_page_tells(place: Place, scenario: Scenario) ->
 
 
 def test_every_scenario_has_a_page_and_every_page_a_scenario() -> None:
-    told = (REPOSITORY / "docs" / "tutorial" / "lab.md").read_text()
-    for scenario in SCENARIOS:
+    told = (REPOSITORY / "docs" / "tutorial" / "scenarios.md").read_text()
+    for scenario in set(SCENARIOS) - {TOUR}:
         assert section(REPOSITORY, scenario.tutorial), scenario.name
-        link = scenario.tutorial.removeprefix("docs/tutorial/lab.md").replace("docs/", "../")
+        link = scenario.tutorial.removeprefix("docs/tutorial/scenarios.md").replace("docs/", "../")
         assert f"({link})" in told, scenario.name
 
 
