@@ -15,6 +15,8 @@ from strongroom.lab.layout import PYTHON
 
 SWAP_WARNING = """Swap is active, and a tmpfs cannot be kept out of it here: that needs Linux 6.4,
 outside a rootless container. Keys and secrets may reach a disk, so use example values only."""
+NOT_ISOLATED = """In this run, services are not isolated: they all run as you, and can read each
+other's files."""
 _TIMEOUT_S = 20.0
 _OLDEST_PYTHON = "import sys; sys.exit(sys.version_info < (3, 11))"
 _SERVICE_UID = ("setpriv", "--reuid=24101", "--regid=24101", "--clear-groups")

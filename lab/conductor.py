@@ -188,8 +188,8 @@ def _tell_steps(
     lab: Lab, scenario: Scenario, predictions: Predictions, *, condensed: bool, shows: bool
 ) -> None:
     for number, step in enumerate(scenario.steps, 1):
-        on_sqlite = step.text_on_sqlite if lab.storage.engine == "sqlite" else ""
-        lab.narrator.step(f"{number:<2} {step.title}", on_sqlite or step.text)
+        text = step.choose_text(lab.capabilities, lab.storage)
+        lab.narrator.step(f"{number:<2} {step.title}", text)
         try:
             _run_step(lab, step, predictions, condensed=condensed)
             if shows:
@@ -211,6 +211,9 @@ def _run_step(lab: Lab, step: Step, predictions: Predictions, *, condensed: bool
         step.run(lab)
     if step.question:
         predictions.answer(step.question, lab.narrator.observations[earlier:])
+    if sequel := step.sequel:
+        lab.narrator.continue_step(sequel.title, sequel.choose_text(lab.capabilities, lab.storage))
+        _run_step(lab, sequel, predictions, condensed=condensed)
 
 
 def _introduce_tour(lab: Lab, scenario: Scenario) -> None:
@@ -220,9 +223,10 @@ def _introduce_tour(lab: Lab, scenario: Scenario) -> None:
     )
     lab.narrator.output(f"{_PICTURE} ")
     lab.narrator.say(
-        f"""Guess the result of each step, then see its main commands and their output. $LAB and
-        $LAB_STATE are the lab's directories. `strongroom lab --verbose` prints every command and
-        check. The manual is {find_manual_page(scenario.tutorial)}"""
+        f"""Guess the result of each step, then see its main commands and their output. The answers
+        name the five ideas of the design. $LAB and $LAB_STATE are the lab's directories.
+        `strongroom lab --verbose` prints every command and check. The manual is
+        {find_manual_page(scenario.tutorial)}"""
     )
     _tell_limits(lab, scenario)
     lab.narrator.pause()

@@ -152,6 +152,10 @@ class Layout:
         """Return a manager's data directory."""
         return self.state / "managers" / name
 
+    def seal_file(self, name: str) -> Path:
+        """Return the file in which a manager keeps its keys, encrypted."""
+        return self.manager_data(name) / "seal"
+
     def sqlite_file(self, name: str) -> Path:
         """Return the store of a manager that runs on SQLite."""
         return self.manager_data(name) / "engine" / "store.db"

@@ -79,6 +79,14 @@ class Narrator:
         if self._step:
             self.pause()
         self._step = title
+        self._begin_screen(title, text)
+
+    def continue_step(self, title: str, text: str) -> None:
+        """Begin a further screen of the present step."""
+        self.pause()
+        self._begin_screen(f"{self._step}: {title}", text)
+
+    def _begin_screen(self, title: str, text: str) -> None:
         self._withheld.clear()
         self._line()
         self._line(self._painted(f"── {title} ".ljust(self._width, "─"), "1"))

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from string import ascii_lowercase
 
 from strongroom.lab.narrator import Narrator, Observation, Verdict
-from strongroom.lab.stage import Question
+from strongroom.lab.stage import Idea, Question
 
 
 class Predictions:
@@ -43,7 +43,7 @@ class Predictions:
             self._narrator.emphasise("No answer: this run could not show it.")
         else:
             self._narrator.emphasise(f"Answer: {question.answer}. {self._score_guess(question)}")
-            self._narrator.say(question.explanation)
+            self._narrator.say(f"{_name_ideas(question.ideas)} {question.explanation}")
 
     def show_score(self) -> None:
         """Print how many of the guesses that got an answer were right."""
@@ -56,3 +56,9 @@ class Predictions:
         is_right = self._guess == question.answer
         self._results.append(is_right)
         return "You were right." if is_right else f"You guessed: {self._guess}."
+
+
+def _name_ideas(ideas: Sequence[Idea]) -> str:
+    if not ideas:
+        return ""
+    return f"{'Ideas' if len(ideas) > 1 else 'Idea'}: {', and '.join(ideas)}."

@@ -9,11 +9,12 @@ import shutil
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
 from strongroom.agent.cli.zipapp import build
-from strongroom.lab.capabilities import Capabilities, Means
+from strongroom.lab.capabilities import NOT_ISOLATED, Capabilities, Means
 from strongroom.lab.layout import HOST, LAB_PYTHON, MANAGERS, PYTHON, Layout
 from strongroom.lab.narrator import Narrator
 from strongroom.lab.processes import Processes, children_of, pause
@@ -258,6 +259,16 @@ def last_log_lines(processes: Processes, names: tuple[str, ...]) -> list[str]:
     return lines
 
 
+class Idea(StrEnum):
+    """The five ideas of the design, named and ordered as in docs/explanation/architecture.md."""
+
+    RAFT = "replication by Raft"
+    ENCRYPTION = "encryption of the store"
+    IDENTITY = "identity from a join"
+    LEAST_PRIVILEGE = "least privilege"
+    MEMORY = "files in memory"
+
+
 @dataclass(frozen=True, slots=True)
 class Question:
     """What the learner predicts before a step."""
@@ -270,6 +281,8 @@ class Question:
     evidence: tuple[str, ...]
     """The step's checks that must be OK before the answer is told."""
     explanation: str
+    ideas: tuple[Idea, ...] = ()
+    """What the step shows; named with the answer, because a name would give the answer away."""
     can_be_shown: Callable[[Lab], bool] = lambda lab: not lab.capabilities.delivery
     """Whether a guess is worth asking for on this machine."""
 
@@ -287,6 +300,18 @@ class Step:
     text_on_sqlite: str = ""
     """Told instead of `text`, if that is not true of a single manager."""
     question: Question | None = None
+    claims_isolation: bool = False
+    """Whether `text` is true only where services are isolated."""
+    sequel: "Step | None" = None
+    """A second screen, after the answer. Its claims count for this step."""
+
+    def choose_text(self, capabilities: Capabilities, storage: Storage) -> str:
+        """Return the text that is true on this machine."""
+        if self.claims_isolation and capabilities.isolation:
+            return f"This step cannot be shown. {NOT_ISOLATED}"
+        if self.text_on_sqlite and storage.engine == "sqlite":
+            return self.text_on_sqlite
+        return self.text
 
 
 def on_node(service: Service, node: str) -> Service:

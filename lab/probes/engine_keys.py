@@ -18,7 +18,7 @@ from strongroom.cluster.engine import etcd_pb2 as pb
 from strongroom.cluster.engine.etcd_channel import CAMPAIGN, DATA, RANGE, REQUEST, EtcdChannel
 
 _TIMEOUT_S = 10.0
-_FIXED = b"strongroom/keyring"
+KEYRING = b"strongroom/keyring"
 _GROUP = 16
 _SHOWN_GROUPS = 40
 Stored = list[tuple[bytes, bytes]]
@@ -60,7 +60,7 @@ def list_records(stored: Stored) -> Stored:
     return [
         (key.removeprefix(DATA), value)
         for key, value in stored
-        if key.startswith(DATA) and key != DATA + _FIXED
+        if key.startswith(DATA) and key != DATA + KEYRING
     ]
 
 
@@ -92,8 +92,8 @@ def main(engine: str, *files: str) -> int:
     found = {file: places(stored, Path(file).read_bytes().strip()) for file in files}
     for file, where in found.items():
         sys.stdout.write(f"{Path(file).name:<24} {where}\n")
-    fixed = places(stored, _FIXED)
-    sys.stdout.write(f"{_FIXED.decode():<24} {fixed}\n")
+    fixed = places(stored, KEYRING)
+    sys.stdout.write(f"{KEYRING.decode():<24} {fixed}\n")
     good = fixed == "in 1 keys, in 0 values" and set(found.values()) == {"nowhere"}
     return 0 if good else 1
 

@@ -118,8 +118,8 @@ def _write_hook(lab: Lab, line: str) -> None:
 SCHEDULE = Step(
     "Set up a hook and a schedule",
     """A hook is a program that changes a credential, here through the third party's admin console.
-    The hook is in a directory on the manager that only root can write to. The secret is set to
-    rotate every thirty days.""",
+    The hook is in a directory on the manager, where no operator's command can change it. The secret
+    is set to rotate every thirty days.""",
     _schedule,
     _INVOLVED,
 )

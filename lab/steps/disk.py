@@ -5,8 +5,10 @@ import secrets
 from collections.abc import Sequence
 from pathlib import Path
 
+from strongroom.lab.capabilities import Means
 from strongroom.lab.layout import LAB_PYTHON, MANAGERS
-from strongroom.lab.stage import RED, SERVICES, Lab, Question, Step
+from strongroom.lab.stage import RED, SERVICES, Idea, Lab, Question, Step
+from strongroom.lab.steps import keys
 
 _ONLY_PLANTED = "the search finds the planted value and no secret"
 
@@ -59,7 +61,7 @@ def search_disks(
         "`planted` is found in all three encodings, and the real secrets are not found."
     )
     lab.narrator.observe(_ONLY_PLANTED, seen=done.code == 0)
-    if lab.capabilities.allows_swap:
+    if lab.capabilities.allows_swap or lab.capabilities.means is Means.SHARED:
         with lab.narrator.highlight():
             lab.narrator.say("Swap was not searched. On this machine it may hold secrets.")
     if not control:
@@ -83,6 +85,8 @@ STEP = Step(
         evidence=(_ONLY_PLANTED,),
         explanation="""Managers encrypt everything before they store it, and nodes keep secrets in
         memory. But a node's disk does hold that node's key, so evict a stolen node.""",
+        ideas=(Idea.ENCRYPTION,),
         can_be_shown=lambda _lab: True,
     ),
+    sequel=keys.CHAIN,
 )

@@ -9,7 +9,7 @@ from typing import Self
 
 from strongroom.lab.layout import MANAGERS, NODES
 from strongroom.lab.processes import children_of, identity_of
-from strongroom.lab.stage import BLUE, RED, Lab, Question, Service, Step
+from strongroom.lab.stage import BLUE, RED, Idea, Lab, Question, Service, Step
 from strongroom.lab.steps.placing import make_value
 from strongroom.lab.storage import NEEDS_THREE_MANAGERS
 
@@ -155,8 +155,9 @@ STEP = Step(
         choices=("nothing", "only reading secrets", "reading and rotating"),
         answer="reading and rotating",
         evidence=(STILL_READS, _STILL_ROTATES),
-        explanation="""Services read files on their own node, without a manager. Two of three
-        managers are a majority, so they elect a new leader and accept changes.""",
+        explanation="""Two of three managers are a majority, so they elect a new leader and accept
+        changes. Services read local files, without a manager.""",
+        ideas=(Idea.RAFT,),
         can_be_shown=lambda lab: len(lab.managers) > 1 and not lab.capabilities.delivery,
     ),
 )

@@ -2,7 +2,7 @@
 
 from strongroom.lab.capabilities import Means
 from strongroom.lab.layout import MANAGERS, NODES, PYTHON
-from strongroom.lab.stage import RED, SERVICES, Lab, Question, Step
+from strongroom.lab.stage import RED, SERVICES, Idea, Lab, Question, Step
 
 
 def _run(lab: Lab) -> None:
@@ -102,5 +102,6 @@ STEP = Step(
         evidence=("the file system is",),
         explanation="""A tmpfs is a file system in memory. Its files are gone when the node is
         switched off, and the agent fetches them again when it starts.""",
+        ideas=(Idea.MEMORY,),
     ),
 )

@@ -1,7 +1,7 @@
 """Three managers found a cluster, two agents join it."""
 
 from strongroom.lab.layout import MANAGERS, NODES
-from strongroom.lab.stage import Lab, Question, Step
+from strongroom.lab.stage import Idea, Lab, Question, Step
 from strongroom.lab.storage import NEEDS_THREE_MANAGERS
 
 _COPY_IS_REFUSED = "a manager token works only once: a second manager is refused"
@@ -112,6 +112,7 @@ STEP = Step(
         evidence=(_COPY_IS_REFUSED,),
         explanation="""A machine trades its token for a certificate, which identifies it from then
         on. A manager's used token is worthless to whoever finds it.""",
+        ideas=(Idea.IDENTITY,),
         can_be_shown=lambda lab: len(lab.managers) > 1,
     ),
 )

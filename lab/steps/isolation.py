@@ -2,9 +2,8 @@
 
 from dataclasses import dataclass
 
-from strongroom.lab.capabilities import Means
 from strongroom.lab.layout import LAB_PYTHON, MANAGERS, NODES, PYTHON
-from strongroom.lab.stage import BLUE, RED, TWITTER, Lab, Question, Service, Step
+from strongroom.lab.stage import BLUE, RED, TWITTER, Idea, Lab, Question, Service, Step
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,9 +26,6 @@ _GETS_NO_OTHER = "node2's certificate does not get red's secret (403)"
 def _attack_neighbours(lab: Lab) -> None:
     if lab.capabilities.isolation:
         lab.narrator.not_shown("isolation between blue and red", lab.capabilities.isolation)
-        if lab.capabilities.means is Means.SHARED:
-            with lab.narrator.highlight():
-                lab.narrator.say("Isolation needs root. In this run, all services run as you.")
         return
     _show_both_walls(lab)
     try_neighbour(lab, BLUE, RED)
@@ -123,10 +119,12 @@ NEIGHBOUR = Step(
             "blue is kept out by file",
             "blue is kept out with a debugger (ptrace)",
         ),
-        explanation="""Each service runs as its own user and sees only its own secrets. But root on
-        a node can read every secret that is on that node.""",
+        explanation="""Each service has its own tmpfs and its own user. But root on a node can read
+        every secret that is on that node.""",
+        ideas=(Idea.MEMORY,),
         can_be_shown=lambda lab: not lab.capabilities.isolation,
     ),
+    claims_isolation=True,
 )
 STOLEN_KEY = Step(
     "Steal a node's key",
@@ -139,7 +137,8 @@ STOLEN_KEY = Step(
         choices=("nothing", "only twitter's secret", "every secret"),
         answer="only twitter's secret",
         evidence=(_GETS_OWN, _GETS_NO_OTHER),
-        explanation="""To a manager, the thief is node2, and gets what node2 gets. So after a theft
-        you evict that node and replace its secrets. The others are safe.""",
+        explanation="""To a manager, the thief is node2, and gets only what node2 gets. So after a
+        theft you evict that node and replace its secrets. The others are safe.""",
+        ideas=(Idea.IDENTITY, Idea.LEAST_PRIVILEGE),
     ),
 )

@@ -2,7 +2,7 @@
 
 from strongroom.lab.layout import MANAGERS, NODES
 from strongroom.lab.shell import Done
-from strongroom.lab.stage import RED, Lab, Question, Step, output_of
+from strongroom.lab.stage import RED, Idea, Lab, Question, Step, output_of
 from strongroom.lab.steps.failover import STILL_READS, kill_manager, show_red_reads
 from strongroom.lab.steps.placing import make_value
 from strongroom.lab.storage import NEEDS_THREE_MANAGERS
@@ -49,8 +49,10 @@ STEP = Step(
         choices=("nothing", "only reading secrets", "reading and rotating"),
         answer="only reading secrets",
         evidence=(_IS_REFUSED, STILL_READS),
-        explanation="""A lone manager cannot tell whether the others are dead, or cut off and still
-        making changes. So it accepts none. The nodes keep their files.""",
+        explanation="""A change counts only when a majority has it, because the others might be cut
+        off and still making changes. So a lone manager accepts none. The nodes keep their
+        files.""",
+        ideas=(Idea.RAFT,),
         can_be_shown=lambda lab: len(lab.managers) > 1 and not lab.capabilities.delivery,
     ),
 )

@@ -3,7 +3,7 @@
 import secrets
 
 from strongroom.lab.layout import MANAGERS, NODES
-from strongroom.lab.stage import BLUE, RED, SERVICES, TWITTER, Lab, Question, Service, Step
+from strongroom.lab.stage import BLUE, RED, SERVICES, TWITTER, Idea, Lab, Question, Service, Step
 
 _SIDES = {NODES[0]: "left", NODES[1]: "right"}
 
@@ -114,7 +114,8 @@ STEP = Step(
         choices=("all three", "only twitter's", "none"),
         answer="only twitter's",
         evidence=("node2 has received",),
-        explanation="""Managers send a secret only to the nodes whose services need it, and record
-        each delivery. A node cannot leak what it never had.""",
+        explanation="""Managers send a secret only to the nodes whose services need it. A node
+        cannot leak what it never had.""",
+        ideas=(Idea.LEAST_PRIVILEGE,),
     ),
 )

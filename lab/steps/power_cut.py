@@ -115,7 +115,7 @@ CUT_POWER = Step(
 START_LOCKED = Step(
     "The managers restart locked",
     """The data on disk cannot be decrypted without the unlock key. A locked manager serves only its
-    admin socket, which only root on its machine can use.""",
+    admin socket, which cannot be reached over the network.""",
     _start_locked,
     MANAGERS,
 )

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from strongroom.lab.layout import MANAGERS
 from strongroom.lab.shell import LabError
-from strongroom.lab.stage import Lab, Question, Step
+from strongroom.lab.stage import Idea, Lab, Question, Step
 from strongroom.lab.steps.failover import kill_manager
 from strongroom.lab.steps.majority import rotate_red
 
@@ -84,8 +84,9 @@ STEP = Step(
         choices=("at once", "when you give it a key", "never"),
         answer="when you give it a key",
         evidence=("managers that are ready",),
-        explanation="""A manager's data opens only with the unlock key, which you got when you
-        created the cluster. Keep it elsewhere, and a stolen disk is useless.""",
+        explanation="""The chain of keys begins with your unlock key, which no manager stores. Keep
+        it elsewhere, and a stolen disk is useless.""",
+        ideas=(Idea.ENCRYPTION,),
         can_be_shown=lambda _lab: True,
     ),
 )

@@ -12,7 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from strongroom.lab import page
-from strongroom.lab.capabilities import SWAP_WARNING
+from strongroom.lab.capabilities import NOT_ISOLATED, SWAP_WARNING
 from strongroom.lab.conductor import INTERRUPTED, explain_exit_code, lab_up
 from strongroom.lab.installation import format_command
 from strongroom.lab.layout import PYTHON, Layout
@@ -105,7 +105,7 @@ def set_stage(lab: Lab, task: Task) -> None:
         as_root = format_command(f"task {task.name}", as_root=True)
         raise LabError(f"{lab.capabilities.delivery}; try `{as_root}`")
     if lab.capabilities.isolation:
-        lab.narrator.say("Without root's rights all services run as you: they are not isolated.")
+        lab.narrator.say(NOT_ISOLATED)
     if lab.capabilities.allows_swap:
         lab.narrator.say(SWAP_WARNING)
     agent = (sys.executable, "-P", "-m", "strongroom.lab.tasks.copying_agent")

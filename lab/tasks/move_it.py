@@ -118,7 +118,7 @@ strongroom service create shop --secret shop-password
 rm shop/.env
 """,
     lesson="""The value is now encrypted in the managers' store, and is a file in memory on the
-    service's node. To read it as the service: `strongroom-agent exec --service shop -- cat
-    /run/secrets/shop-password`.""",
+    service's node. To list the service's files: `strongroom-agent exec --service shop -- ls
+    /run/secrets`.""",
     set_up=_set_up,
 )

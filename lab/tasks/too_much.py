@@ -39,10 +39,9 @@ TASK = Task(
     title="Keep red out of blue",
     difficulty=Difficulty.MEDIUM,
     minutes=10,
-    text="""Red and blue belong to two companies and run on one node. They are isolated from each
-    other, but somebody copied one line too many: the service red receives `blue-password`. Remove
-    red's access, then rotate the password: red may have copied it. Blue must have its password at
-    all times.""",
+    text="""Red and blue belong to two companies and run on one node. Somebody copied one line too
+    many: the service red receives `blue-password`. Remove red's access, then rotate the password:
+    red may have copied it. Blue must have its password at all times.""",
     steps=(
         Step(
             "remove red's access",
@@ -63,8 +62,8 @@ TASK = Task(
 strongroom service update red --secret-rm blue-password
 head -c 24 /dev/urandom | base64 -w0 | strongroom secret rotate blue-password
 """,
-    lesson="""Isolation does not help if a service is given the wrong secret. Remove the access
-    first and rotate second, so that red never sees the new value. Labels limit which operators may
+    lesson="""Red did not have to break in, because it was given the wrong secret. Remove the access
+    first and rotate second, so that red is not sent the new value. Labels limit which operators may
     give a secret to a service: `strongroom lab --scenario two-teams`.""",
     set_up=_set_up,
 )

@@ -20,7 +20,7 @@ _CLUTTER = {
     "a long path": r"(?<![\w/])(/[\w.-]+){3}|(/[\w.-]+){4}",
     "an id": r"\b[a-z0-9]{20,}\b",
     "an internal term": r"(?i)\b(incarnation|epoch|revision|quorum|learner|seal\w*|keyring|KEK|DEK"
-    r"|dispatcher|assignment|spec|engine|etcd member|raft|errno)\b",
+    r"|dispatcher|assignment|spec|engine|etcd member|(?<!replication by )raft|errno)\b",
 }
 
 
@@ -56,8 +56,14 @@ def take_tour(
 
 
 def split_steps(seen: str) -> list[str]:
-    """Return the screen of each step."""
+    """Return the screens of the steps."""
     return [screen for screen in re.split(r"\n(?=── )", seen) if re.match(r"── \d", screen)]
+
+
+def list_named_ideas(seen: str) -> set[str]:
+    """Return the ideas that the answers name."""
+    named = re.findall(r"\bIdeas?: (.*?)\.", " ".join(seen.split()))
+    return {idea for ideas in named for idea in ideas.split(", and ")}
 
 
 def list_commands(screen: str) -> list[tuple[str, str]]:

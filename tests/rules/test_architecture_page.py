@@ -5,7 +5,8 @@ import tomllib
 from pathlib import Path
 
 from strongroom.lab.scenarios import TOUR
-from tests.harness.pages import section
+from strongroom.lab.stage import Idea
+from tests.harness.pages import anchor, section
 from tests.rules.threat_rows import list_places
 from tests.systems.features.deletion import list_features, load_needs
 
@@ -48,8 +49,13 @@ def test_files_and_tests_of_the_trusted_base_exist(root: Path) -> None:
     assert [row for row in rows if not re.search(r"`tests/\S+::test_\w+` \|$", row)] == []
 
 
-def test_steps_that_the_five_ideas_name_are_those_of_the_tour(root: Path) -> None:
-    named = set(re.findall(r'step (\d+),\s+"([^"]+)"', (root / HOW_IT_WORKS).read_text()))
-    steps = {(str(number), step.title) for number, step in enumerate(TOUR.steps, start=1)}
-    assert len(named) >= 5
-    assert named - steps == set()
+def test_tour_names_each_idea_in_the_steps_that_the_page_gives_for_it(root: Path) -> None:
+    ideas = re.findall(r"(?m)^### (.*)", section(root, f"{HOW_IT_WORKS}#the-five-ideas"))
+    assert ideas == [idea[0].upper() + idea[1:] for idea in Idea]
+    for idea in Idea:
+        text = section(root, f"{HOW_IT_WORKS}#{anchor(idea)}")
+        assert re.findall(r'step (\d+),\s+"([^"]+)"', text) == [
+            (str(number), step.title)
+            for number, step in enumerate(TOUR.steps, start=1)
+            if idea in step.question.ideas
+        ]

@@ -22,11 +22,17 @@ from strongroom.lab.narrator import Narrator
 from strongroom.lab.probes.disk_search import needles, search
 from strongroom.lab.processes import identity_of
 from strongroom.lab.scenarios import SCENARIOS, TOUR
-from strongroom.lab.stage import SERVICES
+from strongroom.lab.stage import SERVICES, Idea
 from tests.harness.lab_place import PATIENCE_S, REPOSITORY, Place, finished, lab_place
 from tests.harness.other_systems import without_noswap
 from tests.harness.pages import section
-from tests.harness.tour import find_screen_faults, list_commands, split_steps, take_tour
+from tests.harness.tour import (
+    find_screen_faults,
+    list_commands,
+    list_named_ideas,
+    split_steps,
+    take_tour,
+)
 
 ALL_SHOWN, DIFFERS, UNUSABLE, NOT_SHOWN = 0, 1, 2, 3
 SHORT = ("--scenario", "hostile-app")
@@ -37,12 +43,13 @@ EVIDENCE = (
     r"--service blue .*No such file.* --reuid=24102 .*Permission denied .*--reuid=24101 .*=> 32 ",
     r"twitter-credential => node2: 200 .* red-password => node2: 403 ",
     r"store_record .* value \.{3}[0-9a-f]{60} .*red-password \S+ => \$ grep .*=> \S+decoy.txt$",
+    r"first (\w{8}) .*=> unlock key \1 .* root key \w{8} .* key 1 .* 3 secret .* does not open",
     r"secret rotate .*=> version 2 on .*answers 200 .*answers 401$",
     r"=> leader (m\d) \$ kill -9 \d+ # \1 .* rotate .*=> version 2 on .*=> leader (?!\1)m\d$",
     r"kill -9 .* secret rotate .*=> strongroom: error: no majority .* wc .*=> 32 ",
     r"=> locked \$ strongroom unlock .* unlocked .* secret rotate .*=> version 2 on ",
 )
-"""What each step of the tour shows, as `$ command => output` on one line."""
+"""What each screen of the tour's steps shows, as `$ command => output` on one line."""
 
 
 @pytest.fixture
@@ -167,7 +174,7 @@ def test_guided_tour_shows_everything_and_stays_up(place: Place) -> None:
     with take_tour(place.command(), guess="b") as (lab, seen):
         assert page_answers(seen) == 200
         told = [follow_tutorial(place, command) for command, _output in tutorial()]
-        _, _, _, neighbour, _, disks, rotation, *_ = split_steps(seen)
+        _, _, _, neighbour, _, disks, _, rotation, *_ = split_steps(seen)
         for command, output in [*list_commands(neighbour), *list_commands(disks)[1:]]:
             assert follow_tutorial(place, command).split() == output.split()
         private = place.layout.private
@@ -192,6 +199,7 @@ def test_guided_tour_shows_everything_and_stays_up(place: Place) -> None:
         "Answer",
     ] * len(TOUR.steps)
     assert "Right guesses: 5 of 10." in seen
+    assert list_named_ideas(seen) == set(Idea)
     assert "DIFFERS" not in seen
     assert "NOT SHOWN" not in seen
     with pytest.raises(ConnectionRefusedError):

@@ -1,0 +1,38 @@
+"""Without root, services can read each other's files, so no text may say that they cannot."""
+
+import pytest
+
+from strongroom.lab.capabilities import Capabilities, Means
+from strongroom.lab.scenarios import SCENARIOS, TOUR
+from strongroom.lab.stage import Lab
+from strongroom.lab.storage import Storage
+from strongroom.lab.tasks.debrief import load_debrief
+from strongroom.lab.tasks.registry import TASKS
+from tests.harness.lessons import find_isolation_claims
+
+WITH_ROOT = Capabilities(Means.KERNEL, delivery="", isolation="")
+WITHOUT_ROOT = Capabilities(Means.SHARED, delivery="", isolation="no right to mount")
+
+
+@pytest.mark.parametrize("engine", ["etcd", "sqlite"])
+@pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.name)
+def test_no_step_claims_isolation_without_root(scenario, engine) -> None:
+    steps = [*scenario.steps, *(step.sequel for step in scenario.steps if step.sequel)]
+    lab = Lab(None, WITHOUT_ROOT, None, None, None)
+    texts = [step.choose_text(WITHOUT_ROOT, Storage(engine)) for step in steps]
+    questions = [step.question for step in steps if step.question]
+    texts += [question.explanation for question in questions if question.can_be_shown(lab)]
+    assert [text for text in texts if find_isolation_claims(text)] == []
+
+
+def test_tour_claims_isolation_with_root() -> None:
+    texts = [step.choose_text(WITH_ROOT, Storage()) for step in TOUR.steps]
+    assert find_isolation_claims(" ".join(texts)) == ["sandbox"]
+
+
+@pytest.mark.parametrize("task", TASKS, ids=lambda task: task.name)
+def test_no_exercise_claims_isolation(task) -> None:
+    """An exercise has one text for all machines."""
+    texts = [task.text, task.lesson, *load_debrief(task.name).sections.values()]
+    texts += [text for step in task.steps for text in (step.text, *step.hints)]
+    assert [text for text in texts if find_isolation_claims(text)] == []
