@@ -74,6 +74,11 @@ class Tab:
         taken = self._call("Page.captureScreenshot", captureBeyondViewport=True, clip=area)
         return base64.b64decode(taken["data"])
 
+    def print_pdf(self, width_in: float, height_in: float) -> bytes:
+        """Return the page as it is printed on paper of this size."""
+        printed = self._call("Page.printToPDF", paperWidth=width_in, paperHeight=height_in)
+        return base64.b64decode(printed["data"])
+
     def barriers(self) -> list[str]:
         """Return what axe-core finds on the page that keeps people from using it."""
         self.evaluate(Path(axe_core_python.__file__).with_name("axe.min.js").read_text())

@@ -2,13 +2,8 @@
 
 import os
 import re
-import shutil
 import stat
-import subprocess
-import tempfile
 from collections.abc import Iterator
-from contextlib import suppress
-from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
@@ -16,90 +11,25 @@ import pytest
 from strongroom.lab.installation import STARTED_BY
 from strongroom.lab.scenarios import SCENARIOS, TOUR
 from strongroom.lab.tasks.registry import TASKS, task_named
-from tests.harness.installed import install_wheel
-from tests.harness.lab_place import PATIENCE_S, Place
-from tests.harness.ports import lab_ports
-from tests.harness.tour import find_screen_faults, take_tour
+from tests.harness.lab_account import ORDINARY, ROOT, Account, installed_lab, lab_account
+from tests.harness.tour import find_screen_faults
 
 pytestmark = pytest.mark.needs_root
 
 DONE, UNUSABLE, NOT_SHOWN = 0, 2, 3
-ROOT, ORDINARY = 0, 61_234
-LAB_EXTRA = ("detect-secrets", "requests", "certifi", "charset-normalizer", "urllib3")
 THREE_MANAGERS = "this needs three managers, and so etcd"
 
 
 @pytest.fixture(scope="module")
 def programs() -> Iterator[Path]:
-    with tempfile.TemporaryDirectory(prefix="sr-wheel-") as place:
-        Path(place).chmod(0o755)
-        found = install_wheel(Path(place), LAB_EXTRA)
-        try:
-            subprocess.run([found / "python", "-c", ""], user=ORDINARY, cwd="/", check=True)
-        except (PermissionError, subprocess.CalledProcessError):
-            pytest.skip("an ordinary account cannot run this Python")
+    with installed_lab() as found:
         yield found
-
-
-def list_shared_memory() -> set[Path]:
-    """Return what the ordinary account has in /dev/shm, where other tests' files come and go."""
-    found = set()
-    for entry in Path("/dev/shm").iterdir():
-        with suppress(FileNotFoundError):
-            if entry.lstat().st_uid == ORDINARY:
-                found.add(entry)
-    return found
-
-
-@dataclass(frozen=True)
-class Account:
-    """Somebody with an empty home, whose PATH has the installation and no etcd."""
-
-    uid: int
-    place: Place
-    programs: Path
-    memory_before: set[Path] = field(default_factory=list_shared_memory)
-    """What an interrupted run left on this machine."""
-
-    @property
-    def home(self) -> Path:
-        return self.place.root
-
-    def lab(self, *words: str, typed: str = "", **env: str) -> "subprocess.CompletedProcess[str]":
-        where = ["--runtime", str(self.place.layout.runtime), "--port", str(self.place.port)]
-        return subprocess.run(
-            [self.programs / "strongroom", "lab", *where, *words],
-            env={"HOME": str(self.home), "PATH": f"{self.home / 'bin'}:{self.programs}", **env},
-            cwd=self.home,
-            user=self.uid,
-            group=self.uid,
-            extra_groups=(),
-            input=typed,
-            capture_output=True,
-            text=True,
-            timeout=PATIENCE_S,
-            check=False,
-        )
-
-    def left_behind(self) -> list[str]:
-        """Return all but the logs that a finished lab has left."""
-        state = self.home / ".local/state/strongroom-lab"
-        files = {one.name for one in state.iterdir()} - {"logs", ".strongroom-lab"}
-        memory = list_shared_memory() - self.memory_before
-        return [*self.place.left_behind(), *files, *map(str, memory)]
 
 
 @pytest.fixture
 def account(request: pytest.FixtureRequest, programs: Path) -> Iterator[Account]:
-    uid = getattr(request, "param", ORDINARY)
-    with tempfile.TemporaryDirectory(prefix="sr-lab-") as home:
-        Path(home).chmod(0o711)
-        os.chown(home, uid, uid)
-        # The lab looks for these on the caller's PATH; the system's directories may hold an etcd.
-        (Path(home) / "bin").mkdir()
-        for name in ("unshare", "setpriv", "mount", "umount", "true"):
-            (Path(home) / "bin" / name).symlink_to(shutil.which(name))
-        yield Account(uid, Place(Path(home), lab_ports()), programs)
+    with lab_account(getattr(request, "param", ORDINARY), programs) as made:
+        yield made
 
 
 def not_shown(output: str) -> set[str]:
@@ -133,15 +63,7 @@ def test_tour_runs_for_an_ordinary_account_whose_etcd_is_refused(account: Accoun
 
 @pytest.mark.long
 def test_tour_fits_the_screen_and_answers_only_what_it_showed(account: Account) -> None:
-    where = ["--runtime", str(account.place.layout.runtime), "--port", str(account.place.port)]
-    with take_tour(
-        [account.programs / "strongroom", "lab", *where],
-        guess="",
-        env={"HOME": str(account.home), "PATH": str(account.home / "bin")},
-        cwd=account.home,
-        user=account.uid,
-        group=account.uid,
-    ) as (lab, seen):
+    with account.take_tour() as (lab, seen):
         assert find_screen_faults(seen) == [], seen
     assert lab.returncode == NOT_SHOWN, seen
     assert [seen.count(f"\n{word}") for word in ("Your guess", "Answer", "No answer")] == [6, 6, 4]

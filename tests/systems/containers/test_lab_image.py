@@ -14,8 +14,9 @@ from typing import Any
 import pytest
 import yaml
 
-from strongroom.lab.tasks.registry import TASKS, task_named
+from strongroom.lab.tasks.registry import task_named
 from tests.harness.dev import Terminal, User
+from tests.harness.lessons import FIVE_IDEAS, LEAKS, list_exercises, read_plan
 from tests.processes.e2e.how_to_pages import ROOT, commands_of
 
 PATIENCE_S = 600
@@ -63,7 +64,7 @@ nsenter --net=/run/netns/room ip address add {OTHER_MACHINE}/24 dev eth0
 nsenter --net=/run/netns/room ip link set eth0 up
 """
 JOIN = re.compile(r"(strongroom lab class join \S+ \S+) NAME")
-BUILD, SAVE, LOAD, _, START_BOARD, RUN_LESSON, COMPOSE_LESSON = commands_of("teach-a-class")
+BUILD, SAVE, LOAD, CHECK, _, START_BOARD, RUN_LESSON, COMPOSE_LESSON = commands_of("teach-a-class")
 COMPOSE_CLASS = COMPOSE_LESSON.replace("lesson", "class")
 UNPRIVILEGED = ("Uid:\t64020", "CapBnd:\t0000000000000000", "NoNewPrivs:\t1")
 """Lines of a process's status."""
@@ -320,18 +321,16 @@ def test_lesson_without_its_options_can_gain_privileges() -> None:
     assert [line in bare for line in UNPRIVILEGED] == [True, False, False]
 
 
-def test_whole_lesson_runs_from_the_image_file(tmp_path, join, monkeypatch) -> None:
-    page = (ROOT / "docs/how-to/teach-a-class.md").read_text()
-    plan = "".join(re.findall(r"^\| \d+-\d+ .*$", page, re.MULTILINE))
-    tasks = [task.name for task in TASKS if f"`{task.name}`" in plan]
-    assert set(tasks) == set(re.findall(r"`([\w-]+)`", plan))
-    (scenario,) = re.findall(r"`(strongroom lab --scenario \S+)`", plan)
+def test_both_lessons_run_from_the_image_file(tmp_path, join, monkeypatch) -> None:
+    tasks = dict.fromkeys([*list_exercises(FIVE_IDEAS), *list_exercises(LEAKS)])
+    (scenario,) = re.findall(r"`(strongroom lab --scenario \S+)`", read_plan(LEAKS))
 
     monkeypatch.setitem(ENVIRONMENT, "STRONGROOM_DIRECTORY", "../../tmp")  # outside the clone
     run(*SAVE.split())
     run("docker", "image", "rm", "strongroom-lesson")
     run(*LOAD.split())
     run("on-host", "rm", "lesson.tar")
+    assert "What was observed" in run(*CHECK.split())
     with open_terminal(tmp_path, RUN_LESSON) as student:
         student.read_until("lab$ ", PROMPT_PATIENCE_S)
         enter(student, join, "lab$ ")

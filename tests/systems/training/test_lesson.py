@@ -1,0 +1,89 @@
+"""The lesson on the five ideas, with the means of a student's container: etcd, but no root.
+
+tests/systems/containers/test_lab_image.py types both lessons in the container itself.
+"""
+
+import re
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from strongroom.lab.stage import Idea
+from strongroom.lab.tasks.registry import task_named
+from tests.harness.chromium import chromium_tab
+from tests.harness.etcd_cluster import need_etcd
+from tests.harness.lab_account import ORDINARY, Account, installed_lab, lab_account
+from tests.harness.lessons import FIVE_IDEAS, HANDOUT, find_isolation_claims, list_exercises
+from tests.harness.tour import find_screen_faults, list_named_ideas, split_steps
+from tests.processes.e2e.how_to_pages import commands_of
+
+DONE, NOT_SHOWN = 0, 3
+
+
+@pytest.fixture(scope="module")
+def programs() -> Iterator[Path]:
+    with installed_lab() as found:
+        yield found
+
+
+@pytest.fixture
+def student(programs: Path) -> Iterator[Account]:
+    with lab_account(ORDINARY, programs) as account:
+        shutil.copy(need_etcd(), account.home / "bin" / "etcd")
+        yield account
+
+
+@pytest.mark.needs_root
+def test_check_of_the_day_before_ends_with_four_rows_that_say_ok(student: Account) -> None:
+    _load, check = commands_of("teach-a-class#the-students-check")
+    done = student.lab(*check.partition(" strongroom lab ")[2].split())
+    assert done.returncode == DONE, done.stdout + done.stderr
+    table = done.stdout.partition("What was observed")[2]
+    assert len(re.findall(r"(?m)  \d+ OK$", table)) == 4, table
+
+
+@pytest.mark.needs_root
+def test_tour_without_root_names_the_ideas_and_claims_no_isolation(student: Account) -> None:
+    with student.take_tour() as (lab, seen):
+        assert find_screen_faults(seen) == [], seen
+    assert lab.returncode == NOT_SHOWN, seen
+    assert list_named_ideas(seen) == set(Idea)
+    unanswered = [screen.split()[1] for screen in split_steps(seen) if "No answer" in screen]
+    assert unanswered == ["4"]
+    shown = re.sub(r"(?m)^  NOT SHOWN .*\n(?: {12}.*\n)*", "", "\n".join(split_steps(seen)))
+    assert find_isolation_claims(shown) == []
+
+
+@pytest.mark.needs_root
+@pytest.mark.parametrize("name", list_exercises(FIVE_IDEAS))
+def test_student_solves_the_exercise_and_is_told_of_no_isolation(student, name) -> None:
+    done = student.lab("task", name, typed=f"check\n{task_named(name).solution}")
+    assert done.returncode == DONE, done.stdout + done.stderr
+    assert done.stdout.count("Not solved yet") == 1
+    assert "services are not isolated" in done.stdout
+    assert find_isolation_claims(done.stdout) == []
+
+
+@pytest.mark.needs_root
+def test_command_after_move_it_works_whatever_the_file_is_called(student: Account) -> None:
+    (command,) = re.findall(r"`(.*?)`", " ".join(task_named("move-it").lesson.split()))
+    script = f"""
+        strongroom secret import shop/.env
+        strongroom service create shop --secret source=shop-password,target=login
+        rm shop/.env
+        {command} && echo it works
+    """
+    done = student.lab("task", "move-it", typed=script)
+    assert done.returncode == DONE, done.stdout + done.stderr
+    assert "\nlogin\nit works\n" in done.stdout, done.stderr
+
+
+def test_handout_prints_on_two_pages_of_a4_and_of_letter(tmp_path: Path) -> None:
+    with chromium_tab(tmp_path / "profile") as tab:
+        tab.open(HANDOUT.as_uri())
+        tab.wait_for("document.readyState === 'complete' && document.images[0]?.naturalWidth > 0")
+        for paper in ((8.27, 11.69), (8.5, 11)):
+            assert len(re.findall(rb"/Type /Page\b", tab.print_pdf(*paper))) == 2, paper
+        assert (tab.errors, tab.barriers()) == ([], [])
