@@ -10,8 +10,8 @@ BOARD_PORT = 8000
 TASK_WORDS = {
     "check": "say what is still missing; exit code 0 if nothing is",
     "hint": "show the next hint",
-    "solution": "show the commands that solve the task",
-    "text": "show the task's text again",
+    "solution": "show the commands that solve the exercise",
+    "text": "show the exercise's text again",
 }
 """What the learner types in the task's shell, or as a flag in a second terminal."""
 
@@ -22,11 +22,11 @@ examples:
   strongroom lab --scenario locked           run one of them
   strongroom lab --scenario locked --auto    without waiting; fails if anything differs
   strongroom lab shell red                   in a second terminal: be the attacker
-  strongroom lab task --list                 list the tasks that you can solve
+  strongroom lab task --list                 list the exercises that you can solve
 
 In a checkout, `make lab ARGS="..."` takes the same arguments.
 
-exit codes: 0 everything was shown as described, 1 something differs or the task is not solved,
+exit codes: 0 everything was shown as described, 1 something differs or the exercise is not solved,
 2 wrong usage or the lab cannot start, 3 something cannot be shown on this machine,
 130 interrupted; make shows them, as in `Error 1`, and itself exits with 2; but a scenario whose
 steps are only not shown ends `make lab` with 0, unless the variable CI is set
@@ -58,7 +58,7 @@ def add_arguments(parser: Parser) -> None:
     shell = verbs.add_parser("shell", help="open a shell as a service of the running lab")
     shell.add_argument("service", metavar="SERVICE", help="red, blue or twitter")
     _add_place_flags(shell)
-    task = verbs.add_parser("task", help="set up a task for you, and check your solution")
+    task = verbs.add_parser("task", help="set up an exercise for you, and check your solution")
     _add_task_flags(task)
     _add_class_verbs(
         verbs.add_parser("class", help="join a class; for trainers: its board, results, CTFd")
@@ -96,8 +96,8 @@ def _add_cluster_flags(parser: Parser) -> None:
         "--page",
         action=BooleanOptionalAction,
         default=SUPPRESS,
-        help="serve a live picture of the cluster for a browser, in a task with its text and hints "
-        "(default: only if the output is a terminal)",
+        help="serve a live picture of the cluster for a browser, in an exercise with its text "
+        "and hints (default: only if the output is a terminal)",
     )
 
 
@@ -127,9 +127,9 @@ def _add_place_flags(parser: Parser) -> None:
 
 
 def _add_task_flags(task: Parser) -> None:
-    task.add_argument("task", nargs="?", metavar="NAME", help="the task to set up")
+    task.add_argument("task", nargs="?", metavar="NAME", help="the exercise to set up")
     words = task.add_mutually_exclusive_group()
-    words.add_argument("--list", action="store_true", dest="list_tasks", help="list the tasks")
+    words.add_argument("--list", action="store_true", dest="list_tasks", help="list the exercises")
     for word, summary in TASK_WORDS.items():
         words.add_argument(f"--{word}", action="store_const", const=word, dest="word", help=summary)
     task.add_argument(
@@ -160,7 +160,7 @@ def _add_class_verbs(parser: Parser) -> None:
         "add", help="add students, and print the line to put on each student's machine"
     )
     add.add_argument("names", nargs="+", metavar="NAME", help="a student's name")
-    board = verbs.add_parser("board", help="show who solved which task, and who is stuck")
+    board = verbs.add_parser("board", help="show who solved which exercise, and who is stuck")
     board.add_argument(
         "results",
         nargs="*",
@@ -192,7 +192,7 @@ def _add_class_verbs(parser: Parser) -> None:
         action=BooleanOptionalAction,
         help="whether students who joined may read solutions (default: as before, at first yes)",
     )
-    ctfd = verbs.add_parser("ctfd", help="write the tasks as CSV for CTFd 3.7.1 or later")
+    ctfd = verbs.add_parser("ctfd", help="write the exercises as CSV for CTFd 3.7.1 or later")
     ctfd.add_argument(
         "output",
         type=Path,

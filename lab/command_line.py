@@ -81,14 +81,14 @@ def _run(arguments: argparse.Namespace, layout: Layout) -> int:
 def _join(arguments: argparse.Namespace, layout: Layout) -> int:
     file = (arguments.student or (layout.repository or Path()) / "student.key").resolve()
     if "LAB" in os.environ and file.is_relative_to(os.environ["LAB"]):
-        raise LabError("this directory ends with the task; type `exit`, and join then")
+        raise LabError("this directory ends with the exercise; type `exit`, and join then")
     name = " ".join(arguments.name)
     if replaced := membership.join(file, arguments.address, arguments.code, name):
         sys.stdout.write(
             f"{file} had the key of {replaced}, whose results stay under that name; join as "
             f"{replaced} to go back. Students who share a machine each need `--student FILE`.\n"
         )
-    told = f"You are in the class as {name}. Start a task with `strongroom lab task NAME`"
+    told = f"You are in the class as {name}. Start an exercise with `strongroom lab task NAME`"
     place = "" if layout.repository or arguments.student else ", in this directory"
     sys.stdout.write(f"{adapt_commands(told)}{place}.\n")
     return 0
@@ -109,7 +109,7 @@ def _task(arguments: argparse.Namespace, layout: Layout) -> int:
     if arguments.word:
         return verdict.answer(layout, arguments.word, arguments.task, student)
     if arguments.task is None:
-        raise LabError("name a task; `strongroom lab task --list` lists them")
+        raise LabError("name an exercise; `strongroom lab task --list` lists them")
     task, storage = task_named(arguments.task), choose_storage(arguments.engine, layout.repository)
     return desk.run(task, layout, storage, student, shows=_shows(arguments))
 

@@ -5,7 +5,7 @@ cat <<'TEXT'
 Strongroom's lab. Type one of these:
 
   strongroom lab                 the tour; Enter continues
-  strongroom lab task --list     the tasks; start one with `strongroom lab task NAME`
+  strongroom lab task --list     the exercises; start one with `strongroom lab task NAME`
   strongroom dev                 an empty cluster to try commands on
   strongroom lab class join ...  in a class: the line that your trainer shows
 

@@ -18,7 +18,7 @@ def _loot(lab: Lab) -> Path:
 
 def _copy_disk(lab: Lab) -> None:
     if lab.capabilities.delivery:
-        lab.narrator.not_shown("a worker to steal", lab.capabilities.delivery)
+        lab.narrator.not_shown("a node to steal", lab.capabilities.delivery)
         return
     source, loot = lab.layout.node_data(_NODE), _loot(lab)
     lab.narrator.command(["cp", "-a", str(source), str(loot)])

@@ -69,15 +69,17 @@ def run(task: Task, layout: Layout, storage: Storage, student: Path | None, *, s
             set_up(lab, task, student)
             learner.report(layout)
             verdict.tell(layout)
-            page.announce(lab, address, "This task with its hints and a Check button")
+            page.announce(lab, address, "This exercise with its hints and a Check button")
             _work(lab)
             code = _judge(layout, task, student)
             learner.report(layout, "left")
     except KeyboardInterrupt:
         return INTERRUPTED
     if code != verdict.SOLVED:
-        narrator.say(f"You left the task unsolved. `strongroom lab task {task.name}` restarts it.")
-    return explain_exit_code(narrator, code, "the task is not solved")
+        narrator.say(
+            f"You left the exercise unsolved. `strongroom lab task {task.name}` restarts it."
+        )
+    return explain_exit_code(narrator, code, "the exercise is not solved")
 
 
 def _start_page(lab: Lab) -> str:

@@ -69,7 +69,9 @@ def _judge(lab: Lab, step: Step, facts: Facts) -> tuple[list[str], bool]:
         except LabError as error:
             reason = f"the cluster does not respond: {error}"
         except OSError as error:
-            reason = f"a part of the task is gone ({error}); leave with `exit` and start it again"
+            reason = (
+                f"a part of the exercise is gone ({error}); leave with `exit` and start it again"
+            )
     return [reason], False
 
 

@@ -68,11 +68,11 @@ class Memory:
             if leftovers.is_up(layout):
                 return cls(**json.loads(_file(layout).read_text()))
         except PermissionError:
-            raise LabError("the task was started as root: use sudo") from None
+            raise LabError("the exercise was started as root: use sudo") from None
         except FileNotFoundError:
             pass
         raise LabError(
-            "no task is running; start one with `strongroom lab task NAME`. If you started one "
+            "no exercise is running; start one with `strongroom lab task NAME`. If you started one "
             "with `--directory DIR` or `--runtime`, run `. DIR/env` first"
         )
 

@@ -84,7 +84,7 @@ def judge_standing(name: str, heard: Heard, planned_minutes: int, now_s: float) 
     failed = progress.failed_checks - progress.earlier_failed_checks
     reasons = (
         (progress.wants_help, "asks for help"),
-        (progress.state == "left", "left the task unsolved"),
+        (progress.state == "left", "left the exercise unsolved"),
         (failed >= FAILED_CHECKS, f"{failed} failed checks"),
         (minutes > planned_minutes, f"over the planned {planned_minutes} minutes"),
     )

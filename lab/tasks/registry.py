@@ -57,4 +57,4 @@ def task_named(name: str) -> Task:
         if task.name == name:
             return task
     names = ", ".join(task.name for task in TASKS)
-    raise LabError(f"there is no task {name!r}; there are {names}")
+    raise LabError(f"there is no exercise {name!r}; there are {names}")

@@ -32,7 +32,7 @@ def _judge_store(lab: Lab, facts: Facts) -> Iterator[str]:
         yield f"{name} is not serving requests"
         return
     if lab.status()["cluster_id"] != facts["cluster"]:
-        yield "this is not the cluster that was lost; leave with `exit` and start the task again"
+        yield "this is not the cluster that was lost; type `exit`, and start the exercise again"
         return
     for kind in _KINDS:
         for name in sorted(set(facts[kind]) - set(outcomes.list_names(lab, kind))):

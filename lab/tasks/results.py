@@ -135,7 +135,9 @@ class Class:
         if not is_student(self, name, report.proof):
             raise LabError("your key is not of this class; join it with `class join`")
         if progress.task not in _MINUTES:
-            raise LabError("the board does not know this task; use the same release as the trainer")
+            raise LabError(
+                "the board does not know this exercise; use the same release as the trainer"
+            )
         is_open = progress.task not in self.solved.get(name, {})
         read = self.read_solution.setdefault(name, [])
         if progress.has_read_solution and is_open and progress.task not in read:
@@ -173,9 +175,9 @@ class Class:
         flag, _, rest = line.strip().partition(" ")
         task, _, name = rest.partition(" ")
         if name not in self.students or task not in _MINUTES:
-            raise LabError("the line does not name a student and a task of this class")
+            raise LabError("the line does not name a student and an exercise of this class")
         if not hmac.compare_digest(flag.encode(), self.student(name).flag(task).encode()):
-            raise LabError("the flag does not belong to this student")
+            raise LabError("the proof does not belong to this student")
         now = datetime.now(UTC).isoformat(timespec="seconds")
         self.solved.setdefault(name, {}).setdefault(task, now)
         return name, task

@@ -178,4 +178,4 @@ if __name__ == "__main__":
     try:
         sys.exit(main(sys.argv[1:]))
     except FileNotFoundError:
-        sys.exit("this task has no shop to run")
+        sys.exit("this exercise has no shop to run")

@@ -25,7 +25,7 @@ def _judge_password(lab: Lab, _facts: Facts) -> Iterator[str]:
     file = lab.mount_of(BLUE) / BLUE.target
     password = file.read_bytes().strip() if file.is_file() else b""
     if "Traceback" in (lab.layout.logs / f"{BLUE.name}.log").read_text():
-        yield f"{BLUE.name} crashed without its password; type `exit`, and start the task again"
+        yield f"{BLUE.name} crashed without its password; type `exit`, and start the exercise again"
     elif not password:
         yield f"{BLUE.name} has no password"
     else:

@@ -147,7 +147,7 @@ def answer(layout: Layout, word: str, name: str | None, student: Path | None) ->
     """
     running = Memory.load(layout).task
     if name not in {None, running}:
-        raise LabError(f"the running task is {running}, not {name}")
+        raise LabError(f"the running exercise is {running}, not {name}")
     code = WORDS[word](layout)
     if word == "check" and code == SOLVED:
         _tell_result(Memory.load(layout), student)
@@ -161,7 +161,7 @@ def _tell_result(memory: Memory, student: Path | None) -> None:
     if memory.board_error:
         Narrator().say(
             f"The trainer does not have it yet: {memory.board_error}. It is sent again with your "
-            "next `check`, also in another task."
+            "next `check`, also in another exercise."
         )
     elif learner.find_membership(memory):
         Narrator().say("It is on the trainer's board; you need not hand it in.")

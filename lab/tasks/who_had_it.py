@@ -34,7 +34,7 @@ def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
     if had - found:
         yield f"secrets that {_NODE} had but that are missing from `found`: {len(had - found)}"
     if found - had:
-        yield f"names in `found` never sent to {_NODE} before the task: {len(found - had)}"
+        yield f"names in `found` never sent to {_NODE} before the exercise: {len(found - had)}"
 
 
 TASK = Task(

@@ -39,7 +39,7 @@ def _reports(lab: Lab) -> Path:
 def _set_up(lab: Lab) -> Facts:
     if find_spec("detect_secrets") is None:
         raise LabError(
-            "this task needs the scanner of the extra `lab`; install it with "
+            "this exercise needs the scanner of the extra `lab`; install it with "
             f"`{sys.executable} -m pip install 'detect-secrets==1.5.*'`"
         )
     _reports(lab).touch()

@@ -272,7 +272,7 @@ def test_under_make_commands_are_named_as_make_takes_them(place: Place) -> None:
     done = finished(["env", f"{STARTED_BY}=make", *place.command("task", "leaked-password")])
     assert done.returncode == 1
     assert '`make lab ARGS="task leaked-password"`' in done.stdout
-    assert "the task is not solved; make prints it as `Error 1`" in done.stdout
+    assert "the exercise is not solved; make prints it as `Error 1`" in done.stdout
     assert f"{STARTED_BY}=make" in (REPOSITORY / "Makefile").read_text()
 
 

@@ -286,7 +286,7 @@ WALKS = (
         (SOLUTION, SOLVED),
         (
             "strongroom service update invoice --secret-add map-token; echo map-token >> found",
-            "never sent to node2 before the task: 1",
+            "never sent to node2 before the exercise: 1",
         ),
     ),
     walk(

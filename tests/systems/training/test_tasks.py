@@ -246,6 +246,6 @@ def test_words_need_a_task_that_is_up_and_a_name_that_exists(place: Place) -> No
     stranger = finished(place.command("task", "nonsense"))
     nameless = finished(place.command("task"))
     assert {one.returncode for one in (down, stranger, nameless)} == {UNUSABLE}
-    assert "no task is running; start one with `strongroom lab task NAME`" in down.stderr
-    assert f"there is no task 'nonsense'; there are {TASKS[0].name}, " in stranger.stderr
-    assert "name a task; `strongroom lab task --list` lists them" in nameless.stderr
+    assert "no exercise is running; start one with `strongroom lab task NAME`" in down.stderr
+    assert f"there is no exercise 'nonsense'; there are {TASKS[0].name}, " in stranger.stderr
+    assert "name an exercise; `strongroom lab task --list` lists them" in nameless.stderr

@@ -122,7 +122,7 @@ def test_who_is_stuck_comes_first_with_the_reason() -> None:
         ("waving", "asks for help"),
         ("silent", "over the planned 10 minutes"),
         ("failing", "3 failed checks"),
-        ("gone", "left the task unsolved"),
+        ("gone", "left the exercise unsolved"),
         *((name, "") for name in ("absent", "busy", "done")),
     ]
     out = io.StringIO()

@@ -45,7 +45,7 @@ def test_result_counts_once_and_for_its_student_and_task_only(group: Class, tmp_
         with pytest.raises(LabError, match="does not belong to this student"):
             group.accept(forged)
     for strange in ("", "x", f"{flag} rotate", f"{flag} nonsense alice", f"{flag} rotate eve"):
-        with pytest.raises(LabError, match="does not name a student and a task"):
+        with pytest.raises(LabError, match="does not name a student and an exercise"):
             group.accept(strange)
     assert group.solved == {}
     assert group.accept(f"{line}\n") == ("alice", "rotate")
@@ -117,7 +117,10 @@ def test_page_refuses_what_proves_nothing(group: Class, tmp_path: Path, line: st
     browser = Browser(board.application(file), "trainer:8000")
     refused = browser.send("POST", "/hand-in", b"line=" + line.encode(errors="surrogateescape"))
     assert refused.status == 400
-    assert "Not recorded: the line does not name a student and a task of this class" in refused.text
+    assert (
+        "Not recorded: the line does not name a student and an exercise of this class"
+        in refused.text
+    )
     assert Class.load(file) == group
 
 
