@@ -16,7 +16,8 @@ import structlog
 from strongroom.cluster.control.duties.reconcile_loop import RecordClocks
 from strongroom.cluster.control.policy import Action
 from strongroom.cluster.control.rules.placement.damage import check_sessions_possible
-from strongroom.cluster.control.rules.rollouts.progress import due_s, newest_s, rollback_steps, step
+from strongroom.cluster.control.rules.rollouts import rollbacks
+from strongroom.cluster.control.rules.rollouts.progress import due_s, newest_s, step
 from strongroom.cluster.control.rules.rollouts.rollouts import Facts, facts_of
 from strongroom.cluster.control.rules.rollouts.windows import Changed, RolloutWindow
 from strongroom.cluster.control.rules.services.attachments import describe_attachments
@@ -175,7 +176,7 @@ class RolloutDuty:
     ) -> None:
         """Begin the rollback of a rollout; if it cannot be rolled back, pause it."""
         try:
-            steps = rollback_steps(view, stored, after.reason, now_s)
+            steps = rollbacks.begin(view, stored, after.reason, now_s)
             detail = f"{after.name} rolled back"
             if attachments := describe_attachments(steps):
                 detail += f"; {attachments}"

@@ -289,7 +289,7 @@ MUTANTS: Final = (
         "a rollout that goes back leaves the failed version primary",
         (
             (
-                "cluster/control/rules/rollouts/progress.py",
+                "cluster/control/rules/rollouts/rollbacks.py",
                 "[Replace(stored, after), *_restore_version(view, rollout, now_s, request_id)]",
                 "[Replace(stored, after)]",
             ),

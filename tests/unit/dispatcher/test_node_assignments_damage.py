@@ -9,7 +9,7 @@ from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.rules.delivery.delivery import DAMAGED
-from strongroom.cluster.control.rules.rollouts.progress import rollback_steps
+from strongroom.cluster.control.rules.rollouts import rollbacks
 from strongroom.cluster.dispatcher import unacknowledged
 from strongroom.cluster.manager.damage import damage_findings
 from strongroom.cluster.protocol import wire
@@ -161,7 +161,7 @@ async def test_no_rollback_makes_a_damaged_value_primary(lab: DispatchLab, node_
         await lab.versions.rollback(lab.context(), "red", Rollback())
     (rollout,) = (one for one in lab.view.rollouts.values() if one.record.before_version == 1)
     with pytest.raises(Conflict, match="version 1 of secret 'red' is damaged"):
-        rollback_steps(lab.view, rollout, "failed", lab.clock.now_s())
+        rollbacks.begin(lab.view, rollout, "failed", lab.clock.now_s())
     assert lab.view.secret_by_name("red").record.primary.number == 2
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.api.bodies import convert_body
-from strongroom.cluster.control.rules.rollouts.progress import rollback_steps
+from strongroom.cluster.control.rules.rollouts import rollbacks
 from strongroom.cluster.protocol.api.service_specs import ServiceDraft
 from strongroom.cluster.protocol.api.services import ServiceIdsChange
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, PermissionDenied
@@ -78,7 +78,7 @@ async def test_no_way_back_leads_to_an_account_that_was_taken_away(lab: ControlL
     await lab.services.update(lab.context(ADMIN), "web", web(account="", update={"canary": 1}))
     (rollout,) = (one for one in lab.view.rollouts.values() if one.record.held_specs)
     assert rollout.record.held_specs[0].spec.account == "postgres"
-    service = rollback_steps(lab.view, rollout, "it failed", 0.0)[-1]
+    service = rollbacks.begin(lab.view, rollout, "it failed", 0.0)[-1]
     assert isinstance(service, Replace)
     assert isinstance(service.record, ServiceRecord)
     assert service.record.spec.account == ""

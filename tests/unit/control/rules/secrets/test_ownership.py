@@ -9,7 +9,7 @@ import pytest
 from strongroom.cluster.control.operations.rollouts import RolloutActions, RolloutStatus
 from strongroom.cluster.control.operations.teams import Teams
 from strongroom.cluster.control.policy import Principal, Role
-from strongroom.cluster.control.rules.rollouts import progress
+from strongroom.cluster.control.rules.rollouts import rollbacks
 from strongroom.cluster.control.rules.rotations import rotation
 from strongroom.cluster.control.rules.secrets.ownership import Ownership
 from strongroom.cluster.hook.contract import HookAction
@@ -209,7 +209,7 @@ async def test_only_an_operator_rolls_back_to_an_exposed_version(shared):
 
 
 @pytest.mark.control(
-    "T-151", without="cluster/control/rules/rollouts/progress.py::_restores_exposed"
+    "T-151", without="cluster/control/rules/rollouts/rollbacks.py::_restores_exposed"
 )
 async def test_without_the_check_the_stolen_value_returns(shared, monkeypatch):
     await shared.set_up(health=CHECK, update=ROLLS_BACK)
@@ -217,7 +217,7 @@ async def test_without_the_check_the_stolen_value_returns(shared, monkeypatch):
     await expose(shared.lab)
     await shared.rotate()
     assert shared.has()[0] == 2
-    monkeypatch.setattr(progress, "_restores_exposed", lambda *_: False)
+    monkeypatch.setattr(rollbacks, "_restores_exposed", lambda *_: False)
     await RolloutActions(shared.lab.requests).resume(shared.lab.context(), shared.rollout)
     await shared.run()
     assert shared.has()[0] == 1

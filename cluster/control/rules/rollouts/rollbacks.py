@@ -1,0 +1,153 @@
+"""The writes that take a failed change back. Pure.
+
+When a rollout fails, some tasks already have the wrong version or spec, and the store still names
+it as the current one. So the transaction that begins a rollback also restores the previous version
+or spec; `progress` then brings that to the tasks.
+
+The failed version is retired, so it is never issued again automatically. Its value is kept, and an
+operator can still make it primary. Only an operator rolls back to an exposed version.
+"""
+
+import msgspec
+
+from strongroom.cluster.control.rules.rollouts import progress, rollouts
+from strongroom.cluster.control.rules.rotations.retention import retire_unneeded, value_removals
+from strongroom.cluster.control.rules.rotations.revocations import with_primary_replaced
+from strongroom.cluster.control.rules.secrets.ownership import is_exposed
+from strongroom.cluster.control.rules.secrets.versions import made_primary, rollback_target
+from strongroom.cluster.control.rules.services.specs import check_usable
+from strongroom.cluster.control.rules.services.user_ids import restored_spec
+from strongroom.cluster.protocol.errors import Conflict, InvariantViolation, VersionNotFound
+from strongroom.cluster.protocol.ids import SecretId, VersionNumber
+from strongroom.cluster.store.records import deliveries
+from strongroom.cluster.store.records.services import (
+    ServiceSpec,
+)
+from strongroom.cluster.store.steps import Replace, Step
+from strongroom.cluster.store.view import Stored, View
+
+
+def begin(
+    view: View,
+    stored: Stored[deliveries.RolloutRecord],
+    reason: str,
+    now_s: float,
+    request_id: str = "",
+) -> list[Step]:
+    """Return the writes that begin the rollback of an open rollout, and restore its old state.
+
+    `request_id`: that of the operator's request, or "" if the policy rolls back by itself. Raises
+    Conflict if the previous state cannot be restored, and InvalidReference if the previous spec
+    refers to a removed secret.
+    """
+    rollout = stored.record
+    if not progress.can_go_back(rollout):
+        raise Conflict(progress.NOTHING_BEFORE)
+    if not request_id and _restores_exposed(view, rollout):
+        raise Conflict("that would return to a version that an evicted node had")
+    after = progress.begin_rollback(rollout, reason, now_s)
+    if rollout.what is deliveries.RolloutKind.ROTATE:
+        return [Replace(stored, after), *_restore_version(view, rollout, now_s, request_id)]
+    return _restore_spec(view, stored, after, now_s, request_id)
+
+
+def _restores_exposed(view: View, rollout: deliveries.RolloutRecord) -> bool:
+    """Return whether a rollback would give tasks an exposed version that the change took away."""
+    if rollout.what is deliveries.RolloutKind.ROTATE:
+        secret = view.secrets.get(rollout.secret_id or "")
+        return secret is not None and is_exposed(secret.record, rollout.before_version)
+    service = view.services.get(rollout.service_id or "")
+    if service is None:
+        return False
+    return bool(
+        _list_exposed_versions(view, spec_before(rollout))
+        - _list_exposed_versions(view, service.record.spec)
+    )
+
+
+def _list_exposed_versions(
+    view: View, spec: ServiceSpec
+) -> set[tuple[SecretId, VersionNumber | None]]:
+    """Return the exposed versions that a task with this spec would get."""
+    return {
+        (reference.secret_id, number)
+        for reference in spec.references
+        if (secret := view.secrets.get(reference.secret_id)) is not None
+        if is_exposed(secret.record, number := rollouts.desired_version(reference, secret.record))
+    }
+
+
+def _restore_version(
+    view: View, rollout: deliveries.RolloutRecord, now_s: float, request_id: str
+) -> list[Step]:
+    """Return the writes that make the earlier version primary again, and retire the failed one."""
+    secret_id = rollout.secret_id
+    secret = view.secrets.get(secret_id) if secret_id is not None else None
+    if secret is None or secret_id is None or rollout.before_version is None:
+        raise Conflict("the secret of this rollout is gone")
+    if secret.record.primary.number != rollout.version:
+        raise Conflict("another version is primary by now; see `strongroom secret versions`")
+    try:
+        version = rollback_target(secret.record, rollout.before_version)
+    except VersionNotFound as error:
+        raise Conflict(error.message) from None
+    if reason := rollouts.describe_damaged_value(view, secret.record, version.number):
+        raise Conflict(reason)
+    back = made_primary(
+        secret.record,
+        version.number,
+        now_s,
+        overlap_s=0.0,
+        taken_back=True,
+        request_id=request_id,
+    )
+    back = with_primary_replaced(view, secret.record, back, rollout.id)
+    # Here and not by `duties.sweep`: the failed version must not be issued any more.
+    retired = retire_unneeded(view, back, now_s)
+    return [Replace(secret, retired.record), *value_removals(view, secret_id, retired.destroyed)]
+
+
+def _restore_spec(
+    view: View,
+    stored: Stored[deliveries.RolloutRecord],
+    after: deliveries.RolloutRecord,
+    now_s: float,
+    request_id: str,
+) -> list[Step]:
+    """Return the writes that give the service its earlier spec again, under a new number.
+
+    `after`: the rollout in the state `rolling_back`.
+    """
+    rollout = stored.record
+    service = view.services.get(rollout.service_id) if rollout.service_id is not None else None
+    if service is None:
+        raise Conflict("the service of this rollout is gone")
+    if service.record.spec_number != rollout.spec_number:
+        raise Conflict("the service has another spec by now; see `strongroom service inspect`")
+    present = service.record.spec
+    former = spec_before(rollout)
+    if former.labels != present.labels and former.references != present.references:
+        raise Conflict("the change gave the service other labels too; update it instead")
+    # Labels are rights: a failed change must not give back what an admin took away.
+    spec = msgspec.structs.replace(restored_spec(present, former), labels=present.labels)
+    for reference in spec.references:
+        secret = view.source(reference.secret_id)
+        check_usable(reference, secret.record if secret is not None else None)
+    back = msgspec.structs.replace(
+        service.record,
+        spec=spec,
+        previous_spec=present,
+        spec_number=service.record.spec_number + 1,
+        updated_at=now_s,
+        request_id=request_id,
+    )
+    after = msgspec.structs.replace(after, back_spec_number=back.spec_number)
+    return [Replace(stored, after), Replace(service, back)]
+
+
+def spec_before(rollout: deliveries.RolloutRecord) -> ServiceSpec:
+    """Return the spec that an update's rollback restores."""
+    for earlier in rollout.held_specs:
+        if earlier.number == rollout.before_spec_number:
+            return earlier.spec
+    raise InvariantViolation("a rollout of a service does not keep the spec before it")
