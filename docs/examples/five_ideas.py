@@ -29,9 +29,10 @@ from strongroom.cluster.engine import etcd, etcd_member, interface
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.pki import ca, csr, node_envelope, tls
 from strongroom.cluster.pki.join_token import JoinToken
-from strongroom.cluster.protocol import errors, identity, ids, secret_bytes, wire
+from strongroom.cluster.protocol import errors, identity, ids, wire
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import new_keyring
-from strongroom.cluster.store import key_epochs
+from strongroom.cluster.store.key_epochs import bootstrap_store
 from strongroom.cluster.store.records import cluster, members, secrets, services
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Replace, Write
@@ -50,16 +51,19 @@ async def put(engine: interface.Engine, key: bytes, value: bytes) -> str:
 
 async def show_raft(program: Path, disk: Path, run: Path) -> etcd.EtcdEngine:
     """Start three members of etcd, of which any two can commit a write."""
-    authority, pem, ca_pem = ca.new_engine_authority(clock, entropy), run / "pem", run / "ca"
-    pem.write_bytes(b"".join(ca.issue_engine_certificate(authority, DOMAIN, ())))
-    ca_pem.write_bytes(authority.certificate.public_bytes(Encoding.PEM))
+    authority, peer_pem, ca_pem = ca.new_engine_authority(clock, entropy), run / "peer", run / "ca"
+    peer_pem.write_bytes(b"".join(ca.issue_engine_certificate(authority, "any", hosts=())))
+    ca_pem.write_bytes(authority.certificate.public_bytes(Encoding.PEM))  # for the members' own TLS
     ports = {name: socket.create_server(("127.0.0.1", 0)) for name in ("m1", "m2", "m3")}
     peers = {name: f"127.0.0.1:{port.getsockname()[1]}" for name, port in ports.items()}
     started = []
     for name, peer in peers.items():
         ports[name].close()  # it only reserved a free port
-        settings = (name, program, disk / name, run, peer, peer, DOMAIN, pem, ca_pem)
-        started.append(etcd_member.EtcdMember(etcd_member.MemberSettings(*settings)))
+        settings = etcd_member.MemberSettings(
+            name, program, data_dir=disk / name, run_dir=run, peer_listen=peer, peer_advertise=peer,
+            cluster_token=DOMAIN, peer_pem=peer_pem, peer_ca_pem=ca_pem,
+        )  # fmt: skip
+        started.append(etcd_member.EtcdMember(settings))
         cleanup.push_async_callback(started[-1].stop)
         await started[-1].start(peers, "new")
     m1, m2, m3 = started
@@ -72,8 +76,7 @@ async def show_raft(program: Path, disk: Path, run: Path) -> etcd.EtcdEngine:
     await m2.stop()
     print("  a write with one member, which is no majority:", await put(hasty, b"c", b""))
     await hasty.close()
-    await m2.start(peers, "existing")
-    print("  a write when the second is back:", await put(engine, b"d", b""))
+    await m2.start(peers, "existing")  # the other ideas need a majority again
     return engine
 
 
@@ -87,22 +90,20 @@ async def put_secret(store: SealedStore, secret_id: ids.SecretId, name: str, val
             id=secret_id, name=name, versions=first, next_number=2, created_at=NOW, updated_at=NOW
         )
     value_id = secrets.value_id(secret_id, secret.primary.number)
-    content = Create(secrets.SecretValueRecord(id=value_id, value=secret_bytes.SecretBytes(value)))
+    content = Create(secrets.SecretValueRecord(id=value_id, value=SecretBytes(value)))
     await store.commit(Write((Replace(stored, secret) if stored else Create(secret), content)))
 
 
 async def show_encryption(engine: interface.Engine, disk: Path) -> SealedStore:
     """Open a store on etcd, which encrypts each record before etcd sees it."""
-    keyring, root_key = new_keyring(entropy), secret_bytes.SecretBytes(entropy.token(32))
-    record = cluster.ClusterRecord(
+    keyring, root_key = new_keyring(entropy), SecretBytes(entropy.token(32))
+    record = cluster.ClusterRecord(  # idea 3 reads the trust domain; the other fields are filler
         id=cluster.CLUSTER_ID, cluster_id=entropy.id(), trust_domain=DOMAIN, created_at=NOW,
-        incarnation_counter=1, incarnation_unique=entropy.id(), unlock_verifier=b"",
+        incarnation_counter=1, incarnation_unique="", unlock_verifier=SecretBytes(b""),
     )  # fmt: skip
-    wrapped = keyring.wrap(root_key, entropy)  # etcd has the record keys only in this form
-    await key_epochs.bootstrap_store(engine, keyring, wrapped, [record], entropy)
-    manager_id = ids.ManagerId(entropy.id())
+    await bootstrap_store(engine, keyring, keyring.wrap(root_key, entropy), [record], entropy)
     store = await SealedStore.open(
-        engine, keyring, manager_id=manager_id, boot=entropy.id(), clock=clock, entropy=entropy
+        engine, keyring, manager_id=ids.ManagerId("m1"), boot="first", clock=clock, entropy=entropy
     )
     cleanup.push_async_callback(store.close)
     await put_secret(store, DB, "db-password", b"first-value")
@@ -110,7 +111,7 @@ async def show_encryption(engine: interface.Engine, disk: Path) -> SealedStore:
     for text in ("written-in-clear", "db-password", "first-value"):  # the first must be found
         print(f"  {text} is on etcd's disk:", text.encode() in log)
     await put_secret(store, victim := ids.SecretId(entropy.id()), "victim", b"another-value")
-    if entry := await engine.read(keyring.engine_key("secret", victim)):
+    if entry := await engine.read(keyring.engine_key("secret", victim)):  # its description
         await put(engine, entry.key, entry.value[:-1] + bytes([entry.value[-1] ^ 1]))  # one bit
     await store.mark()  # waits until this manager has read all earlier writes
     try:
@@ -138,7 +139,7 @@ async def join(store: SealedStore, authority: ca.Authority, token: JoinToken) ->
     certificate, key, serial = issue(authority, identity.Kind.NODE, node_id)
     node = members.NodeRecord(id=node_id, name=node_id, created_at=NOW, serials=(serial,))
     await store.commit(Write((Replace(stored, spent), Create(node))))  # both, or neither
-    trusted = [authority.certificate.public_bytes(Encoding.DER)]
+    trusted = [authority.certificate.public_bytes(Encoding.DER)]  # a real node checks this first
     manager_tls = tls.server_context(*issue(authority, identity.Kind.MANAGER, "m1")[:2], trusted)
     node_tls, (near, far) = tls.client_context(trusted, certificate, key), socket.socketpair()
     accept = asyncio.to_thread(manager_tls.wrap_socket, near, server_side=True)
@@ -155,7 +156,7 @@ async def show_identity(store: SealedStore) -> list[ids.NodeId]:
     """Let two nodes join with a token that has two uses, and then a third."""
     root = ca.new_root(DOMAIN, clock, entropy)
     authority = ca.new_intermediate(root, "control", DOMAIN, clock, entropy)
-    token = JoinToken.new(root_digest="00" * 32, entropy=entropy)
+    token = JoinToken.new(root_digest="00" * 32, entropy=entropy)  # see `trusted` in `join`
     invitation = members.JoinTokenRecord(
         id=token.token_id, role=members.TokenRole.WORKER, digest=token.secret_digest(),
         expires_at=NOW + 3600, uses_left=2, created_at=NOW, created_by="admin",
@@ -173,7 +174,7 @@ def deliver(store: SealedStore, node_id: ids.NodeId) -> list[File]:
     """Return the files that a node gets: encrypted for it by the manager, and opened there."""
     node_keys, session_id, files = node_envelope.NodeKeys.generate(node_id), entropy.id(), []
     recipient = node_envelope.Recipient.choose(node_keys.public_keys(), node_id, session_id)
-    refused = delivery.find_refusals(store.view, delivery.Path.ISSUE, node_id)
+    refused = delivery.find_refusals(store.view, delivery.Path.SESSION, node_id)
     for service in assignments.assignments_of(store.view, node_id, refused=refused).values():
         for file in service.files:
             key = wire.VersionKey(file.secret_id, file.version)
@@ -197,9 +198,8 @@ async def show_least_privilege(store: SealedStore, first: ids.NodeId, second: id
 
 def read(path: Path, uid: int | None) -> str:
     """Return what `cat` prints when it runs as a user; None: as the user of this program."""
-    groups: list[int] | None = None if uid is None else []
     done = subprocess.run(
-        ["/bin/cat", path], user=uid, group=uid, extra_groups=groups, env={},
+        ["/bin/cat", path], user=uid, group=uid, extra_groups=[] if uid else None, env={},
         capture_output=True, text=True, check=False,
     )  # fmt: skip
     return done.stdout or done.stderr.rpartition(": ")[2].strip()

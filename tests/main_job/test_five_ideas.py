@@ -22,7 +22,6 @@ OUTPUT = """\
   a write with three members: Committed
   a write with two members: Committed
   a write with one member, which is no majority: OutcomeUnknown
-  a write when the second is back: Committed
 2. Encryption of the store
   written-in-clear is on etcd's disk: True
   db-password is on etcd's disk: False
