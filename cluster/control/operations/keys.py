@@ -342,7 +342,7 @@ class UnlockKeys:
 
 def _with_unlock_keys(cluster: ClusterRecord, keys: tuple[UnlockKeyEntry, ...]) -> ClusterRecord:
     """Return the cluster with other keys. A new key supersedes a waiting one of its name."""
-    is_fresh = cluster.root_key_fresh and set(cluster.unlock_keys) <= set(keys)
+    is_fresh = cluster.root_key_fresh and all(key in keys for key in cluster.unlock_keys)
     waiting = waiting_rights_format2.without_superseded(cluster.waiting_unlock_keys, keys)
     return msgspec.structs.replace(
         cluster, unlock_keys=keys, waiting_unlock_keys=waiting, root_key_fresh=is_fresh
