@@ -1,8 +1,12 @@
-"""What one session assigns to its node.
+"""What one session assigns to its node: the files of its tasks, as far as this agent can take them.
 
-The delivery rules decide which services the node may have. The steps here then adapt these to what
-the agent has declared, reported and acknowledged in this session; none of them adds a file. Source:
-docs/design/internals.md#delivery-rules.
+The store says which services a node should have, but agents differ. An older one cannot render a
+template or enforce a lease, a tmpfs may be full, and after a restore a node may have files that the
+store does not know. So `compute` first applies the delivery rules, and then adapts the result to
+what the agent has declared, reported and acknowledged in this session.
+
+An agent may lie about all of that. So each later step only withholds a file, or leaves one in place
+that the node already has; none adds one. Source: docs/design/internals.md#delivery-rules.
 """
 
 from dataclasses import dataclass, field
@@ -73,12 +77,16 @@ class NodeAssignments:
         desired = self._capacity.refuse_excess(view, node_id, assigned, held) | unchanged
         if not self.lost.files:
             return desired
-        return self.lost.protect(self.lost.select_retained(view, self._unadapted(view)), desired)
+        return self.lost.protect(
+            self.lost.select_retained(view, self._compute_unadapted(view)), desired
+        )
 
     def is_blocked(self) -> bool:
         """Return whether the node receives no manifest, because it would lose a retained file."""
         view = self._store.view
-        return bool(self.lost.files) and self.lost.blocks_manifests(view, self._unadapted(view))
+        return bool(self.lost.files) and self.lost.blocks_manifests(
+            view, self._compute_unadapted(view)
+        )
 
     def note_ack(self, sent: Assignments, *, is_last: bool) -> bool:
         """Record an ack whose receipts are written; return whether to compute again."""
@@ -96,11 +104,14 @@ class NodeAssignments:
         """Return the services that get their files, and those whose files stay as they are."""
         node_id, agent = self._node_id, self.describe_agent(sent)
         refusals = find_refusals(view, Path.SESSION, node_id, agent)
+        # A service that is missing from a manifest is wiped. One that is to keep its files is sent
+        # as it was last time, or in a new session as a placeholder without files.
         unchanged = {
             service_id: sent.get(service_id) or _placeholder_of(view, service_id, refusal.reason)
             for service_id, refusal in refusals.items()
             if refusal.keeps_files
         }
+        # The error ends the session, so that the agent moves to a manager without the damage.
         if unchanged and view.suspensions.has_intact_peer:
             raise IntegrityError("a service of the node needs a damaged record")
         assigned = assignments_of(view, node_id, self._caches.assigned, refusals)
@@ -111,7 +122,7 @@ class NodeAssignments:
             unchanged = self._caches.signing.add_policies(view, node_id, unchanged, agent)
         return assigned, unchanged
 
-    def _unadapted(self, view: View) -> Assignments:
+    def _compute_unadapted(self, view: View) -> Assignments:
         """Return what the store assigns to the node, whichever agent it has."""
         refusals = find_refusals(view, Path.SESSION, self._node_id)
         return assignments_of(view, self._node_id, self._caches.assigned, refusals)

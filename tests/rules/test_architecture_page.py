@@ -2,11 +2,13 @@
 
 import re
 import tomllib
+from collections import defaultdict
 from pathlib import Path
 
 from strongroom.lab.scenarios import TOUR
 from strongroom.lab.stage import Idea
 from tests.harness.pages import anchor, section
+from tests.rules.controls import controls
 from tests.rules.threat_rows import list_places
 from tests.systems.features.deletion import list_features, load_needs
 
@@ -47,6 +49,21 @@ def test_files_and_tests_of_the_trusted_base_exist(root: Path) -> None:
     rows = [line for line in text.splitlines() if line.startswith(("| `cluster/", "| `agent/"))]
     assert rows
     assert [row for row in rows if not re.search(r"`tests/\S+::test_\w+` \|$", row)] == []
+
+
+def test_rows_of_the_trusted_base_cite_no_control_of_another_file_alone(root: Path) -> None:
+    """A control names the mechanism that it takes away, and says nothing about other files."""
+    taken_away = defaultdict(set)
+    for control in controls(root / "tests"):
+        taken_away[control.test].add(control.without.path)
+    text = (root / "docs/design/trusted-base.md").read_text()
+    unshown = []
+    for row in re.findall(r"(?m)^\| `(?:cluster|agent)/.*", text):
+        file, *named = list_places(row)
+        tests = [place for place in named if place.path.startswith("tests/")]
+        if all(test in taken_away and file.path not in taken_away[test] for test in tests):
+            unshown.append(file.path)
+    assert unshown == []
 
 
 def test_tour_names_each_idea_in_the_steps_that_the_page_gives_for_it(root: Path) -> None:
