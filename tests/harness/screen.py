@@ -20,6 +20,6 @@ class Screen(io.StringIO):
 @contextlib.contextmanager
 def on_screen(width: int = 80, **env: str) -> Iterator[Screen]:
     """Give the screen that the block prints on."""
-    env = {"COLUMNS": str(width), "TERM": "xterm", "NO_COLOR": "", **env}
+    env = {"TERM": "xterm", "NO_COLOR": "", **env, "COLUMNS": str(width)}
     with mock.patch.dict(os.environ, env), contextlib.redirect_stdout(Screen()) as screen:
         yield screen
