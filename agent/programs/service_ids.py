@@ -188,7 +188,8 @@ def _as_account(service: ServiceAssignment, known: Facts) -> ServiceAssignment:
     fault = f"the account {name} is root on this node; a service never runs as root"
     if ids is None:
         fault = (
-            f"this node has no account {name}; create it, then start the agent again"
+            f"this node has no account {name}; create it, then start the agent again, as with "
+            "`sudo systemctl restart strongroom-agent`"
             if name in known.accounts
             else _UNKNOWN
         )

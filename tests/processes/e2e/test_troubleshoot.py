@@ -113,7 +113,9 @@ def test_permission_denied(machine: Machine) -> None:
     assert quoted(here, "cannot enter") in output(machine, f"{EXEC} -- $PWD/hooks/db")
     # Another uid that can still read this checkout, wherever it is.
     as_user = "unshare --user --map-user=1000 --map-group=1000"
-    assert quoted(here, "exec needs root") in output(machine, f"{as_user} {READ}")
+    refusal = output(machine, f"{as_user} {READ}")
+    assert quoted(here, "exec needs root") in refusal
+    assert "export STRONGROOM_DEV=" in refusal
 
     as_bob = "XDG_CONFIG_HOME=$PWD/bob"
     machine.ok(

@@ -162,6 +162,13 @@ def test_one_machine_keeps_its_secret_through_reboots_and_removal(machine):
     assert "VolumeDriver" in machine.ok(f"sudo curl -sS -d '' {plugin}")
     assert unlock_key.strip() not in machine.ok("sudo journalctl; sudo grep -r . /etc/strongroom")
 
+    machine.ok("sudo systemctl disable --now web && sudo rm /etc/systemd/system/web.service")
+    for command in commands_of("install#uninstall"):
+        machine.ok(command)
+    places = "/etc /opt /usr/local /var/lib ~/.config"
+    assert machine.ok(f"sudo find {places} -path '*strongroom*' ! -type d ! -empty") == ""
+    assert machine.run("getent passwd strongroom || getent group strongroom").returncode == 2
+
 
 def test_a_later_run_upgrades_and_changes_who_unlocks(machine):
     machine.ok("sudo ln -s ~/strongroom-venv/bin/strongroom /usr/local/bin/")
