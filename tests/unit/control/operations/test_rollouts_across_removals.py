@@ -61,7 +61,7 @@ async def test_rollout_of_a_secret_names_no_service_out_of_reach(fleet: Fleet) -
         targets = shown["targets"]
         assert isinstance(targets, list)
         assert {target["service"] for target in targets} == {name}
-        assert str(shown["reason"]).endswith(": no space")
+        assert ("no space" in str(shown)) is bool(name)
         assert ("app" in str(shown)) is bool(name)
         (listed,) = [
             one for one in fleet.status.list(principal)["rollouts"] if one["id"] == rollout
@@ -69,6 +69,7 @@ async def test_rollout_of_a_secret_names_no_service_out_of_reach(fleet: Fleet) -
         assert listed["reason"] == shown["reason"]
     await fleet.lab.store.commit(Write(tuple(map(Remove, fleet.lab.view.nodes.values()))))
     assert "app" not in str(fleet.status.inspect(DEPLOYER, rollout))
+    assert "no space" not in str(fleet.status.inspect(DEPLOYER, rollout))
     await fleet.lab.services.remove(fleet.lab.context(), "app")
     assert "app" not in str(fleet.status.inspect(DEPLOYER, rollout))
     assert "app on " in str(fleet.status.inspect(AUDITOR, rollout))
