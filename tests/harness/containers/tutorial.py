@@ -78,7 +78,7 @@ def open_page(command: str) -> None:
 def try_suggestions(said: str) -> None:
     """Open the web page, and type the three things to try."""
     page, attack, rotate, *without_manager = list_commands(said)
-    assert [page] == commands_of("ui#in-containers")
+    assert [page] == commands_of("clients#the-page-in-containers")
     open_page(page)
     assert enter(attack, directory=LAB).stdout.startswith("kept out")
     assert "kill m1" in without_manager[0]
