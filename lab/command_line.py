@@ -31,8 +31,19 @@ def run(arguments: argparse.Namespace) -> int:
     try:
         return _run(arguments, layout)
     except (LabError, OSError) as error:
-        sys.stderr.write(f"lab: {adapt_commands(str(error))}\n")
+        advice = _advise_on_checkout(error, checkout)
+        sys.stderr.write(f"lab: {adapt_commands(str(error))}{advice}\n")
         return UNUSABLE
+
+
+def _advise_on_checkout(error: Exception, checkout: Path | None) -> str:
+    """Return the way on for somebody who may not write into the checkout that the lab runs from."""
+    refused = error.filename if isinstance(error, PermissionError) else None
+    if checkout is None or refused is None or Path(refused).parent != checkout:
+        return ""
+    flags = {"class": "--file FILE", "student": "--student FILE"}
+    flag = flags.get(Path(refused).name.partition(".")[0], "--directory DIRECTORY")
+    return f"; you may not write into this checkout, so choose a place with {flag}"
 
 
 def _find_sourced_lab(arguments: argparse.Namespace, checkout: Path | None) -> Layout | None:

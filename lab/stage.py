@@ -300,14 +300,14 @@ class Step:
     text_on_sqlite: str = ""
     """Told instead of `text`, if that is not true of a single manager."""
     question: Question | None = None
-    claims_isolation: bool = False
+    promises_isolation: bool = False
     """Whether `text` is true only where services are isolated."""
     sequel: "Step | None" = None
     """A second screen, after the answer. Its claims count for this step."""
 
     def choose_text(self, capabilities: Capabilities, storage: Storage) -> str:
         """Return the text that is true on this machine."""
-        if self.claims_isolation and capabilities.isolation:
+        if self.promises_isolation and capabilities.isolation:
             return f"This step cannot be shown. {NOT_ISOLATED}"
         if self.text_on_sqlite and storage.engine == "sqlite":
             return self.text_on_sqlite

@@ -1,11 +1,12 @@
 """`strongroom unlock`: unlocks this machine's manager after a start."""
 
+import sys
 from argparse import Namespace
 
 from strongroom.cluster.cli.arguments import Parser, add_admin_socket
 from strongroom.cluster.client import admin_socket
 from strongroom.cluster.client.credentials import credential_text, read_unlock_key
-from strongroom.cluster.client.output import say
+from strongroom.cluster.client.output import say, warn
 from strongroom.cluster.protocol.api import admin as api
 
 
@@ -27,10 +28,14 @@ def _unlock(args: Namespace) -> int:
     body = api.UnlockRequest(
         unlock_key=credential_text(read_unlock_key(args.key_file), "unlock key")
     )
+    may_advise = sys.stderr.isatty()
     for step in admin_socket.steps(args.admin_socket, api.unlock_manager(body=body)):
         say(step)
         if args.detach:
             # The first line means that the seal file is open; later steps wait for other managers.
             return 0
+        if may_advise and step.startswith("waiting for quorum"):
+            may_advise = False
+            warn("the key is accepted, so Ctrl-C is safe; a majority of managers must be unlocked")
     say("unlocked")
     return 0

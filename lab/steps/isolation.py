@@ -26,6 +26,10 @@ _GETS_NO_OTHER = "node2's certificate does not get red's secret (403)"
 def _attack_neighbours(lab: Lab) -> None:
     if lab.capabilities.isolation:
         lab.narrator.not_shown("isolation between blue and red", lab.capabilities.isolation)
+        with lab.narrator.highlight():
+            lab.narrator.say(
+                "Here both run as you. With root, each gets a uid and a mount of its own."
+            )
         return
     _show_both_walls(lab)
     try_neighbour(lab, BLUE, RED)
@@ -124,7 +128,7 @@ NEIGHBOUR = Step(
         ideas=(Idea.MEMORY,),
         can_be_shown=lambda lab: not lab.capabilities.isolation,
     ),
-    claims_isolation=True,
+    promises_isolation=True,
 )
 STOLEN_KEY = Step(
     "Steal a node's key",

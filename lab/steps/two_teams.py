@@ -270,7 +270,7 @@ CHOOSE_ACCOUNT = Step(
     could read the files of any account on the node.""",
     _choose_account,
     _INVOLVED,
-    claims_isolation=True,
+    promises_isolation=True,
 )
 LEAVE_BEHIND = Step(
     "Red leaves commands running",

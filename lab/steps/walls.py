@@ -68,7 +68,7 @@ TRY_RED = Step(
     would otherwise succeed.""",
     _try_red,
     _INVOLVED,
-    claims_isolation=True,
+    promises_isolation=True,
 )
 TRY_WALLS = Step(
     "Blue tries to leave its sandbox",
@@ -77,7 +77,7 @@ TRY_WALLS = Step(
     control socket, which has information about other services.""",
     _try_walls,
     _INVOLVED,
-    claims_isolation=True,
+    promises_isolation=True,
 )
 ASK_MANAGER = Step(
     "Blue asks a manager",

@@ -56,6 +56,6 @@ strongroom unlock --admin-socket $LAB/m1/admin.sock --unlock-key-file safe/envel
 """,
     lesson="""A manager's disk cannot be decrypted without the unlock key, so a stolen disk is
     useless. In return, a person or another machine must supply the key after each start. The
-    services kept their files while the manager was locked.""",
+    nodes kept running, so the services kept their files while the manager was locked.""",
     set_up=_set_up,
 )

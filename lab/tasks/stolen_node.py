@@ -60,7 +60,8 @@ TASK = Task(
     minutes=15,
     text="""Node2 was stolen from its rack while it was running. Remove it from the cluster, replace
     every secret that it had, and place twitter on node1 with a credential that works. The stolen
-    credential must be revoked at the third party.""",
+    credential must be revoked at the third party. A thief's machine can lie, so do not believe its
+    report that it has wiped its files.""",
     steps=(
         Step(
             "remove node2",

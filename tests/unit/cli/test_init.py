@@ -19,6 +19,7 @@ from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.pki.tls import server_context
 from strongroom.cluster.protocol.identity import Kind
 from tests.harness.authority import ClusterAuthority
+from tests.harness.screen import Screen
 from tests.unit.cli.canned import Asked, Canned, tls_manager
 from tests.unit.cli.conftest import Run, context_for, reply_to
 
@@ -156,6 +157,10 @@ def test_unlock_prints_its_steps(run: Run, admin: Canned) -> None:
     assert (done.code, done.out) == (0, "waiting for quorum, 1 of 2\nunlocked\n")
     assert admin.only().json == {"unlock_key": KEY}
     assert run(*words, "--detach", stdin=KEY.encode()).out == "waiting for quorum, 1 of 2\n"
+    assert done.err == ""
+    with contextlib.redirect_stderr(Screen()) as terminal:
+        run(*words, stdin=KEY.encode())
+    assert "Ctrl-C is safe" in terminal.getvalue()
 
 
 @pytest.mark.parametrize(

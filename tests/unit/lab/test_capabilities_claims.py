@@ -16,7 +16,7 @@ WITHOUT_ROOT = Capabilities(Means.SHARED, delivery="", isolation="no right to mo
 
 @pytest.mark.parametrize("engine", ["etcd", "sqlite"])
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.name)
-def test_no_step_claims_isolation_without_root(scenario, engine) -> None:
+def test_no_step_promises_isolation_without_root(scenario, engine) -> None:
     steps = [*scenario.steps, *(step.sequel for step in scenario.steps if step.sequel)]
     lab = Lab(None, WITHOUT_ROOT, None, None, None)
     texts = [step.choose_text(WITHOUT_ROOT, Storage(engine)) for step in steps]
@@ -25,13 +25,13 @@ def test_no_step_claims_isolation_without_root(scenario, engine) -> None:
     assert [text for text in texts if find_isolation_claims(text)] == []
 
 
-def test_tour_claims_isolation_with_root() -> None:
+def test_tour_promises_isolation_with_root() -> None:
     texts = [step.choose_text(WITH_ROOT, Storage()) for step in TOUR.steps]
     assert find_isolation_claims(" ".join(texts)) == ["sandbox"]
 
 
 @pytest.mark.parametrize("task", TASKS, ids=lambda task: task.name)
-def test_no_exercise_claims_isolation(task) -> None:
+def test_no_exercise_promises_isolation(task) -> None:
     """An exercise has one text for all machines."""
     texts = [task.text, task.lesson, *load_debrief(task.name).sections.values()]
     texts += [text for step in task.steps for text in (step.text, *step.hints)]
