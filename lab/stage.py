@@ -303,7 +303,7 @@ class Step:
     promises_isolation: bool = False
     """Whether `text` is true only where services are isolated."""
     sequel: "Step | None" = None
-    """A second screen, after the answer. Its claims count for this step."""
+    """A second screen, after the answer. Its checks count for this step."""
 
     def choose_text(self, capabilities: Capabilities, storage: Storage) -> str:
         """Return the text that is true on this machine."""

@@ -384,7 +384,7 @@ class AuditArchives:
     async def _find_forgery(self, name: str) -> str:
         """Return why an export from before new authorities cannot be trusted, or ""."""
         store = self.requests.store
-        keys = {one.record.id: one.record.key for one in store.view.root_keys.values()}
+        keys = {former.record.id: former.record.key for former in store.view.root_keys.values()}
         formers = store.cluster.former_authorities
         return await asyncio.to_thread(
             former_authorities.find_forged_export, self.directory / name, formers, keys
