@@ -122,7 +122,7 @@ def documented_unit_ends_its_program_once(systemd: UserSystemd) -> None:
     """
     manual = UNITS.parents[1] / "docs" / "how-to"
     page = (manual / "install.md").read_text()
-    details = (manual.parent / "design" / "exec.md").read_text()
+    details = "".join(path.read_text() for path in manual.parent.rglob("*.md"))  # also a release's
     (memory,) = re.findall(r"`(TemporaryFileSystem=.*?)`", details)
     (text,) = re.findall(r"^```ini\n(.*?exec --service web.*?)^```", page, re.MULTILINE | re.DOTALL)
     told, program = systemd.base / "signals", systemd.base / "program"
