@@ -90,6 +90,7 @@ async def test_much_output_arrives_whole_and_in_order(node: Node) -> None:
 
 async def test_lines_can_be_asked_for_while_it_runs(node: Node) -> None:
     process = await started(node, SAYS + WAITS + "echo later; read y")
+    await texts(node, until="err")  # a pipe of its own, which may be read after the other
     first = await texts(node, until="ready")
     assert sorted(first) == ["err", "out", "ready"]
     by_text = {line["text"]: line for line in await lines(node)}
