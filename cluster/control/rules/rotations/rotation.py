@@ -128,8 +128,8 @@ def new_rotation(
     if made is None and schedule is None:
         raise InvalidRequest(
             f"secret {secret.name!r} has no stored generator; name one: "
-            "--generate password (the default of `secret create --generate`), hex, rsa, "
-            "ed25519 or ssh-ed25519"
+            "--generate password, hex, rsa, ed25519 or ssh-ed25519; without a kind, "
+            "`secret create --generate` makes a password"
         )
     return secrets.RotationRecord(
         id=operation,

@@ -136,7 +136,7 @@ async def test_start_behind_a_pushed_rotation_queues(rotating: RotationLab) -> N
 async def test_start_without_a_schedule_says_how(rotating: RotationLab) -> None:
     await rotating.control.secret("other")
     context = rotating.control.context()
-    with pytest.raises(InvalidRequest, match=r"name one: --generate password \(the default of"):
+    with pytest.raises(InvalidRequest, match=r"name one: --generate password, .* makes a password"):
         await rotating.scheduled.start(context, "other")
     draft = RotationDraft(generator="hex")
     await rotating.scheduled.start(rotating.control.context(), "other", draft)
