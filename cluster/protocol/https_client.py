@@ -340,23 +340,31 @@ def stream_lines(
     the `host:port` that gets the request.
 
     Raises Unavailable if no endpoint answers, PermissionDenied for a server that is not a manager,
-    Unauthenticated if the server refuses the client's certificate, and OutcomeUnknown if the
-    connection is lost after a request was sent that may change something.
+    Unauthenticated if every server that answers refuses the client's certificate, and
+    OutcomeUnknown if the connection is lost after a request was sent that may change something.
     """
     wait = Deadline(timeout_s, monotonic_s)
     connection, host = connect_any(endpoints, context, trust_domain, wait)
-    with connection:
-        if on_connect is not None:
-            on_connect(host)
-        exchange = _Exchange(connection, wait, safe=method in _SAFE_METHODS)
+    while True:
+        with connection:
+            if on_connect is not None:
+                on_connect(host)
+            exchange = _Exchange(connection, wait, safe=method in _SAFE_METHODS)
+            try:
+                exchange.send(method, path, [*{"host": host, **(headers or {})}.items()], body)
+                status, answer_headers = exchange.read_head()
+            except errors.ClusterError:
+                if not (exchange.ended_unanswered and context and _is_refused(host, context, wait)):
+                    raise
+            else:
+                yield LineStream(status, answer_headers, exchange.chunks())
+                return
+        # A manager with a wrong clock refuses a certificate that the others accept.
+        endpoints = [other for other in endpoints if other != host]
         try:
-            exchange.send(method, path, [*{"host": host, **(headers or {})}.items()], body)
-            status, answer_headers = exchange.read_head()
-        except errors.ClusterError:
-            if exchange.ended_unanswered and context and _is_refused(host, context, wait):
-                raise errors.Unauthenticated(_REFUSED) from None
-            raise
-        yield LineStream(status, answer_headers, exchange.chunks())
+            connection, host = connect_any(endpoints, context, trust_domain, wait)
+        except errors.Unavailable:
+            raise errors.Unauthenticated(_REFUSED) from None
 
 
 def exchange_over(

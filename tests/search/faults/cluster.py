@@ -189,6 +189,13 @@ class FaultCluster(RunningCluster):
         self._keeper = threading.Thread(target=self._run_keeper, name="keeper", daemon=True)
         self._keeper.start()
 
+    def set_clocks_right(self) -> None:
+        """Give every manager and agent the machine's time."""
+        for manager in self.fault_managers():
+            manager.clock.write_text("+0")
+        for agent in self.fault_agents():
+            agent.clock.write_text("+0")
+
     def restart_ended(self) -> None:
         """Start managers that ended by themselves; for the main thread, which children end with."""
         now = time.monotonic()

@@ -25,7 +25,7 @@ from tests.search.faults.judgement import (
     judge_stores,
 )
 from tests.search.faults.maintenance import Maintenance, await_rotations
-from tests.search.faults.nemesis import Nemesis, set_clocks_right
+from tests.search.faults.nemesis import Nemesis
 from tests.search.faults.observer import Observer, Place
 from tests.search.faults.options import Options
 from tests.search.faults.restoring import lose_managers, restore
@@ -126,7 +126,7 @@ class Disaster:
             if f"node:{agent.name}" not in self.backup.contents:
                 agent.kill()
                 cluster.agents.remove(agent)
-        set_clocks_right(cluster)
+        cluster.set_clocks_right()
         cluster.all_serve()
         staying = {agent.name for agent in cluster.agents}
         for node in cluster.ok("GET", "/v1/nodes")["nodes"]:

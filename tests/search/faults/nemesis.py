@@ -278,7 +278,7 @@ JUMPS_S: Final = (-7_200, -3_700, -300, -30, 30, 300, 3_700, 7_200)
 @contextlib.contextmanager
 def _clock_jump(nemesis: Nemesis) -> Iterator[str]:
     """The calendar of one manager or agent jumps; mostly it stays wrong until the next jump."""
-    set_clocks_right(nemesis.cluster)
+    nemesis.cluster.set_clocks_right()
     managers = nemesis.random.random() < 0.75
     clock = nemesis.random.choice(
         [one.clock for one in nemesis.cluster.fault_managers()]
@@ -289,15 +289,7 @@ def _clock_jump(nemesis: Nemesis) -> Iterator[str]:
     clock.write_text(f"{jump:+d}")
     yield f"{clock.parent.name} by {jump:+d} s"
     if nemesis.random.random() < 0.3:
-        set_clocks_right(nemesis.cluster)
-
-
-def set_clocks_right(cluster: FaultCluster) -> None:
-    """Give every manager and agent the machine's time."""
-    for manager in cluster.fault_managers():
-        manager.clock.write_text("+0")
-    for agent in cluster.fault_agents():
-        agent.clock.write_text("+0")
+        nemesis.cluster.set_clocks_right()
 
 
 # --- disks ---

@@ -18,7 +18,7 @@ from tests.search.faults.disaster import RESTORE, lose_and_restore
 from tests.search.faults.disks import enter_own_mounts
 from tests.search.faults.judgement import FILES, Seen, Verdict, client_violations, judge_the_rest
 from tests.search.faults.maintenance import BACKUP, MAINTENANCE, Maintenance
-from tests.search.faults.nemesis import FAULTS, Nemesis, set_clocks_right
+from tests.search.faults.nemesis import FAULTS, Nemesis
 from tests.search.faults.observer import Observer
 from tests.search.faults.options import Options
 from tests.search.faults.rotations import HOOKED_SERVICE, Rotations
@@ -166,7 +166,7 @@ def _strike(
     ):
         assert time.monotonic() < until + OVERTIME_S, f"the admin's tasks fail: {tasks.failed}"
         if time.monotonic() > settle_at:
-            set_clocks_right(nemesis.cluster)
+            nemesis.cluster.set_clocks_right()
             nemesis.cluster.all_serve()
             workload.settle(UNDER_WAY_S)
             settle_at = time.monotonic() + SETTLE_EVERY_S

@@ -3,7 +3,7 @@
 from typing import Final
 
 from tests.search.faults.cluster import wait_ready
-from tests.search.faults.nemesis import Nemesis, set_clocks_right
+from tests.search.faults.nemesis import Nemesis
 from tests.search.faults.workload import Workload
 
 UNDER_WAY_S: Final = 32.0
@@ -14,7 +14,7 @@ QUIET_S: Final = 10.0
 
 def heal(nemesis: Nemesis) -> None:
     """Wait until every manager serves and every node is ready."""
-    set_clocks_right(nemesis.cluster)
+    nemesis.cluster.set_clocks_right()
     nemesis.cluster.all_serve()
     wait_ready(nemesis.cluster)
 

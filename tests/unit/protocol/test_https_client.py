@@ -295,6 +295,30 @@ def test_refused_certificate_is_told_from_a_lost_answer(
         request([running.endpoint], method, "/", context=refused, trust_domain=TRUST_DOMAIN)
 
 
+@pytest.mark.parametrize("method", ["GET", "POST"])
+def test_refusal_by_one_manager_leaves_the_others_to_ask(
+    cluster: ClusterAuthority, method: str
+) -> None:
+    """A manager whose clock is behind refuses a new certificate that the others accept."""
+    manager, node = cluster.issue(Kind.MANAGER), cluster.issue(Kind.NODE)
+    refusing = tls.server_context(
+        manager.chain_pem, manager.key_pem, ClusterAuthority().control_der
+    )
+    accepting = tls.server_context(manager.chain_pem, manager.key_pem, cluster.control_der)
+    client = tls.client_context(cluster.control_der, node.chain_pem, node.key_pem)
+    reached: list[str] = []
+    with serving(echo, refusing) as first, socket.socket() as down:
+        down.bind(("127.0.0.1", 0))
+        with serving(echo, accepting) as second:
+            both = [first.endpoint, second.endpoint]
+            response = request(both, method, "/", context=client, on_connect=reached.append)
+        assert (response.status, reached) == (200, both)
+        with pytest.raises(Unauthenticated, match="expired"):
+            request(
+                [first.endpoint, f"127.0.0.1:{down.getsockname()[1]}"], method, "/", context=client
+            )
+
+
 def test_answer_lost_by_a_manager_that_accepts_us_is_unknown(cluster: ClusterAuthority) -> None:
     manager, node = cluster.issue(Kind.MANAGER), cluster.issue(Kind.NODE)
     context = tls.server_context(manager.chain_pem, manager.key_pem, cluster.control_der)
