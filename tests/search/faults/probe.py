@@ -20,11 +20,13 @@ from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import WebSocketException
 
 from strongroom.agent.identity import DataDirectory
+from strongroom.agent.joining import renew_expired
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.pki.trust_bundle import TrustBundle
 from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.errors import ClusterError
 
 STAY_S: Final = (0.5, 10.0)
 STAY_WITHOUT_MAJORITY_S: Final = 10.0
@@ -51,6 +53,10 @@ class Probe:
     async def run(self, addresses: Sequence[str]) -> None:
         """Visit managers for ever."""
         while True:
+            # As an agent does, after a manager whose clock is ahead has renewed it.
+            if self._identity.validity[0].timestamp() > time.time():
+                with contextlib.suppress(ClusterError):
+                    self._identity = renew_expired(self._identity, self._data)
             try:
                 await self._visit(self._random.choice(addresses))
             except (OSError, TimeoutError, WebSocketException):
