@@ -117,7 +117,7 @@ class ManagerCertificate:
                 await self._renew()
             except Unavailable as error:
                 log.warning("certificate.renewal_postponed", code=error.code)
-                if self._not_before <= self.clock.now() < self._not_after:
+                if self._is_in_time():
                     break  # still valid; `run` tries again
                 await asyncio.sleep(RETRY_S)
 
@@ -140,8 +140,9 @@ class ManagerCertificate:
         await self._renew_authorities()
         await self._follow_address()
         await self._follow_unlocking()
-        if self._is_trusted():
+        if self._is_trusted() and self._is_in_time():
             # Before the renewal, which tells the others that this manager trusts a new authority.
+            # With an invalid certificate the reload would fail, and the renewal never be reached.
             self._reload()
         if self._is_due():
             await self._renew()
@@ -178,6 +179,9 @@ class ManagerCertificate:
         mark, own = step_mark(self.store.view, CONTROL), self.contents.manager_id
         stored = self.store.view.managers.get(own)
         return bool(mark) and stored is not None and stored.record.renewed_in != mark
+
+    def _is_in_time(self) -> bool:
+        return self._not_before <= self.clock.now() < self._not_after
 
     def _is_trusted(self) -> bool:
         """Return whether the authority that signed the certificate is still trusted."""

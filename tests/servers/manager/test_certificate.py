@@ -15,7 +15,7 @@ from strongroom.cluster.control.requests import RequestContext
 from strongroom.cluster.control.rules.identity.authorities import CONTROL, find_rotation, next_steps
 from strongroom.cluster.dispatcher.presence import managers_of
 from strongroom.cluster.pki.tls import LiveContext, key_id_of
-from strongroom.cluster.protocol.errors import Unavailable
+from strongroom.cluster.protocol.errors import InvalidRequest, Unavailable
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.seal.unlock import open_seal_file
 from strongroom.cluster.store.steps import Write
@@ -127,6 +127,23 @@ async def test_certificate_from_a_clock_that_was_ahead_is_replaced_at_once(
     await certificate.look()
     leaf = leaf_of(certificate.contents.tls_certificate_chain)
     assert leaf.not_valid_before_utc <= founded.clock.now()
+
+
+async def test_certificate_that_cannot_be_served_does_not_hold_up_its_renewal(
+    founded: Founded,
+) -> None:
+    """TLS has the real time: for it, the clock is corrected just after the first renewal."""
+    certificate = certificate_of(founded)
+    await certificate.ensure_fresh()
+    before = shown(certificate.api_context)
+    founded.clock.jump(datetime.now(UTC) + timedelta(hours=5))
+    with pytest.raises(InvalidRequest):
+        await certificate.look()
+    founded.clock.jump(datetime.now(UTC))
+    await certificate.look()
+    leaf = leaf_of(certificate.contents.tls_certificate_chain)
+    assert leaf.not_valid_before_utc <= founded.clock.now()
+    assert shown(certificate.api_context) is not before
 
 
 async def test_authorities_from_a_clock_that_was_ahead_are_valid_once_it_is_right(
