@@ -126,6 +126,14 @@ def test_status_is_that_of_the_majority_if_there_is_one(
     assert shown in run("status", "--format", "json").out
 
 
+def test_status_reports_that_the_majority_refuses_the_operator(run, both, manager, second_manager):
+    """The manager that is cut off has not heard of the operator's removal."""
+    manager.on("GET /v1/status", (200, {"manager": "first", "managers": [{"leader": False}]}))
+    second_manager.on("GET /v1/status", (401, {"code": "unauthenticated", "message": "removed"}))
+    done = run("status", "--format", "json")
+    assert (done.code, "first" in done.out, "removed" in done.out + done.err) == (3, False, True)
+
+
 def test_a_stream_begins_at_a_manager_with_a_majority(run, both, manager, second_manager):
     manager.on("GET /v1/events", NO_QUORUM)
     second_manager.on("GET /v1/events", (200, f'{{"revision": "{NEW}"}}\n'.encode()))
