@@ -45,6 +45,19 @@ case "$1 $#" in
 esac
 echo 'usage: third-party issue FILE | revoke [NUMBER] | list | try FILE | usage' >&2
 exit 2"""
+# What runs in the background ends with the shell. A job can ignore SIGTERM, and one that has only
+# just started can miss it.
+_SHELL_SETTINGS = """\
+_end_jobs() {
+    set +e
+    kill $(jobs -p)
+    for _ in {1..50}; do [[ $(jobs -rp) ]] || break; sleep 0.1; done
+    kill -KILL $(jobs -p)
+} 2>/dev/null
+trap _end_jobs EXIT
+HISTFILE=
+PS1='task$ '
+"""
 
 
 def run(task: Task, layout: Layout, storage: Storage, student: Path | None, *, shows: bool) -> int:
@@ -171,10 +184,8 @@ def environment(lab: Lab) -> dict[str, str]:
 def _work(lab: Lab) -> None:
     """Run the learner's shell to its end: a terminal, or a script on standard input."""
     layout = lab.layout
-    # What runs in the background ends with the shell.
-    settings = "trap 'kill $(jobs -p) 2>/dev/null' EXIT\nHISTFILE=\nPS1='task$ '\n"
     file = layout.apps / "words" / ".settings"
-    file.write_text(settings)
+    file.write_text(_SHELL_SETTINGS)
     words = ["bash", "--rcfile", str(file), "-i"]
     if not sys.stdin.isatty():
         words = ["bash", "-c", '. "$0"; eval "$(cat)"', str(file)]

@@ -132,6 +132,7 @@ def test_learner_works_in_a_shell_until_it_is_solved(place: Place) -> None:
     task, group, student = TASKS[0], Class(), place.root / "student.key"
     student.write_text(f"{group.add('alice')}\n")
     words = ["check || echo $?", "hint", "hint", task.solution, "check", "sleep 1000 &"]
+    words += ["trap '' TERM", "sleep 1000 &"]  # a job that stayed would keep the output open
     command = place.command("task", task.name, "--student", str(student))
     done = worked(command, "\n".join(words))
     assert done.returncode == SOLVED, done
