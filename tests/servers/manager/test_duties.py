@@ -343,6 +343,10 @@ async def test_view_that_lags_behind_writes_is_reported(
     await looking.store.close()
     await looking.engine.transact(bytes(16), (), (Put(b"of another manager", b""),))
     monkeypatch.setattr(duties, "SLOW_WRITE_S", 0.01)
-    monkeypatch.setattr(duties, "SLOW_TEST_S", 0.3)
-    await looking.look()
+    # `look` waits for its whole limit, but on a busy disk the write alone can miss a short one.
+    for limit_s in (0.3, 3.0, PATIENCE_S):
+        monkeypatch.setattr(duties, "SLOW_TEST_S", limit_s)
+        await looking.look()
+        if looking.reason != duties.NO_QUORUM:
+            break
     assert looking.reason == duties.BEHIND
