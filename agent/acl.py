@@ -1,0 +1,59 @@
+"""The POSIX access ACL of an open file: rights for accounts other than its owner and group.
+
+Linux stores the ACL in an extended attribute, and changes the mode with it in one step. If the ACL
+has a mask, the mode's group bits show the mask, and `chmod` changes the mask.
+
+Sources: acl(5), linux/posix_acl_xattr.h.
+"""
+
+import errno
+import os
+import struct
+from typing import Final
+
+OWNER: Final = 0x01
+USER: Final = 0x02
+OWNING_GROUP: Final = 0x04
+GROUP: Final = 0x08
+MASK: Final = 0x10
+"""The most that USER, OWNING_GROUP and GROUP entries grant. Required with a USER or GROUP entry."""
+OTHERS: Final = 0x20
+NO_ID: Final = 0xFFFFFFFF
+"""The id of every entry except USER and GROUP."""
+
+Entries = dict[tuple[int, int], int]
+"""The rwx bits for each tag and id."""
+
+_ATTRIBUTE: Final = "system.posix_acl_access"
+_HEADER: Final = struct.pack("<I", 2)  # the format's version
+_ENTRY: Final = struct.Struct("<HHI")
+
+
+def from_mode(mode: int) -> Entries:
+    """Return the entries that grant the same as a mode. Storing them removes a file's ACL."""
+    return {
+        (OWNER, NO_ID): mode >> 6 & 0o7,
+        (OWNING_GROUP, NO_ID): mode >> 3 & 0o7,
+        (OTHERS, NO_ID): mode & 0o7,
+    }
+
+
+def load(descriptor: int) -> Entries:
+    """Return a file's entries; those of its mode if it, or its file system, has no ACL."""
+    try:
+        packed = os.getxattr(descriptor, _ATTRIBUTE)[len(_HEADER) :]
+    except OSError as error:
+        if error.errno not in {errno.ENODATA, errno.EOPNOTSUPP}:
+            raise
+        return from_mode(os.fstat(descriptor).st_mode)
+    return {(tag, account): bits for tag, bits, account in _ENTRY.iter_unpack(packed)}
+
+
+def store(descriptor: int, entries: Entries) -> None:
+    """Replace a file's ACL, and with it the permission bits of its mode.
+
+    Raises OSError: EOPNOTSUPP if the file system has no ACLs, and EINVAL if the mask is missing or
+    the user namespace does not map an id.
+    """
+    packed = (_ENTRY.pack(tag, bits, account) for (tag, account), bits in sorted(entries.items()))
+    os.setxattr(descriptor, _ATTRIBUTE, _HEADER + b"".join(packed))
