@@ -49,4 +49,5 @@ set_up_release 0.1.0 74c705ccfadee8ec5819b80f80721353dd7b91f4
 set_up_release 0.2.0 402e434e6913b7629c9a0a38a86eda8ebb064ba9
 set_up_release 0.3.0 6e31c195407fea5c03df11b3284a41810cbf8b58
 set_up_release 0.4.0 e9b62155406fae67644c14be587c95f7d95350cc
-set_up_release 0.5.0 6f64bc6a7ab8f694348609616e9e5365d4a073de --newest
+set_up_release 0.5.0 6f64bc6a7ab8f694348609616e9e5365d4a073de
+set_up_release 0.6.0 01b9878f64211c6abd2734a48347ae31c465b79e --newest

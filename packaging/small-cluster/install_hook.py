@@ -143,7 +143,7 @@ def _refuse_replacing_others(
             raise HookFailed(
                 f"the hook of secret {fields['secret']} has another {' and '.join(taken)}; name "
                 "your description and the files in it after your project. If your hook was "
-                "installed before, see docs/how-to/upgrade.md#separate-two-hooks"
+                "installed before, see CHANGELOG.md#separate-two-hooks"
             )
 
 

@@ -62,7 +62,6 @@ ELSEWHERE: Final = {
     ("troubleshoot#logs", "strongroom"): "tests/processes/e2e/test_service_logs.py",
     ("compose#move-a-projects-passwords", ""): "tests/systems/containers/test_main_path.py",
     ("small-cluster#unlock-without-a-person", ""): "tests/systems/containers/test_year.py",
-    ("upgrade#separate-two-hooks", ""): "tests/systems/containers/test_year.py",
     ("small-cluster#hooks", ""): "tests/systems/containers/test_year.py",
     ("small-cluster#restore-in-place", ""): "tests/systems/containers/test_year.py",
     ("compose", ""): "tests/systems/containers/test_your_own_compose.py",

@@ -165,7 +165,7 @@ def test_second_rotation_follows_at_once(shop: Shop) -> None:
 
 
 def test_hooks_user_is_replaced_as_after_a_shared_password(shop: Shop) -> None:
-    place = "upgrade#separate-two-hooks"
+    place = "../../CHANGELOG#separate-two-hooks"
     assert 'password_file = "shop.password"' in shop.maintain(*commands_of(place))
     old = shop.type(f"docker exec {container('m1', CLUSTER)} cat /hooks/shop.password")
     shop.type('sed -i \'s/"strongroom"/"second"/; s/shop.password/second.password/\' shop.toml')

@@ -223,16 +223,16 @@ def test_an_installation_survives_its_first_year():
             assert len(owner.typed) <= YEAR[event], owner.typed
 
 
-def test_an_installation_of_0_5_0_is_upgraded():
+def test_an_installation_of_0_6_0_is_upgraded():
     """The year begins with 0.4.0, whose units and store format an upgrade must also replace."""
 
-    def an_upgrade_from_0_5_0(owner):
-        an_upgrade(owner, "0.5.0")
+    def an_upgrade_from_0_6_0(owner):
+        an_upgrade(owner, "0.6.0")
 
     with new_owner() as owner:
-        owner.type(owner.add_machine("m1", "10.0.0.1", packages.RELEASES["0.5.0"]), SETUP)
+        owner.type(owner.add_machine("m1", "10.0.0.1", packages.RELEASES["0.6.0"]), SETUP)
         owner.deploy()
-        owner.live_through(an_upgrade_from_0_5_0)
+        owner.live_through(an_upgrade_from_0_6_0)
 
 
 def test_a_restore_that_no_node_survived_ends_with_a_password_that_works():
