@@ -175,10 +175,11 @@ test-newest-python: ## In a minimal root with Python 3.15: the lab, the chain, t
 		"make lab && make test ARGS='$(ON_NEWEST_PYTHON)' && tools/test_install.sh"
 
 WITHOUT_ROOT := tests/main_job tests/unit/features/doctor tests/unit/agent/test_hardening.py tests/unit/agent/workload
+WITHOUT_ROOT += tests/unit/agent/features
 
 # Without CI, as on a student's laptop: tests that need root are skipped, and so are the lab's steps.
 .PHONY: test-without-root
-test-without-root: ## In a minimal root, as an ordinary user: the lab and some quick tests
+test-without-root: ## In a minimal root, as an ordinary user with long paths: the lab and some quick tests
 	@env -u CI SUITE=forky AS=user tools/keep_ownership.sh tools/test_fresh.sh \
 		"make lab && make test ARGS='$(WITHOUT_ROOT)'"
 

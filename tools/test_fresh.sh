@@ -3,7 +3,7 @@
 # so that a set-up step which only this machine has shows. What is tested is the last commit.
 #
 #   tools/test_fresh.sh [COMMAND...]     one command instead of the README's
-#   AS=user tools/test_fresh.sh          as an ordinary account, not as root
+#   AS=user tools/test_fresh.sh          as an ordinary account with a long name, a long TMPDIR and a space in the clone's path
 #   AS=container tools/test_fresh.sh     as root with Docker's default capabilities, and without user namespaces
 #   SUITE=forky tools/test_fresh.sh      another Debian
 #   SUITE=forky WITH_PYTHON=3.15 ...     with another Python that this suite packages
@@ -22,9 +22,17 @@ rights=${AS:-root}
 
 say() { printf '%s\n' "$*" >&2; }
 
+clone=strongroom
+temporary=
 case $rights in
 root) account=root home=/root drop_rights=() ;;
-user) account=student home=/home/student drop_rights=(setpriv --reuid student --regid student --init-groups) ;;
+user)
+    # The longest name that useradd takes. TMPDIR alone is longer than the 107 bytes of a socket's address.
+    account=student-with-a-name-of-32-places
+    home=/home/$account clone="my courses/strongroom"
+    temporary=$home/.cache/a-directory-for-temporary-files-whose-path-is-too-long-for-a-socket
+    drop_rights=(setpriv --reuid "$account" --regid "$account" --init-groups)
+    ;;
 container)
     kept=-all,+chown,+dac_override,+fowner,+fsetid,+kill,+setgid,+setuid,+setpcap,+net_bind_service,+net_raw
     kept+=,+sys_chroot,+mknod,+audit_write,+setfcap
@@ -85,7 +93,8 @@ carry_network_settings() {
 environment() { # the assignments that `env -i` gets, one a line
     echo "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
     printf '%s\n' "HOME=$home" "USER=$account" LANG=C.UTF-8 PIP_CERT=/etc/ssl/certs/ca-certificates.crt \
-        PIP_ROOT_USER_ACTION=ignore STRONGROOM_FRESH_ROOT=yes ${WITH_PYTHON:+"PYTHON=python$WITH_PYTHON"}
+        PIP_ROOT_USER_ACTION=ignore STRONGROOM_FRESH_ROOT=yes ${WITH_PYTHON:+"PYTHON=python$WITH_PYTHON"} \
+        ${temporary:+"TMPDIR=$temporary"}
     env | grep -iE '^(https?_proxy|no_proxy|all_proxy)=' || true
     env | grep -E '^(CI|PYTEST_ADDOPTS)=' || true
     env | grep -E '^PIP_(DEFAULT_TIMEOUT|RETRIES|TRUSTED_HOST|INDEX_URL|EXTRA_INDEX_URL)=' |
@@ -127,7 +136,7 @@ enter_root() { # a program and its arguments
 run_inside() { # a command of the shell
     say "== $1, as $rights in a fresh root of $suite"
     # The trailing exit keeps bash as process 1, which reaps orphans.
-    enter_root "${drop_rights[@]}" bash -c "cd $home/strongroom && $1; exit \$?"
+    enter_root "${drop_rights[@]}" bash -c "cd '$home/$clone' && $1; exit \$?"
 }
 
 add_python() {
@@ -137,9 +146,10 @@ add_python() {
 
 make_root
 carry_network_settings
-[[ -z ${WITH_PYTHON:-} ]] || add_python
+[[ -z ${WITH_PYTHON:-} ]] || temporary= add_python
 [[ $account == root ]] || chroot "$root" useradd --create-home --user-group "$account"
-git clone --quiet --no-hardlinks "file://$PWD" "$root$home/strongroom"
+git clone --quiet --no-hardlinks "file://$PWD" "$root$home/$clone"
+[[ -z $temporary ]] || mkdir -p "$root$temporary"
 chroot "$root" chown -R "$account:" "$home"
 
 if [[ $# -gt 0 ]]; then

@@ -1,0 +1,28 @@
+"""Temporary directories with room for a unix socket, whose address takes at most 107 bytes.
+
+The product shortens its addresses, but plain sockets and other people's clients do not. So the
+length of a test's paths must depend neither on `TMPDIR` nor on the login name, which pytest would
+put into `tmp_path`.
+"""
+
+import os
+import re
+import tempfile
+
+_USABLE = re.compile(r"[\w/.-]{1,16}", re.ASCII)
+_PREFIX_BYTES = 23
+
+
+def replace_long_tmpdir() -> None:
+    """Use /tmp, also in child processes, if `TMPDIR` is long or would need quoting."""
+    if not _USABLE.fullmatch(tempfile.gettempdir()):
+        os.environ["TMPDIR"] = tempfile.tempdir = "/tmp"
+
+
+def create_base_directory() -> str:
+    """Return a new parent for `tmp_path`, of the same length on every machine.
+
+    A socket that fits for a test's author therefore fits for everybody.
+    """
+    prefix = "pytest-".ljust(_PREFIX_BYTES - len(tempfile.gettempdir()), "_")
+    return tempfile.mkdtemp(prefix=prefix)
