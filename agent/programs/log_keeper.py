@@ -6,7 +6,8 @@
 It is the copier of `agent.programs.output_copy`: a separate process, so that the service's pipes
 survive the agent. It ends when the program and all its children have ended, and the lines are lost
 then. They are never written to a disk.
-Secret values are redacted when a line arrives, while they are still in the service's files.
+Secret values are redacted when a line arrives. For that, the keeper has them in its memory until it
+ends, also after they were erased from the service's files.
 Standard library only. Source: docs/how-to/troubleshoot.md#logs.
 """
 
@@ -17,7 +18,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from typing import Final
 
@@ -146,10 +147,9 @@ class Keeper:
             readers[listening.fileno()] = lambda: self._answer(listening)
         except OSError as error:
             complain(f"no log is kept: {error.strerror}")  # the output is still passed on
-        # Before the program reads its files, so that the redactor notices if one is removed later.
-        self._redactor.patterns()
         try:
-            copier.run(self._keep, readers)
+            # Also while the program is silent: a value may be erased before it is printed.
+            copier.run(self._keep, readers, tick=self._redactor.patterns)
         finally:
             with suppress(OSError):
                 self._path.unlink()
@@ -220,48 +220,66 @@ def _asked(line: bytes) -> tuple[float, bool]:
 # Redaction. This is no complete protection: it finds values exactly as they are in the service's
 # files, those of several lines also line by line, and those of one line as templates write them
 # into URLs and JSON, or as a PostgreSQL password. Otherwise encoded, split or partial values are
-# not found. Values stay in memory until the files change. The source of these rules is
-# docs/design/exec.md#secrets-in-logs.
+# not found. The source of these rules is docs/design/exec.md#secrets-in-logs.
 
 REDACTED: Final = b"[redacted]"
-WITHHELD: Final = b"[withheld: the service's files are gone]"
+WITHHELD: Final = b"[withheld: the service's files are gone or busy; if this lasts, restart it]"
 SHORTEST: Final = 4
 """Shorter values are not redacted: they match too much text, and can be guessed anyway."""
 SHORTEST_LINE: Final = 8
 MAX_VALUE_LINES: Final = 200
 """Lines of one value that are searched for: each costs time for every line of output."""
+FORMER_VALUES: Final = 4
+"""Erased values of one file that are searched for, besides its first. Each costs time too."""
 _MAX_VALUE: Final = 1_048_576
 _FRAME: Final = b"-----"
 """The start of the first and last line of a PEM block, which are public."""
 
 
 class Redactor:
-    """Returns the patterns for one service's output, and remembers the names of its files.
+    """Returns the patterns for one service's output, and remembers the values of its files.
 
-    If one of these files is gone, because its lease ended or the service was removed, the program
-    may still print its value, which cannot be found any more. Then all output is withheld.
+    A program can print a value long after it was replaced or detached. Most programs read a file
+    once at their start, or follow its changes. So each file's first and latest values are retained.
+
+    All output is withheld while the program may know a value that cannot be read: there is no
+    generation, a file is busy, or a file is gone and its last generation may have been missed.
     """
 
     def __init__(self, mount: Path) -> None:
         self._mount = mount
-        self._set: tuple[str, int] | None = None
+        self._set: tuple[int, int] | None = None
         self._names: set[str] = set()
+        self._missed: set[str] = set()
+        self._first: dict[str, list[bytes]] = {}
+        self._latest: dict[str, list[bytes]] = {}
         self._patterns: list[bytes] = []
 
     def patterns(self) -> Sequence[bytes] | None:
         """Return the patterns to redact; None if all output must be withheld."""
         # Read before the files, so that the next call notices files published in between.
         current = _published(self._mount)
-        if current is not None and current == self._set:
-            return self._patterns
-        self._set, self._patterns = None, []
-        found = _files(self._mount)
-        if current is None or self._names - found.keys():
+        if current is None:
+            self._set = None
             return None
-        self._names |= found.keys()
-        self._patterns = patterns_of(one for values in found.values() for one in values)
-        self._set = current
-        return self._patterns
+        if current != self._set:
+            try:
+                found = _files(self._mount)
+            except BlockingIOError:
+                return None
+            if self._set is None or current[0] != self._set[0] + 1:
+                self._missed |= self._names
+            self._set, self._names = current, set(found)
+            self._missed -= self._names
+            self._remember(found)
+        return None if self._missed else self._patterns
+
+    def _remember(self, found: Mapping[str, list[bytes]]) -> None:
+        for name, values in found.items():
+            self._first.setdefault(name, values)
+            erased = [value for value in self._latest.get(name, ()) if value not in values]
+            self._latest[name] = erased[-FORMER_VALUES:] + values
+        self._patterns = patterns_of(set(chain(*self._first.values(), *self._latest.values())))
 
 
 def redacted(text: bytes, patterns: Sequence[bytes] | None) -> bytes:
@@ -304,28 +322,39 @@ def _encoded(value: bytes) -> set[bytes]:
     return {quote_from_bytes(value, safe="").encode(), text[1:-1].encode()}
 
 
-def _published(mount: Path) -> tuple[str, int] | None:
-    """Return an identifier of the published generation; None if there is none."""
+def _published(mount: Path) -> tuple[int, int] | None:
+    """Return the published generation's number and its link's inode; None if there is none."""
     link = mount / "..data"
     try:
         # The inode too: after all files were wiped, generation numbers start again.
-        return str(link.readlink()), link.lstat().st_ino
-    except OSError:
+        return int(str(link.readlink()).lstrip(".")), link.lstat().st_ino
+    except (OSError, ValueError):
         return None
 
 
-def _files(mount: Path) -> Mapping[str, set[bytes]]:
-    """Return the values of each file name in all generations."""
-    found: dict[str, set[bytes]] = {}
-    for directory in _generations(mount):
-        # One by one: a generation that is removed meanwhile must not hide the others.
-        with suppress(OSError):
-            for entry in os.scandir(directory):
-                # Without `..manifest`, which contains no secret value.
-                if not entry.name.startswith(".") and entry.is_file(follow_symlinks=False):
-                    with suppress(OSError):
-                        found.setdefault(entry.name, set()).add(_content(entry.path))
+def _files(mount: Path) -> Mapping[str, list[bytes]]:
+    """Return the values of each file name in all generations, the oldest first.
+
+    Raises BlockingIOError if a program has a file lease (fcntl(2)) on one of them.
+    """
+    found: dict[str, list[bytes]] = {}
+    for directory in sorted(_generations(mount), key=lambda path: (len(path), path)):
+        for entry in _list_files(directory):
+            value = _content(entry.path)
+            if value is not None and value not in found.setdefault(entry.name, []):
+                found[entry.name].append(value)
     return found
+
+
+def _list_files(generation: str) -> list[os.DirEntry[str]]:
+    with suppress(OSError):  # a generation that is removed meanwhile must not hide the others
+        return [
+            entry
+            for entry in os.scandir(generation)
+            # Without `..manifest`, which contains no secret value.
+            if not entry.name.startswith(".") and entry.is_file(follow_symlinks=False)
+        ]
+    return []
 
 
 def _generations(mount: Path) -> list[str]:
@@ -338,7 +367,12 @@ def _generations(mount: Path) -> list[str]:
     return []
 
 
-def _content(path: str) -> bytes:
-    descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
-    with os.fdopen(descriptor, "rb") as file:
-        return file.read(_MAX_VALUE)
+def _content(path: str) -> bytes | None:
+    try:
+        descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
+        with os.fdopen(descriptor, "rb") as file:
+            return file.read(_MAX_VALUE)
+    except BlockingIOError:
+        raise
+    except OSError:
+        return None

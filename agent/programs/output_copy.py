@@ -29,6 +29,7 @@ STALLED_S: Final = 10.0
 """How long a copier may pass on nothing while output of its ended program remains."""
 FINISH_S: Final = 120.0
 """How long it may take in all: a process outside the service may write without end."""
+_TICK_MS: Final = 1_000
 _CHUNK: Final = 65_536
 _PROGRESS: Final = 255
 """The report that output was passed on. The last report is an errno instead, or 0."""
@@ -48,15 +49,19 @@ class Copier:
         self,
         observe: Callable[[int, bytes], None] = lambda _stream, _data: None,
         readers: Mapping[int, Callable[[], None]] | None = None,
+        tick: Callable[[], object] | None = None,
     ) -> None:
         """Copy until all pipes are closed.
 
         `observe` gets a stream's number with its data, and with b"" at its end. `readers`: further
-        descriptors, each with the function to call when it is readable.
+        descriptors, each with the function to call when it is readable. `tick` is called before
+        each wait, which then lasts a second at most.
         """
         readers = readers or {}
         while self._targets:
-            ready = self._poll(readers)
+            if tick:
+                tick()
+            ready = self._poll(readers, _TICK_MS if tick else None)
             for descriptor in ready & readers.keys():
                 readers[descriptor]()
             for pipe, target in list(self._targets.items()):
@@ -75,7 +80,7 @@ class Copier:
         with suppress(BrokenPipeError):  # the supervisor was killed
             write_all(self._reports, bytes([self._error]))
 
-    def _poll(self, readers: Mapping[int, object]) -> set[int]:
+    def _poll(self, readers: Mapping[int, object], timeout_ms: int | None) -> set[int]:
         """Wait for readable descriptors, and for a job's streams whose reader has left."""
         poller = select.poll()
         for descriptor in (*self._targets, *readers):
@@ -83,7 +88,7 @@ class Copier:
         if self._is_job:
             for target in self._targets.values():
                 poller.register(target, 0)  # errors and hangups are always reported
-        return {descriptor for descriptor, _ in poller.poll()}
+        return {descriptor for descriptor, _ in poller.poll(timeout_ms)}
 
     def _pass_on(self, target: int, data: bytes) -> bool:
         """Write data; return whether the program may write more."""

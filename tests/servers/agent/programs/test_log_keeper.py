@@ -1,6 +1,7 @@
 """`exec` of a service that keeps a log: output goes where it went, and can be asked for."""
 
 import asyncio
+import fcntl
 import json
 import os
 import signal
@@ -11,7 +12,8 @@ from typing import Any
 
 import pytest
 
-from strongroom.agent.programs import log_keeper
+from strongroom.agent.mounts.mounts import File
+from strongroom.agent.programs import log_keeper, output_copy
 from strongroom.agent.programs.log_keeper import (
     MAX_LINE,
     MAX_VALUE_LINES,
@@ -25,6 +27,7 @@ from strongroom.agent.programs.log_keeper import (
 from strongroom.agent.workload.call import ask
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.command_line import Done
 from tests.harness.node import Node, finished, running_node, start_agent_command
 
@@ -120,9 +123,33 @@ async def test_nothing_is_kept_once_the_files_are_gone(node: Node) -> None:
     node.mounts["red"].clear()
     assert process.stdin is not None
     process.stdin.write(b"\n")
-    kept = await texts(node, until="[withheld: the service's files are gone]")
-    assert kept == ["ready", "[withheld: the service's files are gone]"]
+    kept = await texts(node, until=WITHHELD.decode())
+    assert kept == ["ready", WITHHELD.decode()]
     assert (await finished(process)).stdout == "it is red-value\n"
+
+
+@pytest.mark.threat("T-54")
+async def test_value_that_came_and_went_while_the_program_was_silent_is_redacted(
+    node: Node,
+) -> None:
+    process = await started(node, WAITS + "echo $x; echo done; read y")
+    mount = node.mounts["red"]
+    mount.publish([File("db", SecretBytes(b"second-value"))])
+    for _ in range(2):  # the keeper looks at the files between two requests
+        await lines(node)
+    mount.clear()
+    mount.publish([File("db", SecretBytes(b"third-value"))])
+    process.stdin.write(b"red-value second-value\n")
+    assert await texts(node, until="done") == ["ready", "[redacted] [redacted]", "done"]
+    await finished(process)
+
+
+def test_copier_ticks_without_output_or_requests(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(output_copy, "_TICK_MS", 1)
+    output, program = os.pipe()
+    writers = [program, os.dup(program), os.dup(program)]
+    output_copy.Copier({output: 1}, -1, is_job=False).run(tick=lambda: os.close(writers.pop()))
+    assert writers == []
 
 
 @pytest.mark.threat("T-54")
@@ -393,7 +420,53 @@ def test_each_published_set_is_looked_for(tmp_path: Path) -> None:
     assert redacted(b"value 1, value 2", net.patterns()) == REDACTED + b", " + REDACTED
     drop(tmp_path, 1)
     publish(tmp_path, 3, db=b"value 3")
-    assert redacted(b"value 1, value 3", net.patterns()) == b"value 1, " + REDACTED
+    assert redacted(b"value 1, value 3", net.patterns()) == REDACTED + b", " + REDACTED
+
+
+@pytest.mark.threat("T-54")
+def test_first_and_latest_values_of_a_file_are_remembered(tmp_path: Path) -> None:
+    redactor = Redactor(tmp_path)
+    for number in range(1, 13):
+        publish(tmp_path, number, db=b"value %02d" % number)
+        if number > 1:
+            drop(tmp_path, number - 1)
+        patterns = redactor.patterns()
+    hidden = [n for n in range(1, 13) if redacted(b"value %02d" % n, patterns) == REDACTED]
+    assert hidden == [1, 8, 9, 10, 11, 12]
+
+
+@pytest.mark.threat("T-54")
+def test_detached_value_is_redacted_and_the_log_continues(tmp_path: Path) -> None:
+    redactor = Redactor(tmp_path)
+    publish(tmp_path, 1, db=b"value 1", api=b"key 1")
+    redactor.patterns()
+    drop(tmp_path, 1)
+    for number in (2, 5):
+        publish(tmp_path, number, api=b"key %d" % number)
+        assert redacted(b"it was value 1", redactor.patterns()) == b"it was " + REDACTED
+
+
+@pytest.mark.threat("T-54")
+def test_log_is_withheld_if_a_detached_file_may_have_had_an_unseen_value(tmp_path: Path) -> None:
+    redactor = Redactor(tmp_path)
+    publish(tmp_path, 1, db=b"value 1")
+    redactor.patterns()
+    drop(tmp_path, 1)
+    for number in (3, 4):
+        publish(tmp_path, number)
+        assert redacted(b"value 2", redactor.patterns()) == WITHHELD
+
+
+@pytest.mark.threat("T-54")
+def test_file_lease_withholds_the_log_and_is_not_waited_for(tmp_path: Path) -> None:
+    """The agent uses a redactor too, in threads that all services share."""
+    redactor = Redactor(tmp_path)
+    publish(tmp_path, 1, db=b"value 1")
+    with (tmp_path / "..1/db").open("rb") as file:
+        fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)  # SIGIO would end this process
+        fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+        assert redacted(b"value 1", redactor.patterns()) == WITHHELD
+    assert redacted(b"value 1", redactor.patterns()) == REDACTED
 
 
 def test_a_set_of_the_same_number_is_another_one(tmp_path: Path) -> None:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from strongroom.agent.features.service_logs import logs as service_logs
 from strongroom.agent.features.service_logs.logs import KEEPERS, MAX_CONCURRENT
+from strongroom.agent.programs.log_keeper import WITHHELD
 from strongroom.agent.workload.call import short_address
 from strongroom.cluster.dispatcher import log_calls
 from strongroom.cluster.protocol.wire import (
@@ -88,7 +89,7 @@ async def test_values_that_came_after_they_were_printed_are_taken_out(node: Node
 async def test_without_the_files_nothing_is_told(node: Node) -> None:
     with keeper(node.logs_dir / "1.sock", line(node.now() - 1, "it is hunter22")):
         (node.mount / "..data").unlink()
-        assert said(await node.ask()) == ["[withheld: the service's files are gone]"]
+        assert said(await node.ask()) == [WITHHELD.decode()]
 
 
 async def test_a_chunk_is_bounded_and_the_rest_is_behind_its_cursor(node: Node) -> None:
