@@ -85,9 +85,10 @@ MAY_REVEAL = {
 }
 
 WAYS = {
-    # what a module gets: the attributes and functions that give it
+    # what a module gets: the attributes and functions that give it; a common name with its module
     "a value": {"open_value", "open_row"},
     "any record, from its ciphertext": {"open_record", "open_entry"},
+    "a record's keys in clear": {"codec.encode", "encode_nested"},
     "the keyring": {"keyring", "index_key", "_cell"},
     "a root key": {"root_key", "next_root_key", "root_keys", "RootKeyRecord"},
     "a private key": {"private_key", "engine_ca_key", "tls_key"},
@@ -124,6 +125,19 @@ MAY_TAKE = {
         "store/ingest.py": "fills the view",
         "store/migration.py": "copies the store to another storage engine",
         "store/sealed_store.py": "opens values",
+    },
+    "a record's keys in clear": {
+        "backup/creating.py": "seals the record in a backup",
+        "control/rules/formats.py": "looks for a service's fields of a newer format",
+        "control/rules/rights/waiting_rights_format2.py": "puts a waiting key into a text field",
+        "features/audit_reports/operations.py": "hashes a link of the audit",
+        "features/sign_on/operations.py": "looks for fields of a newer format",
+        "manager/new_authorities.py": "seals a backup's records with new keys",
+        "store/audit_chain.py": "hashes a link of the audit",
+        "store/audit_export.py": "seals an export of the audit",
+        "store/batch.py": "seals the record",
+        "store/batcher.py": "seals links of the audit",
+        "store/key_epochs.py": "seals the record with a new key",
     },
     "the keyring": {
         "backup/creating.py": "seals a backup",
@@ -220,6 +234,12 @@ def reveals(module: ast.Module) -> bool:
     )
 
 
+def list_imported(node: ast.ImportFrom) -> set[str]:
+    """Return the imported names, both alone and after their module's name."""
+    owner = (node.module or "").rpartition(".")[2]
+    return {name for alias in node.names for name in (alias.name, f"{owner}.{alias.name}")}
+
+
 def takes(module: ast.Module, names: set[str]) -> bool:
     """Return whether the module reads an attribute with one of the names, or imports one."""
     for node in nodes_of(module, ast.Attribute, ast.ImportFrom, ast.MatchClass, ast.Call):
@@ -227,7 +247,11 @@ def takes(module: ast.Module, names: set[str]) -> bool:
             case ast.Attribute(attr=name, ctx=ast.Load()) if name in names:
                 if ast.unparse(node) not in NOT_A_KEY:
                     return True
-            case ast.ImportFrom(names=aliases) if names & {alias.name for alias in aliases}:
+            case ast.Attribute(ast.Name(owner) | ast.Attribute(attr=owner), name) if (
+                f"{owner}.{name}" in names
+            ):
+                return True
+            case ast.ImportFrom() if names & list_imported(node):
                 return True
             case ast.MatchClass(kwd_attrs=fields) if names & set(fields):
                 return True
@@ -250,6 +274,8 @@ def test_only_listed_modules_take_a_value_or_key(modules: Modules, what: str) ->
     "line",
     [
         "log.info('signing', key=record.private_key)",
+        "log.info('done', record=codec.encode(record))",
+        "from strongroom.cluster.store.records.codec import encode as plain",
         "store.open_value(secret_id, version)",
         "from strongroom.cluster.seal.envelope import open_record as read",
         "getattr(store, 'root_key', None)",
@@ -259,7 +285,7 @@ def test_only_listed_modules_take_a_value_or_key(modules: Modules, what: str) ->
 def test_taking_is_seen(line: str) -> None:
     names = set().union(*WAYS.values())
     assert takes(ast.parse(line), names)
-    assert not takes(ast.parse("store.key_epoch, record.certificate"), names)
+    assert not takes(ast.parse("store.key_epoch, record.certificate, name.encode()"), names)
 
 
 def test_only_listed_modules_reveal(modules: Modules) -> None:
