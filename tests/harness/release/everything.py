@@ -4,7 +4,7 @@ import json
 from typing import Any, Final
 
 from strongroom.cluster.control.rules.rollouts.rollouts import KEPT_ROLLOUTS
-from tests.harness.release.releases import V1, V2, V3, V4, V5, Release, Site
+from tests.harness.release.releases import V1, V2, V3, V4, V5, V6, Release, Site
 from tests.harness.running import wait_until
 
 _QUESTIONS_1: Final = (
@@ -34,8 +34,10 @@ _QUESTIONS_5: Final = (
     "secret ls", "secret inspect linked-password", "config ls", "service inspect linked",
     "service ps linked", "operator ls", "audit query",
 )  # fmt: skip
+_QUESTIONS_6: Final = ("secret inspect revoked", "secret rotation revoked", "service ps revoked")
 _QUESTIONS: Final = {
     V1: _QUESTIONS_1, V2: _QUESTIONS_2, V3: _QUESTIONS_3, V4: _QUESTIONS_4, V5: _QUESTIONS_5,
+    V6: _QUESTIONS_6,
 }  # fmt: skip
 """By the release whose story created the objects."""
 

@@ -7,7 +7,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 
-from tests.harness.release.releases import NEW, OLDER, V1, V2, V3, V4, V5, Release, Site
+from tests.harness.release.releases import NEW, OLDER, V1, V2, V3, V4, V5, V6, Release, Site
 from tests.harness.release.story import Told, tell
 from tests.harness.release.third_party import CredentialServer
 from tests.harness.running import RunningCluster, empty_cluster
@@ -27,17 +27,21 @@ _STORIES = {
     (V4, NEW, "sqlite"): (V1, V2, V3, V4),
     (NEW, V5, "sqlite"): (V1, V2, V3, V4, V5),
     (V5, NEW, "sqlite"): (V1, V2, V3, V4, V5),
+    (NEW, V6, "sqlite"): (V1, V2, V3, V4, V5, V6),
+    (V6, NEW, "sqlite"): (V1, V2, V3, V4, V5, V6),
     (V2, V2, "sqlite"): (V1, V2),
     (V3, V3, "sqlite"): (V1, V2, V3),
     (V4, V4, "sqlite"): (V1, V2, V3, V4),
     (V5, V5, "sqlite"): (V1, V2, V3, V4, V5),
-    (NEW, NEW, "sqlite"): (V1, V2, V3, V4, V5),
+    (V6, V6, "sqlite"): (V1, V2, V3, V4, V5, V6),
+    (NEW, NEW, "sqlite"): (V1, V2, V3, V4, V5, V6),
     (V1, V1, "sqlite"): (V1,),
     (V1, V1, "etcd"): (V1,),
     (V2, V2, "etcd"): (V2,),
     (V3, V3, "etcd"): (V2, V3),
     (V4, V4, "etcd"): (V2, V3, V4),
     (V5, V5, "etcd"): (V2, V3, V4, V5),
+    (V6, V6, "etcd"): (V2, V3, V4, V5, V6),
 }
 
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from tests.harness.release.comparison import COUNTS, WORDS, lost, without_own
-from tests.harness.release.releases import NEW, RELEASED, V1, V2, V3, V4, V5, Release
+from tests.harness.release.releases import NEW, RELEASED, V1, V2, V3, V4, V5, V6, Release
 from tests.harness.release.story import Told, lines
 from tests.processes.release.conftest import Tellings
 
@@ -67,6 +67,7 @@ def test_the_story_of_0_4_0_is_refused_only_where_it_means_to_be(told: Tellings)
     assert [(one.line, one.code) for one in refused] == [("strongroom secret rm detached", 1)]
 
 
+@pytest.mark.long
 def test_the_story_of_0_5_0_is_refused_only_where_it_means_to_be(told: Tellings) -> None:
     _, promised = told(V5, V5)
     refused = [one for one in promised[-len(lines(V5)) :] if one.code]
@@ -74,6 +75,12 @@ def test_the_story_of_0_5_0_is_refused_only_where_it_means_to_be(told: Tellings)
         ("service rollback linked --dry-run", 1),
         ("--context returning secret ls -q", 3),
     ], refused
+
+
+def test_the_story_of_0_6_0_succeeds_and_shows_a_repair(told: Tellings) -> None:
+    _, promised = told(V6, V6)
+    assert [result for result in promised[-len(lines(V6)) :] if result.code] == []
+    assert any('"repair"' in result.stdout for result in promised[-len(lines(V6)) :])
 
 
 def _broken(promised: Told, given: Told) -> list[str]:

@@ -4,7 +4,7 @@ import subprocess
 
 import pytest
 
-from tests.harness.release.releases import NEW, V5, Site, with_today
+from tests.harness.release.releases import NEW, V5, V6, Site, with_today
 from tests.harness.release.third_party import CredentialServer
 from tests.harness.running import empty_cluster, wait_until
 
@@ -16,11 +16,12 @@ def list_lockouts(site):
     return [one["why"] for one in findings if one["code"] == "lockout_expected"]
 
 
-@pytest.mark.parametrize(("writer", "reader"), with_today([V5]), ids=str)
+@pytest.mark.parametrize(("writer", "reader"), with_today([V5, V6]), ids=str)
 def test_a_lockout_that_one_release_stored_is_announced_by_the_other(writer, reader):
     with empty_cluster() as cluster:
         cluster.manager_flags = CredentialServer(cluster.base).install()
-        site = Site.found(cluster, V5, V5)
+        earlier = reader if writer is NEW else writer
+        site = Site.found(cluster, earlier, earlier)
         admin, (manager,), agent = site.admin, cluster.managers, site.add_agent(reader)
         if writer is NEW:
             site.restart(manager, NEW)

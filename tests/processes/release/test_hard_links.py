@@ -1,11 +1,14 @@
-"""The agent of 0.5.0 made each file a symbolic link. Programs run through an upgrade and back."""
+"""Programs run through an upgrade of their agent, and back.
+
+The agent of 0.5.0 made each file a symbolic link; later agents make hard links.
+"""
 
 import subprocess
 from contextlib import ExitStack
 
 import pytest
 
-from tests.harness.release.releases import NEW, V5, Site, of_release
+from tests.harness.release.releases import NEW, V5, V6, Site, of_release
 from tests.harness.running import Process, empty_cluster, wait_until
 from tests.processes.e2e.how_to_pages import commands_of
 
@@ -44,10 +47,11 @@ def convert_files(node):
     subprocess.run(["unshare", "--mount", "sh", "-c", script], check=True)
 
 
-def test_programs_notice_neither_the_upgrade_of_their_agent_nor_the_way_back():
+@pytest.mark.parametrize("earlier", [V5, V6], ids=str)
+def test_programs_notice_neither_the_upgrade_of_their_agent_nor_the_way_back(earlier):
     with empty_cluster() as cluster, ExitStack() as stack:
         site = Site.found(cluster, NEW, NEW)
-        node, admin = site.add_agent(V5), site.admin
+        node, admin = site.add_agent(earlier), site.admin
         cluster.create_secret("db", b"1")
         cluster.create_secret("key", b"same")
         files = ("--secret", "db", "--secret", "key")
@@ -86,8 +90,9 @@ def test_programs_notice_neither_the_upgrade_of_their_agent_nor_the_way_back():
         assert remembered.read_text() == "2"
 
         node.stop()
-        convert_files(node)
-        start_agent(V5)
+        if earlier is V5:
+            convert_files(node)
+        start_agent(earlier)
         rotate("3", 2)
         assert signalled.running, signalled.text()
         assert "Traceback" not in restarted.text()

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.harness import large_services as large
-from tests.harness.release.releases import NEW, V1, V2, V3, V4, V5, Site
+from tests.harness.release.releases import NEW, RELEASED, V1, V2, Site
 from tests.harness.running import empty_cluster, wait_until
 
 pytestmark = pytest.mark.needs_root
@@ -33,7 +33,9 @@ def test_a_released_agent_keeps_and_gets_assignments_larger_than_its_message() -
 
 
 @pytest.mark.parametrize(
-    ("manager", "release"), [(NEW, V1), (V2, NEW), (NEW, V3), (NEW, V4), (NEW, V5)], ids=str
+    ("manager", "release"),
+    [(NEW, V1), (V2, NEW), *((NEW, later) for later in RELEASED[2:])],
+    ids=str,
 )
 def test_values_of_several_rounds_arrive_after_a_reboot(manager, release) -> None:
     """And a service that is larger than its mount fails alone."""
@@ -50,7 +52,7 @@ def test_values_of_several_rounds_arrive_after_a_reboot(manager, release) -> Non
         for name in names:
             large.await_file(agent, name, f"{name}-3", large.value_of(f"{name}-3"))
         # Where both ends know the size of a mount, the manager refuses the service.
-        reason = "its files need" if release in {V3, V4, V5} else "is full"
+        reason = "its files need" if release in RELEASED[2:] else "is full"
         wait_until(lambda: reason in large.error_of(cluster, "huge"), "huge fails")
         large.rotate_bystander(cluster, agent, b"second")
         assert not any(large.error_of(cluster, name) for name in names)
