@@ -12,7 +12,7 @@ from tests.harness.containers.example import LAB
 REPOSITORY = Path(__file__).resolve().parents[3]
 RELEASES = dict(
     re.findall(
-        r"^set_up_release (\S+) (\w+)$",
+        r"^set_up_release (\S+) (\w+)",
         (REPOSITORY / "tools" / "setup_release.sh").read_text(),
         re.MULTILINE,
     )
