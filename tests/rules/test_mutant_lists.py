@@ -23,3 +23,8 @@ def test_every_file_of_the_seal_is_listed_and_every_pattern_finds_tests() -> Non
     assert seal <= targets.TESTS.keys()
     patterns = " ".join(group for groups in targets.TESTS.values() for group in groups).split()
     assert [one for one in patterns if not any((targets.ROOT / "tests").glob(one))] == []
+
+
+def test_every_listed_function_has_mutants(mutants: list[Mutant]) -> None:
+    for file, functions in targets.FUNCTIONS.items():
+        assert {mutant.scope for mutant in mutants if mutant.file == file} == functions

@@ -12,6 +12,10 @@ ROOT: Final = Path(__file__).parents[3]
 HARMLESS: Final = Path(__file__).with_name("harmless.toml")
 
 _SEAL: Final = "unit/seal/test_*.py vectors/test_seal_vectors.py"
+_SESSION: Final = (
+    "unit/agent/session/test_session*.py unit/agent/session/test_lapsed.py "
+    "unit/agent/session/test_retained.py"
+)
 TESTS: Final = {
     "cluster/seal/aead.py": ("unit/seal/test_aead*.py", _SEAL),
     "cluster/seal/envelope.py": ("unit/seal/test_envelope*.py", _SEAL),
@@ -20,6 +24,17 @@ TESTS: Final = {
     "cluster/seal/unlock.py": ("unit/seal/test_unlock*.py", _SEAL),
     "cluster/control/policy.py": ("unit/control/test_policy*.py", "property/test_policy.py"),
     "cluster/control/callers.py": ("unit/control/test_callers*.py",),
+    "cluster/control/operations/tokens.py": (
+        "unit/control/operations/test_tokens*.py",
+        "unit/control/operations/test_enrolment.py unit/control/operations/test_node_trust.py",
+        "unit/control/operations/test_leftovers.py",
+    ),
+    "cluster/control/operations/enrolment.py": (
+        "unit/control/operations/test_enrolment*.py",
+        "unit/control/operations/test_tokens*.py unit/control/operations/test_node_trust.py",
+    ),
+    "cluster/control/operations/services.py": ("unit/control/operations/test_services_reach.py",),
+    "cluster/api/listener.py": ("unit/api/test_listener_sockets.py",),
     "cluster/control/rules/delivery/delivery.py": (
         "unit/control/rules/delivery/test_delivery*.py",
     ),
@@ -33,9 +48,21 @@ TESTS: Final = {
     "cluster/pki/tls.py": ("unit/pki/test_tls*.py",),
     "cluster/pki/join_token.py": ("unit/pki/test_join_token*.py", "property/test_join_token.py"),
     "cluster/pki/node_envelope.py": ("unit/pki/test_node_envelope*.py",),
+    "agent/acl.py": ("unit/agent/test_acl*.py",),
     "agent/mounts/generations.py": (
         "unit/agent/mounts/test_generations.py",
         "unit/agent/mounts/test_generations_*.py unit/agent/mounts/test_mounts*.py",
+    ),
+    "agent/session/assignments.py": (
+        "unit/agent/session/test_assignments*.py",
+        "property/test_agent_assignments.py",
+    ),
+    "agent/session/holdings.py": ("unit/agent/session/test_holdings*.py", _SESSION),
+    "agent/programs/seccomp.py": ("unit/agent/programs/test_seccomp.py",),
+    "agent/programs/standard_streams.py": ("unit/agent/programs/test_standard_streams*.py",),
+    "agent/workload/connection.py": (
+        "unit/agent/workload/test_connection_steps.py",
+        "unit/agent/workload/test_connection*.py unit/agent/workload/test_server*.py",
     ),
     "agent/workload/peers.py": (
         "unit/agent/workload/test_peers*.py",
@@ -44,6 +71,11 @@ TESTS: Final = {
 }
 """Groups of patterns below `tests/`, nearest first. A group is collected only for a mutant that has
 survived those before it."""
+FUNCTIONS: Final = {
+    "cluster/control/operations/services.py": {"_usable", "check_reach"},
+    "cluster/api/listener.py": {"bind_admin"},
+}
+"""The files of which the trusted base names only some functions. The rest is not changed."""
 
 
 def list_test_groups(file: str) -> list[list[str]]:
@@ -58,7 +90,12 @@ def list_test_groups(file: str) -> list[list[str]]:
 
 def list_all_mutants() -> list[Mutant]:
     """Return the mutants of all files."""
-    return [mutant for file in TESTS for mutant in list_mutants(file, (ROOT / file).read_text())]
+    return [
+        mutant
+        for file in TESTS
+        for mutant in list_mutants(file, (ROOT / file).read_text())
+        if file not in FUNCTIONS or mutant.scope in FUNCTIONS[file]
+    ]
 
 
 def draw(mutants: list[Mutant], seed: int, count: int) -> list[Mutant]:

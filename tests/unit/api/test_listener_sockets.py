@@ -22,6 +22,11 @@ def test_second_manager_does_not_take_the_socket_of_the_first(tmp_path: Path) ->
         after_a_crash.listen()
 
 
+def test_admin_socket_is_closed_to_other_users(tmp_path: Path) -> None:
+    with bind_admin(tmp_path / "admin.sock"):
+        assert (tmp_path / "admin.sock").stat().st_mode & 0o777 == 0o600
+
+
 def test_run_directory_may_have_a_long_path(tmp_path: Path) -> None:
     """A unix socket's own address has 108 bytes."""
     directory = tmp_path / ("d" * 120)

@@ -6,6 +6,7 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
+from strongroom.cluster.control.operations.authorities import Authorities
 from strongroom.cluster.control.policy import Role
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.join_token import JoinToken
@@ -17,9 +18,11 @@ from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     ClusterError,
     Evicted,
+    InvalidName,
     InvalidRequest,
     MalformedJoinToken,
     PermissionDenied,
+    SessionExpired,
     TokenRefused,
     Unauthenticated,
 )
@@ -454,3 +457,56 @@ async def test_certificate_of_another_cluster_is_nobody(lab: ControlLab) -> None
         except ClusterError as error:
             met = type(error)
         assert met is expected
+
+
+@pytest.mark.parametrize("change", ["another token", "an hour", "a removal", "a renewal"])
+async def test_first_reply_is_only_for_a_prompt_repetition(lab, change):
+    token, request = await lab.token(ttl_s=86_400), csr.make_csr(csr.new_key())
+    reply = await lab.enrolment.join_node(token, request, "n1", HERE)
+    if change == "another token":
+        token = await lab.token(name="n2")
+    elif change == "an hour":
+        lab.clock.advance(3_600)
+    elif change == "a removal":
+        await lab.nodes.remove(lab.context(), "n1")
+    else:
+        await lab.enrolment.renew_node(reply["node_id"], request)
+    with pytest.raises(TokenRefused):
+        await lab.enrolment.join_node(token, request, "n1", HERE)
+
+
+async def test_node_needs_a_valid_name_from_its_request_or_its_token(lab):
+    request, named = csr.make_csr(csr.new_key()), await lab.token(name="n1")
+    for token, name in ((await lab.token(), ""), (named, "no/name")):
+        with pytest.raises(InvalidName):
+            await lab.enrolment.join_node(token, request, name, HERE)
+    reply = await lab.enrolment.join_node(named, request, "", HERE)
+    assert lab.view.nodes[reply["node_id"]].record.name == "n1"
+
+
+@pytest.mark.parametrize("drained", [False, True])
+async def test_creator_of_a_draining_token_is_on_record_as_having_drained(lab, drained):
+    token = await lab.token(drained=drained)
+    reply = await lab.enrolment.join_node(token, csr.make_csr(csr.new_key()), "n1", HERE)
+    node = lab.view.nodes[reply["node_id"]].record
+    assert node.availability_by == (ADMIN.name if drained else "")
+
+
+async def test_unknown_node_and_replaced_certificate_are_not_renewed(lab):
+    request = csr.make_csr(csr.new_key())
+    with pytest.raises(Evicted):
+        await lab.enrolment.renew_node(lab.entropy.id(), request)
+    with pytest.raises(SessionExpired):
+        await lab.enrolment.renew_node(await lab.join("n1"), request, ["abc"])
+
+
+async def test_node_renews_in_a_rotation_until_its_newest_certificate_has_arrived(lab):
+    node_id, step_of = await lab.join("n1"), lab.enrolment.step_to_renew_in
+    await Authorities(lab.requests, lab.entropy).rotate(lab.context(), "control")
+    assert step_of(node_id)
+    assert not step_of(lab.entropy.id())
+    await lab.enrolment.renew_node(node_id, csr.make_csr(csr.new_key()))
+    newest, older = lab.view.nodes[node_id].record.serials
+    assert not step_of(node_id)
+    assert not step_of(node_id, [newest])
+    assert step_of(node_id, [older])

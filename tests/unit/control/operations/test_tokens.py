@@ -1,14 +1,27 @@
-"""Join tokens: what spends them."""
+"""Join tokens: their limits, and what spends them."""
 
 import pytest
 
+from strongroom.cluster.control.operations.tokens import Tokens
 from strongroom.cluster.control.rules.identity.join_tokens import spend
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.api.nodes import NodeChange
-from strongroom.cluster.protocol.errors import InvalidRequest, NotFound, TokenRefused
+from strongroom.cluster.protocol.api.tokens import TokenDraft
+from strongroom.cluster.protocol.errors import (
+    Conflict,
+    InvalidName,
+    InvalidRequest,
+    NotFound,
+    PermissionDenied,
+    TokenRefused,
+)
 from strongroom.cluster.protocol.ids import NodeId
+from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_2
+from strongroom.cluster.store.audit_chain import read_chain
+from strongroom.cluster.store.records.audit import audit_stream
 from strongroom.cluster.store.records.members import JoinTokenRecord, NodeState, TokenRole
-from tests.unit.control.lab import AUDITOR, ControlLab
+from tests.harness.stores import sqlite_lab
+from tests.unit.control.lab import AUDITOR, DEPLOYER, ControlLab
 
 
 def _token(**fields: object) -> JoinTokenRecord:
@@ -49,7 +62,7 @@ async def test_networks_are_checked_when_the_token_is_made(lab: ControlLab) -> N
     for networks in (["10.0.0.1/8"], ["somewhere"], ["10.0.0.0/8"] * 17):
         with pytest.raises(InvalidRequest):
             await lab.token(networks=networks)
-    await lab.token(networks=["10.0.0.0/8", "2001:db8::/32"])
+    await lab.token(networks=["10.0.0.0/8", "2001:db8::/32"] * 8)
 
 
 async def test_removed_and_spent_tokens_are_not_listed(lab: ControlLab) -> None:
@@ -82,3 +95,68 @@ async def test_a_drained_newcomer_is_given_nothing_until_it_is_activated(lab: Co
 async def test_only_workers_can_come_drained(lab: ControlLab) -> None:
     with pytest.raises(InvalidRequest, match="worker"):
         await lab.token(TokenRole.MANAGER, drained=True)
+
+
+@pytest.mark.parametrize(
+    ("role", "ttl_s", "uses"),
+    [(TokenRole.WORKER, 30 * 86_400, 10_000), (TokenRole.MANAGER, 3_600, 1)],
+)
+async def test_lifetime_and_uses_end_exactly_at_their_limits(lab, role, ttl_s, uses):
+    await lab.token(role, ttl_s=ttl_s, uses=uses)
+    for excess in ({"ttl_s": ttl_s + 1}, {"ttl_s": 0}, {"uses": uses + 1}, {"uses": 0}):
+        with pytest.raises(InvalidRequest):
+            await lab.token(role, **excess)
+    with pytest.raises(InvalidName):
+        await lab.token(role, name="no/name")
+
+
+async def test_engine_for_one_manager_gives_tokens_only_to_workers(lab):
+    lab.tokens = Tokens(lab.requests, lab.entropy, admits_managers=False)
+    await lab.token()
+    with pytest.raises(Conflict):
+        await lab.token(TokenRole.MANAGER)
+
+
+async def test_token_is_listed_until_it_expires_but_not_to_a_deployer(lab):
+    await lab.token(ttl_s=60, name="n1")
+    (listed,) = lab.tokens.list(AUDITOR)["tokens"]
+    assert (listed["role"], listed["name"]) == ("worker", "n1")
+    with pytest.raises(PermissionDenied):
+        lab.tokens.list(DEPLOYER)
+    lab.clock.advance(60)
+    assert lab.tokens.list(AUDITOR)["tokens"] == []
+
+
+async def test_reserving_token_is_for_workers_and_names_services_that_have_its_label(lab):
+    await lab.service("shop", labels={"team": "red", "zone": "pci"})
+    draft = TokenDraft(role="worker", ttl_s=60, reserved_for=["zone=pci"])
+    created = await lab.tokens.create(lab.context(), draft)
+    assert (created.status, created.body["reserved_for"]) == (201, ["zone=pci"])
+    assert created.body["tagged_services"] == ["shop"]
+    with pytest.raises(InvalidRequest, match="worker"):
+        await lab.token(TokenRole.MANAGER, reserved_for=["zone=pci"])
+
+
+async def test_audit_names_the_labels_that_a_token_reserves(lab):
+    await lab.token()
+    await lab.token(reserved_for=["zone=pci"])
+    details = set()
+    for stored in lab.view.audit_streams.values():
+        stream = audit_stream(stored.record.manager_id, stored.record.boot, stored.record.lane)
+        async for record in read_chain(lab.store.engine, lab.store.keyring, stream):
+            details |= {entry.detail for entry in record.entries if entry.action == "token.create"}
+    assert details == {"", "reserved for zone=pci"}
+
+
+@pytest.mark.parametrize(
+    ("store_format", "limit"),
+    [(FIRST_FORMAT, {"drained": True}), (FORMAT_2, {"reserved_for": ["zone=pci"]})],
+)
+async def test_limit_that_older_managers_would_ignore_is_refused(
+    tmp_path, seed, store_format, limit
+):
+    async with sqlite_lab(tmp_path, seed, store_format) as stores:
+        lab = ControlLab(stores, await stores.open("m1"))
+        await lab.initialise()
+        with pytest.raises(Conflict, match="upgrade finish"):
+            await lab.token(**limit)

@@ -1,0 +1,156 @@
+"""What a node counts as held, leased and suspended, without a session around it."""
+
+import pytest
+from msgspec.structs import replace
+
+from strongroom.agent.session.assignments import version_key
+from strongroom.agent.session.holdings import AssignmentState
+from strongroom.cluster.pki.node_envelope import SealedValue
+from strongroom.cluster.protocol import wire
+from tests.unit.agent.session.messages import file, revision, service
+
+DB, API = file("db", 1), file("api", 1)
+LEASED = replace(DB, wipe_on_lease_loss=True, lease_s=30.0)
+
+
+def named(name, **fields):
+    return replace(service(file(name, 1), **fields), service_id=name)
+
+
+def accept(state, *services):
+    state.accept(revision(1), {assigned.service_id: assigned for assigned in services})
+
+
+def stage(state, **sizes):
+    for name, size in sizes.items():
+        value = SealedValue("", "", b"", 0, name, 1, bytes(size))
+        state.stage({wire.VersionKey(name, 1): value})
+
+
+def fail(state, service_id):
+    state.settle([wire.ServiceResult(service_id, (), "no space", 1)], [service_id], complete=True)
+
+
+def list_suspended(state):
+    services = state.work(revision(1), lambda _: True).services
+    return {assigned.service_id: assigned.fault for assigned in services if assigned.fault}
+
+
+def test_end_of_a_lease_drops_only_the_mounted_and_staged_values_of_its_file():
+    other = replace(service(replace(LEASED, secret_id="long", lease_s=90.0)), service_id="other")
+    state = AssignmentState(None, [service(LEASED, API), other])
+    stage(state, db=10)
+    assert state.lapsed() == {}
+    assert state.lapse(lambda mounted: mounted != LEASED) == (service(API),)
+    assert [key.secret_id for key in state.held()] == ["api", "long"]
+
+
+def test_shortest_lease_is_that_of_a_file_which_would_be_wiped():
+    files = LEASED, replace(LEASED, target="long", lease_s=90.0), replace(API, lease_s=10.0)
+    assert AssignmentState(None, [service(*files)]).shortest_lease_s() == 30.0
+
+
+def test_file_that_has_returned_is_not_adopted_as_lapsed():
+    state = AssignmentState(None, [service(replace(LEASED, version=2))])
+    state.adopt_lapsed({"id": (LEASED,)})
+    assert state.lapsed() == {}
+
+
+def test_staged_values_stay_until_everything_is_cleared():
+    state = AssignmentState(None, [])
+    stage(state, db=10)
+    assert state.held() == (version_key(DB),)
+    state.clear()
+    assert state.held() == ()
+
+
+def test_names_are_those_of_secrets_only():
+    assert AssignmentState(None, [service(DB, file("conf", 1, config=True))]).names() == {
+        "db": "db"
+    }
+
+
+def test_unchanged_assignment_is_not_stored_twice():
+    known = service(DB)
+    assert AssignmentState(None, [known]).compact(service(DB)) is known
+
+
+def test_nothing_is_retained_of_a_service_that_is_not_mounted():
+    retained = service(spec_number=wire.RETAINED, retained=("db",))
+    assert AssignmentState(None, []).with_retained({"id": retained}) == {}
+
+
+@pytest.mark.parametrize(
+    ("is_assigned", "error", "spec_number"), [(True, "failed", 2), (True, "", 1), (False, "", 1)]
+)
+def test_inventory_has_the_old_file_until_an_update_is_in_place(is_assigned, error, spec_number):
+    state = AssignmentState(None, [service(DB)])
+    accept(state, *[service(file("db", 2), spec_number=2)] * is_assigned)
+    state.settle([wire.ServiceResult("id", (version_key(DB),), error, spec_number)], complete=True)
+    assert [held.version for held in state.inventory()] == [1]
+
+
+def test_placeholder_suspends_a_new_service():
+    state = AssignmentState(None, [])
+    accept(state, service(fault="damaged"))
+    assert list_suspended(state) == {"id": "damaged"}
+
+
+@pytest.mark.parametrize(
+    ("between", "lasts"), [([], False), ([service(API)], False), ([service(fault="damaged")], True)]
+)
+def test_failure_ends_with_a_removal_or_change_but_not_with_a_placeholder(between, lasts):
+    state = AssignmentState(None, [service(DB)])
+    fail(state, "id")
+    assert state.lacks([service(API)], lambda _: True)
+    accept(state, *between)
+    accept(state, service(DB))
+    assert bool(list_suspended(state)) == lasts
+
+
+def test_failed_removal_is_tried_again():
+    state = AssignmentState(None, [])
+    fail(state, "id")
+    state.resume(["id"])
+    assert state.may_heal("id")
+
+
+def test_dropped_copy_of_a_mounted_value_suspends_nothing():
+    state = AssignmentState(None, [service(DB)], staged_bytes=10)
+    stage(state, db=11)
+    assert list_suspended(state) == {}
+
+
+@pytest.mark.parametrize(("size", "fits"), [(8, True), (9, False)])
+def test_dropped_values_are_requested_again_only_if_they_fit_a_mount(size, fits):
+    state = AssignmentState(None, [], staged_bytes=10, size_bytes=8)
+    accept(state, service(DB, API), named("small"))
+    stage(state, small=5, db=size)
+    assert ("size_bytes" not in list_suspended(state)["id"]) == fits
+    assert state.may_heal("id") == fits
+    state.resume_dropped()
+    assert (list_suspended(state) == {}) == fits
+
+
+def test_values_set_aside_are_requested_again_without_a_memory_limit():
+    state = AssignmentState(None, [])
+    accept(state, service(DB))
+    stage(state, db=10)
+    fail(state, "id")
+    assert not state.may_heal("id")
+    accept(state, service(DB, spec_number=2))
+    assert list_suspended(state)
+    state.resume_dropped()
+    assert not list_suspended(state)
+
+
+def test_services_with_dropped_values_take_turns_and_a_placeholder_takes_none():
+    state = AssignmentState(None, [], staged_bytes=10)
+    turns = []
+    for _ in range(4):
+        accept(state, named("red"), named("blue"), named("broken", fault="damaged"))
+        stage(state, other=5, red=9, blue=10, broken=8)
+        state.resume_dropped()
+        turns += {"red", "blue"} - list_suspended(state).keys()
+    assert turns == ["red", "blue", "red", "blue"]
+    assert not state.may_heal("broken")

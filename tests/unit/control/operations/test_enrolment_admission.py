@@ -1,0 +1,144 @@
+"""A node that waits after a restore is admitted with the one certificate that it presents."""
+
+import asyncio
+from base64 import b64decode
+from datetime import timedelta
+
+import pytest
+from msgspec.structs import replace
+
+from strongroom.cluster.control.operations import enrolment
+from strongroom.cluster.pki import csr
+from strongroom.cluster.protocol.api.enrolment import ReturnRequest
+from strongroom.cluster.protocol.errors import Conflict, PermissionDenied
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.store.records.cluster import CLUSTER_ID, FormerAuthorities
+from strongroom.cluster.store.steps import Remove, Write
+from tests.unit.control.lab import ADMIN, AUDITOR
+
+
+class Node:
+    """Node n1, with the key and certificate that it got last."""
+
+    def __init__(self, lab, key, reply):
+        self.lab, self.key, self.id = lab, key, reply["node_id"]
+        self.leaf = b64decode(reply["certificate_chain"][0])
+
+    @property
+    def record(self):
+        return self.lab.view.nodes[self.id].record
+
+    async def renew(self):
+        self.key = csr.new_key()
+        self.leaf = (await self.lab.enrolment.renew_node(self.id, csr.make_csr(self.key))).chain[0]
+
+    async def restore(self, **fields):
+        await self.lab.write(replace(self.record, serials=(), public_keys=(), **fields))
+
+    async def call(self, address="192.0.2.1"):
+        request = csr.make_csr(csr.new_key())
+        signature = csr.sign_return_request(self.key, request)
+        body = ReturnRequest(certificate=self.leaf, csr=request, signature=signature)
+        await self.lab.enrolment.return_node(address, body)
+
+    async def call_in_vain(self, address="192.0.2.1"):
+        with pytest.raises(PermissionDenied, match="node admit n1"):
+            await self.call(address)
+
+    async def admit(self):
+        return (await self.lab.enrolment.admit_node(self.lab.context(), "n1")).body
+
+    async def is_waited_for(self):
+        waiting = asyncio.create_task(self.lab.enrolment.wait_for_call(ADMIN, "n1", 60))
+        await asyncio.sleep(0)
+        return waiting.cancel() or bool(waiting.result())
+
+
+@pytest.fixture
+async def node(lab):
+    key = csr.new_key()
+    reply = await lab.enrolment.join_node(await lab.token(), csr.make_csr(key), "n1", "192.0.2.1")
+    return Node(lab, key, reply)
+
+
+async def test_node_is_admitted_once_and_only_after_it_has_called(node):
+    await node.call()  # before the restore, so it does not count
+    await node.restore()
+    with pytest.raises(Conflict, match="has not called"):
+        await node.admit()
+    await node.call_in_vain()
+    assert (await node.admit())["address"] == "192.0.2.1"
+    await node.call()
+    with pytest.raises(Conflict, match="admitted already"):
+        await node.admit()
+
+
+async def test_node_with_a_rival_is_not_admitted(node):
+    credentials = []
+    for _ in range(3):
+        await node.renew()
+        credentials.append((node.key, node.leaf))
+    await node.restore()
+    for number, credential in enumerate(credentials):
+        node.key, node.leaf = credential
+        await node.call_in_vain(f"192.0.2.{number}")
+    with pytest.raises(Conflict, match=r"from 192\.0\.2\.0 and 192\.0\.2\.1,"):
+        await node.admit()
+
+
+async def test_certificate_beyond_its_grace_is_not_admitted(lab, node):
+    await node.restore()
+    await node.call_in_vain()
+    lab.clock.advance(timedelta(days=60))
+    with pytest.raises(Conflict, match="expired"):
+        await node.admit()
+
+
+async def test_certificate_of_a_replaced_authority_is_not_admitted(lab, node):
+    await node.restore(not_after=0.0)
+    await node.call_in_vain()
+    former = FormerAuthorities(
+        replaced_at=0.0, as_of=0.0, incarnation_counter=1, incarnation_unique="old", last_links={},
+        checkpoint_number=0, checkpoint_digest=b"", control=(), root_key_ids=(),
+        index_key=SecretBytes(b""),
+    )  # fmt: skip
+    await lab.write(replace(lab.view.cluster[CLUSTER_ID].record, former_authorities=(former,)))
+    assert not await node.is_waited_for()
+    with pytest.raises(Conflict, match="authorities were replaced"):
+        await node.admit()
+
+
+async def test_admin_waits_until_a_rival_would_have_called_too(lab, node):
+    assert not await node.is_waited_for()
+    await node.restore()
+    assert await node.is_waited_for()
+    await node.call_in_vain()
+    assert await node.is_waited_for()
+    lab.clock.advance(enrolment.RECONNECT_S)
+    assert not await node.is_waited_for()
+    with pytest.raises(PermissionDenied):
+        await lab.enrolment.wait_for_call(AUDITOR, "n1", 0)
+
+
+async def test_node_whose_renewal_the_store_has_lost_waits(lab, node):
+    before = node.record
+    lab.clock.advance(3_600)
+    await node.renew()
+    await lab.write(before)
+    with pytest.raises(PermissionDenied, match="changes that the store lacks"):
+        await node.call()
+    assert node.record.waits
+
+
+async def test_node_whose_join_the_store_has_lost_is_refused(lab, node):
+    await lab.store.commit(Write((Remove(lab.view.nodes[node.id]),)))
+    with pytest.raises(PermissionDenied):
+        await node.call()
+
+
+async def test_certificate_stays_valid_while_the_responses_to_its_returns_are_lost(node):
+    await node.call()
+    lost = node.record.serials[0]
+    await node.call()
+    assert lost not in node.record.serials
+    await node.call()

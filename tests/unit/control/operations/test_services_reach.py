@@ -1,0 +1,44 @@
+"""Who may attach a secret or config, and who may change a service that has one."""
+
+import pytest
+
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
+from strongroom.cluster.protocol.errors import InvalidReference, PermissionDenied
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.store.steps import Remove, Write
+from tests.unit.control.lab import DEPLOYER, drafted
+
+
+@pytest.fixture(params=["secret", "config"])
+async def kind(lab, request):
+    for team in ("red", "blue"):
+        operations = lab.configs if request.param == "config" else lab.secrets
+        await operations.create(lab.context(), team, {"team": team}, SecretBytes(b"value"))
+    return request.param
+
+
+def web(kind, source):
+    reference = ReferenceDraft(source=source, config=kind == "config")
+    return drafted("web", references=(reference,), labels={"team": "red"})
+
+
+async def test_deployer_attaches_only_what_they_may_use(lab, kind):
+    for source in ("blue", "absent", "RED"):
+        with pytest.raises(InvalidReference):
+            await lab.services.create(lab.context(DEPLOYER), web(kind, source))
+    await lab.services.create(lab.context(DEPLOYER), web(kind, "red"))
+    with pytest.raises(InvalidReference):
+        await lab.services.update(lab.context(DEPLOYER), "web", web(kind, "blue"))
+
+
+async def test_service_with_what_another_team_owns_is_neither_changed_nor_brought_back(lab, kind):
+    await lab.services.create(lab.context(), web(kind, "blue"))
+    with pytest.raises(PermissionDenied, match=f"holds a {kind}"):
+        await lab.services.update(lab.context(DEPLOYER), "web", web(kind, "red"))
+    await lab.services.update(lab.context(), "web", web(kind, "red"))
+    with pytest.raises(PermissionDenied, match=f"previous spec has a {kind}"):
+        await lab.services.rollback(lab.context(DEPLOYER), "web")
+    lost = lab.view.config_by_name("blue") or lab.view.secret_by_name("blue")
+    await lab.store.commit(Write((Remove(lost),)))
+    with pytest.raises(InvalidReference):
+        await lab.services.rollback(lab.context(DEPLOYER), "web")
