@@ -79,7 +79,8 @@ certificate."""
 
 _ADMIN_NOTE = """\
 The socket also serves the `/v1` operations whose actions `local-root` [may do](#rights), for when
-no operator can connect. [Admin socket](formats.md#admin-socket) shows a response with steps."""
+no operator can connect. [Admin socket](formats.md#admin-socket) shows a response with steps.
+Besides root, the manager's own user can open the socket, and so can its hooks."""
 
 _FIELDS_NOTE = """\
 A field with `?` or a default may be left out, and one without a type is a string. A `mode` is octal

@@ -219,7 +219,7 @@ def labels_of(pairs: Sequence[str]) -> dict[str, str]:
 
 
 class LocalEdge(Edge):
-    """The edge of the admin socket, whose callers are all local root."""
+    """The edge of the admin socket, whose callers all count as local root."""
 
     async def last_known_principal(self, request: Request) -> Principal:
         """Wait until this manager has caught up, and return local root."""

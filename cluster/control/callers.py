@@ -28,7 +28,7 @@ unchanged, and a transaction has a limited size."""
 TEAM_ROLES: Final = frozenset({OperatorRole.DEPLOYER, OperatorRole.MEMBER})
 """Operators whose rights depend on labels; for the others a team would change nothing."""
 LOCAL_ROOT: Final = Principal(None, LOCAL_ROOT_NAME, Role.LOCAL_ROOT)
-"""A caller on the admin socket, which only root on the manager's machine can open."""
+"""A caller on the admin socket: root, or the manager's own user, which also runs the hooks."""
 
 _OPERATOR_ROLES: Final = {
     OperatorRole.ADMIN: Role.ADMIN,

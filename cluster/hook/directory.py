@@ -2,8 +2,8 @@
 
 A hook `NAME` is either the program `NAME` or the description `NAME.toml` of an HTTPS endpoint or a
 database server, never both. The hook and every directory above it must belong to root or to the
-manager's user and be writable by no other user, because whoever can replace a hook receives
-credentials. Reference: docs/how-to/hooks.md#write-a-hook.
+manager's user and be writable by no other user, because whoever can replace a hook runs code as the
+manager's user, and can become an admin. Reference: docs/how-to/hooks.md#write-a-hook.
 """
 
 import asyncio

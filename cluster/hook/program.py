@@ -4,6 +4,8 @@ No shell, an environment with PATH only, no inherited descriptors. A hook's outp
 because it could contain a value; only the exit status counts. On a timeout the process group is
 killed, and the program dies with the manager. The command that gives the unlock key runs the same
 way, except that its standard output is read, and so does the one that stores backups.
+
+This is no sandbox: each runs as the manager's user, and can add an admin through the admin socket.
 """
 
 import asyncio

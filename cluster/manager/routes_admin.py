@@ -1,7 +1,7 @@
 """Routes of the admin socket, for root of the manager's machine: init, join, unlock, recovery.
 
-It is a unix socket with mode 0600 in a directory with mode 0700. A locked manager serves nothing
-else. Source: ADR 0010.
+It is a unix socket with mode 0600 in a directory with mode 0700. Both belong to the manager's user,
+so its hooks can call these routes too. A locked manager serves nothing else. Source: ADR 0010.
 """
 
 from typing import TYPE_CHECKING, Final

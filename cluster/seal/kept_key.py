@@ -1,8 +1,9 @@
 """Keys that a person keeps and the cluster does not have: their text, and what is sealed for them.
 
 A manager has to write seal files and backups that such a key opens, at times when nobody is there
-to type it. And whoever breaks into the manager must not learn the key. So the cluster has only a
-half of it, with which it can seal but not open.
+to type it. And whoever reads the store must not learn the key. So the cluster has only a half of
+it, with which it can seal but not open. A manager does see the key that unlocks or restores it, and
+a copy of that key can stay in its memory.
 
 The key's text has letters that can be copied from paper. The digest in it tells a typing error from
 a wrong key.
