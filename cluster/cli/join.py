@@ -5,7 +5,12 @@ from argparse import Namespace
 
 from strongroom.cluster.cli.arguments import Parser, add_admin_socket, add_join_addresses
 from strongroom.cluster.client import admin_socket
-from strongroom.cluster.client.credentials import credential_text, read_credential, read_unlock_key
+from strongroom.cluster.client.credentials import (
+    credential_text,
+    prompt_for_token_and_key,
+    read_credential,
+    read_unlock_key,
+)
 from strongroom.cluster.client.output import say
 from strongroom.cluster.protocol.api import admin as api
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -37,8 +42,11 @@ def _join(args: Namespace) -> int:
             "join token and unlock key cannot both come from standard input; name a file with "
             "--token-file or --unlock-key-file"
         )
-    token = read_credential(args.token_file, "join token")
-    unlock_key = read_unlock_key(args.unlock_key_file)
+    if from_stdin and args.unlock_key_file is None:
+        token, unlock_key = prompt_for_token_and_key()
+    else:
+        token = read_credential(args.token_file, "join token")
+        unlock_key = read_unlock_key(args.unlock_key_file)
     body = api.JoinRequest(
         managers=args.manager,
         token=credential_text(token, "token or unlock key"),

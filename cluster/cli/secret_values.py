@@ -102,7 +102,7 @@ def _create(args: Namespace) -> int:
 def _request_with_value(args: Namespace) -> ApiRequest[api.SecretCreated]:
     from strongroom.cluster.client.credentials import read_secret_value
 
-    value = read_secret_value(args.file)
+    value = read_secret_value(args.file, f"strongroom secret create {args.name} FILE")
     terms = terms_of(args)
     return api.create_secret(
         body=value,
@@ -124,7 +124,7 @@ def _rotate(args: Namespace) -> int:
         return secret_rotation.give_up(args)
     if args.generate is not None:
         return secret_versions.rotate(args)
-    value = read_secret_value(args.file)
+    value = read_secret_value(args.file, f"strongroom secret rotate {args.name} FILE")
     connection = connect(args)
     terms = terms_of(args)
     request = api.rotate_secret(

@@ -1,0 +1,181 @@
+"""Reads a secret from the terminal without showing it, and never returns a part of a paste.
+
+`getpass` cannot do that. The kernel's line editing cuts a long line, and the lines after the first
+are dropped or go to the shell, which runs them and saves them in its history. So this module edits
+the line itself, and reads on after Enter until the input has ended.
+
+Most terminals mark the start and the end of a paste on request (xterm's "bracketed paste"). On the
+others, only a pause shows the end.
+"""
+
+import os
+import re
+import select
+import signal
+import sys
+import termios
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from typing import Final
+
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
+# The pause that ends the input.
+LINE_PAUSE_S: Final = 0.3
+PASTE_PAUSE_S: Final = 2.0
+MARKED_PASTE_PAUSE_S: Final = 30.0
+
+_MARKS_ON, _MARKS_OFF = b"\x1b[?2004h", b"\x1b[?2004l"
+_PASTE_START, _PASTE_END = b"\x1b[200~", b"\x1b[201~"
+_LINE_ENDS: Final = (b"\r", b"\n")
+_INPUT_MODES, _LOCAL_MODES, _KEYS = 0, 3, 6  # in the result of `tcgetattr`
+_CHUNK: Final = 4096
+
+
+def read_lines(prompts: Sequence[str], advice: str) -> list[SecretBytes]:
+    """Return a line in UTF-8 for each prompt. An empty line is the last one.
+
+    Raises InvalidRequest, which ends with `advice`, if there is more input or it breaks off.
+    """
+    lines: list[SecretBytes] = []
+    with _open_keyboard() as keyboard:
+        # Input from before the prompt was echoed, and may be cut.
+        if keyboard.peek(0):
+            keyboard.read_rest()
+        for prompt in prompts:
+            line = keyboard.read_line(f"\n{prompt}" if lines else prompt)
+            lines.append(SecretBytes(os.fsdecode(line).encode("utf-8", "surrogateescape")))
+            if not line:
+                break
+        if keyboard.is_pasting or keyboard.peek(0):
+            is_whole = not keyboard.read_rest().strip() and not keyboard.is_pasting
+            if not is_whole:
+                raise InvalidRequest(
+                    f"the prompt takes one line, so the input was discarded; {advice}"
+                )
+    return lines
+
+
+def read_rest_of_paste() -> bytes:
+    """Return what follows a line that was read from the terminal by other means."""
+    with _open_keyboard() as keyboard:
+        return keyboard.read_rest()
+
+
+class _Keyboard:
+    """The input of a terminal whose echo and line editing are off."""
+
+    def __init__(self, source: int, screen: int, keys: Sequence[bytes]) -> None:
+        self.is_pasting = False
+        """Whether the terminal has marked the start of a paste, but not yet its end."""
+        self._source, self._screen, self._keys = source, screen, keys
+        self._unread = bytearray()
+
+    def read_line(self, prompt: str) -> bytes:
+        """Return the next line, once a pause or further text has followed it."""
+        os.write(self._screen, prompt.encode())
+        line = self._edit_line()
+        pause_s = PASTE_PAUSE_S if line.startswith(b"-----BEGIN ") else LINE_PAUSE_S
+        while self.peek(pause_s) in {*_LINE_ENDS, self._keys[termios.VEOF]}:
+            self._take()
+        return line
+
+    def read_rest(self) -> bytes:
+        """Return all input up to its end."""
+        rest, pause_s = bytearray(), LINE_PAUSE_S
+        while self.peek(pause_s):
+            rest += (key := self._take())
+            if not self.is_pasting and not key.isspace():
+                pause_s = PASTE_PAUSE_S
+        return bytes(rest)
+
+    def peek(self, pause_s: float | None) -> bytes:
+        """Return the next byte that is not part of a mark; nothing after a pause or a hang-up."""
+        unread, marks = self._unread, (_PASTE_START, _PASTE_END)
+        while True:
+            if unread.startswith(marks):
+                self.is_pasting = unread.startswith(_PASTE_START)
+                del unread[: len(_PASTE_START)]
+                continue
+            # Nothing has arrived yet, or only what may be the beginning of a mark.
+            needs_more = any(mark.startswith(unread) for mark in marks)
+            if not needs_more or not self._receive(pause_s):
+                return bytes(unread[:1])
+
+    def _receive(self, pause_s: float | None) -> bool:
+        if self.is_pasting and pause_s:
+            pause_s = MARKED_PASTE_PAUSE_S
+        received = b""
+        if select.select([self._source], [], [], pause_s)[0]:
+            with suppress(OSError):  # a hang-up
+                received = os.read(self._source, _CHUNK)
+        self._unread += received
+        return bool(received)
+
+    def _take(self, pause_s: float | None = 0) -> bytes:
+        if not (key := self.peek(pause_s)):
+            raise InvalidRequest("the terminal was closed before the end of the line")
+        del self._unread[0]
+        return key
+
+    def _edit_line(self) -> bytes:
+        """Return a line. The terminal's editing keys work as usual, except inside a paste."""
+        line, previous, keys = bytearray(), b"", self._keys
+        while (key := self._take(None)) not in _LINE_ENDS:
+            if self.is_pasting or key == b"\0":  # a disabled editing key has this code
+                line += key
+            elif key == keys[termios.VEOF]:
+                if not line or key == previous:
+                    break
+            elif key == keys[termios.VERASE]:
+                line[:] = os.fsencode(os.fsdecode(bytes(line))[:-1])
+            elif key == keys[termios.VWERASE]:
+                backwards = os.fsdecode(bytes(line))[::-1]
+                line[:] = os.fsencode(re.sub(r"^\W*\w*", "", backwards)[::-1])
+            elif key == keys[termios.VKILL]:
+                line.clear()
+            elif key == keys[termios.VLNEXT]:
+                line += self._take(None)
+            elif key != keys[termios.VREPRINT]:
+                line += key
+            previous = key
+        return bytes(line)
+
+
+@contextmanager
+def _open_keyboard() -> Iterator[_Keyboard]:
+    """Turn off echo and line editing, and ask for the marks of a paste, while the block lasts."""
+    with ExitStack() as cleanup:
+        try:
+            source = screen = os.open("/dev/tty", os.O_RDWR | os.O_NOCTTY)
+            cleanup.callback(os.close, source)
+        except OSError:  # no controlling terminal, as under `su -c`
+            source, screen = sys.stdin.fileno(), sys.stderr.fileno()
+        can_mark = os.isatty(screen) and os.environ.get("TERM", "") not in {"", "dumb"}
+        before, hidden = termios.tcgetattr(source), termios.tcgetattr(source)
+        hidden[_INPUT_MODES] &= ~termios.IXON
+        hidden[_LOCAL_MODES] &= ~(termios.ECHO | termios.ICANON | termios.IEXTEN)
+        hidden[_LOCAL_MODES] |= termios.NOFLSH  # Ctrl-C must not drop the mark that ends a paste
+        hidden[_KEYS][termios.VMIN], hidden[_KEYS][termios.VTIME] = 1, 0
+
+        def hide(*_signal: object) -> None:
+            termios.tcsetattr(source, termios.TCSANOW, hidden)
+            if can_mark:
+                os.write(screen, _MARKS_ON)
+
+        def restore() -> None:
+            with suppress(OSError, termios.error):  # a hang-up
+                termios.tcsetattr(source, termios.TCSAFLUSH, before)
+                os.write(screen, (_MARKS_OFF if can_mark else b"") + b"\n")
+
+        cleanup.callback(restore)
+        hide()
+        # After Ctrl-Z, the shell turns the echo on again.
+        cleanup.callback(signal.signal, signal.SIGCONT, signal.signal(signal.SIGCONT, hide))
+        keyboard = _Keyboard(source, screen, before[_KEYS])
+        try:
+            yield keyboard
+        except KeyboardInterrupt:
+            keyboard.read_rest()
+            raise

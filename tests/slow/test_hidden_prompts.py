@@ -1,0 +1,209 @@
+"""What is typed or pasted at a hidden prompt, in an interactive bash on a real terminal.
+
+The judges are the manager's requests, the screen, and the shell's history.
+"""
+
+import os
+import pty
+import select
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+from strongroom.cluster.host.hidden_prompt import LINE_PAUSE_S, PASTE_PAUSE_S
+from strongroom.cluster.host.system import Entropy
+from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.protocol.errors import MalformedJoinToken
+from tests.harness.running import PATIENCE_S
+from tests.unit.cli.conftest import admin, authority, context, files, home, manager
+
+__all__ = ["admin", "authority", "context", "files", "home", "manager"]
+
+START, END = "\x1b[200~", "\x1b[201~"
+CREATE = "strongroom secret create db"
+HEADER, BODY = "-----BEGIN EXAMPLE-----\r", f"{'canary' * 10}\r" * 100
+BASH = """
+import fcntl, os, signal, termios
+fcntl.ioctl(0, termios.TIOCSCTTY, 0)
+for number in signal.SIGINT, signal.SIGTSTP:
+    signal.signal(number, signal.SIG_DFL)
+os.execvp("bash", ["bash", "--norc"])
+"""
+WITH_GETPASS = """
+import getpass, sys
+from strongroom.cluster.cli.main import main
+from strongroom.cluster.host import hidden_prompt as module
+module.read_lines = lambda prompts, _: [module.SecretBytes(getpass.getpass(*prompts).encode())]
+sys.exit(main(sys.argv[1:]))
+"""
+
+
+class Shell:
+    def __init__(self, directory: Path) -> None:
+        self.terminal, inside = pty.openpty()
+        os.set_blocking(self.terminal, False)
+        self.screen, self._seen, self._history = "", 0, directory / "history"
+        variables = {
+            "PATH": f"{Path(sys.executable).parent}:{os.defpath}", "PS1": "code $?> ",
+            "HISTFILE": str(self._history), "TERM": "xterm", "LC_ALL": "C.UTF-8",
+        }  # fmt: skip
+        self.process = subprocess.Popen(
+            [sys.executable, "-ISc", BASH], stdin=inside, stdout=inside, stderr=inside,
+            start_new_session=True, cwd=directory, env=os.environ | variables,
+        )  # fmt: skip
+        os.close(inside)
+
+    def send(self, *parts: str | float) -> None:
+        """Send each text; a number is a pause."""
+        for part in parts:
+            if not isinstance(part, str):
+                time.sleep(part)
+                continue
+            unsent = part.encode()
+            while unsent:
+                assert select.select([], [self.terminal], [], PATIENCE_S)[1], self.screen
+                unsent = unsent[os.write(self.terminal, unsent) :]
+
+    def expect(self, text: str) -> str:
+        """Return what appears before a text."""
+        while (at := self.screen.find(text, self._seen)) < 0:
+            assert select.select([self.terminal], [], [], PATIENCE_S)[0], self.screen
+            self.screen += os.read(self.terminal, 65536).decode(errors="replace")
+        before, self._seen = self.screen[self._seen : at], at + len(text)
+        return before
+
+    def run(self, command: str, prompt: str = "", *parts: str | float) -> int:
+        self.send(f"{command}\r")
+        self.expect(prompt)
+        self.send(*parts)
+        return self.read_exit_code()
+
+    def read_exit_code(self) -> int:
+        return int(self.expect("> ").rpartition("code ")[2])
+
+    def read_history(self) -> str:
+        self.send("\rhistory -w; echo saved $?\r")
+        self.expect("saved 0")
+        self.read_exit_code()
+        return self._history.read_text()
+
+    def has_leaked(self) -> bool:
+        return "canary" in self.read_history() + self.screen
+
+
+@pytest.fixture
+def shell(tmp_path, manager, context):
+    manager.on("POST /v1/secrets", (201, {"name": "db", "version": 1}))
+    started = Shell(tmp_path)
+    with started.process:
+        try:
+            started.read_exit_code()
+            yield started
+        finally:
+            os.close(started.terminal)
+            started.process.send_signal(signal.SIGKILL)
+
+
+LINES = {
+    "long, CRLF": (["canary" * 2000 + "\r\n"], "canary" * 2000),
+    "edited": (["no\x15 canary no\x17äö\x7f\x16\x15 \r"], " canary ä\x15 "),
+    "Ctrl-D twice": (["can\x04ary\x04\x04"], "canary"),
+    "marked": ([f"{START}can\x15ary\r{END}"], "can\x15ary"),
+    "marks in pieces": (["\x1b[2", 0.1, "00~canary\x1b", 0.1, "[201~x\x7f\r"], "canary"),
+}
+PASTES = {
+    "key in chunks": [HEADER, 2 * LINE_PAUSE_S, BODY, 2 * LINE_PAUSE_S, "canary"],
+    "no final newline": ["canary\r\ncanary"],
+    "marked, stalling": [f"{START}canary\r", PASTE_PAUSE_S + LINE_PAUSE_S, BODY + END],
+    "empty first line": [f"{START}\rcanary{END}"],
+}
+
+
+@pytest.mark.parametrize("name", LINES)
+def test_a_line_is_stored_whole(shell, manager, name):
+    parts, value = LINES[name]
+    assert shell.run(CREATE, "\x1b[?2004hValue: ", *parts) == 0
+    assert manager.only().body.decode() == value
+    assert not shell.has_leaked()
+    assert shell.run("stty | grep -E 'echo|icanon|noflsh|ixon'") == 1
+
+
+@pytest.mark.threat("T-208")
+@pytest.mark.parametrize("name", PASTES)
+def test_several_lines_are_refused_and_reach_no_shell(shell, manager, name):
+    assert shell.run(CREATE, "Value: ", *PASTES[name]) == 1
+    assert not manager.asked
+    assert not shell.has_leaked()
+
+
+@pytest.mark.control("T-208", without="cluster/host/hidden_prompt.py::read_lines")
+def test_paste_stays_out_of_the_history(shell, tmp_path):
+    (tmp_path / "unguarded.py").write_text(WITH_GETPASS)
+    paste = f"{START}{HEADER}", f"canary\r{END}"
+    shell.run(CREATE, "Value: ", paste[0], 2 * LINE_PAUSE_S, paste[1])
+    assert "canary" not in shell.read_history()
+    shell.run("python unguarded.py secret create db", "Value: ", paste[0])
+    shell.send(paste[1])
+    assert "canary" in shell.read_history()
+
+
+def test_advice_takes_the_whole_paste(shell, manager, admin, tmp_path):
+    (tmp_path / "FILE").write_text("canary\ncanary\n")
+    paste = f"{START}canary\rcanary\r{END}"
+    assert shell.run(CREATE, "Value: ", paste) == 1
+    assert shell.run(shell.screen.split("`")[1]) == 0
+    assert manager.only().body == b"canary\ncanary\n"
+    admin.on("POST /admin/unlock", (200, b'{"done": true}\n'))
+    unlock = "strongroom unlock --admin-socket admin.sock"
+    assert shell.run(unlock, "Unlock key: ", paste) == 1
+    assert shell.run(unlock + shell.screen.rpartition("command with")[2].splitlines()[0]) == 0
+    assert admin.only().json == {"unlock_key": "canarycanary"}
+    assert not shell.has_leaked()
+
+
+def test_ctrl_c_and_ctrl_d_store_nothing(shell, manager):
+    assert shell.run(CREATE, "Value: ", f"{START}canary\x03{BODY}{END}") == 130
+    assert shell.run(CREATE, "Value: ", "\x04") == 1
+    assert "the value is empty" in shell.screen
+    assert not manager.asked
+    assert not shell.has_leaked()
+
+
+def test_input_is_hidden_again_after_ctrl_z(shell, manager):
+    assert shell.run(CREATE, "Value: ", "\x1a") == 128 + signal.SIGTSTP
+    assert shell.run("fg", f"{CREATE}\r\n\x1b[?2004h", "canary\r") == 0
+    assert manager.only().body == b"canary"
+    assert not shell.has_leaked()
+
+
+def test_end_of_a_paste_that_began_before_the_prompt_is_not_stored(shell, manager):
+    shell.send(f"{CREATE}\r{START}begin")
+    shell.expect("\x1b[?2004h")
+    shell.send(f"end\r{END}")
+    shell.expect("Value: ")
+    assert shell.run("arrow\x1b[D") == 0
+    assert manager.only().body == b"arrow\x1b[D"
+    assert "special key" in shell.screen
+
+
+@pytest.mark.parametrize("awaited", ["Unlock key: ", ""])
+def test_script_responds_to_successive_prompts(shell, admin, awaited):
+    admin.on("POST /admin/join", (200, b'{"done": true}\n'))
+    shell.send("strongroom join --manager 127.0.0.1 --admin-socket admin.sock\r")
+    shell.expect("Join token: ")
+    assert shell.run("canary-1", awaited, 0.05, "canary-2\n") == 0
+    sent = admin.only().json
+    assert (sent["token"], sent["unlock_key"]) == ("canary-1", "canary-2")
+    assert not shell.has_leaked()
+
+
+def test_agent_takes_a_wrapped_token_whole(shell, manager):
+    token = JoinToken.new("00" * 32, Entropy()).format()
+    join = f"strongroom-agent join --manager {manager.endpoint} --name n1 --data-dir node"
+    shell.run(join, "join token: ", f"{token[:80]}\r{token[80:]}\r")
+    assert token[80:] not in shell.read_history()
+    assert MalformedJoinToken().message not in shell.screen
