@@ -24,6 +24,7 @@ _PACKAGE = Path(__file__).parents[2]
 MODULES = (
     "__init__.py",
     "agent/__init__.py",
+    "agent/acl.py",
     "agent/cli/__init__.py",
     "agent/cli/exec.py",
     "agent/cli/features.py",
@@ -40,6 +41,7 @@ MODULES = (
     "agent/programs/account.py",
     "agent/programs/final_program.py",
     "agent/programs/id_owners.py",
+    "agent/programs/input_fifo.py",
     "agent/programs/launch.py",
     "agent/programs/log_keeper.py",
     "agent/programs/mount_namespace.py",

@@ -3,8 +3,8 @@
 The kernel then checks the rights to what is behind the stream, which is the caller's and stays so:
 
     pipe        gets the permission that the stream needs; no path leads to it
-    named FIFO  is lent to the service's group while the program runs
-    terminal    is lent in the same way, only for writing
+    named FIFO  is lent to the service's group while the program runs, or else see `input_fifo`
+    terminal    is lent to that group too, only for writing
     file        a process of root copies a pipe into it; an input file stays as it is
     socket      cannot be opened by name, with or without `exec` (systemd's journal)
 
@@ -78,6 +78,10 @@ def opened_by_name(launch: Launch) -> Iterator[None]:
         for stream in _STREAMS:
             if _is_lendable(stream) and _find_lacking_bits(stream, launch):
                 loans.enter_context(_lent(stream, launch.gid))
+        if _is_named_fifo(0) and _find_needed_bits(0):
+            from strongroom.agent.programs.input_fifo import lent_for_reading  # noqa: PLC0415  # on use only
+
+            loans.enter_context(lent_for_reading(launch))
         yield
 
 

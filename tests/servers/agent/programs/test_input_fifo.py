@@ -1,0 +1,96 @@
+"""A service opens /dev/stdin from a FIFO that a group uses. The kernel judges who else can."""
+
+import asyncio
+import os
+import subprocess
+from contextlib import contextmanager
+
+import pytest
+
+from strongroom.agent import acl
+from tests.harness.node import EXEC_TIMEOUT_S, running_node
+
+pytestmark = pytest.mark.needs_root
+
+MEMBER, STRANGER = 1500, 1501
+RIGHTS = "(: </dev/stdin) 2>&- && printf r; (: >/dev/stdin) 2>&- && printf w; echo"
+
+
+@pytest.fixture
+async def node(tmp_path):
+    async with running_node(tmp_path) as running:
+        yield running
+
+
+@contextmanager
+def group_fifo(directory, mode, file_system="tmpfs"):
+    directory.mkdir()
+    subprocess.run(["mount", "-t", file_system, "none", directory], check=True)
+    try:
+        os.mkfifo(directory / "fifo")
+        with (directory / "fifo").open("r+b", buffering=0) as fifo:
+            os.fchown(fifo.fileno(), 0, MEMBER)
+            os.fchmod(fifo.fileno(), mode)
+            yield fifo.fileno()
+    finally:
+        subprocess.run(["umount", "-l", directory], check=True)
+
+
+def find_rights(fifo):
+    """Return how a member of the FIFO's group and a stranger can open it."""
+    return [
+        subprocess.check_output(
+            ["/bin/sh", "-c", RIGHTS], stdin=fifo, user=uid, group=uid, extra_groups=[], cwd="/"
+        ).strip()
+        for uid in (MEMBER, STRANGER)
+    ]
+
+
+async def start(words, fifo, script):
+    return await asyncio.create_subprocess_exec(
+        *words, "sh", "-c", script,
+        stdin=fifo, stdout=subprocess.PIPE, stderr=subprocess.PIPE, cwd="/",
+    )  # fmt: skip
+
+
+async def run(words, fifo, script):
+    process = await start(words, fifo, script)
+    return await asyncio.wait_for(process.communicate(), EXEC_TIMEOUT_S)
+
+
+@pytest.mark.parametrize(("mode", "of_group"), [(0o660, b"rw"), (0o620, b"w")])
+async def test_overlapping_loans_change_nothing_for_others(node, tmp_path, mode, of_group):
+    script = f"trap '{RIGHTS}; exit' TERM; {RIGHTS}; while sleep .05; do :; done"
+    with group_fifo(tmp_path / "fifos", mode) as fifo:
+        os.write(fifo, b"unread")
+        running, opened, others = [], [], []
+        for service in ("red", "blue"):
+            running.append(process := await start(node.exec_words(service), fifo, script))
+            opened.append(await process.stdout.readline())
+        for process in running:
+            others.append(find_rights(fifo))
+            process.terminate()
+            opened.append((await process.communicate())[0])
+        assert opened == [b"r\n"] * 4
+        assert others == [[of_group, b""]] * 2
+        assert (acl.load(fifo), os.fstat(fifo).st_gid) == (acl.from_mode(mode), MEMBER)
+        os.write(fifo, b".")
+        assert os.read(fifo, 100) == b"unread."
+
+
+@pytest.mark.parametrize(("mask", "opened"), [(0o6, b"r\n"), (0o2, b"\n")])
+async def test_callers_acl_stays_and_its_mask_holds(node, tmp_path, mask, opened):
+    entries = acl.from_mode(0o660) | {(acl.USER, STRANGER): 0o6, (acl.MASK, acl.NO_ID): mask}
+    with group_fifo(tmp_path / "fifos", 0o660) as fifo:
+        acl.store(fifo, entries)
+        out, err = await run(node.exec_words("red"), fifo, RIGHTS)
+        assert (out, b"`cat FIFO |`" in err) == (opened, opened == b"\n")
+        assert acl.load(fifo) == entries
+
+
+async def test_without_acls_the_program_runs_and_a_pipe_is_advised(node, tmp_path):
+    with group_fifo(tmp_path / "fifos", 0o660, "ramfs") as fifo:
+        os.write(fifo, b"line\n")
+        out, err = await run(node.exec_words("red"), fifo, "head -n 1")
+        assert out == b"line\n"
+        assert b"`cat FIFO |`" in err
