@@ -97,6 +97,7 @@ def _follow(connection: Connection, role: str, authority: str, *, tells: bool) -
         try:
             rows = connection.send(api.list_authorities())["authorities"]
         except (Unavailable, TimeoutError):
+            connection.report_outage()
             time.sleep(POLL_S)
             continue
         row = next((one for one in rows if one.get("id") == authority), None)

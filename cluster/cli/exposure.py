@@ -316,6 +316,7 @@ def _fetch_exposure(
         return connection.send(api.show_node_exposure(response["id"], max_bytes=max_bytes))
     except Unavailable:
         # The node is evicted already, so a short outage of the managers is no failure.
+        connection.report_outage()
         return None
 
 

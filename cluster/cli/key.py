@@ -171,6 +171,7 @@ def _follow(connection: Connection, *, tells: bool) -> api.RootKeyState:
         try:
             found = connection.send(api.inspect_root_key())
         except (Unavailable, TimeoutError):
+            connection.report_outage()
             time.sleep(POLL_S)
             continue
         if (number := found.get("step")) is None:

@@ -47,6 +47,7 @@ def _is_gone(connection: Connection, manager_id: str, timeout_s: float) -> bool:
         try:
             managers = connection.send(api.list_managers())["managers"]
         except Unavailable:
+            connection.report_outage()
             managers = None  # perhaps the leader was removed; the removal itself is durable
         if managers is not None and all(one.get("id") != manager_id for one in managers):
             output.clear_progress()

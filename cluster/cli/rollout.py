@@ -389,6 +389,7 @@ class _Watch:
             )
         except Unavailable:
             # The change is durable, so a short outage of the managers does not end the wait.
+            self._connection.report_outage()
             time.sleep(PAUSE_S)
             return None
 

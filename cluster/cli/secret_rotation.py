@@ -135,7 +135,7 @@ def _wait(
             if may_extend and _is_waiting_for_tasks(connection, started, progress):
                 end_s = clock.monotonic_s() + args.timeout
         except Unavailable:
-            pass
+            connection.report_outage()
         if clock.monotonic_s() >= end_s:
             return progress
         own = rotation_report.own_rotation(progress, started)

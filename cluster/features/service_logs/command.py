@@ -84,9 +84,11 @@ class _Log:
                 lost_at = None
             except (errors.Unavailable, TimeoutError):
                 now_s = connection.clock.monotonic_s()
-                lost_at = now_s if lost_at is None else lost_at
-                if not self._cursors or now_s - lost_at >= GIVE_UP_S:
+                if not self._cursors or (lost_at is not None and now_s - lost_at >= GIVE_UP_S):
                     raise
+                if lost_at is None:
+                    lost_at = now_s
+                    warn(f"no manager answers; trying for {GIVE_UP_S:g} s")
             time.sleep(POLL_S)
 
     def poll(self, connection: Connection | None = None) -> Iterator[api.LogLine]:

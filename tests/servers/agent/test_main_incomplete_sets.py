@@ -30,9 +30,9 @@ def run_dir() -> Iterator[Path]:
         yield directory
 
 
-async def try_exec(run_dir: Path, name: str = "red") -> str:
+async def try_exec(run_dir: Path, name: str = "red", wait: str = "0") -> str:
     """Return the files that a program starts with, or why it does not start."""
-    flags = ("--run-dir", str(run_dir), "--service", name, "--timeout", "0")
+    flags = ("--run-dir", str(run_dir), "--service", name, "--timeout", wait)
     done = await finished(await start_agent_command("exec", *flags, "--", "ls", "/run/secrets"))
     assert (done.code, bool(done.stdout)) in ((0, True), (TIMED_OUT, False))
     return done.stdout or done.stderr
@@ -76,7 +76,8 @@ async def test_exec_and_swarm_get_nothing_until_the_files_are_there(run_dir, tmp
             await until(lambda: not leased.exists())
     async with running(config, clock):  # without any manager
         await until((run_dir / "control.sock").exists)
-        assert "lease has ended" in await try_exec(run_dir)
+        said = await try_exec(run_dir, wait="0.3")
+        assert said.count("lease has ended") == 2, "when the wait begins, and when it ends"
     subprocess.run(["umount", leased.parent], check=True)  # noqa: ASYNC221  # a reboot
     async with running(config, clock):
         await until((run_dir / "control.sock").exists)

@@ -122,3 +122,12 @@ def test_a_follower_comes_back_to_a_busy_manager(
 def test_wrong_usage_asks_nothing(run: Run, manager: Canned, context: Context, tail: str) -> None:
     assert run("service", "logs", "web", "--tail", tail).code == 2
     assert manager.asked == []
+
+
+def test_a_follower_reports_an_outage_once(run, manager, context, monkeypatch):
+    monkeypatch.setattr(command, "POLL_S", 0.0)
+    monkeypatch.setattr("strongroom.cluster.client.connection.RETRY_FOR_S", 0.0)
+    away = 503, {"code": "no_quorum", "message": "no majority", "retryable": True}
+    removed = 404, {"code": "service_not_found", "message": "no such service"}
+    manager.on(PATH, (200, answer()), *[away] * 4, removed)
+    assert run("service", "logs", "web", "--follow").err.count("no manager answers") == 1
