@@ -80,3 +80,15 @@ part-scale: test-tools ## Many agents under churn
 part-mutants: venv ## A hundred mutants of the code that guards a secret
 	@$(LONG_TESTS) tests/search/mutants
 	@$(MAKE) mutants ARGS= $(FRESH_SEED)
+
+part-node-model: venv ## Random changes on one node, judged by what real processes can read
+	@$(MAKE) node-model-planted ARGS=
+	@$(MAKE) node-model ARGS= $(FRESH_SEED)
+
+.PHONY: node-model
+node-model: venv ## Compare what four accounts can read on a node with a model (MINUTES=30 SEED=7; needs root)
+	@tools/keep_ownership.sh $(PY) -m tests.search.node_model --minutes $(MINUTES) --seed $(SEED) $(ARGS)
+
+.PHONY: node-model-planted
+node-model-planted: venv ## Plant bugs and show that the node's model finds each (ARGS="NAME ..."; needs root)
+	@tools/keep_ownership.sh $(PY) -m tests.search.node_model.planted $(ARGS)

@@ -44,6 +44,7 @@ jobs:
           - fuzz
           - scale
           - mutants
+          - node-model
         include:
           - {python: "3.12", part: gate}
           - {python: "3.13", part: gate}

@@ -1,0 +1,147 @@
+"""What may be readable in one mount or volume, and what must be.
+
+Written from docs/design/mounts.md and docs/how-to/nodes.md#leases; it imports nothing of the
+product. An update that was interrupted may or may not have happened, so the model has two bounds:
+`allowed` is the most that may be there, and `owed` with `replaced` the least.
+"""
+
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from math import inf
+
+MINUTE_S = 60.0
+
+
+@dataclass(frozen=True)
+class File:
+    service_id: str
+    target: str
+    source: str
+    """The name of its secret or template."""
+    content: str
+    uid: int
+    gid: int
+    mode: int
+    lease_s: float = inf
+    inserts: tuple["File", ...] = ()
+
+    @property
+    def parts(self) -> tuple["File", ...]:
+        return self, *self.inserts
+
+    def permits(self, account: int) -> bool:
+        """Each account has one number, as its uid and its only gid."""
+        bit = 0o400 if account == self.uid else 0o040 if account == self.gid else 0o004
+        return bool(self.mode & bit)
+
+
+@dataclass
+class Model:
+    members: Collection[int]
+    """Who gets into the directory without being named: the service, or a container's users."""
+    assigned: Collection[File] = ()
+    allowed: dict[File, float] = field(default_factory=dict)
+    """Until when each file may be readable; without end if it may be the current one."""
+    owed: set[str] = field(default_factory=set)
+    """The names under which a current file must be."""
+    replaced: dict[File, float] = field(default_factory=dict)
+    """Until when each old file must stay."""
+    leases: dict[str, set[float]] = field(default_factory=dict)
+    """By source. There are several if it is open which of them the node knows."""
+    ended: dict[File, str] = field(default_factory=dict)
+    """Why a file is no longer allowed."""
+
+    def current(self, target: str | None = None) -> list[File]:
+        files = (file for file, until_s in self.allowed.items() if until_s == inf)
+        return [file for file in files if target in {None, file.target}]
+
+    def may_read(self, account: int, file: File) -> bool:
+        is_named = any(account in {f.uid, f.gid} for f in (*self.current(), *self.assigned))
+        return (account in self.members or is_named) and file.permits(account)
+
+    def must_read(self, account: int, target: str) -> bool:
+        is_named = any(all(account in {f.uid, f.gid} for f in self.current(t)) for t in self.owed)
+        is_permitted = all(file.permits(account) for file in self.current(target))
+        return (account in self.members or is_named) and is_permitted
+
+    def may_lapse(self, file: File, silence_s: float) -> bool:
+        """`silence_s`: the time since a manager last renewed the node's lease."""
+        return any(silence_s >= min(self.leases[part.source]) for part in file.parts)
+
+    def must_lapse(self, file: File, silence_s: float) -> bool:
+        return any(silence_s >= max(self.leases[part.source]) for part in file.parts)
+
+    def assign(self, files: Collection[File]) -> None:
+        """The node has this assignment. Detaching and new leases count even if the update fails."""
+        staying = {file.source for file in self.current() if _is_continued(file, files)}
+        detached = {file.source for file in self.current()} - staying
+        self._release_unassigned(files)
+        for file in list(self.allowed):
+            if all(file.service_id != new.service_id for new in files):
+                self._end(file, "removed")
+            elif any(part.source in detached for part in file.parts):
+                self._end(file, "detached")
+        self.assigned = files
+        self.leases |= {file.source: {file.lease_s} for file in files}
+
+    def update(self, now_s: float, silence_s: float) -> None:
+        """The assigned files are in place, and those before them have one more minute."""
+        files = [file for file in self.assigned if not self.must_lapse(file, silence_s)]
+        old = [file for file in self.current() if file not in files]
+        certain = [f for f in old if f.target in self.owed and self.current(f.target) == [f]]
+        self.replaced |= dict.fromkeys(certain, now_s + MINUTE_S)
+        self.allowed |= dict.fromkeys(old, now_s + MINUTE_S) | dict.fromkeys(files, inf)
+        self.owed = {file.target for file in files}
+
+    def update_perhaps(self, files: Collection[File]) -> None:
+        """Each name may have its old file or its new one."""
+        self._release_unassigned(files)
+        self.allowed |= dict.fromkeys(files, inf)
+        for file in files:
+            self.leases.setdefault(file.source, set()).add(file.lease_s)
+
+    def restart(self, now_s: float) -> None:
+        """A new agent knows only the mounts, and counts each minute anew."""
+        self.allowed = {file: max(end_s, now_s + MINUTE_S) for file, end_s in self.allowed.items()}
+        for file in self.allowed:
+            self.leases[file.source].add(file.lease_s)
+
+    def pass_time(self, now_s: float, silence_s: float) -> None:
+        """What has expired is no longer owed. With a lease, all old files may go."""
+        self.replaced = {file: end_s for file, end_s in self.replaced.items() if now_s < end_s}
+        self.owed -= {file.target for file in self.current() if self.may_lapse(file, silence_s)}
+        if any(self.may_lapse(file, silence_s) for file in (*self.allowed, *self.assigned)):
+            self.replaced.clear()
+
+    def sweep(self, now_s: float, silence_s: float) -> None:
+        """The agent has run, so what has expired is gone."""
+        for file, until_s in list(self.allowed.items()):
+            if self.must_lapse(file, silence_s):
+                self._end(file, "lapsed")
+            elif now_s >= until_s:
+                self._end(file, "replaced")
+
+    def _release_unassigned(self, files: Collection[File]) -> None:
+        names = {(file.service_id, file.target) for file in files}
+        leaving = {file.source for file in self.current() if not _is_continued(file, files)}
+        for file in self.allowed:
+            if (file.service_id, file.target) not in names or any(
+                part.source in leaving or not _is_continued(part, files) for part in file.parts
+            ):
+                self._release(file)
+
+    def _release(self, file: File) -> None:
+        self.replaced.pop(file, None)
+        if self.allowed[file] == inf:
+            self.owed.discard(file.target)
+
+    def _end(self, file: File, reason: str) -> None:
+        self._release(file)
+        del self.allowed[file]
+        self.ended.pop(file, None)
+        self.ended[file] = reason
+
+
+def _is_continued(file: File, files: Collection[File]) -> bool:
+    """Return whether a file's secret is still assigned, or another replaces it under its name."""
+    return any(file.source == new.source or file.target == new.target for new in files)

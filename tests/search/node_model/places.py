@@ -1,0 +1,87 @@
+"""A service's mount or volume: its paths, its model, and what hinders the agent in it."""
+
+import os
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from strongroom.agent import linux
+from tests.search.node_model.model import File, Model
+from tests.search.node_model.witnesses import Inode
+
+
+@dataclass
+class Descriptor:
+    """A file that a program holds."""
+
+    account: str
+    fd: int
+    grip: str
+    target: str
+    inode: Inode
+    unchanged: File | None
+    """The file, for as long as it has certainly stayed the current one."""
+    is_busy: bool = False
+    """Whether it had a lease during the agent's last sweep."""
+    is_orphaned: bool = False
+    """Whether an agent died while it was busy and had no name, so that no other can find it."""
+
+
+@dataclass
+class Place:
+    service: str
+    path: Path
+    socket: Path
+    model: Model
+    second_path: Path
+    """Of a mount: the view of a program whose service was removed. Of a volume: the host's view."""
+    volume_access: tuple[int, int, int] | None = None
+    """The uid, gid and mode of all files, if this is a volume."""
+    descriptors: list[Descriptor] = field(default_factory=list)
+    is_full: bool = False
+    retry_at_s: float = 0.0
+    """When the agent must have noticed that nothing hinders it any more."""
+
+    @property
+    def is_unreadable(self) -> bool:
+        """Whether a program's lease keeps even the agent from reading a file."""
+        return any(descriptor.grip == "write-lease" for descriptor in self.descriptors)
+
+    def is_hindered(self, now_s: float) -> bool:
+        return self.is_full or self.is_unreadable or now_s < self.retry_at_s
+
+    def adapt(self, files: Iterable[File]) -> list[File]:
+        """Return a service's files with the owner and mode that they have here."""
+        if self.volume_access is None:
+            return list(files)
+        uid, gid, mode = self.volume_access
+        return [replace(file, uid=uid, gid=gid, mode=mode) for file in files]
+
+    def list_paths(self) -> list[str]:
+        """Return every path to a file. Root lists them: an account could guess the names."""
+        return [
+            path for top in (self.path, self.second_path) if top.exists() for path in _walk(top)
+        ]
+
+    def fill(self, resource: str, spare: int) -> None:
+        """Shrink the tmpfs until only `spare` pages or inodes are free."""
+        if self.path.is_mount():
+            usage, self.is_full = os.statvfs(self.path), True
+            pages = max(usage.f_blocks - usage.f_bfree + spare, 1)
+            if resource == "pages":
+                self.resize(pages * usage.f_frsize, usage.f_files)
+            else:
+                self.resize(usage.f_blocks * usage.f_frsize, usage.f_files - usage.f_ffree + spare)
+
+    def resize(self, size_bytes: int, inodes: int) -> None:
+        if self.path.is_mount():
+            with linux.opened(self.path, os.O_RDONLY) as fd:
+                linux.reconfigure(fd, {"size": str(size_bytes), "nr_inodes": str(inodes)})
+
+
+def _walk(directory: Path | str) -> Iterator[str]:
+    for entry in sorted(os.scandir(directory), key=lambda entry: entry.name, reverse=True):
+        if entry.is_dir():
+            yield from _walk(entry.path)
+        elif entry.is_file():
+            yield entry.path

@@ -1,0 +1,31 @@
+"""Shortens a failing list of steps. Hypothesis's own shrinker needs too many replays for a node."""
+
+from collections.abc import Collection, Iterator
+
+from tests.search.node_model.story import replay
+from tests.search.node_model.violations import Violation
+
+
+def shorten(
+    steps: list[str], violation: Violation, kinds: Collection[str], replays: int
+) -> tuple[list[str], Violation]:
+    """Leave out actions, from the end, for as long as the same kind of violation remains."""
+    for size in (16, 6, 2, 1, 1):
+        end = len(list(_list_actions(steps)))
+        while end > 0 and replays > 0:
+            actions = list(_list_actions(steps))
+            start = max(min(end, len(actions)) - size, 0)
+            remaining: dict[int, list[str]] = {}
+            for number, action in actions[:start] + actions[end:]:
+                remaining.setdefault(number, []).append(action)
+            played, found = replay([" + ".join(step) for step in remaining.values()], kinds)
+            if found and found.kind == violation.kind:
+                steps, violation = played, found
+            end, replays = start, replays - 1
+    return steps, violation
+
+
+def _list_actions(steps: list[str]) -> Iterator[tuple[int, str]]:
+    for number, step in enumerate(steps):
+        for action in step.split("+"):
+            yield number, action.strip()

@@ -1,0 +1,139 @@
+"""Plays steps on a new node, and judges after each.
+
+A step is text: one action with its words, or several joined by ` + `, which reach the agent as one
+change. An action is a method of `Story` or an edit of `Catalogue`.
+"""
+
+from collections.abc import Collection, Iterable, Sequence
+from contextlib import ExitStack
+from typing import Final
+
+from strongroom.cluster.protocol import wire
+from tests.search.node_model import witnesses
+from tests.search.node_model.judge import find_violations
+from tests.search.node_model.node import Node, bind
+from tests.search.node_model.places import Descriptor
+from tests.search.node_model.violations import Violation
+
+TICK_S: Final = 5
+RETRY_S: Final = 15 + TICK_S
+"""Failures are retried every 15 s: docs/design/mounts.md."""
+
+
+class Story:
+    def __init__(self, cleanup: ExitStack, kinds: Collection[str]) -> None:
+        """`kinds`: the violations to raise. An agent that blocks or fails always raises one."""
+        self.node = Node(cleanup)
+        self.steps: list[str] = []
+        self._kinds = kinds
+
+    def play(self, step: str) -> None:
+        self.steps.append(step)
+        for action, *words in map(str.split, step.split("+")):
+            getattr(self if hasattr(self, action) else self.node.catalogue, action)(*words)
+        self.node.run()
+        self.node.calls_left = 0
+        self._raise_first(find_violations(self.node))
+
+    def _raise_first(self, violations: Iterable[Violation]) -> None:
+        for violation in violations:
+            if violation.kind in self._kinds:
+                raise violation
+
+    # --- actions --------------------------------------------------------------------------------
+
+    def remove(self, service: str) -> None:
+        """A running program keeps its view of the mount."""
+        place = self.node.places[service]
+        if place.path.is_mount():
+            bind(place.path, place.second_path)
+        self.node.catalogue.remove(service)
+
+    def wait(self, seconds: str) -> None:
+        for left_s in range(int(seconds), 0, -TICK_S):
+            self.suspend(str(min(left_s, TICK_S)))
+
+    def suspend(self, seconds: str) -> None:
+        """Let time pass without a tick. If a lease ends, programs ask before the agent's next."""
+        node = self.node
+        owed = [len(place.model.owed) for place in node.places.values()]
+        node.pass_time(int(seconds))
+        if owed != [len(place.model.owed) for place in node.places.values()]:
+            self._raise_first(find_violations(node))
+        node.run()
+
+    def disconnect(self) -> None:
+        self.node.disconnect()
+
+    def connect(self) -> None:
+        self.node.is_online = True
+
+    def renew(self, name: str) -> None:
+        """Let the manager ask for a new certificate, which must then arrive."""
+        node, service = self.node, self.node.catalogue.services.get(name)
+        if service is None or not service.has_certificate:
+            return
+        node.send(wire.RenewEarly((service.service_id,)))
+        node.run()
+        places = [p for p in node.places.values() if p.service == name and not node.is_hindered(p)]
+        self.wait(str(TICK_S))
+        for place in places if node.agent and node.is_online else ():
+            path = str(place.path / "tls.crt")
+            chain = node.run_as(name, witnesses.read_paths, [path]).get(path, b"")
+            if "tls.crt" in place.model.owed and not chain.startswith(node.manager.leaves[name]):
+                self._raise_first([Violation("wrong-content", f"{place.path.name}/tls.crt is old")])
+
+    def die(self, call: str) -> None:
+        """Kill the agent before the system call with this number, if the step has so many."""
+        self.node.calls_left = int(call)
+
+    def kill(self) -> None:
+        if self.node.agent:
+            self.node.kill_agent()
+
+    def start(self) -> None:
+        if not self.node.agent:
+            self.node.start_agent()
+
+    def hold(self, name: str, target: str, grip: str) -> None:
+        """Let the first account that can open the file hold it."""
+        place = self.node.places[name]
+        for account in (place.service, "owner"):
+            if held := self.node.run_as(account, witnesses.hold, str(place.path / target), grip):
+                _, inode, _ = self.node.run_as(account, witnesses.read_descriptor, held[0])
+                file = next(iter(place.model.current(target)), None)
+                place.descriptors.append(Descriptor(account, *held, target, inode, file))
+                for other in place.descriptors:
+                    other.is_busy |= other.inode == inode and held[1] in witnesses.LEASES
+                self.node.pass_time(0)
+                return
+
+    def release(self) -> None:
+        """End all leases and locks of programs; their files stay open."""
+        for place in self.node.places.values():
+            if place.is_unreadable:
+                place.retry_at_s = self.node.now_s + RETRY_S
+            for held in place.descriptors:
+                self.node.run_as(held.account, witnesses.release, held.fd)
+                held.grip = "open"
+
+    def fill(self, name: str, resource: str, spare: str) -> None:
+        self.node.places[name].fill(resource, int(spare))
+
+    def free(self) -> None:
+        for place in self.node.places.values():
+            if place.is_full:
+                place.resize(self.node.config.size_bytes, self.node.config.inodes)
+                place.is_full, place.retry_at_s = False, self.node.now_s + RETRY_S
+
+
+def replay(steps: Sequence[str], kinds: Collection[str]) -> tuple[list[str], Violation | None]:
+    """Return the steps up to the first violation, and that violation."""
+    with ExitStack() as cleanup:
+        story = Story(cleanup, kinds)
+        try:
+            for step in steps:
+                story.play(step)
+        except Violation as violation:
+            return story.steps, violation
+    return story.steps, None

@@ -1,0 +1,87 @@
+"""What a process of one account does on request: it reads, asks sockets, and holds files.
+
+Only the kernel and the agent decide what it gets.
+"""
+
+import fcntl
+import os
+import signal
+from collections.abc import Iterable
+from contextlib import suppress
+from multiprocessing.connection import Connection
+from typing import Final
+
+from strongroom.agent.workload.call import Refused, ask
+
+ACCOUNTS: Final = {"web": 63_901, "other": 63_902, "owner": 63_903, "nobody": 65_534}
+LEASES: Final = {"read-lease": fcntl.F_RDLCK, "write-lease": fcntl.F_WRLCK}
+GRIPS: Final = ("open", "lock", *LEASES)
+PATIENCE_S: Final = 120.0
+"""Of real time, for a process that hangs. No other verdict depends on real time."""
+_FLAGS: Final = os.O_RDONLY | os.O_NONBLOCK
+
+Inode = tuple[int, int]
+
+
+def serve(pipe: Connection) -> None:
+    signal.signal(signal.SIGIO, signal.SIG_IGN)  # the request to give up a lease
+    while True:
+        function, arguments = pipe.recv()
+        pipe.send(function(*arguments))
+
+
+def read_paths(paths: Iterable[str]) -> dict[str, bytes | Inode]:
+    """Return the content of each readable path; the inode if only a lease is in the way."""
+    found: dict[str, bytes | Inode] = {}
+    for path in paths:
+        try:
+            fd = os.open(path, _FLAGS)
+        except BlockingIOError:
+            status = os.stat(path)  # noqa: PTH116  # paths are plain text here, for speed
+            found[path] = status.st_dev, status.st_ino
+        except (PermissionError, FileNotFoundError):
+            continue
+        else:
+            found[path] = os.read(fd, 65_536)
+            os.close(fd)
+    return found
+
+
+def ask_socket(path: str, names: Iterable[str]) -> dict[str, bytes]:
+    found = {}
+    with suppress(PermissionError, FileNotFoundError, ConnectionError, ValueError):
+        for name in names:
+            with suppress(Refused):
+                found[name] = ask(path, {"op": "get", "name": name}, 2 * PATIENCE_S)
+    return found
+
+
+def hold(path: str, grip: str) -> tuple[int, str] | None:
+    """Return a descriptor, and the grip that the kernel granted; None if the file does not open."""
+    try:
+        fd = os.open(path, _FLAGS)
+    except OSError:
+        return None
+    try:
+        if grip == "lock":
+            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.lockf(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        elif grip in LEASES:
+            fcntl.fcntl(fd, fcntl.F_SETLEASE, LEASES[grip])
+    except (PermissionError, BlockingIOError):
+        return fd, "open"
+    return fd, grip
+
+
+def release(fd: int) -> None:
+    """Give up a lease or lock; the file stays open."""
+    fcntl.flock(fd, fcntl.LOCK_UN)
+    fcntl.lockf(fd, fcntl.LOCK_UN)
+    with suppress(BlockingIOError, PermissionError):  # it has no lease
+        fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+
+
+def read_descriptor(fd: int) -> tuple[bytes, Inode, int]:
+    """Return the content, the inode and the number of its names."""
+    status = os.fstat(fd)
+    return os.pread(fd, 65_536, 0), (status.st_dev, status.st_ino), status.st_nlink
