@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Make what the benchmark compares with: build/peers-venv from bench/peers/requirements.lock, and, where
 # mmdebstrap is, a Debian root with a container engine in build/cache. With "clients", not the latter: tests run
-# the former as well, and the identity provider in build/provider, which needs npm. Does nothing when they are
-# there. Nothing of them is part of the project.
+# the former as well, and the identity provider in build/provider and the file watchers in build/readers, which need
+# npm. Does nothing when they are there. Nothing of them is part of the project.
 set -euo pipefail
 
 venv=build/peers-venv
@@ -20,17 +20,20 @@ if [[ ! -e $stamp ]]; then
     touch "$stamp"
 fi
 
-provider=build/provider
-oidc=tests/harness/oidc
-key=$(cat "$oidc"/package*.json | sha256sum | cut -c1-32)
-if [[ ! -e $provider/.strongroom-$key ]] && command -v npm >/dev/null; then
-    echo "making $provider" >&2
-    rm -rf "$provider"
-    mkdir -p "$provider"
-    cp "$oidc"/package*.json "$provider"
-    npm --prefix "$provider" ci --ignore-scripts --no-audit --no-fund --loglevel=error
-    touch "$provider/.strongroom-$key"
-fi
+install_node_packages() {
+    local source=$1 target=$2 key
+    key=$(cat "$source"/package*.json | sha256sum | cut -c1-32)
+    if [[ ! -e $target/.strongroom-$key ]] && command -v npm >/dev/null; then
+        echo "making $target" >&2
+        rm -rf "$target"
+        mkdir -p "$target"
+        cp "$source"/package*.json "$target"
+        npm --prefix "$target" ci --ignore-scripts --no-audit --no-fund --loglevel=error
+        touch "$target/.strongroom-$key"
+    fi
+}
+install_node_packages tests/harness/oidc build/provider
+install_node_packages tests/harness/readers build/readers
 
 [[ ${1:-} != clients ]] || exit 0
 

@@ -1,0 +1,6 @@
+"""Programs that follow a service's files, and the changes that they must follow.
+
+A reader knows nothing of the agent. It gets its style and then one argument for each mount: the
+paths of its files, joined by commas. Whenever it has read them, it prints that argument and their
+contents on one line. It follows each mount independently of the others.
+"""

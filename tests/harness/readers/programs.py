@@ -1,0 +1,120 @@
+"""Starts the readers, and tells what each has read last."""
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from itertools import product
+from pathlib import Path
+from typing import TextIO
+
+import pytest
+
+HERE = Path(__file__).parent
+BUILD = HERE.parents[2] / "build"
+CORE = max(os.sched_getaffinity(0))
+"""The one processor on which all readers run."""
+NICE = -15
+TIMEOUT_S = 120
+
+
+def _combine(*words: str) -> list[str]:
+    return [" ".join(style) for style in product(*map(str.split, words))]
+
+
+_ORDERS = "watch-first read-first slow"
+STYLES = (
+    *_combine("inotify", "file", "modify attrib close_write all", _ORDERS),
+    *_combine("inotify", "directory name", "moved_to all", _ORDERS),
+    *_combine("inotify", "directory", "create attrib", _ORDERS),
+    *_combine("inotify", "file", "all", _ORDERS, "..data"),
+    *_combine("inotify", "directory", "moved_to", _ORDERS, "..data"),
+    *_combine("inotify", "..data", "moved_to", _ORDERS, "..data"),
+    "inotify ..data moved_to watch-first",
+    "inotify file delete_self read-first",
+    *_combine("fs.watch", "file", _ORDERS),
+    *_combine("fs.watch", "directory name"),
+    *_combine("chokidar3 chokidar4 watchfiles", "file directory name"),
+    "php",
+)
+"""The library, what it watches, for which events, and in which order it watches and reads.
+
+`name` watches the directory for events with its files' names. `..data` watches it for events with
+that name. `slow` reads, and takes 0.3 s before it watches again. With `..data` at the end, a reader
+resolves that symlink and reads in the generation.
+"""
+CHOKIDAR_ALONE = ("chokidar3 file", "chokidar4 file")
+"""Their race needs a whole change within 5 ms. Among all the other readers, it takes longer."""
+
+
+class Reader:
+    """A running reader."""
+
+    def __init__(self, style: str, process: subprocess.Popen[bytes], output: TextIO) -> None:
+        self.style = style
+        self._process = process
+        self._output = output
+        self._unfinished = ""
+        self._values: dict[str, str] = {}
+
+    def load_values(self) -> dict[str, str]:
+        """Return what it has read last, by the mount's argument."""
+        assert self._process.poll() is None, f"{self.style} has ended"
+        *lines, self._unfinished = (self._unfinished + self._output.read()).split("\n")
+        self._values.update(line.split(" ", 1) for line in lines)
+        return self._values
+
+    def await_rest(self) -> None:
+        """Wait until each of its threads was seen asleep, and so has handled its events."""
+        deadline_s = time.monotonic() + TIMEOUT_S
+        for thread in Path(f"/proc/{self._process.pid}/task").iterdir():
+            with suppress(FileNotFoundError, ProcessLookupError):
+                while (thread / "stat").read_bytes().rpartition(b") ")[2].startswith((b"R", b"D")):
+                    assert time.monotonic() < deadline_s, f"{self.style} never rests"
+                    time.sleep(0.002)
+
+
+@contextmanager
+def running_on_core(command: list[str], **options) -> Iterator[subprocess.Popen[bytes]]:
+    """Run a program on the readers' processor until the end of the block, or of this process."""
+    prefix = ["setpriv", "--pdeathsig", "KILL", "taskset", "--cpu-list", str(CORE)]
+    with subprocess.Popen([*prefix, *command], **options) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+@contextmanager
+def reading(style: str, mounts: list[str], group: int) -> Iterator[Reader]:
+    """Run a reader of these mounts, as a member of their group."""
+    command = ["nice", "-n", str(NICE), *_choose_program(style), style, *mounts]
+    options = {"env": os.environ | _find_libraries(), "group": group, "stdin": subprocess.PIPE}
+    with (
+        tempfile.NamedTemporaryFile("r") as output,
+        Path(output.name).open("ab") as appended,
+        running_on_core(command, stdout=appended, **options) as process,
+    ):
+        yield Reader(style, process, output)
+
+
+def _choose_program(style: str) -> list[str]:
+    if style == "php":
+        return ["php", "--no-php-ini", str(HERE / "reader.php")]
+    if style.startswith(("inotify", "watchfiles")):
+        return [sys.executable, "-BS", str(HERE / "reader.py")]
+    return ["node", str(HERE / "reader.cjs")]
+
+
+def _find_libraries() -> dict[str, str]:
+    if not (shutil.which("node") and shutil.which("php")):
+        pytest.skip("needs Node and PHP: tools/install_test_packages.sh")
+    watchfiles = next(BUILD.glob("peers-venv/lib/python*/site-packages/watchfiles"), None)
+    modules = BUILD / "readers/node_modules"
+    if watchfiles is None or not modules.exists():
+        pytest.skip("needs chokidar and watchfiles: make test-tools")
+    return {"PYTHONPATH": str(watchfiles.parent), "NODE_PATH": str(modules)}
