@@ -6,14 +6,13 @@ reused. A request without an answer is repeated with the same key. Times are CLO
 and a certificate's life counts from the sending of its request, so a changed date has no effect,
 except that a certificate that begins in the future, because a clock was ahead, is replaced early.
 
-Nothing here reads a clock, and only `read_certificate` does IO. Source:
+Nothing here reads a clock or does any IO. Source:
 docs/design/adr/0007-ca-and-join-tokens.md#how-a-certificate-is-issued.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
-from pathlib import Path
 from typing import Final
 
 from cryptography import x509
@@ -195,14 +194,6 @@ class StagedCertificates:
         """Wipe the staged files of all other services."""
         for service_id in self._sets.keys() - service_ids:
             self.settle(service_id)
-
-
-def read_certificate(mount_path: Path) -> CertificateFiles:
-    """Return the certificate files in a mount. Raises OSError if one is missing."""
-    return {
-        target: SecretBytes((mount_path / target).read_bytes())
-        for target in wire.CERTIFICATE_TARGETS
-    }
 
 
 def wipe(files: CertificateFiles) -> None:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from strongroom.agent.cli.ls import format_table
 from strongroom.agent.config import DEFAULT_RUN_DIRECTORY
-from strongroom.agent.mounts.table import decode_manifest
+from strongroom.agent.mounts.file_sets import decode_manifest
 from strongroom.agent.output import NOT_FOUND_OR_NOT_PERMITTED, OK, USAGE, fail, print_result
 from strongroom.agent.workload.demands import add_label_argument, explain_unmet
 from strongroom.cluster.protocol.errors import InvalidName

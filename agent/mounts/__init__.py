@@ -8,8 +8,10 @@ own, a file system in memory. From the top down:
     file_sets    all files of one service: secrets, rendered templates and its certificate
     mounts       one service's tmpfs, and who may enter it; begin here
     proof        asks the kernel whether a mount is safe for secrets
-    generations  writes the files, so that no reader sees half a change, and erases old ones
+    generations  writes the files, so that no reader sees half a change
+    removal      takes single files away: detached secrets, and those whose lease has ended
 
+`generations` uses `access` for ACLs, `watchers` for inotify events, and `erasing` for old files.
 `rendering`, `filters` and `escapes` fill in templates. `budget` and `shortages` deal with a lack of
 memory, and `certificate_installer` with services' certificates. Source: docs/design/mounts.md.
 """

@@ -1,18 +1,26 @@
 """Builds the complete set of a service's files, and replaces the set in its mount."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from typing import Final, NamedTuple
 
 import msgspec
 
 from strongroom.agent.certificates.certificates import CertificateFiles
 from strongroom.agent.config import MountKind
+from strongroom.agent.mounts.access import CLOSED_MODE
 from strongroom.agent.mounts.mounts import DEFAULT_FILE_MODE, File, ServiceMount
 from strongroom.agent.mounts.rendering import contents_of, texts_of
 from strongroom.cluster.protocol.errors import MountRefused, StorageFull
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.protocol.wire import KEY_TARGET, ServiceAssignment, VersionKey
+from strongroom.cluster.protocol.undecodable import UNDECODABLE
+from strongroom.cluster.protocol.wire import (
+    CERTIFICATE_TARGETS,
+    KEY_TARGET,
+    ServiceAssignment,
+    VersionKey,
+)
 
 SIGNED_MARK: Final = b"\xc1"
 """Precedes the manifest of a service with a signing policy. It is no valid msgpack, so an earlier
@@ -25,6 +33,9 @@ class FileSet(NamedTuple):
 
     files: list[File]
     manifest: bytes
+    carried: Collection[str] = ()
+    """The targets of published files that stay as they are, beside `files`."""
+    directory_mode: int = CLOSED_MODE
 
     @property
     def sizes(self) -> list[int]:
@@ -32,9 +43,36 @@ class FileSet(NamedTuple):
         return [*(len(file.value) for file in self.files), len(self.manifest)]
 
 
-def check_certificate(service: ServiceAssignment, certificate: CertificateFiles) -> None:
-    """Raise MountRefused if a service needs a certificate and has none."""
-    if service.certificate and not certificate:
+def read_manifest(mount: ServiceMount) -> ServiceAssignment | None:
+    """Return the assignment stored in a mount; None if there is none or it cannot be decoded."""
+    return decode_manifest(mount.manifest())
+
+
+def decode_manifest(manifest: bytes | None) -> ServiceAssignment | None:
+    """Return the assignment in a mount's manifest; None if it is empty or cannot be decoded."""
+    if not manifest:
+        return None
+    try:
+        return msgspec.msgpack.decode(manifest.removeprefix(SIGNED_MARK), type=ServiceAssignment)
+    except UNDECODABLE:
+        return None
+
+
+def encode_manifest(service: ServiceAssignment) -> bytes:
+    """Return the manifest of a service's mount."""
+    mark = b"" if service.signing is None else SIGNED_MARK
+    return mark + msgspec.msgpack.encode(service)
+
+
+def check_certificate(
+    mount: ServiceMount, service: ServiceAssignment, certificate: CertificateFiles
+) -> None:
+    """Raise MountRefused if a service needs a certificate, and there is no new or mounted one."""
+    if (
+        service.certificate
+        and not certificate
+        and not set(CERTIFICATE_TARGETS) <= set(mount.held())
+    ):
         raise MountRefused("the service's certificate is missing; the agent requests it again")
 
 
@@ -50,10 +88,7 @@ def build_set(
     Raises MountRefused if a template cannot be rendered, and StorageFull as soon as the files are
     larger than the mount.
     """
-    files = [
-        File(target, content, mode=_certificate_mode(mount, target))
-        for target, content in certificate.items()
-    ]
+    files = _list_certificate_files(mount, service, certificate)
     size = 0
     with ExitStack() as rendered:
         for file in service.files:
@@ -62,36 +97,53 @@ def build_set(
             mount.check_fits(size)
             files.append(File(file.target, content, file.uid, file.gid, file.mode))
         texts = texts_of(service.files, values)
-        manifest = msgspec.msgpack.encode(msgspec.structs.replace(service, templates=texts))
+        manifest = encode_manifest(msgspec.structs.replace(service, templates=texts))
         if service.signing is not None:
             # Only the copies in checked volumes are for programs.
             files = [File(file.target, file.value, mode=_AGENT_ONLY) for file in files]
-            manifest = SIGNED_MARK + manifest
-        yield FileSet(files, manifest)
+        carried = CERTIFICATE_TARGETS if service.certificate and not certificate else ()
+        yield FileSet(files, manifest, carried)
 
 
 def write_set(mount: ServiceMount, file_set: FileSet, *, complete: bool) -> None:
     """Replace a mount's files atomically. Raises what `ServiceMount.publish` raises."""
+    publish = partial(
+        mount.publish,
+        file_set.files,
+        file_set.manifest,
+        file_set.directory_mode,
+        link_unchanged=True,
+        carried=file_set.carried,
+        complete=complete,
+    )
     try:
-        mount.publish(file_set.files, file_set.manifest, link_unchanged=True, complete=complete)
+        publish()
     except StorageFull:
         # Superseded generations stay for slow readers only while there is space for new files.
         mount.drop_superseded()
-        mount.publish(file_set.files, file_set.manifest, link_unchanged=True, complete=complete)
+        publish()
 
 
-def publish_set(
-    mount: ServiceMount,
-    service: ServiceAssignment,
-    values: Mapping[VersionKey, SecretBytes],
-    certificate: CertificateFiles,
-    *,
-    complete: bool,
+def replace_certificate(
+    mount: ServiceMount, service: ServiceAssignment, certificate: CertificateFiles
 ) -> None:
-    """Build and write a service's files. After any failure the old files stay."""
-    check_certificate(service, certificate)
-    with build_set(mount, service, values, certificate) as file_set:
-        write_set(mount, file_set, complete=complete)
+    """Publish a new certificate beside a service's other files. After a failure the old stays."""
+    files = _list_certificate_files(mount, service, certificate)
+    file_set = FileSet(files, mount.manifest() or b"", [file.target for file in service.files])
+    write_set(mount, file_set, complete=mount.is_complete)
+
+
+def _list_certificate_files(
+    mount: ServiceMount, service: ServiceAssignment, certificate: CertificateFiles
+) -> list[File]:
+    return [
+        File(
+            target,
+            content,
+            mode=_AGENT_ONLY if service.signing else _certificate_mode(mount, target),
+        )
+        for target, content in certificate.items()
+    ]
 
 
 def _certificate_mode(mount: ServiceMount, target: str) -> int:

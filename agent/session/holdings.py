@@ -17,6 +17,7 @@ from itertools import islice
 import msgspec
 
 from strongroom.agent.session.assignments import share_inserts, version_key
+from strongroom.agent.session.detached import select_remaining
 from strongroom.agent.session.effects import Apply
 from strongroom.agent.session.lapsed import LapsedFiles, as_lapsed, has_lease
 from strongroom.agent.session.retained import list_files, with_kept_files, with_retained_files
@@ -54,7 +55,12 @@ class AssignmentState:
         self.desired: Mapping[str, wire.ServiceAssignment] = {s.service_id: s for s in mounted}
         self._mounted = {i: version_keys((s,)) for i, s in self.desired.items()}
         self._in_place = dict(self.desired)
-        """By service id: the last assignment that was applied without a failure."""
+        """By service id: the last assignment that was applied without a failure, less what was
+        detached since."""
+        self._outdated: tuple[wire.ServiceAssignment, ...] = ()
+        """Those of them that have a lease, and differ from the desired ones."""
+        self.unreadable: frozenset[wire.VersionKey] = frozenset()
+        """The versions that a manager must send again although they are mounted."""
         self._leased = _with_leases(self.desired.values())
         self._staged = StagedValues(staged_bytes)
         self._service_bytes = min(filter(None, (staged_bytes, size_bytes)), default=math.inf)
@@ -95,7 +101,8 @@ class AssignmentState:
 
     def held(self) -> tuple[wire.VersionKey, ...]:
         """Return the versions that the manager need not send: they are mounted or staged."""
-        keys = set(self._staged.values).union(*self._mounted.values())
+        mounted = set[wire.VersionKey]().union(*self._mounted.values())
+        keys = (mounted - self.unreadable).union(self._staged.values)
         return tuple(sorted(keys, key=lambda key: (key.secret_id, key.version)))
 
     def names(self) -> dict[str, str]:
@@ -234,15 +241,20 @@ class AssignmentState:
         """
         lapsed = [s for s in self._leased if not all(map(covers, s.files))]
         kept = under_lease(lapsed, covers)
-        for service in kept:
+        for before, service in zip(lapsed, kept, strict=True):
             mounted = self._mounted.pop(service.service_id, frozenset())
-            self._mounted[service.service_id] = mounted & version_keys((service,))
+            ended = version_keys((before,)) - version_keys((service,))
+            self._mounted[service.service_id] = mounted - ended
         self._drop_values(keep=version_keys(under_lease(self.desired.values(), covers)))
         return kept
 
+    def note_mounted(self, services: Iterable[wire.ServiceAssignment]) -> None:
+        """Record the files that these services have in their mounts now."""
+        self._mounted |= {service.service_id: version_keys((service,)) for service in services}
+
     def shortest_lease_s(self) -> float:
         """Return the shortest lease of a file with its own; infinity if there is none."""
-        files = (file for service in self._leased for file in service.files)
+        files = (file for service in (*self._leased, *self._outdated) for file in service.files)
         leases = (f.lease_s for f in files if f.wipe_on_lease_loss and f.lease_s)
         return min(leases, default=math.inf)
 
@@ -255,12 +267,15 @@ class AssignmentState:
     def _note_in_place(self, results: Iterable[wire.ServiceResult]) -> None:
         before, self._in_place = self._in_place, {}
         for result in results:
-            service = self.desired.get(result.service_id)
+            service, earlier = self.desired.get(result.service_id), before.get(result.service_id)
             # A service that waits for its certificate has no error, and its earlier files.
             if service is None or result.error or result.spec_number != service.spec_number:
-                service = before.get(result.service_id)
+                service = select_remaining(earlier, service) if earlier and service else earlier
             if service is not None:
                 self._in_place[result.service_id] = service
+        self._outdated = _with_leases(
+            service for i, service in self._in_place.items() if service is not self.desired.get(i)
+        )
 
     def _find_mounted(self, service_id: str) -> wire.ServiceAssignment | None:
         """Return a service as it is mounted, without the files whose lease has ended."""
@@ -291,7 +306,7 @@ class AssignmentState:
         known = self.desired.get(service.service_id)
         if known is None or not service.fault:
             return service
-        return msgspec.structs.replace(service, files=known.files)
+        return msgspec.structs.replace(service, files=select_remaining(known, service).files)
 
     def _find_suspension(self, service: wire.ServiceAssignment) -> str:
         """Return why a service is suspended; empty if it is not."""

@@ -44,7 +44,8 @@ def with_retained_files(
     if assigned.spec_number == wire.RETAINED:
         service = None if mounted is None else msgspec.structs.replace(mounted, files=())
     if service is None or mounted is None or assigned.fault:
-        return None if service is None else msgspec.structs.replace(service, retained=())
+        # `withheld` lacks the retained files, so they would count as detached.
+        return service and msgspec.structs.replace(service, retained=(), withheld=None)
     secret_ids = set(assigned.retained)
     retained = [file for file in mounted.files if file.secret_id in secret_ids]
     targets = {file.target for file in retained}

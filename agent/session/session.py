@@ -167,9 +167,9 @@ class Session:
         return len(self._wiped)
 
     @property
-    def services_lapsed(self) -> frozenset[str]:
-        """The ids of the services that lack such files."""
-        return frozenset(service_id for service_id, _ in self._wiped)
+    def lapsed_targets(self) -> frozenset[tuple[str, str]]:
+        """Those files, as pairs of service id and target."""
+        return self._wiped
 
     def list_lapsed(self) -> LapsedFiles:
         """Return the lapsed files that the agent's next process must still report."""
@@ -237,12 +237,16 @@ class Session:
         unopened: tuple[wire.VersionKey, ...] = (),
         *,
         lasting: Collection[str] = (),
+        unreadable: frozenset[wire.VersionKey] = frozenset(),
     ) -> _Todo:
         """Acknowledge an Apply, and drop the staged values that are in mounts or did not open.
 
         `dropped`: the ids of the removed services. `lasting`: those of the services whose failure
-        lasts until they change, or until `on_space_freed`.
+        lasts until they change, or until `on_space_freed`. `unreadable`: mounted versions that a
+        manager must send again.
         """
+        is_first_attempt = not self._holdings.unreadable
+        self._holdings.unreadable = unreadable
         self._holdings.settle(results, lasting, complete=not self._wiped)
         self._holdings.discard(unopened)
         if not any(r.error and self._holdings.may_heal(r.service_id) for r in results):
@@ -252,8 +256,15 @@ class Session:
         link = self._links.current
         if link is None or link.received != revision:
             return []
+        if unreadable and is_first_attempt:
+            # No failure is reported yet: another service's program may keep the file busy.
+            return self._resync(link, now_s)
         acks = split_ack(wire.Ack(revision, results, dropped))
         return [effects.Send(link.number, ack) for ack in acks]
+
+    def on_wiped(self, services: Iterable[ServiceAssignment]) -> None:
+        """Learn which files these services still have after the end of a lease."""
+        self._holdings.note_mounted(services)
 
     def on_space_freed(self, service_ids: Collection[str], now_s: float) -> _Todo:
         """Try services again that failed for lack of space."""

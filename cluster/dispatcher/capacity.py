@@ -10,6 +10,8 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from typing import Final, Self
 
+from msgspec.structs import replace
+
 from strongroom.cluster.dispatcher.assignments import Assignments, versions_of
 from strongroom.cluster.dispatcher.manifests import placeholder
 from strongroom.cluster.protocol import wire
@@ -71,7 +73,16 @@ class Capacity:
             excess, reason = _beyond_reports(services, len(fitting), has_files), _NO_PARTS
         else:
             excess, reason = self._beyond_memory(services, has_files), _NO_MEMORY
-        return fitting | {one.service_id: placeholder(one, reason) for one in excess}
+        fitting |= {one.service_id: placeholder(one, reason) for one in excess}
+        return {
+            i: _name_withheld(service, assignments[i])
+            if service.fault
+            and not assignments[i].fault
+            and self.accepts_parts
+            and has_files(service)
+            else service
+            for i, service in fitting.items()
+        }
 
     def _check_size(
         self, view: View, service: ServiceAssignment, held: AbstractSet[VersionKey]
@@ -142,3 +153,9 @@ def _beyond_reports(
             continue
         ack_left, hello_left = ack_left - ack, hello_left - hello
         named.update(names)
+
+
+def _name_withheld(stand_in: ServiceAssignment, service: ServiceAssignment) -> ServiceAssignment:
+    """Return a placeholder from which the agent can tell which secrets were detached."""
+    files = tuple(replace(file, template=None) for file in service.files)
+    return replace(stand_in, withheld=files)

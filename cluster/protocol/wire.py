@@ -196,6 +196,9 @@ class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True):
     """The labels of the spec, each as `KEY=VALUE`. Managers up to 0.2.0 send none."""
     kept: tuple[KeptVersion, ...] = ()
     """With `KEPT`: the agent removes the files that have any other version."""
+    withheld: tuple[FileSpec, ...] | None = None
+    """In the placeholder of a service that does not fit: its files, without their inserts. The
+    agent erases the secrets that are not among them. Agents up to 0.6.0 ignore it."""
 
 
 # --- agent to manager ---

@@ -1,12 +1,15 @@
 """Real mounts for tests: made under a test's own directory and always taken away again."""
 
+import fcntl
 import functools
+import signal
 import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import BinaryIO
 
 import pytest
 
@@ -67,3 +70,23 @@ def run_in_private_mounts(script: str, *arguments: str) -> subprocess.CompletedP
     """Run a Python script in a mount namespace of its own."""
     command = ["unshare", "--mount", "--propagation", "private", sys.executable, "-c", script]
     return subprocess.run([*command, *arguments], capture_output=True, text=True, check=False)
+
+
+@contextmanager
+def file_lease(path: Path) -> Iterator[BinaryIO]:
+    """Yield a file with a write lease: every other `open` of it waits, by default for 45 s."""
+    with path.open("rb", buffering=0) as file:
+        fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)
+        fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+        yield file
+
+
+def release_lease(file: BinaryIO) -> None:
+    """End a file lease. Fails if the kernel has ended it, because somebody waited that long."""
+    fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+
+
+def find_value(directory: Path, value: bytes) -> set[str]:
+    """Return the files below a directory that contain a value, in all generations."""
+    files = (path for path in directory.rglob("*") if path.is_file())
+    return {str(path.relative_to(directory)) for path in files if value in path.read_bytes()}

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable
 
 from strongroom.agent.mounts.table import MountTable
+from strongroom.agent.session.detached import list_targets
 from strongroom.agent.session.session import Session
 from strongroom.cluster.protocol import wire
 
@@ -78,13 +79,8 @@ class Deliveries:
         mounted = self._table.mounted.get(assigned.service_id)
         if mounted is None or self._has_lapsed(mounted):
             return False
-        return _list_targets(assigned) <= _list_targets(mounted)
+        return list_targets(assigned) <= list_targets(mounted)
 
     def _has_lapsed(self, service: wire.ServiceAssignment) -> bool:
         is_complete = self._table.mount_of(service.service_id).is_complete
         return not (is_complete and all(map(self.may_serve, service.files)))
-
-
-def _list_targets(service: wire.ServiceAssignment) -> set[str]:
-    certificate = wire.CERTIFICATE_TARGETS if service.certificate else ()
-    return {*certificate, *(file.target for file in service.files)}

@@ -14,7 +14,6 @@ import os
 import re
 import signal
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -24,15 +23,16 @@ import structlog
 
 from strongroom.agent import linux
 from strongroom.agent.config import AgentConfig
+from strongroom.agent.features.volume_plugin.copies import DIRECTORY_MODE, Copy
 from strongroom.agent.features.volume_plugin.image_rules import Access
-from strongroom.agent.mounts.mounts import File, ServiceMount, attached_services
+from strongroom.agent.mounts.erasing import Eraser
+from strongroom.agent.mounts.mounts import ServiceMount, attached_services
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.programs.processes import Container, containers_with
 from strongroom.agent.workload.demands import explain_unmet, split_labels
 from strongroom.cluster.host import durable
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.ids import check_service_name
-from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.protocol.wire import FileSpec, ServiceAssignment
 
@@ -198,9 +198,8 @@ def _boolean(option: str, options: Mapping[str, str]) -> bool:
 
 log = structlog.get_logger(__name__)
 
-_DIRECTORY_MODE: Final = 0o755
-"""Users inside a container may differ from the files' owner."""
-_Files = dict[str, SecretBytes]
+_RETRY_S: Final = 2.0
+"""How often a copy that failed is tried again."""
 
 
 class Volumes:
@@ -222,8 +221,12 @@ class Volumes:
         self._file = config.volume_list
         self._known: dict[str, Volume] = {}
         self._mounts: dict[str, ServiceMount] = {}
-        self._copied: dict[str, tuple[str, ServiceMount | None, str]] = {}
-        """By volume name: the service's id and mount, and its published set in the volume."""
+        self._copied: dict[str, tuple[ServiceAssignment, ServiceMount, str]] = {}
+        """By volume name: the service, its mount, and its published set in the volume."""
+        self._has_failure = False
+        self._retry_at_s = 0.0
+        self._eraser = Eraser()
+        """Has the busy files of removed volumes."""
         self.faults: dict[str, str] = {}
         """By volume name: why it has not what its service has."""
 
@@ -248,13 +251,14 @@ class Volumes:
             if directory in names:
                 self._mounts[names[directory]] = mount
             else:
-                mount.revoke()
+                mount.revoke(self._eraser)
 
     def close(self) -> None:
         """Close the descriptors; the mounts stay for the containers."""
         for mount in self._mounts.values():
             mount.close()
         self._mounts.clear()
+        self._eraser.close()
 
     # --- what the engine asks for ---------------------------------------------------------------
 
@@ -292,7 +296,7 @@ class Volumes:
         self._gate.forget(name)
         mount = self._mounts.pop(name, None)
         if mount is not None:
-            mount.revoke()
+            mount.revoke(self._eraser)
         self._save({key: volume for key, volume in self._known.items() if key != name})
 
     def path(self, name: str) -> Path | None:
@@ -307,10 +311,9 @@ class Volumes:
         volume = self.find(name)
         if volume.first_ids != first_ids:
             volume = msgspec.structs.replace(volume, first_ids=first_ids)
-            self._save({**self._known, name: volume})
             if name in self._mounts:
-                with _read(self._mounts[name]) as files:
-                    _publish(self._mounts[name], volume, files)
+                Copy(self._mounts[name], *volume.owner, volume.mode).rewrite()
+            self._save({**self._known, name: volume})
         if name not in self._mounts:
             mount = ServiceMount.create_kernel(
                 self._root,
@@ -320,7 +323,7 @@ class Volumes:
                 self._config.inodes,
             )
             try:
-                mount.publish([], directory_mode=_DIRECTORY_MODE)
+                mount.publish([], directory_mode=DIRECTORY_MODE)
             except BaseException:
                 mount.close()
                 raise
@@ -342,7 +345,8 @@ class Volumes:
         """Return the id of the service whose present files a volume holds, or None."""
         if name not in self._copied or name in self.faults:
             return None
-        service_id, copied, published = self._copied[name]
+        service, copied, published = self._copied[name]
+        service_id = service.service_id
         if self._table.get_mounted(service_id) is None:
             return None
         source = self._table.mount_of(service_id)
@@ -374,16 +378,24 @@ class Volumes:
         """
         services = {service.name: service for service in self._table.mounted.values()}
         changed = []
+        self._has_failure = False
         for name, mount in self._mounts.items():
             volume = self._known[name]
             if self._follow_one(volume, mount, _service_of(volume, services)):
                 changed.append(volume)
         return tuple(changed)
 
-    def sweep(self, now_s: float) -> None:
-        """Drop files superseded a minute ago. `now_s`: seconds of a monotonic clock."""
+    def sweep(self, now_s: float) -> bool:
+        """Drop files superseded a minute ago; return whether to `follow` again after a failure.
+
+        `now_s`: seconds of a monotonic clock.
+        """
+        self._eraser.retry()
         for mount in self._mounts.values():
             mount.sweep(now_s)
+        if is_due := self._has_failure and now_s >= self._retry_at_s:
+            self._retry_at_s = now_s + _RETRY_S
+        return is_due
 
     def containers(self, name: str) -> Iterator[Container]:
         """Yield the running containers that see a volume."""
@@ -401,48 +413,51 @@ class Volumes:
     def _follow_one(
         self, volume: Volume, mount: ServiceMount, service: ServiceAssignment | None
     ) -> bool:
-        source = self._table.mount_of(service.service_id) if service is not None else None
-        if (access := self._gate.decide_access(volume)) is not Access.OPEN:
-            retained = source.held() if source is not None and access is Access.FROZEN else ()
-            return self._reduce(volume, mount, set(retained))
-        service_id = service.service_id if service is not None else ""
-        published = service_id, source, source.published if source is not None else ""
-        if self._copied.get(volume.name) == published:
-            return False
-        if service is not None and not all(map(self._may_serve, service.files)):
-            return False  # the next tick wipes the service's files, and then these
-        keeps = False
-        try:
-            with _read(source) as new, _read(mount) as old:
-                keeps, changed = old.keys() <= new.keys(), new != old
-                if changed:
-                    _publish(mount, volume, new)
-                if source is None or not source.has_superseded:
-                    mount.drop_superseded()
-        except (errors.ClusterError, OSError) as error:
-            self.faults[volume.name] = reason = _reason(error)
-            log.warning("volume.failed", volume=volume.name, reason=reason)
-            if not keeps:
-                mount.clear()  # what was taken from the service must go in any case
-            return not keeps  # else it has the older files, as its service does in such a case
-        self.faults.pop(volume.name, None)
-        self._copied[volume.name] = published
+        name, copy = volume.name, Copy(mount, *volume.owner, volume.mode)
+        access = self._gate.decide_access(volume)
+        if access is not Access.OPEN or service is None:
+            self.faults.pop(name, None)
+            if access is not Access.OPEN:
+                self.faults[name] = self._gate.explain_restriction(name)
+            changed = self._reduce(name, copy, service if access is Access.FROZEN else None)
+            mount.drop_superseded()
+            return changed
+        source = self._table.mount_of(service.service_id)
+        changed = self._update(name, copy, source, service)
+        if not source.has_superseded:
+            mount.drop_superseded()
         return changed
 
-    def _reduce(self, volume: Volume, mount: ServiceMount, retained: set[str]) -> bool:
-        """Wipe all other files of a volume that gets no new ones; return whether there were any."""
-        self._copied.pop(volume.name, None)
-        self.faults[volume.name] = self._gate.explain_restriction(volume.name)
-        changed = not retained.issuperset(mount.held())
+    def _update(
+        self, name: str, copy: Copy, source: ServiceMount, service: ServiceAssignment
+    ) -> bool:
+        """Give a volume the files of its service; return whether its files changed."""
+        published = service, source, source.published
+        if self._copied.get(name) == published:
+            return False
+        if not all(map(self._may_serve, service.files)):
+            return False  # the next tick wipes the service's files, and then these
         try:
-            if changed:
-                with _read(mount) as old:
-                    _publish(mount, volume, {key: old[key] for key in old.keys() & retained})
-            mount.drop_superseded()
+            changed = copy.update(source, service, is_first=name not in self._copied)
         except (errors.ClusterError, OSError) as error:
-            log.warning("volume.failed", volume=volume.name, reason=_reason(error))
-            mount.clear()
+            if self.faults.get(name) != (reason := _reason(error)):
+                log.warning("volume.failed", volume=name, reason=reason)
+            self.faults[name], self._has_failure = reason, True
+            # It keeps the older files, as its service does in such a case.
+            return self._reduce(name, copy, service)
+        self.faults.pop(name, None)
+        self._copied[name] = published
         return changed
+
+    def _reduce(self, name: str, copy: Copy, service: ServiceAssignment | None) -> bool:
+        """Erase what `service` lacks from a volume that gets no new files; return whether any."""
+        self._copied.pop(name, None)
+        try:
+            return copy.reduce(service)
+        except (errors.ClusterError, OSError) as error:
+            log.warning("volume.failed", volume=name, reason=_reason(error))
+            copy.mount.clear()  # what was taken from the service must go in any case
+            return True
 
     def _save(self, known: dict[str, Volume]) -> None:
         stored = [
@@ -486,31 +501,9 @@ def _directory(name: str) -> str:
     return hashlib.sha256(name.encode()).hexdigest()[:32]
 
 
-@contextmanager
-def _read(mount: ServiceMount | None) -> Iterator[_Files]:
-    """Yield the published files by target; they are wiped at the end of the block."""
-    files: _Files = {}
-    try:
-        if mount is not None:
-            for target in mount.held():
-                files[target] = SecretBytes((mount.files / target).read_bytes())
-        yield files
-    finally:
-        for value in files.values():
-            value.wipe()
-
-
-def _publish(mount: ServiceMount, volume: Volume, values: _Files) -> None:
-    uid, gid = volume.owner
-    files = [File(target, value, uid, gid, volume.mode) for target, value in values.items()]
-    try:
-        mount.publish(files, directory_mode=_DIRECTORY_MODE, link_unchanged=True)
-    except errors.StorageFull:
-        mount.drop_superseded()
-        mount.publish(files, directory_mode=_DIRECTORY_MODE, link_unchanged=True)
-
-
 def _reason(error: Exception) -> str:
     if isinstance(error, errors.ClusterError):
         return error.message
+    if isinstance(error, BlockingIOError):
+        return "a program holds a file lease (F_SETLEASE); the agent tries again"
     return (getattr(error, "strerror", None) or type(error).__name__).lower()

@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+from strongroom.agent.mounts.erasing import open_at_once
 from strongroom.cluster.protocol.lockouts import EXEC_FILE, SHELL_FILE
 from strongroom.cluster.protocol.wire import ServiceAssignment
 
@@ -16,7 +17,7 @@ def has_wrapper(service: ServiceAssignment, files: Path) -> bool | None:
     if SHELL_FILE not in templates:
         return False
     try:
-        with (files / EXEC_FILE).open("rb", buffering=0) as script:
+        with open(files / EXEC_FILE, "rb", buffering=0, opener=open_at_once) as script:
             return script.read(2) == b". "
     except OSError:
         return None

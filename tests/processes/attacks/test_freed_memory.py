@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.agent.mounts import generations
+from strongroom.agent.mounts import erasing
 from strongroom.agent.mounts.generations import SUPERSEDED_AGE_S
 from strongroom.agent.mounts.mounts import File, ServiceMount
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -76,5 +76,5 @@ def test_pages_keep_the_value_where_nothing_overwrites_it(
     root: Path, monkeypatch: pytest.MonkeyPatch, drop: Drop
 ) -> None:
     """The control: a file that is only emptied leaves its pages as they are."""
-    monkeypatch.setattr(generations, "_overwrite", lambda *_: None)
+    monkeypatch.setattr(erasing, "_overwrite", lambda *_: None)
     assert CANARY in what_is_given_back(root, drop)

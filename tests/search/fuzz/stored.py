@@ -16,8 +16,8 @@ from strongroom.agent.cli import verbs as agent_command
 from strongroom.agent.features.volume_plugin import volumes
 from strongroom.agent.features.volume_plugin.image_rules import Clearance
 from strongroom.agent.identity import AgentIdentity, DataDirectory
+from strongroom.agent.mounts.file_sets import read_manifest
 from strongroom.agent.mounts.mounts import ServiceMount
-from strongroom.agent.mounts.table import read_manifest
 from strongroom.agent.state_files import load_state
 from strongroom.cluster.backup.file import ExportPiece, Part, PartType, decode_export_piece
 from strongroom.cluster.backup.reading import OpenBackup, Verification

@@ -15,9 +15,10 @@ from typing import Final
 
 from strongroom.agent import linux
 from strongroom.agent.config import AgentConfig, MountKind
+from strongroom.agent.mounts.file_sets import read_manifest
 from strongroom.agent.mounts.mounts import ServiceMount, _Owner, _require_not_insecure
 from strongroom.agent.mounts.proof import MountProof, prove
-from strongroom.agent.mounts.table import MountTable, Outcome, read_manifest
+from strongroom.agent.mounts.table import MountTable, Outcome
 from strongroom.cluster.pki.node_envelope import NodeKeys, SealedValue
 from strongroom.cluster.protocol.wire import ServiceAssignment, VersionKey
 
@@ -81,7 +82,7 @@ class DirectoryMount(ServiceMount):
         self = cls(MountKind.GIVEN, service, path, _Owner(None, os.fstat(directory).st_gid))
         self._use_directory(directory)
         self._proof = proof
-        self._require_generations().adopt()
+        self.generations.adopt()
         return self
 
 
@@ -101,9 +102,9 @@ class DirectoryTable(MountTable):
         desired: Iterable[ServiceAssignment],
         values: Mapping[VersionKey, SealedValue],
         keys: NodeKeys,
-        incomplete: AbstractSet[str] = frozenset(),
+        lapsed: AbstractSet[tuple[str, str]] = frozenset(),
     ) -> Outcome:
-        outcome = super().apply(desired, values, keys, incomplete)
+        outcome = super().apply(desired, values, keys, lapsed)
         self._written()
         return outcome
 
@@ -121,12 +122,7 @@ class DirectoryTable(MountTable):
         if service is None:
             mount.revoke()
         else:
-            self._keep(service, mount)
+            self._record(service, mount)
 
     def _directory(self, name: str) -> DirectoryMount:
         return DirectoryMount.of(self._config.mount_root / name, name, self._fleet_proof)
-
-    def _keep(self, service: ServiceAssignment, mount: ServiceMount) -> None:
-        from strongroom.agent.mounts.table import _Entry
-
-        self._entries[service.service_id] = _Entry(service, mount)

@@ -10,7 +10,7 @@ import pytest
 
 from strongroom.agent.mounts import rendering
 from strongroom.agent.mounts.rendering import rendered
-from strongroom.agent.mounts.table import AvailableValues
+from strongroom.agent.mounts.values import AvailableValues
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import FileSpec, Inserted, VersionKey
 from tests.harness.mounts import mounts_taken_away
@@ -20,7 +20,7 @@ BLUES = Inserted("b", "s3", 1, wipe_on_lease_loss=False, lease_s=None)
 
 
 @pytest.mark.needs_root
-@pytest.mark.control("T-81", without="agent/mounts/table.py::AvailableValues")
+@pytest.mark.control("T-81", without="agent/mounts/values.py::AvailableValues")
 def test_template_gets_its_own_services_secrets(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

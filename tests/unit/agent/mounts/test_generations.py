@@ -74,7 +74,7 @@ def test_empty_directory_has_no_set(generations: Generations) -> None:
     generations.adopt()
     assert (generations.current(), generations.manifest(), generations.held()) == (None, None, ())
     assert not generations.is_complete()
-    assert not generations.has_superseded()
+    assert not generations.list_superseded()
 
 
 @pytest.mark.parametrize("complete", [True, False])
@@ -91,11 +91,11 @@ def test_set_has_the_layout_that_programs_know(generations, tmp_path: Path, comp
 
 def test_superseded_set_stays_intact_for_a_minute_from_the_first_sweep(generations, tmp_path):
     publish(generations, file("db", b"old"), file("removed"))
-    assert not generations.has_superseded()
+    assert not generations.list_superseded()
     publish(generations, file("db", b"new"))
     assert names(tmp_path) == {"db", "..data", "..1", "..2"}
     assert ((tmp_path / "..1/db").read_bytes(), mode(tmp_path / "..1/db")) == (b"old", 0o440)
-    assert generations.has_superseded()
+    assert generations.list_superseded()
     assert [generations.sweep(now_s) for now_s in (100.0, 159.9, 160.0)] == [1, 1, 0]
     assert names(tmp_path) == {"db", "..data", "..2"}
 

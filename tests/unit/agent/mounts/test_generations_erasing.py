@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.agent.mounts import generations
+from strongroom.agent.mounts import erasing
 from strongroom.agent.mounts.file_sets import FileSet, write_set
 from strongroom.agent.mounts.generations import SUPERSEDED_AGE_S
 from strongroom.agent.mounts.mounts import File, ServiceMount
@@ -77,18 +77,18 @@ def test_unchanged_file_stays_for_those_who_have_it_mounted(mount, erase):
     assert place.read_bytes() == b"same"
 
 
-@pytest.mark.control("T-114", without="agent/mounts/generations.py::_lock_out_readers")
+@pytest.mark.control("T-114", without="agent/mounts/erasing.py::_lock_out_readers")
 def test_open_in_the_middle_of_overwriting_waits_and_finds_nothing(mount, monkeypatch):
     """The worst moment: the filler is written, and the file is not truncated yet."""
     assert read_while_overwritten(mount, bind_file(mount, "db"), monkeypatch) == b""
     publish(mount, other=VALUE)
-    monkeypatch.setattr(generations, "_lock_out_readers", lambda _fd: True)
+    monkeypatch.setattr(erasing, "_lock_out_readers", lambda _fd: True)
     filler = read_while_overwritten(mount, bind_file(mount, "other"), monkeypatch)
     assert len(filler) == len(VALUE)
 
 
 def read_while_overwritten(mount, place, monkeypatch):
-    inode, overwrite, readers = place.stat().st_ino, generations._overwrite, []
+    inode, overwrite, readers = place.stat().st_ino, erasing._overwrite, []
 
     def overwrite_and_read(fd: int, size: int) -> None:
         overwrite(fd, size)
@@ -98,7 +98,7 @@ def read_while_overwritten(mount, place, monkeypatch):
             wait_until(lambda: reader.poll() is not None or "BREAKING" in locks.read_text(), "cat")
 
     with monkeypatch.context() as patched:
-        patched.setattr(generations, "_overwrite", overwrite_and_read)
+        patched.setattr(erasing, "_overwrite", overwrite_and_read)
         mount.clear()
     (reader,) = readers
     return reader.communicate(timeout=30)[0]

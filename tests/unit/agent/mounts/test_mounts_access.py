@@ -1,10 +1,12 @@
-"""A file's name gives no account more than the path through `..data` does."""
+"""Which accounts the kernel lets open a mount's files, by name and through `..data`."""
 
+import errno
 import os
 import struct
 import subprocess
 
 import pytest
+from structlog.testing import capture_logs
 
 from strongroom.agent.mounts.generations import Generations
 from strongroom.agent.mounts.mounts import File, ServiceMount
@@ -106,20 +108,74 @@ def test_starting_agent_closes_the_files_of_a_volume_that_was_opened(path, openi
     assert opened_by(STRANGER, path) == opened_by(STRANGER, path / "..data") == set()
 
 
-def test_kernel_mount_that_closes_shows_others_no_new_value(path, monkeypatch):
-    """A file of another owner opens the directory, until the service no longer has that file."""
-    mount = ServiceMount.create_kernel(path.parent, "red", SERVICE, SERVICE, 262_144, 64)
-    mount.publish([*files(), File("guest", SecretBytes(b"1"), GUEST, GUEST)])
-    assert opened_by(STRANGER, path) == opened_by(STRANGER, path / "..data") == {"public"}
-    assert hard_links(path) == set(MODES)
-    fchmod, opened = os.fchmod, []
+def kernel(path):
+    return ServiceMount.create_kernel(path.parent, "red", SERVICE, SERVICE, 262_144, 64)
 
-    def try_and_fchmod(fd, mode):
-        if (path / "public").read_bytes() == b"2":
-            opened.append(opened_by(STRANGER, path))
-        fchmod(fd, mode)
 
-    monkeypatch.setattr(os, "fchmod", try_and_fchmod)
-    mount.publish(files(b"2"))
-    assert opened == [set()]
+def owned_by(uid=None, gid=None):
+    return File("guest", SecretBytes(b"1"), uid, gid)
+
+
+def refuse_acls(*_):
+    raise OSError(errno.EOPNOTSUPP, "as a kernel without CONFIG_TMPFS_POSIX_ACL")
+
+
+@pytest.mark.parametrize("owner", [{"uid": GUEST}, {"gid": GUEST}])
+def test_owner_of_a_file_is_admitted_while_it_is_named_and_nobody_else(path, owner):
+    mount = kernel(path)
+    mount.publish([*files(), owned_by(**owner)])
+    for place in (path, path / "..data"):
+        assert (opened_by(GUEST, place), opened_by(STRANGER, place)) == ({"public"}, set())
+        assert opened_by(SERVICE, place) == set(MODES)
     assert hard_links(path) == set(MODES)
+    mount.publish(files())
+    assert opened_by(GUEST, path) == opened_by(GUEST, path / "..1") == set()
+
+
+def test_owner_that_is_in_the_group_of_the_service_can_still_list_its_files(path):
+    kernel(path).publish([owned_by(GUEST)])
+    assert subprocess.check_output(["ls", path], user=GUEST, group=SERVICE) == b"guest\n"
+
+
+@pytest.mark.parametrize("has_acls", [True, False])
+def test_change_of_owner_shows_each_owner_only_its_own_set(path, monkeypatch, has_acls):
+    if not has_acls:
+        monkeypatch.setattr(os, "setxattr", refuse_acls)
+    mount, rename, seen = kernel(path), os.rename, set()
+    mount.publish([*files(), owned_by(GUEST)])
+
+    def look():
+        value = (path / "public").read_bytes()
+        seen.update((account, value) for account in (GUEST, STRANGER) if opened_by(account, path))
+
+    def rename_and_look(*names, **directories):
+        rename(*names, **directories)
+        look()
+
+    look()
+    monkeypatch.setattr(os, "rename", rename_and_look)
+    mount.publish([*files(b"2"), owned_by(STRANGER if has_acls else None)])
+    look()
+    assert seen == {(GUEST, b"1"), (STRANGER, b"2" if has_acls else b"1")}
+    assert hard_links(path) == set(MODES)
+
+
+def test_mount_is_open_with_a_warning_without_acls_and_an_agent_with_them_closes_it(
+    path, monkeypatch
+):
+    """Agents up to 0.6.0 leave the same open directories."""
+    with monkeypatch.context() as patched, capture_logs() as logs:
+        patched.setattr(os, "setxattr", refuse_acls)
+        mount = kernel(path)
+        mount.publish(files())
+        for value in (b"1", b"2"):
+            mount.publish([*files(value), owned_by(GUEST)])
+        assert mount.warning() == "", "that would change the exit code of `status`"
+    assert [line["event"] for line in logs].count("mount.open_to_all") == 2
+    places = (path, path / "..2", path / "..3")
+    assert [opened_by(STRANGER, place) for place in places] == 3 * [{"public"}]
+    assert hard_links(path) == set(MODES)
+    ServiceMount.adopt(path.parent, "red")
+    assert [opened_by(STRANGER, place) for place in places] == 3 * [set()]
+    assert [opened_by(GUEST, place) for place in places] == 3 * [{"public"}]
+    assert {place.stat().st_mode & 0o777 for place in places} == {0o750}

@@ -160,15 +160,17 @@ def test_the_session_wipes_it_together_with_its_secret(node: Node) -> None:
     assert session.on_tick(29.9) == []
     (wipe,) = session.on_tick(30.0)
     assert wipe == WipeLapsed((replace(held, files=(API,)),))
-    node.table.wipe_lapsed(wipe.services)
+    assert node.apply(held) == ""
+    node.table.wipe_lapsed(lambda file: session.may_serve(file, 30.0))
     directory = node.config.mount_root / "red"
     assert {one.name for one in directory.iterdir() if one.name[0] != "."} == {"api"}
 
 
 def test_the_files_that_stay_after_a_lease_are_rendered_from_the_same_text(node: Node) -> None:
-    both = red(db(1), API, template(API, target="b.txt", secret_id="c2"), template(db(1), API))
+    leased = replace(db(1), wipe_on_lease_loss=True)
+    both = red(leased, API, template(API, target="b.txt", secret_id="c2"), template(leased, API))
     assert node.apply(both, c21=b'key={{ secret "api" }}') == ""
-    node.table.wipe_lapsed([replace(both, files=both.files[1:3])])
+    node.table.wipe_lapsed(lambda file: file in both.files[1:3])
     assert node.read("b.txt") == b"key=key"
     directory = node.config.mount_root / "red"
     assert {one.name for one in directory.iterdir() if one.name[0] != "."} == {"api", "b.txt"}
@@ -183,7 +185,7 @@ def test_files_without_space_for_a_copy_stay_after_a_lease_and_the_wiped_one_ret
     whole, kept = red(lapsing, *large), red(*large)
     assert node.apply(whole, **values) == ""
     with (node.config.mount_root / "red" / "pw").open("rb", buffering=0) as reader:
-        node.table.wipe_lapsed([kept])
+        node.table.wipe_lapsed(lambda file: file in large)
         assert not any(reader.read())
     node.restart()
     assert node.table.mounted == {"id-red": kept}

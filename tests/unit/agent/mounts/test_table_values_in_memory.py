@@ -2,7 +2,7 @@
 
 import pytest
 
-from strongroom.agent.mounts.table import AvailableValues
+from strongroom.agent.mounts.values import AvailableValues
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.node_envelope import (
     EnvelopeSuite,

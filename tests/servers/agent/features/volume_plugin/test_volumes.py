@@ -9,12 +9,13 @@ from pathlib import Path
 import pytest
 
 from strongroom.agent.config import AgentConfig
-from strongroom.agent.features.volume_plugin import volumes
+from strongroom.agent.features.volume_plugin import copies
 from strongroom.agent.features.volume_plugin.server import listen
 from strongroom.agent.features.volume_plugin.volumes import Volumes
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import wire
 from tests.harness.clock import ManualClock
+from tests.harness.mounts import file_lease, find_value, release_lease
 from tests.harness.running_agent import enrol, running, until
 from tests.harness.scripted_peer import service
 from tests.harness.tls_peer import TlsPeer, served
@@ -160,20 +161,35 @@ async def test_lapsed_lease_leaves_other_files_that_have_no_space_for_a_copy(
             }
 
 
-async def test_volume_that_cannot_be_compared_is_wiped_and_the_agent_goes_on(
+async def test_volume_that_cannot_be_compared_loses_only_the_detached_file_and_recovers(
     config: AgentConfig,
     manager: TlsPeer,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with running(config):
         path = await mounted(config)
-        monkeypatch.setattr(volumes, "_read", _unreadable)
+        monkeypatch.setattr(copies, "_read", lambda mount, _targets: _unreadable(mount))
         await manager.push(service("red", ("a", 2), uid=61001))
         await until(lambda: len(manager.acks) == 2)
-        assert b"value of" not in _everything_in(path)
+        assert {Path(name).name for name in find_value(path, b"value of")} == {"a"}
+        assert (path / "a").read_bytes() == A_1
         monkeypatch.undo()
-        await manager.push(service("red", ("a", 3), uid=61001))
-        await until((path / "a").exists)
+        await until(lambda: (path / "a").read_bytes() == A_2)
+
+
+async def test_busy_files_of_a_volume_delay_no_change(
+    config: AgentConfig, manager: TlsPeer
+) -> None:
+    async with running(config):
+        path = await mounted(config)
+        with file_lease(path / "a") as unchanged, file_lease(path / "b") as detached:
+            await manager.push(service("red", ("a", 1), ("c", 1), uid=61001))
+            await until(lambda: len(manager.acks) == 2)
+            assert {file.name for file in path.rglob("[abc]")} == {"a", "c"}
+            release_lease(unchanged)
+            release_lease(detached)
+            await until(lambda: os.fstat(detached.fileno()).st_size == 0)
+            assert unchanged.read() == A_1
 
 
 async def test_names_outlive_the_agent_and_files_stay_meanwhile(

@@ -73,11 +73,7 @@ class Mount:
 
     def swap_without_renewal(self) -> None:
         """Publish the set anew, as a rotation of a secret beside it does."""
-        from strongroom.agent.certificates.certificates import read_certificate
-
-        files = read_certificate(self.path)
-        plain = [PlainFile(t, c, None, os.getegid(), 0o440) for t, c in files.items()]
-        self._generations.publish(plain, b"", os.getegid(), 0o750)
+        self._generations.publish([], b"", os.getegid(), 0o750, carried=self._generations.held())
 
     def clear(self) -> None:
         self._generations.clear()

@@ -1,0 +1,43 @@
+"""Removals and busy files, where the manager has a part in the result."""
+
+import pytest
+
+from tests.harness.command_line import admin_shell
+from tests.harness.large_services import error_of
+from tests.harness.mounts import file_lease, find_value, release_lease
+from tests.harness.running import running_cluster, wait_until
+
+pytestmark = pytest.mark.needs_root
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with running_cluster(agents=1) as running:
+        yield running
+
+
+def test_busy_files_keep_no_value_from_another_service(cluster):
+    """A manager sends no value that the node has, so the agent would read it from these files."""
+    (agent,) = cluster.agents
+    for name in ("a", "b", "c"):
+        cluster.create_secret(name, name.encode())
+    cluster.create_service("red", 20_001, "a", "b", "c")
+    with file_lease(agent.mount("red") / "a") as a, file_lease(agent.mount("red") / "b") as b:
+        cluster.create_service("blue", 20_002, "a", "b")
+        cluster.rotate("c", b"next")
+        release_lease(a)
+        release_lease(b)
+    assert [agent.read("blue", name) for name in "ab"] == [b"a", b"b"]
+    assert [agent.read("red", name) for name in "abc"] == [b"a", b"b", b"next"]
+
+
+def test_secret_is_erased_by_an_update_that_is_too_large_to_be_sent(cluster):
+    (agent,) = cluster.agents
+    for name, value in {"old": b"hunter2", "other": b"stays", "large": 500_000 * b"x"}.items():
+        cluster.create_secret(name, value)
+    cluster.create_service("green", 20_003, "old", "other")
+    added = [f"--secret-add=source=large,target=large{number}" for number in range(20)]
+    admin_shell(cluster).ok("service", "update", "green", "--detach", "--secret-rm", "old", *added)
+    assert "size_bytes of this node" in wait_until(lambda: error_of(cluster, "green"), "it fails")
+    assert find_value(agent.mount("green"), b"hunter2") == set()
+    assert agent.read("green", "other") == b"stays"

@@ -1,0 +1,137 @@
+"""What is taken from a service is gone at once, and its other files stay, whatever else fails."""
+
+import itertools
+import os
+from contextlib import suppress
+
+import pytest
+from msgspec.structs import replace
+
+from tests.harness.mounts import file_lease, find_value, mounts_taken_away, release_lease
+from tests.unit.agent.mounts.rendering_node import KEYS, Node, db, red, template
+
+pytestmark = pytest.mark.needs_root
+
+API = replace(db(1), target="api", name="api", secret_id="s2")
+SWAPPED = replace(db(1), secret_id="s3")
+BROKEN = template(target="broken", secret_id="c2")
+FAILING = {"c21": b'{{ secret "missing" }}'}
+
+
+@pytest.fixture
+def node(tmp_path):
+    """Its service has `pw`, a rendered file with it, and `api`; `pw` was rotated just now."""
+    with mounts_taken_away(tmp_path / "run"):
+        node = Node(tmp_path / "run")
+        values = {"s11": b"hunter1", "s21": b"api key", "c11": b'url={{ secret "db" }}'}
+        assert node.apply(red(db(1), API, template(db(1))), **values) == ""
+        assert node.apply(red(db(2), API, template(db(2))), s12=b"hunter2") == ""
+        yield node
+        node.table.close()
+
+
+@pytest.fixture
+def path(node):
+    return node.table.path_of("id-red")
+
+
+def is_complete(node):
+    return node.table.mount_of("id-red").is_complete
+
+
+def leased(file, lease_s=30.0):
+    return replace(file, wipe_on_lease_loss=True, lease_s=lease_s)
+
+
+def lapse(node, after_s=30.0):
+    def covers(file):
+        sources = (file, *(file.template or ()))
+        return all(source.lease_s > after_s for source in sources if source.wipe_on_lease_loss)
+
+    return node.table.wipe_lapsed(covers)
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_detached_secret_leaves_all_generations_and_other_files_stay_in_them(node, path, fails):
+    with (path / "pw").open("rb") as secret, (path / "..1/app.json").open("rb") as rendered:
+        assert bool(node.apply(red(API, *[BROKEN][:fails]), **FAILING)) is fails
+        assert secret.read() == rendered.read() == b""
+    assert find_value(path, b"hunter") == set()
+    assert find_value(path, b"api key") == {"api", "..1/api", "..2/api", "..3/api"}
+    assert is_complete(node)
+
+
+def test_no_program_starts_without_a_rendered_file_that_is_still_assigned(node, path):
+    assert node.apply(red(API, template()))
+    assert (find_value(path, b"hunter"), node.read("api")) == (set(), b"api key")
+    assert not is_complete(node)
+    assert node.apply(red(API, template(secret_id="c3")), c31=b"plain") == ""
+    assert is_complete(node)
+
+
+def test_swapped_secret_keeps_its_minute_until_its_name_is_detached(node, path):
+    assert node.apply(red(SWAPPED, API, template(SWAPPED)), s31=b"other") == ""
+    assert find_value(path, b"hunter2") == {"..2/pw", "..2/app.json"}
+    assert node.apply(red(API)) == ""
+    assert find_value(path, b"hunter") == set()
+
+
+@pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_lease_covers_a_secret_that_was_swapped_out(node, path, fails, restarts):
+    assert node.apply(red(leased(db(2)), API, template(leased(db(2))))) == ""
+    assert bool(node.apply(red(SWAPPED, API, *[BROKEN][:fails]), s31=b"x", **FAILING)) is fails
+    if restarts:
+        node.restart()
+    assert not lapse(node, 29.0)
+    assert find_value(path, b"hunter2")
+    assert lapse(node)
+    assert (find_value(path, b"hunter"), node.read("api")) == (set(), b"api key")
+    assert is_complete(node) is not fails
+    assert not lapse(node)
+
+
+def test_new_lease_counts_although_the_update_fails(node, path):
+    for lease_s in (30.0, 90.0):
+        assert node.apply(red(leased(db(2), lease_s), API, BROKEN), **FAILING)
+    node.restart()
+    assert not lapse(node, 89.0)
+    assert lapse(node, 90.0)
+    assert (find_value(path, b"hunter"), node.read("api")) == (set(), b"api key")
+
+
+def test_placeholder_takes_only_what_it_shows_to_be_detached(node, path):
+    placeholder = red(uid=-1, fault="too large")
+    assert node.apply(placeholder)
+    assert node.read("pw") == b"hunter2"
+    assert node.apply(replace(placeholder, withheld=(API,)))
+    assert (find_value(path, b"hunter"), node.read("api")) == (set(), b"api key")
+
+
+def test_removal_needs_no_free_inode(node, path):
+    mount = node.table.mount_of("id-red")
+    mount.drop_superseded()
+    with suppress(OSError):
+        for number in itertools.count():
+            (mount.files / f"..filler{number}").touch()
+    assert node.apply(red(API, template()))
+    for filler in mount.files.glob("..filler*"):
+        filler.unlink()
+    node.restart()
+    assert (find_value(path, b"hunter"), node.read("api")) == (set(), b"api key")
+    assert node.table.mounted["id-red"].files == (API,)
+    assert not is_complete(node)
+
+
+@pytest.mark.parametrize("remaining", [(red(API),), ()], ids=["detached", "service removed"])
+def test_busy_file_loses_its_name_now_and_its_content_later(node, path, remaining):
+    with file_lease(path / "pw") as secret, file_lease(path / "api") as unrelated:
+        node.table.apply(remaining, {}, KEYS)
+        node.table.sweep(0.0)
+        assert not list(path.parent.rglob("pw"))
+        assert os.fstat(secret.fileno()).st_nlink == 0
+        release_lease(secret)
+        release_lease(unrelated)
+        node.table.sweep(1.0)
+        assert secret.read() == b""
+        assert unrelated.read() == (b"api key" if remaining else b"")
