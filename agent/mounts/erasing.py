@@ -31,10 +31,6 @@ class Eraser:
         with linux.opened(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=directory) as file:
             status = os.fstat(file)
             if stat.S_ISREG(status.st_mode) and status.st_nlink == 1:
-                # Only the owner can take a file lease: the agent from now on, and no program.
-                if status.st_uid != os.geteuid():
-                    with suppress(OSError):
-                        os.chown(name, os.geteuid(), -1, dir_fd=directory)
                 os.chmod(name, 0o600, dir_fd=directory)
                 try:
                     _empty(file)
@@ -93,10 +89,14 @@ def _empty(file: int) -> None:
 def _lock_out_readers(fd: int) -> bool:
     """Make every `open` of a file wait until `fd` is closed; False if somebody has it open.
 
-    The kernel grants a write lease only while there is no other descriptor or mapping. It signals
-    each waiting `open`, by default with SIGIO, which would end the agent; SIGURG is ignored.
+    The kernel grants a write lease only to the file's owner, and only while there is no other
+    descriptor or mapping. It signals each waiting `open`, by default with SIGIO, which would end
+    the agent; SIGURG is ignored.
     """
     try:
+        # Not earlier: a program that loses a busy file's ownership cannot release its lease.
+        if os.fstat(fd).st_uid != os.geteuid():
+            os.fchown(fd, os.geteuid(), -1)
         fcntl.fcntl(fd, fcntl.F_SETSIG, signal.SIGURG)
         fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_WRLCK)
     except OSError:
