@@ -31,6 +31,8 @@ class Manager(TlsPeer):
             self.assign(*services)
 
     def receive(self, link: int, message: wire.FromAgent) -> list[wire.FromManager]:
+        if isinstance(message, wire.Ack):
+            self._sent[link].versions.update(*(result.mounted for result in message.services))
         if not isinstance(message, wire.ServiceSigningRequest):
             return super().receive(link, message)
         if (service := self.services.get(message.service_id)) is None:
@@ -43,12 +45,13 @@ class Manager(TlsPeer):
         anchors = (trust_anchor(signer, entropy).public_bytes(Encoding.DER),)
         return [wire.ServiceCertificate(service.service_id, chain, anchors, _LIFE.total_seconds())]
 
-    def _values(self, link: int, _services: tuple[wire.ServiceAssignment, ...]) -> wire.Values:
+    def _values(self, link: int, services: tuple[wire.ServiceAssignment, ...]) -> wire.Values:
+        """As a real manager, send a value with each change until it is reported as mounted."""
         sent = self._sent[link]
-        needed = {key for service in self.services.values() for key in versions_of(service)}
+        needed = {key for service in services for key in versions_of(service)}
         values = [
             (key, SecretBytes(self._catalogue.get_value(key.secret_id, key.version).encode()))
             for key in sorted(needed - sent.versions, key=str)
         ]
-        sent.versions = needed
+        sent.versions &= set().union(*map(versions_of, self.services.values()))
         return sent.recipient.seal(values, self.authority.entropy)

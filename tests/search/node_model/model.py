@@ -29,6 +29,10 @@ class File:
     def parts(self) -> tuple["File", ...]:
         return self, *self.inserts
 
+    @property
+    def reference(self) -> tuple[str, str]:
+        return self.source, self.target
+
     def permits(self, account: int) -> bool:
         """Each account has one number, as its uid and its only gid."""
         bit = 0o400 if account == self.uid else 0o040 if account == self.gid else 0o004
@@ -46,8 +50,8 @@ class Model:
     """The names under which a current file must be."""
     replaced: dict[File, float] = field(default_factory=dict)
     """Until when each old file must stay."""
-    leases: dict[str, set[float]] = field(default_factory=dict)
-    """By source. There are several if it is open which of them the node knows."""
+    leases: dict[tuple[str, str], set[float]] = field(default_factory=dict)
+    """By reference. There are several if it is open which of them counts."""
     ended: dict[File, str] = field(default_factory=dict)
     """Why a file is no longer allowed."""
 
@@ -66,23 +70,28 @@ class Model:
 
     def may_lapse(self, file: File, silence_s: float) -> bool:
         """`silence_s`: the time since a manager last renewed the node's lease."""
-        return any(silence_s >= min(self.leases[part.source]) for part in file.parts)
+        return any(silence_s >= min(self.leases[part.reference]) for part in file.parts)
 
     def must_lapse(self, file: File, silence_s: float) -> bool:
-        return any(silence_s >= max(self.leases[part.source]) for part in file.parts)
+        return any(silence_s >= max(self.leases[part.reference]) for part in file.parts)
 
     def assign(self, files: Collection[File]) -> None:
         """The node has this assignment. Detaching and new leases count even if the update fails."""
         staying = {file.source for file in self.current() if _is_continued(file, files)}
-        detached = {file.source for file in self.current()} - staying
+        detached = {file.source for file in self.current() if not file.inserts} - staying
         self._release_unassigned(files)
         for file in list(self.allowed):
             if all(file.service_id != new.service_id for new in files):
                 self._end(file, "removed")
-            elif any(part.source in detached for part in file.parts):
+            elif any(p.source in detached and not _is_continued(p, files) for p in file.parts):
                 self._end(file, "detached")
         self.assigned = files
-        self.leases |= {file.source: {file.lease_s} for file in files}
+        self._offer_leases(files)
+        for file in files:
+            for (source, target), leases in self.leases.items():
+                if source == file.source:  # also under an earlier name
+                    self.leases[source, target] = {min(old_s, file.lease_s) for old_s in leases}
+            self.leases[file.reference] = {file.lease_s}
 
     def update(self, now_s: float, silence_s: float) -> None:
         """The assigned files are in place, and those before them have one more minute."""
@@ -97,14 +106,13 @@ class Model:
         """Each name may have its old file or its new one."""
         self._release_unassigned(files)
         self.allowed |= dict.fromkeys(files, inf)
-        for file in files:
-            self.leases.setdefault(file.source, set()).add(file.lease_s)
+        self._offer_leases(files)
 
     def restart(self, now_s: float) -> None:
         """A new agent knows only the mounts, and counts each minute anew."""
         self.allowed = {file: max(end_s, now_s + MINUTE_S) for file, end_s in self.allowed.items()}
         for file in self.allowed:
-            self.leases[file.source].add(file.lease_s)
+            self.leases[file.reference].add(file.lease_s)
 
     def pass_time(self, now_s: float, silence_s: float) -> None:
         """What has expired is no longer owed. With a lease, all old files may go."""
@@ -120,6 +128,14 @@ class Model:
                 self._end(file, "lapsed")
             elif now_s >= until_s:
                 self._end(file, "replaced")
+
+    def _offer_leases(self, files: Collection[File]) -> None:
+        """A swapped file may end with its successor's lease, but never outlives its own."""
+        for file in files:
+            self.leases.setdefault(file.reference, set())
+            for (source, target), leases in self.leases.items():
+                if source == file.source or (target == file.target and file.lease_s < max(leases)):
+                    leases.add(file.lease_s)
 
     def _release_unassigned(self, files: Collection[File]) -> None:
         names = {(file.service_id, file.target) for file in files}
