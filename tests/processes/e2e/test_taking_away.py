@@ -16,6 +16,7 @@ def cluster():
         yield running
 
 
+@pytest.mark.threat("T-211")
 def test_busy_files_keep_no_value_from_another_service(cluster):
     """A manager sends no value that the node has, so the agent would read it from these files."""
     (agent,) = cluster.agents
@@ -31,6 +32,7 @@ def test_busy_files_keep_no_value_from_another_service(cluster):
     assert [agent.read("red", name) for name in "abc"] == [b"a", b"b", b"next"]
 
 
+@pytest.mark.threat("T-210")
 def test_secret_is_erased_by_an_update_that_is_too_large_to_be_sent(cluster):
     (agent,) = cluster.agents
     for name, value in {"old": b"hunter2", "other": b"stays", "large": 500_000 * b"x"}.items():

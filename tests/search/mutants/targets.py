@@ -51,8 +51,16 @@ TESTS: Final = {
     "agent/acl.py": ("unit/agent/test_acl*.py",),
     "agent/mounts/generations.py": (
         "unit/agent/mounts/test_generations.py",
+        "unit/agent/mounts/test_removal.py unit/agent/mounts/test_mounts_access.py",
         "unit/agent/mounts/test_generations_*.py unit/agent/mounts/test_mounts*.py",
     ),
+    "agent/mounts/access.py": ("unit/agent/mounts/test_mounts_access.py",),
+    "agent/mounts/erasing.py": (
+        "unit/agent/mounts/test_erasing.py unit/agent/mounts/test_generations.py",
+        "unit/agent/mounts/test_generations_erasing.py unit/agent/mounts/test_mounts*.py",
+    ),
+    "agent/mounts/removal.py": ("unit/agent/mounts/test_removal.py",),
+    "agent/session/detached.py": ("unit/agent/session/test_detached.py",),
     "agent/session/assignments.py": (
         "unit/agent/session/test_assignments*.py",
         "property/test_agent_assignments.py",

@@ -457,7 +457,7 @@ def test_log_is_withheld_if_a_detached_file_may_have_had_an_unseen_value(tmp_pat
         assert redacted(b"value 2", redactor.patterns()) == WITHHELD
 
 
-@pytest.mark.threat("T-54")
+@pytest.mark.threat("T-211")
 def test_file_lease_withholds_the_log_and_is_not_waited_for(tmp_path: Path) -> None:
     """The agent uses a redactor too, in threads that all services share."""
     redactor = Redactor(tmp_path)

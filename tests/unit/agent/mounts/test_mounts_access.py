@@ -8,6 +8,7 @@ import subprocess
 import pytest
 from structlog.testing import capture_logs
 
+from strongroom.agent.mounts import access
 from strongroom.agent.mounts.generations import Generations
 from strongroom.agent.mounts.mounts import File, ServiceMount
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -121,6 +122,7 @@ def refuse_acls(*_):
 
 
 @pytest.mark.parametrize("owner", [{"uid": GUEST}, {"gid": GUEST}])
+@pytest.mark.threat("T-209")
 def test_owner_of_a_file_is_admitted_while_it_is_named_and_nobody_else(path, owner):
     mount = kernel(path)
     mount.publish([*files(), owned_by(**owner)])
@@ -179,3 +181,14 @@ def test_mount_is_open_with_a_warning_without_acls_and_an_agent_with_them_closes
     assert [opened_by(STRANGER, place) for place in places] == 3 * [set()]
     assert [opened_by(GUEST, place) for place in places] == 3 * [{"public"}]
     assert {place.stat().st_mode & 0o777 for place in places} == {0o750}
+
+
+@pytest.mark.control("T-209", without="agent/mounts/access.py::admit_owners")
+def test_named_owner_opens_the_mount_to_no_stranger(path, monkeypatch):
+    """Without the ACL, only a mode can let the owner in."""
+    mount = kernel(path)
+    mount.publish([*files(), owned_by(GUEST)])
+    assert (opened_by(GUEST, path), opened_by(STRANGER, path)) == ({"public"}, set())
+    monkeypatch.setattr(access, "admit_owners", lambda fd, _: os.fchmod(fd, access.OPEN_MODE))
+    mount.publish([*files(b"2"), owned_by(GUEST)])
+    assert opened_by(STRANGER, path) == {"public"}

@@ -2,12 +2,19 @@
 
 import itertools
 import os
+import re
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
+from strongroom.agent.mounts import erasing, removal
+from strongroom.agent.programs.log_keeper import Redactor, redacted
+from strongroom.cluster.protocol.wire import CERTIFICATE_TARGETS
 from tests.harness.mounts import file_lease, find_value, mounts_taken_away, release_lease
+from tests.harness.running import wait_until
 from tests.unit.agent.mounts.rendering_node import KEYS, Node, db, red, template
 
 pytestmark = pytest.mark.needs_root
@@ -52,6 +59,7 @@ def lapse(node, after_s=30.0):
 
 
 @pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.threat("T-210")
 def test_detached_secret_leaves_all_generations_and_other_files_stay_in_them(node, path, fails):
     with (path / "pw").open("rb") as secret, (path / "..1/app.json").open("rb") as rendered:
         assert bool(node.apply(red(API, *[BROKEN][:fails]), **FAILING)) is fails
@@ -78,6 +86,7 @@ def test_swapped_secret_keeps_its_minute_until_its_name_is_detached(node, path):
 
 @pytest.mark.parametrize("fails", [False, True])
 @pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.threat("T-33")
 def test_lease_covers_a_secret_that_was_swapped_out(node, path, fails, restarts):
     assert node.apply(red(leased(db(2)), API, template(leased(db(2))))) == ""
     assert bool(node.apply(red(SWAPPED, API, *[BROKEN][:fails]), s31=b"x", **FAILING)) is fails
@@ -124,6 +133,7 @@ def test_removal_needs_no_free_inode(node, path):
 
 
 @pytest.mark.parametrize("remaining", [(red(API),), ()], ids=["detached", "service removed"])
+@pytest.mark.threat("T-211")
 def test_busy_file_loses_its_name_now_and_its_content_later(node, path, remaining):
     with file_lease(path / "pw") as secret, file_lease(path / "api") as unrelated:
         node.table.apply(remaining, {}, KEYS)
@@ -135,3 +145,51 @@ def test_busy_file_loses_its_name_now_and_its_content_later(node, path, remainin
         node.table.sweep(1.0)
         assert secret.read() == b""
         assert unrelated.read() == (b"api key" if remaining else b"")
+
+
+@pytest.mark.control("T-210", without="agent/mounts/removal.py::erase_detached")
+def test_detached_secret_cannot_be_read_in_an_older_generation(node, path, monkeypatch):
+    assert node.apply(red(API)) == ""
+    assert find_value(path, b"hunter") == set()
+    monkeypatch.setattr(removal, "erase_detached", lambda *_: set())
+    assert node.apply(red()) == ""
+    assert "..1/api" in find_value(path, b"api key")
+
+
+@pytest.mark.control("T-211", without="agent/mounts/erasing.py::open_at_once")
+def test_file_lease_does_not_make_the_agent_wait(node, path, monkeypatch):
+    def is_waiting():
+        return re.search(rf"BREAKER +\w+ +{os.getpid()} ", Path("/proc/locks").read_text())
+
+    def waits_to_detach(target, remaining):
+        with ThreadPoolExecutor() as agent, file_lease(path / target):
+            applying = agent.submit(node.apply, remaining)
+            wait_until(lambda: applying.done() or is_waiting(), "the agent ends or waits")
+            has_waited = not applying.done()
+        assert applying.result() == ""
+        return has_waited
+
+    assert not waits_to_detach("pw", red(API))
+    monkeypatch.setattr(erasing, "open_at_once", os.open)
+    assert waits_to_detach("api", red())
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_logs_still_redact_a_detached_secret(node, path, fails):
+    redactor = Redactor(path)
+    redactor.patterns()
+    node.apply(red(API, *[BROKEN][:fails]), **FAILING)
+    assert redacted(b"hunter1 or hunter2", redactor.patterns()) == b"[redacted] or [redacted]"
+
+
+def test_without_a_manifest_every_rendered_file_goes_with_a_detached_one():
+    service = red(API, template(API), BROKEN)
+    assert removal.find_detached(None, {"api", "app.json"}, service) == set()
+    assert removal.find_detached(None, {"api", "app.json", "pw"}, service) == {"app.json", "pw"}
+
+
+def test_certificate_is_present_only_if_it_was_assigned_and_has_all_its_files():
+    whole = set(CERTIFICATE_TARGETS)
+    assert removal.select_present(red(certificate=True), whole).certificate
+    assert not removal.select_present(red(certificate=True), whole - {"tls.key"}).certificate
+    assert not removal.select_present(red(), whole).certificate

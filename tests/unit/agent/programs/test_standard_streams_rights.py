@@ -123,7 +123,7 @@ def test_fifo_of_a_group_is_lent_only_if_it_is_open_for_reading(create, tmp_path
         ([("file", 0o600)], [True, True]),
         ([("file", 0o600), ("fifo", 0o660)], [True, True]),
         ([("file", 0o600), ("fifo", 0o600)], [True, False]),
-        ([("file", 0o622), ("writing end", 0o600)], [False, False]),
+        ([("file", 0o622), ("writing end", 0o660)], [False, False]),
     ],
 )
 def test_output_is_copied_if_it_can_be_neither_opened_nor_lent(create, outputs, copied):
@@ -146,3 +146,23 @@ def test_closed_streams_are_opened_for_the_program_and_nothing_else():
         standard_streams.open_closed()
         assert all(map(os.get_inheritable, range(3)))
         assert set(Path("/proc/self/fd").iterdir()) == before
+
+
+def test_neither_group_has_the_rights_of_the_other_for_a_moment(create, monkeypatch):
+    terminal, fchown, rights = create("terminal", 0o640), os.fchown, []
+
+    def note_and_fchown(stream, *owner):
+        rights.append(os.fstat(stream).st_mode & stat.S_IRWXG)
+        fchown(stream, *owner)
+
+    monkeypatch.setattr(os, "fchown", note_and_fchown)
+    with streams({1: terminal}), opened_by_name(RED):
+        pass
+    assert rights == [0, 0]
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_output_of_a_service_with_logs_is_always_captured(tmp_path):
+    with streams({}):
+        captured = capture_output(RED._replace(log_socket=tmp_path / "logs/red/1.sock"))
+        assert captured.finish(was_signalled=False) == 0

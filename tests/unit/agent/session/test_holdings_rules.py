@@ -154,3 +154,25 @@ def test_services_with_dropped_values_take_turns_and_a_placeholder_takes_none():
         turns += {"red", "blue"} - list_suspended(state).keys()
     assert turns == ["red", "blue", "red", "blue"]
     assert not state.may_heal("broken")
+
+
+def test_unreadable_version_is_held_only_once_it_was_sent_again():
+    state = AssignmentState(None, [service(DB)])
+    state.unreadable = frozenset({version_key(DB)})
+    assert state.held() == ()
+    stage(state, db=10)
+    assert state.held() == (version_key(DB),)
+
+
+def test_wiped_service_changes_nothing_of_another():
+    state = AssignmentState(None, [service(DB, API), named("other")])
+    state.note_mounted([service(API)])
+    assert [key.secret_id for key in state.held()] == ["api", "other"]
+
+
+@pytest.mark.parametrize(("target", "lease_s"), [("db", 30.0), ("other", float("inf"))])
+def test_failed_update_retains_the_lease_of_a_swapped_file_but_not_of_a_detached(target, lease_s):
+    state = AssignmentState(None, [service(LEASED)])
+    accept(state, service(file("other", 1, target)))
+    fail(state, "id")
+    assert state.shortest_lease_s() == lease_s

@@ -130,3 +130,13 @@ async def test_unread_input_does_not_reset_the_connection(connect):
     assert pair.step(get() + b"x" * 6_000, may_keep=False).endswith(VALUE)
     pair.connection.close()
     assert pair.client.recv(1) == b""
+
+
+async def test_open_connection_has_one_handle_of_its_peer_until_it_is_closed(connect):
+    pair = connect()
+    pair.step(get())
+    peer = pair.connection.peer
+    pair.step(get())
+    assert pair.connection.peer is peer
+    pair.connection.close()
+    assert not os.path.lexists(f"/proc/self/fd/{peer.pidfd}")

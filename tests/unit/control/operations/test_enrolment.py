@@ -145,7 +145,7 @@ async def test_token_or_name_with_a_path_in_it_names_nobody(lab: ControlLab, pat
 async def test_taken_node_name_is_told_and_the_token_not_spent(lab: ControlLab) -> None:
     await lab.join("n1")
     token = await lab.token()
-    with pytest.raises(AlreadyExists):
+    with pytest.raises(AlreadyExists, match="node rm N1"):
         await lab.enrolment.join_node(token, csr.make_csr(csr.new_key()), "N1", HERE)
     await lab.enrolment.join_node(token, csr.make_csr(csr.new_key()), "n2", HERE)
 
@@ -354,7 +354,16 @@ async def test_return_by_a_forged_certificate_is_refused(lab: ControlLab) -> Non
         await away.come_back()
 
 
-def _resigned(away: _Away, not_after: datetime) -> bytes:
+async def test_forged_renewal_does_not_suspend_a_node(lab: ControlLab) -> None:
+    away = _Away(lab)
+    await away.join()
+    away.certificate = _resigned(away, lab.clock.now() + timedelta(days=2), serial=1)
+    with pytest.raises(PermissionDenied):
+        await away.come_back()
+    assert not lab.view.nodes[away.node_id].record.waits
+
+
+def _resigned(away: _Away, not_after: datetime, serial: int = 0) -> bytes:
     old = x509.load_der_x509_certificate(away.certificate)
     names = old.extensions.get_extension_for_class(x509.SubjectAlternativeName)
     forged = (
@@ -362,7 +371,7 @@ def _resigned(away: _Away, not_after: datetime) -> bytes:
         .subject_name(old.subject)
         .issuer_name(old.issuer)
         .public_key(away.key.public_key())
-        .serial_number(old.serial_number)
+        .serial_number(serial or old.serial_number)
         .not_valid_before(old.not_valid_before_utc)
         .not_valid_after(not_after)
         .add_extension(names.value, critical=True)

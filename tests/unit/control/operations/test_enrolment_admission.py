@@ -35,8 +35,8 @@ class Node:
     async def restore(self, **fields):
         await self.lab.write(replace(self.record, serials=(), public_keys=(), **fields))
 
-    async def call(self, address="192.0.2.1"):
-        request = csr.make_csr(csr.new_key())
+    async def call(self, address="192.0.2.1", next_key=None):
+        request = csr.make_csr(next_key or csr.new_key())
         signature = csr.sign_return_request(self.key, request)
         body = ReturnRequest(certificate=self.leaf, csr=request, signature=signature)
         await self.lab.enrolment.return_node(address, body)
@@ -142,3 +142,9 @@ async def test_certificate_stays_valid_while_the_responses_to_its_returns_are_lo
     await node.call()
     assert lost not in node.record.serials
     await node.call()
+
+
+async def test_returns_with_the_same_key_do_not_grow_the_record(node):
+    for _ in range(8):
+        await node.call(next_key=node.key)
+    assert len(node.record.serials) == enrolment.REPEATS_KEPT + 2

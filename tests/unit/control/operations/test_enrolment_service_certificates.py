@@ -9,13 +9,17 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import Encoding
+from msgspec.structs import replace
 
+from strongroom.cluster.control.operations.authorities import Authorities
 from strongroom.cluster.control.operations.enrolment import PER_LIFE, ServiceCertificates
+from strongroom.cluster.control.rules.delivery.delivery import AgentFacts
 from strongroom.cluster.engine.interface import Compare, Engine, Operation, Outcome
 from strongroom.cluster.pki import csr
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import (
     ClusterError,
+    Conflict,
     InvalidReference,
     InvalidRequest,
     NoQuorum,
@@ -26,6 +30,11 @@ from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.protocol.wire import ServiceCertificate
 from strongroom.cluster.store.audit_chain import read_chain
 from strongroom.cluster.store.records.audit import AuditEntry, audit_stream
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import name_id
+from strongroom.cluster.store.records.services import TaskState, task_id
+from strongroom.cluster.store.records.signing import SigningPolicyRecord
+from strongroom.cluster.store.steps import Remove, Write
 from tests.harness.stores import StoreLab
 from tests.unit.control.lab import ADMIN, TRUST_DOMAIN, ControlLab, drafted
 from tests.unit.dispatcher.lab import WatchedEngine
@@ -270,3 +279,44 @@ class CutOff(WatchedEngine):
         if self.is_cut_off:
             raise NoQuorum
         return await self._engine.transact(request_id, compares, operations)
+
+
+async def test_signing_policy_needs_an_agent_that_checks_images_and_a_refusal_is_audited(lab):
+    asked = *await placed(lab), csr.make_csr(csr.new_key())
+    policy = SigningPolicyRecord(id=name_id(Kind.SERVICE, "red"), name="red", teams={"red": 1})
+    await lab.write(policy)
+    await certificates(lab).issue(*asked, AgentFacts(checks_images=True))
+    with pytest.raises(PermissionDenied):
+        await certificates(lab).issue(*asked)
+    assert [entry.action for entry in lab.refusals.take()] == ["service.certificate"]
+
+
+@pytest.mark.parametrize("ended", ["node", "service", "task"])
+async def test_task_that_is_left_over_gets_no_certificate(lab, ended):
+    node_id, service_id = await placed(lab)
+    if ended == "task":
+        task = lab.view.tasks[task_id(service_id, node_id)].record
+        await lab.write(replace(task, state=TaskState.SHUTDOWN))
+    else:
+        stored = lab.view.nodes[node_id] if ended == "node" else lab.view.services[service_id]
+        await lab.store.commit(Write((Remove(stored),)))
+    with pytest.raises(PermissionDenied):
+        await certificates(lab).issue(node_id, service_id, csr.make_csr(csr.new_key()))
+
+
+async def test_nothing_is_issued_that_no_service_could_verify(lab):
+    await lab.write(replace(lab.view.authorities["workload"].record, anchor=b""))
+    with pytest.raises(Conflict):
+        await certificates(lab).issue(*await placed(lab), csr.make_csr(csr.new_key()))
+
+
+async def test_task_is_written_once_in_a_step_of_a_rotation(lab):
+    node_id, service_id = await placed(lab)
+    issuer, request = certificates(lab), csr.make_csr(csr.new_key())
+    await Authorities(lab.requests, lab.entropy).rotate(lab.context(), "workload")
+    assert issuer.to_renew(node_id) == {service_id}
+    await issuer.issue(node_id, service_id, request)
+    assert not issuer.to_renew(node_id)
+    marked = lab.view.tasks[task_id(service_id, node_id)]
+    await issuer.issue(node_id, service_id, request)
+    assert lab.view.tasks[task_id(service_id, node_id)] == marked

@@ -106,6 +106,8 @@ async def test_lifetime_and_uses_end_exactly_at_their_limits(lab, role, ttl_s, u
     for excess in ({"ttl_s": ttl_s + 1}, {"ttl_s": 0}, {"uses": uses + 1}, {"uses": 0}):
         with pytest.raises(InvalidRequest):
             await lab.token(role, **excess)
+    with pytest.raises(InvalidRequest, match=f" {ttl_s // 3_600} hours"):
+        await lab.token(role, ttl_s=2 * ttl_s)
     with pytest.raises(InvalidName):
         await lab.token(role, name="no/name")
 

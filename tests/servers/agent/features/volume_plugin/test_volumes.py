@@ -161,6 +161,7 @@ async def test_lapsed_lease_leaves_other_files_that_have_no_space_for_a_copy(
             }
 
 
+@pytest.mark.threat("T-210")
 async def test_volume_that_cannot_be_compared_loses_only_the_detached_file_and_recovers(
     config: AgentConfig,
     manager: TlsPeer,
@@ -177,6 +178,7 @@ async def test_volume_that_cannot_be_compared_loses_only_the_detached_file_and_r
         await until(lambda: (path / "a").read_bytes() == A_2)
 
 
+@pytest.mark.threat("T-211")
 async def test_busy_files_of_a_volume_delay_no_change(
     config: AgentConfig, manager: TlsPeer
 ) -> None:

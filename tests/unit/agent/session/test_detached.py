@@ -1,0 +1,74 @@
+"""Which earlier files remain under a newer assignment, and with which lease."""
+
+import pytest
+from msgspec.structs import replace
+
+from strongroom.agent.session.detached import list_targets, loses_files, select_remaining
+from strongroom.cluster.protocol import wire
+from tests.unit.agent.session.messages import file, service, template
+
+DB, API, CONFIG = file("db", 1), file("api", 1), file("plain", 1, config=True)
+SWAPPED, RENAMED = file("other", 1, "db"), file("db", 1, "renamed")
+
+
+def leased(source, lease_s):
+    return replace(source, wipe_on_lease_loss=True, lease_s=lease_s)
+
+
+@pytest.mark.parametrize(
+    ("newer", "remains"),
+    [
+        (service(API), False),
+        (service(SWAPPED), True),
+        (service(RENAMED), True),
+        (replace(service(fault="no space"), uid=0), False),
+        (replace(service(), uid=-1), False),
+        (replace(service(fault="damaged"), uid=-1), True),
+        (replace(service(fault="too large", withheld=(DB,)), uid=-1), True),
+        (replace(service(fault="too large", withheld=()), uid=-1), False),
+    ],
+)
+def test_detached_secret_takes_its_rendered_files_and_no_other_config(newer, remains):
+    earlier = service(DB, template(1), CONFIG)
+    assert select_remaining(earlier, newer) == (earlier if remains else service(CONFIG))
+
+
+@pytest.mark.parametrize("before", [False, True])
+@pytest.mark.parametrize("after", [False, True])
+def test_certificate_remains_only_if_both_have_it(before, after):
+    pair = service(certificate=before), service(certificate=after)
+    expected = set(wire.CERTIFICATE_TARGETS) if before and after else set()
+    assert list_targets(select_remaining(*pair)) == expected
+    assert loses_files(*pair) == (before and not after)
+
+
+@pytest.mark.parametrize(
+    ("newer", "loses"), [(file("db", 2), False), (SWAPPED, True), (RENAMED, True)]
+)
+def test_only_a_rotation_loses_no_file(newer, loses):
+    assert loses_files(service(DB, API), service(newer, API)) == loses
+
+
+@pytest.mark.parametrize(
+    ("before_s", "newer", "after_s"),
+    [
+        (30, leased(DB, 90), 90),
+        (30, leased(SWAPPED, 90), 30),
+        (90, leased(SWAPPED, 30), 30),
+        (90, leased(RENAMED, 30), 30),
+        (90, SWAPPED, 90),
+        (61, leased(SWAPPED, None), None),
+        (59, leased(SWAPPED, None), 59),
+    ],
+)
+def test_same_reference_gets_its_new_lease_and_another_the_shortest(before_s, newer, after_s):
+    def mounted(lease_s):
+        inserts = (leased(template(1).template[0], lease_s),)
+        return service(leased(DB, lease_s), replace(template(1), template=inserts))
+
+    assert select_remaining(mounted(before_s), service(newer, leased(API, 10))) == mounted(after_s)
+
+
+def test_unchanged_insert_is_not_copied():
+    earlier = service(template(1), DB)
+    assert select_remaining(earlier, earlier).files[0].template[0] is earlier.files[0].template[0]
