@@ -35,17 +35,18 @@ def reduce_set(mount: ServiceMount, file_set: file_sets.FileSet, *, complete: bo
 def erase_detached(mount: ServiceMount, service: wire.ServiceAssignment) -> set[wire.FileSpec]:
     """Erase from the superseded generations the secrets that `service` no longer has.
 
-    Returns the swapped and renamed files, which stay there for their minute.
+    Returns the swapped and renamed files, which stay there for their minute, with their last lease.
     """
     references = {(file.secret_id, file.target) for file in service.files}
-    remaining: set[wire.FileSpec] = set()
+    remaining: dict[tuple[str, str], wire.FileSpec] = {}
     for name in mount.generations.list_superseded():
         earlier, held = load_contents(mount, name), set(mount.generations.held(name))
         gone = find_detached(earlier, held, service)
         mount.generations.erase(name, gone)
         if earlier is not None:
-            remaining.update(select_present(earlier, held - gone).files)
-    return {file for file in remaining if (file.secret_id, file.target) not in references}
+            files = select_present(earlier, held - gone).files
+            remaining |= {(file.secret_id, file.target): file for file in files}
+    return {file for reference, file in remaining.items() if reference not in references}
 
 
 def find_detached(

@@ -39,6 +39,17 @@ def loses_files(earlier: wire.ServiceAssignment, newer: wire.ServiceAssignment) 
     )
 
 
+def find_unassigned(earlier: wire.ServiceAssignment, newer: wire.ServiceAssignment) -> set[str]:
+    """Return the targets of the earlier files that contain a detached or a swapped secret."""
+    gone = {file.secret_id for file in earlier.files if not file.config}
+    gone -= {file.secret_id for file in newer.files}
+    return {
+        file.target
+        for file in earlier.files
+        if file.secret_id in gone or any(insert.secret_id in gone for insert in file.template or ())
+    }
+
+
 def select_remaining(
     earlier: wire.ServiceAssignment, newer: wire.ServiceAssignment
 ) -> wire.ServiceAssignment:

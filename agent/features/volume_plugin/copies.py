@@ -41,18 +41,24 @@ class Copy(NamedTuple):
         carried = held & {file.target for file in same}
         with _read(source, set(source.held()) - carried) as new:
             changed = held != carried.union(new) or not self._has(new)
-            if changed:
+            if changed or (earlier is not None and earlier.service_id != service.service_id):
                 file_sets.write_set(self.mount, self._build(new, service, carried), complete=True)
         if is_first or earlier is None or detached.loses_files(earlier, service):
             removal.erase_detached(self.mount, service)
         return changed
 
-    def reduce(self, service: ServiceAssignment | None) -> bool:
-        """Erase what `service` no longer has, and copy nothing; return whether a file went."""
-        service = service or _NOTHING
+    def reduce(self, service: ServiceAssignment | None, *, keeps_swapped: bool) -> bool:
+        """Erase what `service` no longer has, and copy nothing; return whether a file went.
+
+        `keeps_swapped`: whether a secret may stay that another has replaced under its file name.
+        """
         earlier, held = removal.load_contents(self.mount), set(self.mount.held())
+        if service is None or (earlier is not None and earlier.service_id != service.service_id):
+            service = _NOTHING
         retained = held & detached.list_targets(service)
         retained -= removal.find_detached(earlier, held, service)
+        if earlier is not None and not keeps_swapped:
+            retained -= detached.find_unassigned(earlier, service)
         if retained != held:
             removal.reduce_set(self.mount, self._build({}, earlier, retained), complete=True)
         removal.erase_detached(self.mount, service)
@@ -77,7 +83,12 @@ class Copy(NamedTuple):
         files = [File(name, value, self.uid, self.gid, self.mode) for name, value in values.items()]
         manifest = b""
         if service is not None and (files or carried):
-            contents = replace(_NOTHING, files=service.files, certificate=service.certificate)
+            contents = replace(
+                _NOTHING,
+                service_id=service.service_id,
+                files=service.files,
+                certificate=service.certificate,
+            )
             manifest = file_sets.encode_manifest(contents)
         return file_sets.FileSet(files, manifest, carried, DIRECTORY_MODE)
 

@@ -223,7 +223,7 @@ class Volumes:
         self._mounts: dict[str, ServiceMount] = {}
         self._copied: dict[str, tuple[ServiceAssignment, ServiceMount, str]] = {}
         """By volume name: the service, its mount, and its published set in the volume."""
-        self._has_failure = False
+        self._must_retry = False
         self._retry_at_s = 0.0
         self._eraser = Eraser()
         """Has the busy files of removed volumes."""
@@ -378,7 +378,7 @@ class Volumes:
         """
         services = {service.name: service for service in self._table.mounted.values()}
         changed = []
-        self._has_failure = False
+        self._must_retry = False
         for name, mount in self._mounts.items():
             volume = self._known[name]
             if self._follow_one(volume, mount, _service_of(volume, services)):
@@ -386,14 +386,14 @@ class Volumes:
         return tuple(changed)
 
     def sweep(self, now_s: float) -> bool:
-        """Drop files superseded a minute ago; return whether to `follow` again after a failure.
+        """Drop files superseded a minute ago; return whether to `follow` again.
 
         `now_s`: seconds of a monotonic clock.
         """
         self._eraser.retry()
         for mount in self._mounts.values():
             mount.sweep(now_s)
-        if is_due := self._has_failure and now_s >= self._retry_at_s:
+        if is_due := self._must_retry and now_s >= self._retry_at_s:
             self._retry_at_s = now_s + _RETRY_S
         return is_due
 
@@ -442,7 +442,7 @@ class Volumes:
         except (errors.ClusterError, OSError) as error:
             if self.faults.get(name) != (reason := _reason(error)):
                 log.warning("volume.failed", volume=name, reason=reason)
-            self.faults[name], self._has_failure = reason, True
+            self.faults[name], self._must_retry = reason, True
             # It keeps the older files, as its service does in such a case.
             return self._reduce(name, copy, service)
         self.faults.pop(name, None)
@@ -452,8 +452,13 @@ class Volumes:
     def _reduce(self, name: str, copy: Copy, service: ServiceAssignment | None) -> bool:
         """Erase what `service` lacks from a volume that gets no new files; return whether any."""
         self._copied.pop(name, None)
+        # A swapped secret stays only as long as in the service's mount, where its lease applies.
+        keeps_swapped = (
+            service is not None and self._table.mount_of(service.service_id).has_superseded
+        )
+        self._must_retry |= keeps_swapped
         try:
-            return copy.reduce(service)
+            return copy.reduce(service, keeps_swapped=keeps_swapped)
         except (errors.ClusterError, OSError) as error:
             log.warning("volume.failed", volume=name, reason=_reason(error))
             copy.mount.clear()  # what was taken from the service must go in any case
