@@ -12,14 +12,14 @@ from hatchling.builders.wheel import WheelBuilder
 from tools.docs_commands import commands
 
 BASH = """
-source {file}
+source '{file}'
 COMP_WORDS=({words}); COMP_CWORD=$(( ${{#COMP_WORDS[@]}} - 1 )); _strongroom
 echo "${{COMPREPLY[@]}}"
 """
 ZSH = """
 compadd() {{ shift; print -r -- $@ }}
 _files() {{ print files }}
-complete_() {{ words=({words}); CURRENT=$#words; source {file} }}
+complete_() {{ words=({words}); CURRENT=$#words; source '{file}' }}
 complete_
 """
 SHELLS = [
@@ -67,7 +67,7 @@ def test_zsh_completes(root: Path, words: str, some: set[str], never: set[str]) 
 def test_fish_completes(root: Path, words: str, some: set[str], never: set[str]) -> None:
     file = root / "packaging" / "completion" / "strongroom.fish"
     typed = words.removesuffix("''")
-    found = offered("fish", f"source {file}; complete -C'{typed}'")
+    found = offered("fish", f"source '{file}'; complete -C'{typed}'")
     assert some <= found
     assert not never & found
 
@@ -77,7 +77,7 @@ def complete(root: Path, shell: str, words: str) -> set[str]:
     directory = root / "packaging" / "completion"
     if shell == "fish":
         line = words.removesuffix("''")
-        return offered(shell, f"source {directory}/strongroom.fish; complete -C'{line}'")
+        return offered(shell, f"source '{directory}/strongroom.fish'; complete -C'{line}'")
     program, name = (BASH, "strongroom.bash") if shell == "bash" else (ZSH, "_strongroom")
     return offered(shell, program.format(file=directory / name, words=words))
 

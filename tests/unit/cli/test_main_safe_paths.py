@@ -35,7 +35,8 @@ def started_by_unit(program: str) -> list[str]:
     name = {"strongroom": "strongroom-manager", "strongroom-agent": "strongroom-agent"}[program]
     unit = (PACKAGING / "systemd" / f"{name}.service").read_text()
     (line,) = [one for one in unit.splitlines() if one.startswith("ExecStart=")]
-    words = line.removeprefix("ExecStart=").replace("/opt/strongroom/bin", str(SCRIPTS)).split()
+    shipped = line.removeprefix("ExecStart=").split()
+    words = [word.replace("/opt/strongroom/bin", str(SCRIPTS)) for word in shipped]
     return words[: words.index(str(SCRIPTS / program)) + 1]
 
 
