@@ -35,6 +35,7 @@ CHANGES = {
     "several+optional": [("db", "url", OPTIONAL)],
     "certificate": [("tls.crt", "tls.key")],
     "mixed": [("db",), ("db", "url"), ("db", OPTIONAL), ("db", "tls.crt", "tls.key")],
+    "erased early": [("db", "url")],
 }
 """For each kind of service: the sets of files from which each of its changes is drawn."""
 
@@ -71,6 +72,8 @@ class Service:
                 self._versions[target] = 0
         files = [File(name, SecretBytes(self._get_value(name).encode())) for name in self._versions]
         self.mount.publish(files, link_unchanged=True)
+        if self.kind == "erased early":  # as on a node that is short of memory
+            self.mount.drop_superseded()
 
     def serve(self) -> None:
         """Read the files as for the socket. chokidar compares the access time, which this sets."""
@@ -173,5 +176,7 @@ def count_faults(misses: Sequence[Miss]) -> dict[Miss, int]:
 def _is_known_limit(miss: Miss) -> bool:
     if "delete_self" in miss.style:
         return not miss.after_erasure  # its only event is the erasure
-    # Only another rename of its file would remind it.
-    return miss.style == "inotify name moved_to slow" and miss.kind != "one"
+    # These can miss the second rename of a name. Only a third could remind them, for which the name
+    # would have to be a symlink again, and PHP would remember that.
+    reads_first = miss.style in ("inotify name moved_to read-first", "inotify name moved_to slow")
+    return reads_first and miss.kind != "one"

@@ -1,0 +1,28 @@
+"""The socket reports when a file was written, not when its watchers were reminded."""
+
+import os
+from contextlib import closing
+from datetime import UTC, datetime
+
+import pytest
+
+from strongroom.agent.workload.local_api import LocalApi
+from tests.harness.mounts import mounts_taken_away
+from tests.unit.agent.mounts.rendering_node import Node, db, red
+
+pytestmark = pytest.mark.needs_root
+
+WRITTEN = datetime(2020, 1, 1, tzinfo=UTC)
+
+
+def test_time_of_a_file_stays_after_its_reminder(tmp_path):
+    node = Node(tmp_path)
+    with mounts_taken_away(tmp_path), closing(node.table):
+        assert node.apply(red(db(1)), s11=b"old") == ""
+        assert node.apply(red(db(2)), s12=b"new") == ""
+        # The socket reports whole seconds, and this test takes less than one.
+        os.utime(node.table.mount_of("id-red").files / "pw", (0, WRITTEN.timestamp()))
+        for now_s in range(100):
+            node.table.sweep(now_s)
+        api = LocalApi(node.config, node.table, may_serve=lambda _file: True)
+        assert api.written_at("id-red", db(2)) == WRITTEN
