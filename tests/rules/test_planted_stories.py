@@ -5,6 +5,7 @@ import subprocess
 import pytest
 
 from tests.harness.planted import ROOT, plant_tree, stale_replacements
+from tests.search.node_model.planted import BUGS as NODE_BUGS
 from tests.search.simulation.planted import BUGS as SIMULATED_BUGS
 from tests.search.stories.planted import BUGS
 
@@ -14,10 +15,10 @@ PRINT_SOURCE = (
 )
 
 
-@pytest.mark.parametrize("name", BUGS | SIMULATED_BUGS)
+@pytest.mark.parametrize("name", BUGS | SIMULATED_BUGS | NODE_BUGS)
 def test_a_bug_can_be_planted(name):
     """Whoever changes these lines plants the bug again, and searches for it with ARGS=NAME."""
-    assert stale_replacements((BUGS | SIMULATED_BUGS)[name].edits) == []
+    assert stale_replacements((BUGS | SIMULATED_BUGS | NODE_BUGS)[name].edits) == []
 
 
 def test_the_copy_imports_every_planted_module(tmp_path):

@@ -36,7 +36,7 @@ def parse_options(words: list[str]) -> argparse.Namespace:
     add("--ignore", **kinds, default=[], help="go on after these violations")
     add("--without", nargs="+", default=[], metavar="WORD", help="leave out steps with these words")
     add("--shrink", type=int, default=100, help="most replays to shorten a failure")
-    add("--replay", metavar="STEPS", help="play these steps, as a failure prints them")
+    add("--replay", nargs="+", metavar="STEPS", help="play each list, as a failure prints it")
     add("--log", action="store_true", help="print the agent's log")
     add("--commit", help="test the product of this commit")
     add("--plant", choices=BUGS, help="plant this bug in the product")
@@ -63,7 +63,10 @@ def run(options: argparse.Namespace) -> int:
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(level))
     kinds, began_s = set(options.until or KINDS) - set(options.ignore), time.monotonic()
     if options.replay:
-        steps, violation = replay([step.strip() for step in options.replay.split(";")], kinds)
+        for story in options.replay:
+            steps, violation = replay([step.strip() for step in story.split(";")], kinds)
+            if violation:
+                break
     else:
         _say(f"seed {options.seed}")
         search = Search(options.seed, kinds, options.without, is_over)

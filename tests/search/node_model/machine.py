@@ -127,8 +127,9 @@ class NodeMachine(stateful.RuleBasedStateMachine):
 
     def _go_on(self, service: str, *repair: str) -> None:
         """Change a service and let something happen to it; in most cases, then `repair` it."""
-        for _ in range(self._pick(1, 2)):
-            self._play(self._draw_change(service))
+        self._play(self._draw_change(service))
+        if self._node.catalogue.get_references(service) and self._pick(True, True, False):
+            self._play(self._draw_edit(service, self._pick("detach", "swap", "swap", "lease")))
         match self._pick(*["outage"] * 3, "wait", "renewal", "removal", "death", "nothing"):
             case "outage":
                 self._lose_the_managers()

@@ -60,7 +60,7 @@ class Model:
         return [file for file in files if target in {None, file.target}]
 
     def may_read(self, account: int, file: File) -> bool:
-        is_named = any(account in {f.uid, f.gid} for f in (*self.current(), *self.assigned))
+        is_named = any(account in {f.uid, f.gid} for f in self.current())
         return (account in self.members or is_named) and file.permits(account)
 
     def must_read(self, account: int, target: str) -> bool:
@@ -108,11 +108,16 @@ class Model:
         self.allowed |= dict.fromkeys(files, inf)
         self._offer_leases(files)
 
-    def restart(self, now_s: float) -> None:
-        """A new agent knows only the mounts, and counts each minute anew."""
-        self.allowed = {file: max(end_s, now_s + MINUTE_S) for file, end_s in self.allowed.items()}
+    def release_swapped(self) -> None:
+        """A volume that cannot be updated may lose a secret that its service has replaced."""
+        references = {file.reference for file in self.assigned}
         for file in self.allowed:
-            self.leases[file.reference].add(file.lease_s)
+            if any(part.reference not in references for part in file.parts):
+                self._release(file)
+
+    def restart(self, now_s: float) -> None:
+        """A new agent counts each minute anew."""
+        self.allowed = {file: max(end_s, now_s + MINUTE_S) for file, end_s in self.allowed.items()}
 
     def pass_time(self, now_s: float, silence_s: float) -> None:
         """What has expired is no longer owed. With a lease, all old files may go."""

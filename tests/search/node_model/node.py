@@ -83,11 +83,17 @@ class Node:
 
     def is_hindered(self, place: Place) -> bool:
         """A volume is a copy of its service's mount, and so shares that one's troubles."""
-        return place.is_hindered(self.now_s) or self.places[place.service].is_hindered(self.now_s)
+        mount = self.places[place.service]
+        if place is not mount and (mount.is_unreadable or place.is_hindered(self.now_s)):
+            return True
+        return mount.is_hindered(self.now_s)
 
     def start_agent(self) -> None:
         for place in self.places.values():
             place.model.restart(self.now_s)
+            for reference, leases in self.places[place.service].saved_leases.items():
+                place.model.leases[reference] |= leases
+        self.pass_time(0)
         self.agent = Child(partial(agent_process.serve, self.config, self.clock, self.calls_left))
         self._finish_turn(None)
 
@@ -117,6 +123,8 @@ class Node:
             place.model.pass_time(self.now_s, self.now_s - self._saved_grant_s)
             if place.is_full or self.places[place.service].is_full:
                 place.model.replaced.clear()
+            if place.volume_access and self.is_hindered(place):
+                place.model.release_swapped()
             for held in place.descriptors:
                 is_same = place.model.current(held.target) == [held.unchanged]
                 if not is_same or held.target not in place.model.owed or place.is_unreadable:
@@ -199,11 +207,14 @@ class Node:
 
     def _expect(self, service: str, *, is_updated: bool, is_new: bool = True) -> None:
         mount, volume = self.places[service], self.places[f"{service}-volume"]
+        mount.note_leases()
         for place in (mount, volume) if is_new else ():
             place.model.assign(place.adapt(self.catalogue.list_files(service)))
         self.pass_time(0)
         if is_updated:
             mount.model.update(self.now_s, self.silence_s)
+            for file in mount.model.current():
+                mount.saved_leases.pop(file.reference, None)
             if self.is_hindered(volume):
                 volume.model.update_perhaps(volume.adapt(mount.model.current()))
             else:

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from strongroom.agent import linux
+from tests.search.node_model.catalogue import CERTIFICATE_MODES
 from tests.search.node_model.model import File, Model
 from tests.search.node_model.witnesses import Inode
 
@@ -39,6 +40,8 @@ class Place:
     """The uid, gid and mode of all files, if this is a volume."""
     descriptors: list[Descriptor] = field(default_factory=list)
     is_full: bool = False
+    saved_leases: dict[tuple[str, str], set[float]] = field(default_factory=dict)
+    """The leases since the mount was full. A restarted agent may go back to any of them."""
     retry_at_s: float = 0.0
     """When the agent must have noticed that nothing hinders it any more."""
 
@@ -48,7 +51,14 @@ class Place:
         return any(descriptor.grip == "write-lease" for descriptor in self.descriptors)
 
     def is_hindered(self, now_s: float) -> bool:
-        return self.is_full or self.is_unreadable or now_s < self.retry_at_s
+        """A manager can send a busy file's value again, but not that of a certificate's file."""
+        busy = {held.target for held in self.descriptors if held.grip == "write-lease"}
+        return self.is_full or not busy.isdisjoint(CERTIFICATE_MODES) or now_s < self.retry_at_s
+
+    def note_leases(self) -> None:
+        if self.is_full:
+            for reference, leases in self.model.leases.items():
+                self.saved_leases.setdefault(reference, set()).update(leases)
 
     def adapt(self, files: Iterable[File]) -> list[File]:
         """Return a service's files with the owner and mode that they have here."""

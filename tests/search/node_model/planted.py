@@ -1,6 +1,6 @@
 """Bugs in the node's files and sockets, for `make node-model-planted` to find.
 
-Each must be found by random steps, which must then pass on the product without the bug.
+The steps that find a bug must then pass on the product without the bug.
 """
 
 import re
@@ -9,7 +9,12 @@ import sys
 from typing import Final
 
 from tests.harness.planted import ROOT
+from tests.search.node_model.regressions import STORIES
 from tests.search.stories.planted import Bug, Search
+
+_COPIES: Final = "agent/features/volume_plugin/copies.py"
+_ERASING: Final = "agent/mounts/erasing.py"
+_REMOVAL: Final = "agent/mounts/removal.py"
 
 
 def _bug(kind: str, file: str, old: str, new: str) -> Bug:
@@ -23,7 +28,71 @@ BUGS: Final = {
         "            if self.may_serve(file):\n",
         "            if file.target != name:\n",
     ),
+    # The faults of release 0.6.0.
+    "named-owner-admits-everybody": _bug(
+        "outsider-reads",
+        "agent/mounts/access.py",
+        "entries[acl.GROUP, gid] = _ENTER",
+        "entries[acl.OTHERS, acl.NO_ID] = _ENTER",
+    ),
+    "detached-file-stays-in-old-set": _bug(
+        "detached-in-old-set",
+        _REMOVAL,
+        "generations.erase(name, gone)",
+        "generations.erase(name, ())",
+    ),
+    "failed-update-detaches-nothing": _bug(
+        "detached-in-place",
+        "agent/mounts/table.py",
+        "detached.select_remaining(entry.service, wanted)",
+        "entry.service",
+    ),
+    "lease-covers-only-assigned-files": _bug(
+        "lease-cancelled",
+        "agent/session/detached.py",
+        "or _choose_lease(file, newer.files)",
+        "or replace(file, wipe_on_lease_loss=False)",
+    ),
+    "open-waits-for-program": _bug("agent-blocks", _ERASING, "flags | os.O_NONBLOCK", "flags"),
+    # Mistakes that their repair invites.
+    "busy-file-is-never-emptied": _bug(
+        "descriptor-not-emptied", _ERASING, "self.busy.append(os.dup(file))", "pass"
+    ),
+    "full-mount-loses-unrelated-files": _bug(
+        "file-missing", _REMOVAL, "reduce_in_place(file_set.carried,", "reduce_in_place((),"
+    ),
+    "detaching-erases-whole-old-sets": _bug(
+        "minute-cut-short",
+        _REMOVAL,
+        "generations.erase(name, gone)",
+        "generations.erase(name, held if gone else ())",
+    ),
 }
+_RARE_BUGS: Final = {
+    "failed-volume-keeps-swapped-secret": _bug(
+        "lease-cancelled", _COPIES, "retained -= detached.find_unassigned(earlier, service)", "pass"
+    ),
+    "failed-volume-keeps-removed-service": _bug(
+        "removed-readable",
+        _COPIES,
+        "    service = _NOTHING\n",
+        "    service = service or _NOTHING\n",
+    ),
+    "oldest-lease-counts": _bug(
+        "minute-cut-short",
+        _REMOVAL,
+        "file for file in files}",
+        "file for file in files} | remaining",
+    ),
+    "busy-file-changes-owner": _bug(
+        "descriptor-not-emptied",
+        _ERASING,
+        "self.busy.append(os.dup(file))",
+        "self.busy.append(os.dup(file)); os.chown(name, 0, -1, dir_fd=directory)",
+    ),
+}
+"""A search can take long to reach these, so the recorded steps must find them."""
+BUGS.update(_RARE_BUGS)
 
 
 class _NodeSearch(Search):
@@ -31,12 +100,14 @@ class _NodeSearch(Search):
         kind = self.bugs[name].kind
         command = [sys.executable, "-m", self.module, "--seed", "1", "--shrink", "0", *self.limits]
         command += ["--plant", name, "--until", kind]
+        command += ["--replay", *STORIES] if name in _RARE_BUGS else []
         done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
         if (steps := re.search(r"--replay '(.*)'", done.stdout)) is None:
             return False, f"no story showed {kind}"
         if self._play("--replay", steps[1]) != 0:
             return False, "the steps fail without the bug too"
-        return True, f"{kind} after {re.search('played (.*)', done.stdout)[1]}; passes without it"
+        played = re.search("played (.*)", done.stdout)
+        return True, f"{kind} after {played[1] if played else 'recorded steps'}; passes without it"
 
 
 if __name__ == "__main__":

@@ -75,7 +75,8 @@ class Story:
             return
         node.send(wire.RenewEarly((service.service_id,)))
         node.run()
-        places = [p for p in node.places.values() if p.service == name and not node.is_hindered(p)]
+        own = node.places[name], node.places[f"{name}-volume"]
+        places = [place for place in own if not node.is_hindered(place)]
         self.wait(str(TICK_S))
         for place in places if node.agent and node.is_online else ():
             path = str(place.path / "tls.crt")
