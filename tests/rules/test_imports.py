@@ -6,7 +6,7 @@ import json
 from collections.abc import Mapping
 from importlib import metadata
 from pathlib import Path
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 import pytest
 
@@ -142,7 +142,7 @@ def installed_at(distribution: metadata.Distribution) -> Path:
     """Return the directory the packages lie in: the checkout where the install is editable."""
     origin = json.loads(distribution.read_text("direct_url.json") or "{}")
     if origin.get("dir_info", {}).get("editable"):
-        return Path(urlsplit(origin["url"]).path)
+        return Path(unquote(urlsplit(origin["url"]).path))
     return Path(str(distribution.locate_file("")))
 
 

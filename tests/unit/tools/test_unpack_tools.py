@@ -237,9 +237,10 @@ def test_make_without_linux_names_the_readmes_command_for_the_image(tmp_path, ta
     write_program(programs / "uname", f"echo {kernel}")
     for program in ("bash", "cat", "dirname", "id", "make"):
         (programs / program).symlink_to(shutil.which(program))
-    (tmp_path / "tools").symlink_to(ROOT / "tools")
+    for entry in ("Makefile", "tests", "tools"):
+        (tmp_path / entry).symlink_to(ROOT / entry)
     done = subprocess.run(
-        ["make", "-f", ROOT / "Makefile", target],
+        ["make", target],
         cwd=tmp_path, env={"PATH": str(programs)}, capture_output=True, text=True, check=False,
     )  # fmt: skip
     assert done.returncode != 0
