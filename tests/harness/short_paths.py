@@ -7,6 +7,7 @@ put into `tmp_path`.
 
 import os
 import re
+import subprocess
 import tempfile
 
 _USABLE = re.compile(r"[\w/.-]{1,16}", re.ASCII)
@@ -26,3 +27,8 @@ def create_base_directory() -> str:
     """
     prefix = "pytest-".ljust(_PREFIX_BYTES - len(tempfile.gettempdir()), "_")
     return tempfile.mkdtemp(prefix=prefix)
+
+
+def remove_base_directory(base: str) -> None:
+    """Remove what can be removed, without entering a filesystem that a test has left mounted."""
+    subprocess.run(["rm", "-rf", "--one-file-system", base], stderr=subprocess.DEVNULL, check=False)
