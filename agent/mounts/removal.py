@@ -32,21 +32,24 @@ def reduce_set(mount: ServiceMount, file_set: file_sets.FileSet, *, complete: bo
         mount.generations.reduce_in_place(file_set.carried, complete=complete)
 
 
-def erase_detached(mount: ServiceMount, service: wire.ServiceAssignment) -> set[wire.FileSpec]:
+def erase_detached(
+    mount: ServiceMount, service: wire.ServiceAssignment
+) -> dict[wire.FileSpec, str]:
     """Erase from the superseded generations the secrets that `service` no longer has.
 
-    Returns the swapped and renamed files, which stay there for their minute, with their last lease.
+    Returns the swapped and renamed files, which stay there for their minute, each with the newest
+    generation that has it.
     """
     references = {(file.secret_id, file.target) for file in service.files}
-    remaining: dict[tuple[str, str], wire.FileSpec] = {}
+    remaining: dict[tuple[str, str], tuple[wire.FileSpec, str]] = {}
     for name in mount.generations.list_superseded():
         earlier, held = load_contents(mount, name), set(mount.generations.held(name))
         gone = find_detached(earlier, held, service)
         mount.generations.erase(name, gone)
         if earlier is not None:
             files = select_present(earlier, held - gone).files
-            remaining |= {(file.secret_id, file.target): file for file in files}
-    return {file for reference, file in remaining.items() if reference not in references}
+            remaining |= {(file.secret_id, file.target): (file, name) for file in files}
+    return dict(remaining[reference] for reference in remaining.keys() - references)
 
 
 def find_detached(

@@ -61,6 +61,8 @@ class Copy(NamedTuple):
             retained -= detached.find_unassigned(earlier, service)
         if retained != held:
             removal.reduce_set(self.mount, self._build({}, earlier, retained), complete=True)
+            if not keeps_swapped:
+                self.mount.drop_superseded()
         removal.erase_detached(self.mount, service)
         return retained != held
 

@@ -452,10 +452,7 @@ class Volumes:
     def _reduce(self, name: str, copy: Copy, service: ServiceAssignment | None) -> bool:
         """Erase what `service` lacks from a volume that gets no new files; return whether any."""
         self._copied.pop(name, None)
-        # A swapped secret stays only as long as in the service's mount, where its lease applies.
-        keeps_swapped = (
-            service is not None and self._table.mount_of(service.service_id).has_superseded
-        )
+        keeps_swapped = service is not None and self._table.may_keep_swapped(service.service_id)
         self._must_retry |= keeps_swapped
         try:
             return copy.reduce(service, keeps_swapped=keeps_swapped)
