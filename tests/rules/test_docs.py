@@ -54,7 +54,8 @@ def test_links_lead_somewhere(root: Path) -> None:
 
 
 def test_make_targets_in_the_docs_exist(root: Path) -> None:
-    targets = set(re.findall(r"^([a-z-]+):", (root / "Makefile").read_text(), re.MULTILINE))
+    rules = (root / "Makefile").read_text() + (root / "tests/long.mk").read_text()
+    targets = set(re.findall(r"^([a-z-]+):", rules, re.MULTILINE))
     unknown = {
         f"{page.name}: make {target}"
         for page in pages(root)

@@ -105,9 +105,7 @@ class NodeMachine(stateful.RuleBasedStateMachine):
     def change_while_files_are_held(self) -> None:
         service = self._draw_service()
         for _ in range(self._pick(1, 2, 3)):
-            targets = [file.target for file in self._node.catalogue.list_files(service)] or TARGETS
-            place, grip = self._draw_place(service), self._pick(*GRIPS, *LEASES)
-            self._play(f"hold {place} {self._pick(*targets)} {grip}")
+            self._hold_file(service)
         self._go_on(service, "release", "wait 20")
 
     @stateful.rule()
@@ -127,6 +125,9 @@ class NodeMachine(stateful.RuleBasedStateMachine):
 
     def _go_on(self, service: str, *repair: str) -> None:
         """Change a service and let something happen to it; in most cases, then `repair` it."""
+        if self._pick(True, False, False, False):
+            self._hold_file(service)
+            repair = "release", *repair
         self._play(self._draw_change(service))
         if self._node.catalogue.get_references(service) and self._pick(True, True, False):
             self._play(self._draw_edit(service, self._pick("detach", "swap", "swap", "lease")))
@@ -143,6 +144,11 @@ class NodeMachine(stateful.RuleBasedStateMachine):
                 self.die_during_a_change()
         for step in self._pick(repair, repair, repair, ()):
             self._play(step)
+
+    def _hold_file(self, service: str) -> None:
+        targets = [file.target for file in self._node.catalogue.list_files(service)] or TARGETS
+        place, grip = self._draw_place(service), self._pick(*GRIPS, *LEASES)
+        self._play(f"hold {place} {self._pick(*targets)} {grip}")
 
     def _lose_the_managers(self) -> None:
         self._play("disconnect")

@@ -81,8 +81,17 @@ _RARE_BUGS: Final = {
     "oldest-lease-counts": _bug(
         "minute-cut-short",
         _REMOVAL,
-        "file for file in files}",
-        "file for file in files} | remaining",
+        "(file, name) for file in files}",
+        "(file, name) for file in files} | remaining",
+    ),
+    "lease-of-erased-file-counts": _bug(
+        "minute-cut-short", "agent/mounts/table.py", ".items() if name in present}", ".items()}"
+    ),
+    "failed-volume-ignores-lease": _bug(
+        "lease-cancelled",
+        "agent/mounts/table.py",
+        "superseded and not entry.replaced",
+        "superseded",
     ),
     "busy-file-changes-owner": _bug(
         "descriptor-not-emptied",

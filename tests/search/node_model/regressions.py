@@ -1,5 +1,8 @@
 """The steps with which `make node-model` has shown a fault. A short search could miss them."""
 
+_LEASED = "create web + attach web y b 30s"
+_LATE_VOLUME = f"{_LEASED}; fill web-volume pages 0; swap web y c; wait 55"
+
 STORIES = (
     # A named owner opened the directory to every account.
     "create web + attach web x a + chown web x owner - + chmod web x 0444",
@@ -26,8 +29,13 @@ STORIES = (
     # It also held the file of a removed service, if a new one had the same name.
     (
         "create web + attach web x a; fill web-volume pages 0;"
-        " remove web + create web + attach web x b"
+        " remove web + create web + attach web x a + rotate a"
     ),
     # An earlier lease ended the minute of a swapped secret.
     "create web + attach web x b 30s; lease web x 90s; swap web x c 90s; disconnect; wait 31",
+    # So did the lease of a file that was erased already.
+    f"{_LEASED}; swap web y c; wait 55; rotate c; wait 10; disconnect; wait 31",
+    # A volume held a swapped secret for longer than the mount, where its lease was known.
+    f"{_LATE_VOLUME}; rotate c; wait 10; disconnect; kill + start; wait 31",
+    f"{_LATE_VOLUME}; rotate c + free; wait 10; swap web y d; disconnect; wait 31",
 )
