@@ -13,9 +13,11 @@ import pytest
 
 from strongroom.agent import linux
 from strongroom.agent.mounts.generations import SOCKET, Generations, PlainFile
+from strongroom.agent.mounts.watchers import REMINDER_S
 from strongroom.agent.workload.call import short_address
 from strongroom.cluster.protocol.errors import InvalidReference, MountRefused
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from tests.harness.mounts import file_lease, release_lease
 
 UID, GID = os.geteuid(), os.getegid()
 OTHER = 61_001
@@ -427,3 +429,94 @@ def test_adopting_refuses_a_generation_of_another_user(generations, tmp_path: Pa
     os.chown(tmp_path / "..1", OTHER, OTHER)
     with pytest.raises(MountRefused):
         generations.adopt()
+
+
+def test_adopting_drops_a_whole_set_that_was_not_published(generations, tmp_path):
+    publish(generations, file("db"))
+    (tmp_path / "..data").unlink()
+    generations.adopt()
+    assert names(tmp_path) == set()
+
+
+def test_adopting_finishes_an_interrupted_drop_and_erasure(generations, tmp_path, monkeypatch):
+    publish(generations, file("a"), file("b"), file("c"))
+    publish(generations, file("db"), file("api"))
+    with monkeypatch.context() as patched:
+        unlink = os.unlink
+
+        def unlink_and_end(*arguments, **options):
+            unlink(*arguments, **options)
+            raise SystemExit
+
+        patched.setattr(os, "unlink", unlink_and_end)
+        with pytest.raises(SystemExit):
+            generations.drop_superseded()
+    (tmp_path / "db").unlink()
+    (tmp_path / "..2/db").rename(tmp_path / "..2/..erased")
+    assert generations.held() == ("api",)
+    generations.adopt()
+    assert names(tmp_path) == {"api", "..data", "..2"}
+    assert names(tmp_path / "..2") == {"api", "..manifest"}
+
+
+@pytest.mark.parametrize("complete", [True, False])
+def test_set_that_is_reduced_in_place_is_marked_before_a_file_is_erased(
+    generations, tmp_path, monkeypatch, complete
+):
+    generations.reduce_in_place((), complete=complete)
+    publish(generations, file("db"), file("api"))
+    truncate, seen = os.ftruncate, []
+
+    def look_and_truncate(*arguments):
+        seen.append(generations.is_complete())
+        truncate(*arguments)
+
+    monkeypatch.setattr(os, "ftruncate", look_and_truncate)
+    generations.reduce_in_place({"api"}, complete=complete)
+    assert seen == [complete] == [generations.is_complete()]
+    assert names(tmp_path) == {"api", "..data", "..1"}
+    assert {mode(entry) for entry in (tmp_path / "..1").iterdir()} == {0o440}
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_watchers_are_reminded_once_and_only_of_changed_files(
+    generations, directory, tmp_path, restarts
+):
+    publish(generations, file("db", b"old"), file("api"))
+    publish(generations, file("db", b"new"), file("api"), link_unchanged=True)
+    if restarts:
+        generations = Generations(directory)
+        generations.adopt()
+    paths, reminded = ("db", "api", "..data"), []
+    for step in range(3):
+        for path in paths:
+            os.utime(tmp_path / path, (0, 1), follow_symlinks=False)
+        generations.sweep(step * REMINDER_S)
+        touched = {path for path in paths[:2] if (tmp_path / path).stat().st_atime}
+        reminded.append((touched, (tmp_path / "..data").lstat().st_mtime != 1))
+    assert reminded == [(set(), False), ({"db"}, True), (set(), False)]
+
+
+@pytest.mark.parametrize("finish", [publish, Generations.clear, Generations.close])
+@pytest.mark.parametrize("is_dropped", [False, True])
+def test_watchers_of_an_erased_file_are_still_reminded(generations, tmp_path, is_dropped, finish):
+    publish(generations, file("db", b"old"))
+    with (tmp_path / "db").open() as old:
+        publish(generations, file("db", b"new"))
+        if is_dropped:
+            generations.drop_superseded()
+        else:
+            generations.erase("..1", ["db"])
+        os.utime(old.fileno(), (0, 1))
+        finish(generations)
+        assert os.fstat(old.fileno()).st_atime == 1
+
+
+@pytest.mark.needs_root
+def test_closing_empties_a_file_that_is_no_longer_busy(generations, tmp_path):
+    publish(generations, file("db"))
+    with file_lease(tmp_path / "db") as reader:
+        generations.clear()
+        release_lease(reader)
+        generations.close()
+        assert reader.read() == b""

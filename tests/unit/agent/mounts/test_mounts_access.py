@@ -8,6 +8,7 @@ import subprocess
 import pytest
 from structlog.testing import capture_logs
 
+from strongroom.agent import acl, linux
 from strongroom.agent.mounts import access
 from strongroom.agent.mounts.generations import Generations
 from strongroom.agent.mounts.mounts import File, ServiceMount
@@ -192,3 +193,66 @@ def test_named_owner_opens_the_mount_to_no_stranger(path, monkeypatch):
     monkeypatch.setattr(access, "admit_owners", lambda fd, _: os.fchmod(fd, access.OPEN_MODE))
     mount.publish([*files(b"2"), owned_by(GUEST)])
     assert opened_by(STRANGER, path) == {"public"}
+
+
+def test_owner_is_shut_out_when_its_file_is_erased_in_place(path):
+    mount = kernel(path)
+    mount.publish([*files(), File("g", SecretBytes(b"1"), GUEST)])
+    assert opened_by(GUEST, path) == {"public"}
+    mount.generations.reduce_in_place(MODES, complete=True)
+    assert opened_by(GUEST, path) == set()
+
+
+def test_acl_is_written_only_for_a_change_and_its_failure_opens_nothing(path, monkeypatch):
+    def fail(*_):
+        raise OSError(errno.EIO, "failed")
+
+    mount = kernel(path)
+    mount.publish(files())
+    monkeypatch.setattr(os, "setxattr", fail)
+    mount.publish(files(b"2"))
+    with pytest.raises(OSError, match="failed"):
+        mount.publish([*files(), owned_by(GUEST)])
+    assert opened_by(STRANGER, path) == set()
+
+
+def test_volume_for_unknown_users_keeps_its_mode(tmp_path):
+    tmp_path.chmod(0o755)
+    with linux.opened(tmp_path, os.O_RDONLY) as directory:
+        access.admit_owners(directory, (SERVICE, SERVICE))
+    assert tmp_path.stat().st_mode & 0o777 == 0o755
+
+
+@pytest.mark.parametrize(("before", "opened"), [(0o751, {"public"}), (0o700, set())])
+def test_narrowing_admits_nobody_new_and_keeps_those_of_both(path, before, opened):
+    mount = kernel(path)
+    mount.publish([*files(), owned_by(GUEST)])
+    with (
+        linux.opened(mount.files, os.O_RDONLY) as directory,
+        linux.opened(path / "..1", os.O_RDONLY) as generation,
+    ):
+        acl.store(directory, acl.from_mode(before))
+        access.narrow(directory, generation)
+    assert opened_by(GUEST, path) == opened_by(SERVICE, path) & {"public"} == opened
+
+
+@pytest.mark.parametrize("was_left_open", [False, True])
+def test_directory_is_closed_before_a_hard_link_leads_to_a_new_value(
+    path, monkeypatch, was_left_open
+):
+    mount, rename, seen = kernel(path), os.rename, []
+    mount.publish([File("public", SecretBytes(b"1"), GUEST, mode=0o444)])
+
+    def rename_and_look(*names, **directories):
+        rename(*names, **directories)
+        seen.append(opened_by(STRANGER if was_left_open else GUEST, path))
+
+    monkeypatch.setattr(os, "rename", rename_and_look)
+    if was_left_open:
+        mount.files.chmod(access.OPEN_MODE)
+        (mount.files / "public").unlink()
+        (mount.files / "public").symlink_to("..data/public")
+        mount.generations.adopt()
+    else:
+        mount.publish([File("public", SecretBytes(b"2"), mode=0o444)])
+    assert seen[0] == set()

@@ -119,7 +119,8 @@ def test_placeholder_takes_only_what_it_shows_to_be_detached(node, path):
 
 def test_removal_needs_no_free_inode(node, path):
     mount = node.table.mount_of("id-red")
-    mount.drop_superseded()
+    for now_s in (0.0, 60.0):  # after this, no old file or reminder has an inode to free
+        mount.sweep(now_s)
     with suppress(OSError):
         for number in itertools.count():
             (mount.files / f"..filler{number}").touch()
@@ -151,7 +152,7 @@ def test_busy_file_loses_its_name_now_and_its_content_later(node, path, remainin
 def test_detached_secret_cannot_be_read_in_an_older_generation(node, path, monkeypatch):
     assert node.apply(red(API)) == ""
     assert find_value(path, b"hunter") == set()
-    monkeypatch.setattr(removal, "erase_detached", lambda *_: set())
+    monkeypatch.setattr(removal, "erase_detached", lambda *_: {})
     assert node.apply(red()) == ""
     assert "..1/api" in find_value(path, b"api key")
 
@@ -193,3 +194,18 @@ def test_certificate_is_present_only_if_it_was_assigned_and_has_all_its_files():
     assert removal.select_present(red(certificate=True), whole).certificate
     assert not removal.select_present(red(certificate=True), whole - {"tls.key"}).certificate
     assert not removal.select_present(red(), whole).certificate
+
+
+def test_only_the_rendered_file_with_the_secret_goes_and_its_text_with_it(node, path):
+    other = template(API, target="other", secret_id="c3")
+    assert node.apply(red(db(2), API, template(db(2)), other), c31=b'{{ secret "api" }}') == ""
+    assert node.apply(red(API, other, BROKEN), **FAILING)
+    assert {"other", "..3/other"} <= find_value(path, b"api key")
+    manifest = removal.load_contents(node.table.mount_of("id-red"))
+    assert [text.target for text in manifest.templates] == ["other"]
+
+
+def test_busy_manifest_does_not_stop_a_removal(node, path):
+    with file_lease(path / "..data/..manifest"):
+        assert node.apply(red(API, BROKEN), **FAILING)
+    assert (find_value(path, b"hunter"), node.read("api")) == (set(), b"api key")

@@ -176,3 +176,8 @@ def test_failed_update_retains_the_lease_of_a_swapped_file_but_not_of_a_detached
     accept(state, service(file("other", 1, target)))
     fail(state, "id")
     assert state.shortest_lease_s() == lease_s
+
+
+def test_service_that_retains_nothing_stays_as_it_was_sent():
+    sent = {"id": service(fault="too large", withheld=(API,))}
+    assert AssignmentState(None, [service(DB, API)]).with_retained(sent) == sent
