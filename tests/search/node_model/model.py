@@ -122,7 +122,8 @@ class Model:
     def pass_time(self, now_s: float, silence_s: float) -> None:
         """What has expired is no longer owed. With a lease, all old files may go."""
         self.replaced = {file: end_s for file, end_s in self.replaced.items() if now_s < end_s}
-        self.owed -= {file.target for file in self.current() if self.may_lapse(file, silence_s)}
+        files = *self.current(), *self.assigned  # a new lease counts for the name at once
+        self.owed -= {file.target for file in files if self.may_lapse(file, silence_s)}
         if any(self.may_lapse(file, silence_s) for file in (*self.allowed, *self.assigned)):
             self.replaced.clear()
 
