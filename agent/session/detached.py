@@ -9,6 +9,7 @@ Source: docs/design/mounts.md#erasing.
 """
 
 from collections.abc import Sequence
+from collections.abc import Set as AbstractSet
 from typing import Final, TypeVar
 
 from msgspec.structs import replace
@@ -39,10 +40,9 @@ def loses_files(earlier: wire.ServiceAssignment, newer: wire.ServiceAssignment) 
     )
 
 
-def find_unassigned(earlier: wire.ServiceAssignment, newer: wire.ServiceAssignment) -> set[str]:
-    """Return the targets of the earlier files that contain a detached or a swapped secret."""
-    gone = {file.secret_id for file in earlier.files if not file.config}
-    gone -= {file.secret_id for file in newer.files}
+def find_other_secrets(earlier: wire.ServiceAssignment, secret_ids: AbstractSet[str]) -> set[str]:
+    """Return the targets of the files that contain any other secret than these."""
+    gone = {file.secret_id for file in earlier.files if not file.config} - secret_ids
     return {
         file.target
         for file in earlier.files

@@ -30,40 +30,32 @@ class Copy(NamedTuple):
     gid: int
     mode: int
 
-    def update(self, source: ServiceMount, service: ServiceAssignment, *, is_first: bool) -> bool:
-        """Copy the files that differ; return whether any did. Raises ClusterError or OSError.
-
-        `is_first`: an earlier agent or a failed update may have left detached secrets behind.
-        """
+    def update(self, source: ServiceMount, service: ServiceAssignment) -> bool:
+        """Copy the files that differ; return whether any did. Raises ClusterError or OSError."""
         earlier, held = removal.load_contents(self.mount), set(self.mount.held())
         # An unchanged file is not read, so it does not matter if a program keeps it busy.
         same = set(service.files).intersection(earlier.files if earlier else ())
         carried = held & {file.target for file in same}
         with _read(source, set(source.held()) - carried) as new:
             changed = held != carried.union(new) or not self._has(new)
-            if changed or (earlier is not None and earlier.service_id != service.service_id):
+            if changed or (earlier is not None and _has_other_sources(earlier, service)):
                 file_sets.write_set(self.mount, self._build(new, service, carried), complete=True)
-        if is_first or earlier is None or detached.loses_files(earlier, service):
-            removal.erase_detached(self.mount, service)
         return changed
 
-    def reduce(self, service: ServiceAssignment | None, *, keeps_swapped: bool) -> bool:
-        """Erase what `service` no longer has, and copy nothing; return whether a file went.
+    def reduce(self, service: ServiceAssignment | None, swapped: frozenset[str]) -> bool:
+        """Erase from all generations what the service has lost; return whether a current file went.
 
-        `keeps_swapped`: whether a secret may stay that another has replaced under its file name.
+        `swapped`: the ids of the secrets that its mount still has for their minute. They stay here
+        no longer than there, where their leases apply.
         """
-        earlier, held = removal.load_contents(self.mount), set(self.mount.held())
-        if service is None or (earlier is not None and earlier.service_id != service.service_id):
-            service = _NOTHING
-        retained = held & detached.list_targets(service)
-        retained -= removal.find_detached(earlier, held, service)
-        if earlier is not None and not keeps_swapped:
-            retained -= detached.find_unassigned(earlier, service)
+        service = service or _NOTHING
+        generations, held = self.mount.generations, set(self.mount.held())
+        retained = (held & detached.list_targets(service)) - self._find_lost(None, service, swapped)
         if retained != held:
-            removal.reduce_set(self.mount, self._build({}, earlier, retained), complete=True)
-            if not keeps_swapped:
-                self.mount.drop_superseded()
-        removal.erase_detached(self.mount, service)
+            file_set = self._build({}, removal.load_contents(self.mount), retained)
+            removal.reduce_set(self.mount, file_set, complete=True)
+        for name in generations.list_superseded():
+            generations.erase(name, self._find_lost(name, service, swapped))
         return retained != held
 
     def rewrite(self) -> None:
@@ -71,6 +63,20 @@ class Copy(NamedTuple):
         with _read(self.mount, self.mount.held()) as files:
             file_set = self._build(files, removal.load_contents(self.mount), ())
             file_sets.write_set(self.mount, file_set, complete=True)
+
+    def _find_lost(
+        self, name: str | None, service: ServiceAssignment, swapped: frozenset[str]
+    ) -> set[str]:
+        """Return the targets that must leave a generation; None: the published one."""
+        earlier, held = (
+            removal.load_contents(self.mount, name),
+            set(self.mount.generations.held(name)),
+        )
+        if earlier is not None and earlier.service_id != service.service_id:
+            return held
+        secret_ids = swapped.union(file.secret_id for file in service.files)
+        others = detached.find_other_secrets(earlier or _NOTHING, secret_ids)
+        return removal.find_detached(earlier, held, service) | (held & others)
 
     def _has(self, files: _Files) -> bool:
         try:
@@ -93,6 +99,11 @@ class Copy(NamedTuple):
             )
             manifest = file_sets.encode_manifest(contents)
         return file_sets.FileSet(files, manifest, carried, DIRECTORY_MODE)
+
+
+def _has_other_sources(earlier: ServiceAssignment, service: ServiceAssignment) -> bool:
+    """Return whether a manifest is outdated, although the content of its files may be the same."""
+    return earlier.service_id != service.service_id or detached.loses_files(earlier, service)
 
 
 @contextmanager

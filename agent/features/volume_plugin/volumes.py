@@ -29,6 +29,7 @@ from strongroom.agent.mounts.erasing import Eraser
 from strongroom.agent.mounts.mounts import ServiceMount, attached_services
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.programs.processes import Container, containers_with
+from strongroom.agent.session import detached
 from strongroom.agent.workload.demands import explain_unmet, split_labels
 from strongroom.cluster.host import durable
 from strongroom.cluster.protocol import errors
@@ -223,6 +224,8 @@ class Volumes:
         self._mounts: dict[str, ServiceMount] = {}
         self._copied: dict[str, tuple[ServiceAssignment, ServiceMount, str]] = {}
         """By volume name: the service, its mount, and its published set in the volume."""
+        self._swapped: dict[str, frozenset[str]] = {}
+        """By service id: the swapped secrets that its volumes may still have."""
         self._must_retry = False
         self._retry_at_s = 0.0
         self._eraser = Eraser()
@@ -383,6 +386,11 @@ class Volumes:
             volume = self._known[name]
             if self._follow_one(volume, mount, _service_of(volume, services)):
                 changed.append(volume)
+        self._swapped = {
+            service.service_id: swapped
+            for _, service in self.in_use()
+            if (swapped := self._table.list_swapped(service.service_id))
+        }
         return tuple(changed)
 
     def sweep(self, now_s: float) -> bool:
@@ -395,7 +403,7 @@ class Volumes:
             mount.sweep(now_s)
         if is_due := self._must_retry and now_s >= self._retry_at_s:
             self._retry_at_s = now_s + _RETRY_S
-        return is_due
+        return is_due or any(map(self._has_lost_swapped, self._swapped))
 
     def containers(self, name: str) -> Iterator[Container]:
         """Yield the running containers that see a volume."""
@@ -416,6 +424,7 @@ class Volumes:
         name, copy = volume.name, Copy(mount, *volume.owner, volume.mode)
         access = self._gate.decide_access(volume)
         if access is not Access.OPEN or service is None:
+            self._copied.pop(name, None)
             self.faults.pop(name, None)
             if access is not Access.OPEN:
                 self.faults[name] = self._gate.explain_restriction(name)
@@ -423,7 +432,14 @@ class Volumes:
             mount.drop_superseded()
             return changed
         source = self._table.mount_of(service.service_id)
+        earlier = self._copied.get(name)
         changed = self._update(name, copy, source, service)
+        # Without an earlier copy, another agent or a failure may have left anything behind.
+        has_lost = (
+            earlier is None or detached.loses_files(earlier[0], service) or earlier[1] is not source
+        )
+        if has_lost or self._has_lost_swapped(service.service_id):
+            changed |= self._reduce(name, copy, service)
         if not source.has_superseded:
             mount.drop_superseded()
         return changed
@@ -438,28 +454,32 @@ class Volumes:
         if not all(map(self._may_serve, service.files)):
             return False  # the next tick wipes the service's files, and then these
         try:
-            changed = copy.update(source, service, is_first=name not in self._copied)
+            changed = copy.update(source, service)
         except (errors.ClusterError, OSError) as error:
             if self.faults.get(name) != (reason := _reason(error)):
                 log.warning("volume.failed", volume=name, reason=reason)
             self.faults[name], self._must_retry = reason, True
-            # It keeps the older files, as its service does in such a case.
-            return self._reduce(name, copy, service)
+            self._copied.pop(name, None)
+            return False  # it keeps the older files, as its service does in such a case
         self.faults.pop(name, None)
         self._copied[name] = published
         return changed
 
     def _reduce(self, name: str, copy: Copy, service: ServiceAssignment | None) -> bool:
-        """Erase what `service` lacks from a volume that gets no new files; return whether any."""
-        self._copied.pop(name, None)
-        keeps_swapped = service is not None and self._table.may_keep_swapped(service.service_id)
-        self._must_retry |= keeps_swapped
+        """Erase from a volume what `service` has lost; return whether its files changed."""
+        swapped = self._table.list_swapped(service.service_id if service else "")
         try:
-            return copy.reduce(service, keeps_swapped=keeps_swapped)
+            return copy.reduce(service, swapped)
         except (errors.ClusterError, OSError) as error:
             log.warning("volume.failed", volume=name, reason=_reason(error))
+            self._copied.pop(name, None)
             copy.mount.clear()  # what was taken from the service must go in any case
             return True
+
+    def _has_lost_swapped(self, service_id: str) -> bool:
+        return not self._table.list_swapped(service_id).issuperset(
+            self._swapped.get(service_id, ())
+        )
 
     def _save(self, known: dict[str, Volume]) -> None:
         stored = [
