@@ -215,6 +215,14 @@ class AssignmentState:
         failed = (self._failed.pop(i)[0] for i in service_ids if i in self._failed)
         self._staged.want_again(version_keys(failed))
 
+    def resume_changed(self, services: Mapping[str, wire.ServiceAssignment]) -> None:
+        """End the suspension of failed services whose assignment differs in a new manifest.
+
+        Their dropped values then count as missing: the manager may think that they are staged.
+        """
+        known = (services[i] for i in services.keys() & self._failed.keys())
+        self.resume([s.service_id for s in known if not s.fault and not self._find_failure(s)])
+
     def resume_dropped(self) -> None:
         """End the suspension of as many services with dropped values as fit into memory at once."""
         waiting = [s for s in self.desired.values() if not s.fault and self._awaits_dropped(s)]

@@ -439,6 +439,7 @@ class Session:
         verdict = self._holdings.judge(revision)
         if verdict is not Verdict.CURRENT:
             return self._decline(link, verdict, now_s)
+        self._holdings.resume_changed(desired)
         if self._holdings.lacks(desired.values(), self._covers(now_s)):
             return self._resync(link, now_s)
         todo: _Todo = []
