@@ -63,7 +63,7 @@ class WipeWatch:
                 os.kill(child, signal.SIGTERM)
                 complain(
                     "ending the program, because files that it has as variables were wiped; see "
-                    "`strongroom service ps`"
+                    f"`strongroom service ps {self._mount.name}`"
                 )
 
     def note_signal(self, number: int) -> None:

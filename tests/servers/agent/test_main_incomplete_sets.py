@@ -55,7 +55,7 @@ async def test_exec_and_swarm_get_nothing_until_the_files_are_there(run_dir, tmp
         async with running(config, clock):
             await until(leased.exists)
             assert await try_exec(run_dir) == "a\nb\n"
-            assert "see `strongroom service ps`" in await try_exec(run_dir, "rde")
+            assert "see `strongroom service ps " in await try_exec(run_dir, "rde")
             manager.grants_leases = False
             clock.advance(120.0)
             await until(lambda: not leased.exists())
@@ -81,7 +81,7 @@ async def test_exec_and_swarm_get_nothing_until_the_files_are_there(run_dir, tmp
     subprocess.run(["umount", leased.parent], check=True)  # noqa: ASYNC221  # a reboot
     async with running(config, clock):
         await until((run_dir / "control.sock").exists)
-        assert "see `strongroom service ps`" in await try_exec(run_dir)
+        assert "see `strongroom service ps " in await try_exec(run_dir)
         assert await swarm_error(config, "b")
 
 
@@ -93,7 +93,7 @@ async def test_service_that_fails_on_the_node_leaves_nothing_to_start_with(run_d
         async with running(config):
             await until(lambda: any(ack.services[0].error for ack in manager.acks))
             assert not (config.mount_root / "red").exists()
-            assert "see `strongroom service ps`" in await try_exec(run_dir)
+            assert "see `strongroom service ps " in await try_exec(run_dir)
 
 
 async def start_waiting(file: Path, volume: Path) -> asyncio.subprocess.Process:
