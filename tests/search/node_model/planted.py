@@ -70,13 +70,25 @@ BUGS: Final = {
 }
 _RARE_BUGS: Final = {
     "failed-volume-keeps-swapped-secret": _bug(
-        "lease-cancelled", _COPIES, "retained -= detached.find_unassigned(earlier, service)", "pass"
+        "lease-cancelled", _COPIES, " | (held & others)", ""
     ),
     "failed-volume-keeps-removed-service": _bug(
-        "removed-readable",
+        "removed-readable", _COPIES, "    return held\n", "    pass\n"
+    ),
+    "volume-outlasts-its-mount": _bug(
+        "lapsed-readable",
+        "agent/features/volume_plugin/volumes.py",
+        "has_lost or self._has_lost_swapped(service.service_id)",
+        "has_lost",
+    ),
+    "volume-loses-old-sets": _bug(
+        "minute-cut-short",
         _COPIES,
-        "    service = _NOTHING\n",
-        "    service = service or _NOTHING\n",
+        "self._find_lost(name, service, swapped)",
+        "generations.held(name)",
+    ),
+    "repaired-service-waits": _bug(
+        "file-missing", "agent/session/session.py", "self._holdings.resume_changed(desired)", "pass"
     ),
     "oldest-lease-counts": _bug(
         "minute-cut-short",
@@ -86,12 +98,6 @@ _RARE_BUGS: Final = {
     ),
     "lease-of-erased-file-counts": _bug(
         "minute-cut-short", "agent/mounts/table.py", ".items() if name in present}", ".items()}"
-    ),
-    "failed-volume-ignores-lease": _bug(
-        "lease-cancelled",
-        "agent/mounts/table.py",
-        "superseded and not entry.replaced",
-        "superseded",
     ),
     "busy-file-changes-owner": _bug(
         "descriptor-not-emptied",

@@ -38,4 +38,18 @@ STORIES = (
     # A volume held a swapped secret for longer than the mount, where its lease was known.
     f"{_LATE_VOLUME}; rotate c; wait 10; disconnect; kill + start; wait 31",
     f"{_LATE_VOLUME}; rotate c + free; wait 10; swap web y d; disconnect; wait 31",
+    (
+        f"{_LEASED}; disconnect; wait 59; connect; fill web inodes 2; swap web y c 30s;"
+        " lease web y none; suspend 31"
+    ),
+    # A volume lost unrelated old files together with a swapped secret.
+    (
+        "create web certificate + attach web x a + attach web y b 30s; rotate a;"
+        " hold web tls.key write-lease; swap web y c"
+    ),
+    # A repaired template waited for the next retry, because its text was not sent again.
+    (
+        f"{_LEASED}; spoil b;"
+        " remove web + create web certificate + attach web y b 30s + template web env y; rotate b"
+    ),
 )
