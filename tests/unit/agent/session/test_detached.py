@@ -3,7 +3,12 @@
 import pytest
 from msgspec.structs import replace
 
-from strongroom.agent.session.detached import list_targets, loses_files, select_remaining
+from strongroom.agent.session.detached import (
+    find_other_secrets,
+    list_targets,
+    loses_files,
+    select_remaining,
+)
 from strongroom.cluster.protocol import wire
 from tests.unit.agent.session.messages import file, service, template
 
@@ -72,3 +77,9 @@ def test_same_reference_gets_its_new_lease_and_another_the_shortest(before_s, ne
 def test_unchanged_insert_is_not_copied():
     earlier = service(template(1), DB)
     assert select_remaining(earlier, earlier).files[0].template[0] is earlier.files[0].template[0]
+
+
+def test_other_secrets_are_found_with_their_rendered_files():
+    earlier = service(DB, API, template(1), CONFIG)
+    assert find_other_secrets(earlier, {"api"}) == {"db", "conf"}
+    assert find_other_secrets(earlier, {"db"}) == {"api"}

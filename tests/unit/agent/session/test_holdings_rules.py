@@ -181,3 +181,15 @@ def test_failed_update_retains_the_lease_of_a_swapped_file_but_not_of_a_detached
 def test_service_that_retains_nothing_stays_as_it_was_sent():
     sent = {"id": service(fault="too large", withheld=(API,))}
     assert AssignmentState(None, [service(DB, API)]).with_retained(sent) == sent
+
+
+@pytest.mark.parametrize(
+    ("sent", "resumes"),
+    [(service(DB), False), (service(fault="damaged"), False), (service(DB, API), True)],
+)
+def test_only_a_changed_assignment_resumes_a_failed_service(sent, resumes):
+    state = AssignmentState(None, [service(DB)])
+    fail(state, "id")
+    state.resume_changed({})
+    state.resume_changed({"id": sent})
+    assert (list_suspended(state) == {}) == resumes
