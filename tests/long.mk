@@ -18,7 +18,7 @@ part-training: test-tools ## Every exercise, scenario and page of the lab, and t
 part-other-software: test-tools ## `setup` on machines with systemd, and the recipes for nginx, gunicorn, Java and npm
 	@$(LONG_TESTS) $(PARALLEL) tests/systems/other_software
 
-part-applications: test-tools ## WordPress, Gitea, Redmine and Prosody through rotations, a killed manager and a restarted agent
+part-applications: test-tools ## WordPress, Gitea, Redmine and Prosody through rotations, a killed manager and a restarted agent; file watchers
 	@tools/keep_ownership.sh tools/setup_applications.sh
 	@PYTEST_ADDOPTS="--reruns 0 -s" $(LONG_TESTS) tests/systems/applications
 
