@@ -1,4 +1,4 @@
-"""Requests to the manager on this machine over its admin socket, which only root can open."""
+"""Requests to this machine's manager over its admin socket, for root and the manager's user."""
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
