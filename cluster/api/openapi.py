@@ -52,10 +52,7 @@ _LIMITS: Final = {"ge": "minimum", "gt": "exclusiveMinimum", "le": "maximum", "p
 _SERVERS: Final = {
     "join": {"url": "https://localhost:7444", "description": "No client certificate."},
     "metrics": {"url": "http://localhost", "description": "The address in `metrics_listen`."},
-    "admin": {
-        "url": "http://localhost",
-        "description": "The admin socket, for root and the manager's user.",
-    },
+    "admin": {"url": "http://localhost", "description": "The admin socket, for root only."},
 }
 _DESCRIPTION: Final = (
     "Unless an operation names another server, it is served on port 7443 and requires a client "
