@@ -166,10 +166,12 @@ class Session:
         """The number of files removed at the end of their lease and not restored yet."""
         return len(self._wiped)
 
-    @property
-    def lapsed_targets(self) -> frozenset[tuple[str, str]]:
-        """Those files, as pairs of service id and target."""
-        return self._wiped
+    def list_left_out(self) -> LapsedFiles:
+        """Return the assigned files that an Apply leaves out, because their lease has ended."""
+        return {
+            i: tuple(file for file in self.assigned[i].files if (i, file.target) in self._wiped)
+            for i in self.assigned.keys() & {service_id for service_id, _ in self._wiped}
+        }
 
     def list_lapsed(self) -> LapsedFiles:
         """Return the lapsed files that the agent's next process must still report."""

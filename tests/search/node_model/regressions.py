@@ -1,6 +1,7 @@
 """The steps with which `make node-model` has shown a fault. A short search could miss them."""
 
 _LEASED = "create web + attach web y b 30s"
+_RENDERED = "create web + attach web y b none + attach web x a none + template web env x"
 _LATE_VOLUME = f"{_LEASED}; fill web-volume pages 0; swap web y c; wait 55"
 
 STORIES = (
@@ -47,6 +48,10 @@ STORIES = (
         "create web certificate + attach web x a + attach web y b 30s; rotate a;"
         " hold web tls.key write-lease; swap web y c"
     ),
+    # A swapped secret was assigned again, with a lease that did not reach its old file.
+    f"{_RENDERED}; disconnect; swap web y e none; attach web z b 30s; wait 61; connect",
+    f"{_RENDERED}; disconnect; swap web y e none; spoil a + attach web z b 30s; wait 61; connect",
+    f"{_RENDERED}; swap web y e none; spoil a + attach web z b 30s; disconnect; wait 31",
     # A repaired template waited for the next retry, because its text was not sent again.
     (
         f"{_LEASED}; spoil b;"

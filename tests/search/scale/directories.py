@@ -8,7 +8,6 @@ which is proven once. All else is the agent's own code: plans, generations, swap
 import os
 import shutil
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from collections.abc import Set as AbstractSet
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -19,6 +18,7 @@ from strongroom.agent.mounts.file_sets import read_manifest
 from strongroom.agent.mounts.mounts import ServiceMount, _Owner, _require_not_insecure
 from strongroom.agent.mounts.proof import MountProof, prove
 from strongroom.agent.mounts.table import MountTable, Outcome
+from strongroom.agent.session.lapsed import LapsedFiles
 from strongroom.cluster.pki.node_envelope import NodeKeys, SealedValue
 from strongroom.cluster.protocol.wire import ServiceAssignment, VersionKey
 
@@ -102,7 +102,7 @@ class DirectoryTable(MountTable):
         desired: Iterable[ServiceAssignment],
         values: Mapping[VersionKey, SealedValue],
         keys: NodeKeys,
-        lapsed: AbstractSet[tuple[str, str]] = frozenset(),
+        lapsed: LapsedFiles | None = None,
     ) -> Outcome:
         outcome = super().apply(desired, values, keys, lapsed)
         self._written()
