@@ -52,6 +52,10 @@ STORIES = (
     f"{_RENDERED}; disconnect; swap web y e none; attach web z b 30s; wait 61; connect",
     f"{_RENDERED}; disconnect; swap web y e none; spoil a + attach web z b 30s; wait 61; connect",
     f"{_RENDERED}; swap web y e none; spoil a + attach web z b 30s; disconnect; wait 31",
+    (
+        "create web + attach web y b default; swap web y d none; swap web y b none;"
+        " attach web x d 30s; die 27 + suspend 61; start"
+    ),
     # A repaired template waited for the next retry, because its text was not sent again.
     (
         f"{_LEASED}; spoil b;"
