@@ -52,6 +52,8 @@ class Model:
     """Until when each old file must stay."""
     leases: dict[tuple[str, str], set[float]] = field(default_factory=dict)
     """By reference. There are several if it is open which of them counts."""
+    swapped_leases: dict[tuple[str, str], set[float]] = field(default_factory=dict)
+    """Those that each reference had when it was swapped out."""
     ended: dict[File, str] = field(default_factory=dict)
     """Why a file is no longer allowed."""
 
@@ -86,6 +88,7 @@ class Model:
             elif any(p.source in detached and not _is_continued(p, files) for p in file.parts):
                 self._end(file, "detached")
         self.assigned = files
+        self._offer_swapped_leases(unless=files)
         self._offer_leases(files)
         for file in files:
             for (source, target), leases in self.leases.items():
@@ -98,6 +101,7 @@ class Model:
         files = [file for file in self.assigned if not self.must_lapse(file, silence_s)]
         old = [file for file in self.current() if file not in files]
         certain = [f for f in old if f.target in self.owed and self.current(f.target) == [f]]
+        self.swapped_leases |= {file.reference: set(self.leases[file.reference]) for file in old}
         self.replaced |= dict.fromkeys(certain, now_s + MINUTE_S)
         self.allowed |= dict.fromkeys(old, now_s + MINUTE_S) | dict.fromkeys(files, inf)
         self.owed = {file.target for file in files}
@@ -118,6 +122,7 @@ class Model:
     def restart(self, now_s: float) -> None:
         """A new agent counts each minute anew."""
         self.allowed = {file: max(end_s, now_s + MINUTE_S) for file, end_s in self.allowed.items()}
+        self._offer_swapped_leases(unless=self.current())
 
     def pass_time(self, now_s: float, silence_s: float) -> None:
         """What has expired is no longer owed. With a lease, all old files may go."""
@@ -142,6 +147,13 @@ class Model:
             for (source, target), leases in self.leases.items():
                 if source == file.source or (target == file.target and file.lease_s < max(leases)):
                     leases.add(file.lease_s)
+
+    def _offer_swapped_leases(self, unless: Collection[File]) -> None:
+        """A swapped secret's lease under another name counts only while `unless` has that name."""
+        sources = {file.source for file in unless}
+        for reference in self.swapped_leases.keys() - {file.reference for file in self.current()}:
+            if reference[0] not in sources:
+                self.leases[reference] |= self.swapped_leases[reference]
 
     def _release_unassigned(self, files: Collection[File]) -> None:
         names = {(file.service_id, file.target) for file in files}
