@@ -47,7 +47,8 @@ def erase_detached(
         gone = find_detached(earlier, held, service)
         mount.generations.erase(name, gone)
         if earlier is not None:
-            files = select_present(earlier, held - gone).files
+            # Without inserts: each is a file too, whose own lease is more recent.
+            files = (replace(f, template=None) for f in select_present(earlier, held - gone).files)
             remaining |= {(file.secret_id, file.target): (file, name) for file in files}
     return dict(remaining[reference] for reference in remaining.keys() - references)
 

@@ -34,6 +34,10 @@ STORIES = (
     ),
     # An earlier lease ended the minute of a swapped secret.
     "create web + attach web x b 30s; lease web x 90s; swap web x c 90s; disconnect; wait 31",
+    (
+        f"{_LEASED} + template web env y; detach web env; rotate b + lease web y 90s;"
+        " disconnect; wait 31"
+    ),
     # So did the lease of a file that was erased already.
     f"{_LEASED}; swap web y c; wait 55; rotate c; wait 10; disconnect; wait 31",
     # A volume held a swapped secret for longer than the mount, where its lease was known.
