@@ -60,6 +60,11 @@ STORIES = (
         "create web + attach web y b default; swap web y d none; swap web y b none;"
         " attach web x d 30s; die 27 + suspend 61; start"
     ),
+    # After an update that had waited for space, the minute began only with the next tick.
+    (
+        f"{_LEASED} + attach web z d 90s; fill web pages 0; chown web z owner - + chmod web z 0400;"
+        " wait 31; free; wait 20; wait 20; disconnect; wait 31"
+    ),
     # A repaired template waited for the next retry, because its text was not sent again.
     (
         f"{_LEASED}; spoil b;"
