@@ -216,10 +216,14 @@ class AssignmentState:
         self._staged.want_again(version_keys(failed))
 
     def resume_changed(self, services: Mapping[str, wire.ServiceAssignment]) -> None:
-        """End the suspension of failed services whose assignment differs in a new manifest.
+        """End the suspension of the services that are new or different in a manifest.
 
-        Their dropped values then count as missing: the manager may think that they are staged.
+        Values that were dropped after a failure, also of another service, then count as missing:
+        the manager may think that they are staged.
         """
+        if failed := version_keys(service for service, _ in self._failed.values()):
+            changed = (s for i, s in services.items() if s != self.desired.get(i))
+            self._staged.want_again(failed & version_keys(changed) & self._staged.unwanted)
         known = (services[i] for i in services.keys() & self._failed.keys())
         self.resume([s.service_id for s in known if not s.fault and not self._find_failure(s)])
 

@@ -21,7 +21,7 @@ class StagedValues:
         self.dropped: dict[VersionKey, int] = {}
         """The sizes of the values that were dropped to save memory."""
         self._size_bytes = 0
-        self._unwanted: set[VersionKey] = set()
+        self.unwanted: set[VersionKey] = set()
         """Were dropped and not requested again; an older manager sends them all the same."""
         self._leftover: frozenset[VersionKey] = frozenset()
         """Remained after the last Apply."""
@@ -48,13 +48,13 @@ class StagedValues:
         """After an Apply, drop the values of the services that are not tried again soon."""
         for key in self.values.keys() & keys:
             self._drop(key)
-        self._unwanted, self._leftover = set(keys), frozenset(self.values)
+        self.unwanted, self._leftover = set(keys), frozenset(self.values)
 
     def want_again(self, keys: AbstractSet[VersionKey]) -> None:
         """Forget that values were dropped, so that they count as missing and are requested."""
         for key in keys:
             self.dropped.pop(key, None)
-            self._unwanted.discard(key)
+            self.unwanted.discard(key)
 
     def discard(self, keys: Iterable[VersionKey]) -> None:
         """Forget values completely."""
@@ -68,7 +68,7 @@ class StagedValues:
         self.discard((self.values.keys() | self.dropped.keys()) - keys)
 
     def _rank(self, key: VersionKey) -> tuple[bool, bool, int]:
-        return key in self._unwanted, key in self._leftover, self.size_of(key)
+        return key in self.unwanted, key in self._leftover, self.size_of(key)
 
     def _drop(self, key: VersionKey) -> None:
         self.dropped[key] = size = len(self.values.pop(key).sealed)

@@ -65,6 +65,12 @@ STORIES = (
         f"{_LEASED} + attach web z d 90s; fill web pages 0; chown web z owner - + chmod web z 0400;"
         " wait 31; free; wait 20; wait 20; disconnect; wait 31"
     ),
+    # A service waited for a value that was dropped when another service failed.
+    (
+        "create web + attach web x b none; create other;"
+        " attach other y d 90s + attach other z b default; fill other inodes 0; spoil b;"
+        " swap web x c 90s; rotate a c d; detach web x; attach web x d default"
+    ),
     # A repaired template waited for the next retry, because its text was not sent again.
     (
         f"{_LEASED}; spoil b;"
