@@ -193,3 +193,14 @@ def test_only_a_changed_assignment_resumes_a_failed_service(sent, resumes):
     state.resume_changed({})
     state.resume_changed({"id": sent})
     assert (list_suspended(state) == {}) == resumes
+
+
+@pytest.mark.parametrize("others", [{}, {"other": replace(service(DB), service_id="other")}])
+def test_value_that_a_failure_dropped_is_missing_once_another_service_needs_it(others):
+    state = AssignmentState(None, [])
+    stage(state, db=10)
+    accept(state, service(DB))
+    fail(state, "id")
+    manifest = {"id": service(DB), **others}
+    state.resume_changed(manifest)
+    assert state.lacks(manifest.values(), lambda _: True) == bool(others)
