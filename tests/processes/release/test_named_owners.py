@@ -1,0 +1,45 @@
+"""An upgraded agent closes the open directories of 0.6.0, and the manual's steps prepare for it."""
+
+import shlex
+import subprocess
+
+import pytest
+
+from tests.harness.release.releases import NEW, V6, Site, of_release
+from tests.harness.running import empty_cluster, wait_until
+from tests.processes.e2e.how_to_pages import commands_of
+
+pytestmark = pytest.mark.needs_root
+
+OWNER, GROUP, NOBODY = 33, 34, 65_534
+
+
+def test_only_the_accounts_that_were_named_beforehand_keep_their_file():
+    find, name_group = commands_of("upgrade#to-070")
+    with empty_cluster() as cluster:
+        site = Site.found(cluster, NEW, NEW)
+        node = site.add_agent(V6)
+        cluster.create_secret("db", b"value")
+        site.admin.ok("service", "create", "shop", "--secret", "source=db,uid=33,mode=0444")
+        site.admin.ok("service", "create", "closed", "--secret", "db")
+
+        def list_open():
+            command = find.replace("/run/strongroom-agent", str(node.run_dir))
+            return subprocess.check_output(["sh", "-c", command], text=True).split()
+
+        def can_read(account):
+            ids = {"user": account, "group": account, "extra_groups": ()}
+            done = subprocess.run(
+                ["cat", "db"], cwd=node.mount("shop"), capture_output=True, check=False, **ids
+            )
+            return done.stdout == b"value"
+
+        assert list_open() == [str(node.mount("shop"))]
+        site.admin.ok(*shlex.split(name_group)[1:])
+        assert can_read(NOBODY)
+
+        node.stop()
+        of_release(node, NEW)
+        node.start()
+        wait_until(lambda: not list_open(), "the agent has adopted the mount")
+        assert list(filter(can_read, (OWNER, GROUP, NOBODY))) == [OWNER, GROUP]
