@@ -29,6 +29,9 @@ command -v sudo >/dev/null || missing+=(sudo)
 command -v gunicorn >/dev/null || missing+=(gunicorn)
 php -r 'exit((int) !class_exists("mysqli"));' 2>/dev/null || missing+=(php-cli php-mysql)
 [[ -x /usr/sbin/nginx ]] || { missing+=(nginx); services+=(nginx); }
+[[ -x /usr/sbin/haproxy ]] || { missing+=(haproxy); services+=(haproxy); }
+[[ -f /usr/share/java/postgresql.jar ]] || missing+=(libpostgresql-jdbc-java)
+command -v ssss-split >/dev/null || missing+=(ssss)
 [[ -x /usr/sbin/sshd ]] || { missing+=(openssh-server); services+=(ssh); }
 # Its dependency on a web server is met by nginx.
 [[ -d /usr/share/lemonldap-ng/portal ]] || {

@@ -49,6 +49,10 @@ ELSEWHERE: Final = {
         "certificates",
         "strongroom-agent spiffe --files",
     ): "tests/unit/agent/features/spiffe/test_server.py",
+    **{
+        (f"certificates#{place}", ""): "tests/systems/applications/test_mutual_tls.py"
+        for place in ("let-red-talk-only-to-red", "find-a-certificates-node")
+    },
     ("nodes#use-a-trust-token", "strongroom"): "tests/processes/e2e/test_node_return.py",
     ("certificates", "strongroom ca rotate"): "tests/processes/e2e/test_authority_rotation.py",
     ("grow", "sudo strongroom setup --advertise"): "tests/systems/year/test_year.py",

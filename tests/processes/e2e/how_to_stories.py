@@ -56,6 +56,10 @@ def _in_use(site: Site) -> None:
     site["m1"].ok("strongroom service create web --secret db-password")
 
 
+def _certified(site: Site) -> None:
+    site["m1"].ok("strongroom service create red --certificate --replicas 2")
+
+
 def _spiffe(site: Site) -> None:
     secrets(site, "db-password")
     create = "strongroom service create red --secret db-password --certificate"
@@ -104,7 +108,7 @@ def _stolen(site: Site) -> None:
 
 STORIES: Final = {
     "nodes#compromised": Story(_compromised),
-    "certificates#certificates-in-files": Story(lambda site: secrets(site, "db-password")),
+    "certificates#certificates-in-files": Story(_certified),
     "nodes#leases": Story(lambda site: secrets(site, "card-key", "db")),
     "install#back-up": Story(),
     "install#doctor": Story(),
