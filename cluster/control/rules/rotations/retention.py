@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.findings import about, unhealthy, weak
 from strongroom.cluster.control.rules.rotations import revocations
 from strongroom.cluster.control.rules.rotations.rotation import needed_by_rotations
@@ -175,12 +176,12 @@ def expiring_shown(found: Iterable[Expiring]) -> list[ExpiringVersion]:
     ]
 
 
-def findings(shown: Sequence[ExpiringVersion]) -> Iterator[Finding]:
+def findings(view: View, shown: Sequence[ExpiringVersion]) -> Iterator[Finding]:
     """Yield the findings of `status` about the versions in `shown`."""
     for one in shown[:NAMED]:
         name, at = one["secret"], one["expires_at"]
         version, secret = f"version {one['version']} of secret {name}", about("secret", name)
-        step = f"run `strongroom secret rotate {name}`"
+        step = _advise_on_expiry(view, one)
         if one["expired"]:
             yield unhealthy(Code.VERSION_EXPIRED, f"{version} expired at {at}", secret, step=step)
         else:
@@ -188,3 +189,12 @@ def findings(shown: Sequence[ExpiringVersion]) -> Iterator[Finding]:
     if len(shown) > NAMED:
         problem = f"{len(shown) - NAMED} more versions expire within a week or have expired"
         yield weak(Code.VERSION_EXPIRING, problem, about("secret"), see="secret ls")
+
+
+def _advise_on_expiry(view: View, version: ExpiringVersion) -> str:
+    name = version["secret"]
+    stored = view.secret_by_name(name)
+    if stored is None or stored.record.primary.number != version["version"]:
+        return f"it is replaced; see what still uses it: `strongroom secret versions {name}`"
+    # A value that is typed bypasses the hook, so the third party would refuse it.
+    return f"run `strongroom secret rotate {name}{' --generate' if hook_of(stored.record) else ''}`"
