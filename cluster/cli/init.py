@@ -8,13 +8,13 @@ import sys
 from argparse import Namespace
 from collections.abc import Sequence
 from contextlib import nullcontext
-from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, add_admin_socket, add_engine, duration
 from strongroom.cluster.client import admin_socket, credentials
 from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
 from strongroom.cluster.client.enrolment import keep, new_name
 from strongroom.cluster.client.output import say, waiting_for, warn
+from strongroom.cluster.protocol import lifetimes
 from strongroom.cluster.protocol.api import admin as api
 from strongroom.cluster.protocol.errors import ClusterError, Conflict, InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -23,11 +23,6 @@ _EPILOG = """\
 The unlock key unlocks every manager after a start. It is shown or written only once, and the
 cluster does not store it: keep it away from the managers' disks.
 """
-
-NODE_TTL_S: Final = 86_400.0
-SHORT_NODE_TTL_S: Final = 3_600.0
-SERVICE_TTL_S: Final = 3_600.0
-SHORT_SERVICE_TTL_S: Final = 600.0
 
 
 def add_commands(parser: Parser) -> None:
@@ -49,14 +44,14 @@ def add_commands(parser: Parser) -> None:
     parser.add_argument(
         "--node-ttl",
         type=duration,
-        default=NODE_TTL_S,
+        default=lifetimes.NODE_TTL_S,
         metavar="TIME",
         help="lifetime of a node's certificate; nodes renew it automatically (default: 24h)",
     )
     parser.add_argument(
         "--service-ttl",
         type=duration,
-        default=SERVICE_TTL_S,
+        default=lifetimes.SERVICE_TTL_S,
         metavar="TIME",
         help="lifetime of a service's certificate; agents renew it automatically (default: 1h)",
     )
@@ -89,16 +84,8 @@ def _init(args: Namespace) -> int:
             "standard output is not a terminal, so the unlock key will not be printed; write it "
             "to a new file with --unlock-key-file FILE"
         )
-    if args.node_ttl < SHORT_NODE_TTL_S:
-        warn(
-            "node certificates that last less than an hour can expire during a short outage of "
-            "the managers; nodes must then use their old key to get a new certificate"
-        )
-    if args.service_ttl < SHORT_SERVICE_TTL_S:
-        warn(
-            "service certificates that last less than ten minutes can expire during a short "
-            "outage of the managers; services then refuse each other's connections"
-        )
+    for warning in lifetimes.list_lifetime_warnings(args.node_ttl, args.service_ttl):
+        warn(warning)
     files = ContextFiles(read_settings())
     name = new_name(files, args.context)
     place = (

@@ -166,7 +166,7 @@ class LocalManager:
             trust_domain="strongroom.internal",
             operator=FIRST_OPERATOR,
             csr=make_csr(new_key()),  # unused: the context gets its own, in a repeatable step
-        )
+        ).over(self._choices.lifetimes)
         try:
             admin_socket.send(self._socket, admin.create_cluster(body=body))
         except errors.AlreadyExists:

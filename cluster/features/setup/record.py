@@ -25,6 +25,7 @@ class Record(msgspec.Struct):
 
     unfinished: Goal = ""
     engine: str = ""
+    lifetimes: dict[str, float] = msgspec.field(default_factory=dict)
     unlock: str = ""
     unlock_key_file: str = ""
     docker: bool = False

@@ -7,6 +7,7 @@ import shutil
 import subprocess
 
 import pytest
+from cryptography import x509
 
 from tests.harness.booted import HOME, booted_machines
 from tests.harness.installed import install_wheel
@@ -114,6 +115,7 @@ def test_what_cannot_work_changes_nothing(machine):
         f"{setup} --unlock-key-file old.key": "name a new file",
         f"{setup} --unlock-key-file missing/key": "correct --unlock-key-file",
         f"{setup} --advertise 10.9.9.9": "this machine's address",
+        f"{setup} --service-ttl 8d": "20 seconds to 7 days",
         f"{SETUP} --manager 10.0.0.1": "--token-file",
     }.items():
         assert way_on in refusal(machine, command)
@@ -445,6 +447,25 @@ def test_a_kill_at_every_step_loses_nothing(machine, cuts_power):
     deliver(machine)
     machine.reboot()
     wait_for_file(machine)
+
+
+def test_certificates_get_the_lifetimes_of_an_interrupted_run(machine):
+    setup = f"{SETUP} --unlock person --node-ttl 10d --service-ttl 2d"
+    first_step = re.search(r"^  (.*)", machine.ok(f"{setup} --dry-run"), re.MULTILINE)[1]
+    kill_at(machine, setup, first_step)
+    machine.ok(SETUP)
+    assert "ca update" in machine.ok(f"{setup} 2>&1")
+    machine.ok("strongroom service create web --certificate")
+    service = machine.ok("sudo strongroom-agent exec --service web -- cat /run/secrets/tls.crt")
+    node = machine.ok("sudo cat /var/lib/strongroom-agent/identity.json").replace("\\n", "\n")
+    days = [
+        min(
+            (certificate.not_valid_after_utc - certificate.not_valid_before_utc).days
+            for certificate in x509.load_pem_x509_certificates(text.encode())
+        )
+        for text in (node, service)
+    ]
+    assert days == [10, 2]
 
 
 def test_a_kill_at_every_file_loses_nothing(machine):
