@@ -53,6 +53,7 @@ class ServiceDescription:
     """Each as `KEY=VALUE`."""
     versions: dict[str, str] | None = None
     """By target: a text that changes with the file's content, for `agent.programs.starts`."""
+    has_certificate: bool = False
 
 
 @dataclass(eq=False, repr=False)
@@ -132,6 +133,7 @@ class LocalApi:
                     hidden=(str(self.config.data_dir), str(self.config.mount_root)),
                     logs=service.logs,
                     has_account=bool(service.account),
+                    has_certificate=service.certificate,
                     service_id=service_id,
                     complete=self.table.mount_of(service_id).is_complete
                     and all(map(self.may_serve, service.files)),
