@@ -14,13 +14,15 @@ class AwaitedMember(TypedDict):
 
 
 class AuthorityProgress(TypedDict):
-    """The step of an authority's rotation; if it is null, the other fields are absent."""
+    """The step of an authority's rotation; if it is null, the fields about it are absent. A new
+    root has no steps, but `waits_for_intermediates` until both have been replaced too."""
 
     step: int | None
     steps: NotRequired[int]
     step_ends_at: NotRequired[str | None]
     waits_for_admission: NotRequired[list[str]]
     waiting: NotRequired[list[AwaitedMember]]
+    waits_for_intermediates: NotRequired[bool]
 
 
 class AuthoritySummary(TypedDict):
@@ -69,4 +71,4 @@ def list_anchors() -> AnchorList:
 
 @operation("POST", "/v1/authorities/{role}/rotate")
 def rotate_authority(role: str) -> AuthorityRotation:
-    """Replace the control or workload authority by a new one."""
+    """Replace the control or workload authority by a new one, or the root with both."""

@@ -69,7 +69,8 @@ def control(agent: AgentProcess) -> tuple[bytes, ...]:
 
 
 @pytest.mark.threat("T-94")
-def test_cluster_works_on_while_its_own_authority_is_replaced() -> None:
+@pytest.mark.parametrize("role", ["control", pytest.param("root", marks=pytest.mark.long)])
+def test_cluster_works_on_while_its_own_authority_is_replaced(role: str) -> None:
     """Each request is answered and each secret arrives; the rotation waits for the node that is
     away, and a manager that was killed follows later."""
     with empty_cluster("etcd") as cluster:
@@ -81,10 +82,10 @@ def test_cluster_works_on_while_its_own_authority_is_replaced() -> None:
         shell = admin_shell(cluster)
         before, stolen = control(near), Credential.of_node(near.data_dir)
         away.kill()
-        shell.ok("ca", "rotate", "control", "--detach")
+        shell.ok("ca", "rotate", role, "--yes", "--detach")
         (holder,) = [one for one in cluster.managers if "duty.taken" in one.text()]
         holder.kill()
-        command = shell.start("ca", "rotate", "control")
+        command = shell.start("ca", "rotate", role)
         number = 0
         while command.running:
             number += 1

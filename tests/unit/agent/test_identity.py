@@ -137,7 +137,7 @@ async def test_certificate_for_another_key_or_node_or_cluster_is_refused(
         identity.with_certificate(request.key, other.chain, bundle)
     with pytest.raises(PermissionDenied, match="not from this cluster"):
         identity.with_certificate(request.key, foreign.issue(request.csr), bundle)
-    with pytest.raises(PermissionDenied, match="root"):
+    with pytest.raises(PermissionDenied, match="not from this cluster"):
         identity.with_certificate(
             request.key, foreign.issue(request.csr), foreign.authority.bundle()
         )

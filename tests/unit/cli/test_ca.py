@@ -54,4 +54,4 @@ def test_rotation_need_not_be_followed(run: Run, manager: Canned) -> None:
     manager.on("POST /v1/authorities/workload/rotate", (200, answer))
     assert run("ca", "rotate", "workload", "--detach", "-q").out == f"{NEW}\n"
     assert len(manager.asked) == 1
-    assert run("ca", "rotate", "root").code == 2
+    assert run("ca", "rotate", "engine").code == 2

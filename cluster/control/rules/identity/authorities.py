@@ -40,6 +40,7 @@ from strongroom.cluster.store.view import Stored, View
 
 CONTROL: Final = "control"
 WORKLOAD: Final = "workload"
+INTERMEDIATES: Final = (CONTROL, WORKLOAD)
 STEPS: Final = (AuthorityStep.TRUST, AuthorityStep.SIGN, AuthorityStep.FORGET)
 LONGEST_SETTLE_S: Final = 60.0
 """Agents keep replaced files for as long."""

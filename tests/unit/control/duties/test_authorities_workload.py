@@ -211,8 +211,8 @@ async def test_only_admins_start_it_and_only_for_a_known_role(rotation: Rotation
             await rotation.authorities.rotate(rotation.lab.context(principal), WORKLOAD)
     with pytest.raises(PermissionDenied):
         await rotation.authorities.list(DEPLOYER)
-    with pytest.raises(InvalidRequest, match="only the control and the workload"):
-        await rotation.authorities.rotate(rotation.lab.context(), "root")
+    with pytest.raises(InvalidRequest, match="only the root, control or workload"):
+        await rotation.authorities.rotate(rotation.lab.context(), "engine")
     assert rotation.step() == ""
 
 

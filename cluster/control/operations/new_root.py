@@ -1,0 +1,107 @@
+"""Decides the write that replaces the root CA of a running cluster.
+
+No TLS connection is verified with the root: members trust the control authority, and services the
+workload authority. So no connection notices this write, which
+
+1. creates a root, and deletes the old one with the join tokens that name it;
+2. certifies the keys of both intermediates under the new root;
+3. starts the rotations of both, because their keys were stored beside the old root's.
+
+The rotations are ordinary ones, which a manager of an earlier release can continue. They bring the
+new root to every node. Source: ADR 0020.
+"""
+
+from typing import Final
+
+import msgspec
+
+from strongroom.cluster.control.callers import serial_text
+from strongroom.cluster.control.issuing import get_cluster
+from strongroom.cluster.control.operations.authority_renewal import create_intermediate, recertify
+from strongroom.cluster.control.requests import Decision
+from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.identity import authorities
+from strongroom.cluster.host.system import Clock, Entropy
+from strongroom.cluster.pki.ca import new_root
+from strongroom.cluster.protocol.api.authorities import AuthorityRotation
+from strongroom.cluster.protocol.errors import Conflict
+from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.store.records.cluster import AuthorityRecord
+from strongroom.cluster.store.steps import Create, Remove, Step
+from strongroom.cluster.store.view import View
+
+MAX_TOKENS: Final = 64
+"""So many join tokens fit into the transaction, beside the authorities."""
+_VERSIONS_WITH_FIXED_ROOT: Final = ("0.1.", "0.2.", "0.3.", "0.4.", "0.5.", "0.6.")
+
+
+def replace_root(view: View, clock: Clock, entropy: Entropy) -> Decision[AuthorityRotation]:
+    """Return the write; it is empty while the last replacement is unfinished. Raises Conflict."""
+    (old_root,) = authorities.list_for_role(view, "root")
+    if is_unfinished(view, old_root.record):
+        return Decision((), {"id": old_root.record.id, "role": "root", "started": False})
+    require_format(view, FORMAT_2, "the rotation of an authority")
+    _check_agents(view)
+    trust_domain = get_cluster(view).trust_domain
+    authority = new_root(trust_domain, clock, entropy)
+    certificate, key = authority.to_der()
+    root_id = f"root-{serial_text(authority.certificate.serial_number)}"
+    root = AuthorityRecord(id=root_id, role="root", certificate=certificate, private_key=key)
+    steps: list[Step] = [Remove(old_root), Create(root), *_remove_tokens(view, clock.now_s())]
+    for role in authorities.INTERMEDIATES:
+        if authorities.find_rotation(view, role) is not None:
+            raise Conflict(
+                f"the {role} authority is being replaced; wait for that with `strongroom ca rotate "
+                f"{role}`, and then repeat this command"
+            )
+        (old,) = authorities.list_for_role(view, role)
+        new = create_intermediate(role, root, trust_domain, clock, entropy)
+        new = msgspec.structs.replace(new, id=_derive_id(role, root))
+        _, add_new = authorities.first_steps(old, new, clock.now_s())
+        steps += [Remove(old), Create(recertify(old.record, root, clock, entropy)), add_new]
+    return Decision(steps, {"id": root.id, "role": "root", "started": True})
+
+
+def is_unfinished(view: View, root: AuthorityRecord) -> bool:
+    """Return whether a rotation that began together with this root still runs."""
+    rotations = (authorities.find_rotation(view, role) for role in authorities.INTERMEDIATES)
+    return any(new.record.id == _derive_id(new.record.role, root) for new in rotations if new)
+
+
+def _derive_id(role: str, root: AuthorityRecord) -> str:
+    """Return the id of the intermediate that is created with a root: it has the root's serial.
+
+    That distinguishes its rotation from a later one, in a way that earlier releases preserve.
+    """
+    return role + root.id.removeprefix("root")
+
+
+def _check_agents(view: View) -> None:
+    """Raise Conflict if an agent may refuse every certificate under a new root."""
+    outdated = []
+    for node in view.nodes.values():
+        status = view.node_statuses.get(node.record.id)
+        version = "" if status is None else status.record.agent_version
+        follows_root = version and not version.startswith(_VERSIONS_WITH_FIXED_ROOT)
+        if node.record.revoked_at is None and not follows_root:
+            outdated.append(f"{node.record.name} ({version or 'never connected'})")
+    if outdated:
+        raise Conflict(
+            "only agents of 0.7.0 or later accept a new root; upgrade and start those of these "
+            f"nodes, or run `strongroom node rm NAME`: {', '.join(sorted(outdated))}"
+        )
+
+
+def _remove_tokens(view: View, now_s: float) -> list[Step]:
+    """Return the steps that delete the valid tokens. Used ones stay: they show who enrolled."""
+    steps: list[Step] = [
+        Remove(token)
+        for token in view.join_tokens.values()
+        if token.record.uses_left and now_s < token.record.expires_at
+    ]
+    if len(steps) > MAX_TOKENS:
+        raise Conflict(
+            f"a new root ends all {len(steps)} tokens, but can delete only {MAX_TOKENS}; first "
+            "remove the others with `strongroom token rm ID`"
+        )
+    return steps
