@@ -16,7 +16,7 @@ from strongroom.cluster.control.operations.signing_keys import keys_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.formats import require_format
-from strongroom.cluster.control.rules.signing.impact import preview_withdrawal
+from strongroom.cluster.control.rules.signing.impact import find_other_digests, preview_withdrawal
 from strongroom.cluster.control.rules.signing.signatures import (
     derive_id,
     operator_name,
@@ -190,13 +190,17 @@ class ImageSignatures:
             whose = "" if principal.role is Role.ADMIN else " of yours"
             raise errors.NotFound(f"no such signature{whose} counts; see `strongroom image ls`")
         digests = {digest for one in chosen.values() for digest in one.digests}
+        digests.update(selection.digests)
+        digests.update(find_other_digests(view, principal, digests))
         others = [
             s for s in counting if s.counts and s.id not in chosen and digests & set(s.digests)
         ]
         teams = visible_teams(view, principal, with_designated=True)
+        remaining = _visible_responses(view, principal, others, teams)
         return {
             "signatures": _visible_responses(view, principal, list(chosen.values()), teams),
-            "remaining": _visible_responses(view, principal, others, teams),
+            "remaining": remaining,
+            "has_unlisted": len(counting) > len(chosen) + len(remaining),
             **preview_withdrawal(view, principal, chosen.keys()),
         }
 

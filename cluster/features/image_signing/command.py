@@ -20,11 +20,15 @@ from strongroom.cluster.client.output import (
 )
 from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.api.checked import present
-from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.errors import InvalidRequest, NotFound
 from strongroom.cluster.protocol.image_digests import digest_of
 
 WITHDRAWALS_PER_REQUEST: Final = 50
 _IMAGE_HELP: Final = "the name of a local Docker image, or [NAME@]sha256:HEX"
+_CANNOT_TELL: Final = (
+    "cannot tell whether a further signature admits the image by another digest, such as that of "
+    "another build; look for its name in `strongroom image ls`"
+)
 _COLUMNS: Columns[api.Signature] = (
     ("ID", lambda signature: signature.get("id")),
     ("NAMES", lambda signature: signature.get("names")),
@@ -51,7 +55,9 @@ def add_commands(parser: Parser) -> None:
         "sign",
         help="sign an image with an SSH key, on behalf of your teams",
         description="Given an image name, signs the local image's id and all its repository "
-        "digests, as `docker` reports them. Given a digest, signs that digest and "
+        "digests, as `docker` reports them. On the containerd image store of Docker 28.1 or "
+        "later, also signs its manifest for this machine's platform, so that an unchanged "
+        "rebuild stays signed. Given a digest, signs only that digest and "
         "does not need Docker. `ssh-keygen` creates the signature and asks for the "
         "key's passphrase. Register the key first with `strongroom operator "
         "signing-key add`.",
@@ -101,7 +107,8 @@ def add_commands(parser: Parser) -> None:
         description="Shows the signatures and the affected containers, then asks for "
         "confirmation. Signers can withdraw their own signatures; admins can withdraw "
         "any. A signature is withdrawn only if it matches all the filters that you "
-        "give.",
+        "give. An image has several digests, so other signatures may still admit it: the "
+        "command names them, or says that it cannot tell.",
     )
     withdraw.add_argument("image", metavar="IMAGE", nargs="?", help=_IMAGE_HELP)
     withdraw.add_repeatable("--id", help="a signature's id from `image ls`; repeatable")
@@ -221,7 +228,12 @@ def _withdraw(args: Namespace) -> int:
     selection = api.SignatureSelection(
         digests=digests, ids=args.id, signer=args.signer or "", key=args.key or ""
     )
-    preview = connection.send(api.preview_withdrawal(body=selection))
+    try:
+        preview = connection.send(api.preview_withdrawal(body=selection))
+    except NotFound:
+        if args.image:
+            warn(_CANNOT_TELL)
+        raise
     selected = preview["signatures"]
     lines = [
         *(f"to withdraw: {_describe(one)}" for one in selected),
@@ -229,13 +241,22 @@ def _withdraw(args: Namespace) -> int:
         *(signing_preview.describe_impact(preview) or [signing_preview.NO_IMPACT]),
     ]
     if services := signing_preview.name_services(preview):
-        lines.append(f"services that will refuse to start these images: {services}")
+        certainty = "may" if preview["remaining"] else "will"
+        lines.append(f"services that {certainty} refuse to start these images: {services}")
     if args.dry_run:
         signing_preview.print_preview(args, preview, lines)
-        return ExitCode.DONE
-    signing_preview.confirm(args, lines, "Withdraw?")
+    else:
+        signing_preview.confirm(args, lines, "Withdraw?")
+        _withdraw_previewed(args, connection, preview)
+    _warn_of_other_signatures(args, preview)
+    return ExitCode.DONE
+
+
+def _withdraw_previewed(
+    args: Namespace, connection: Connection, preview: api.WithdrawalPreview
+) -> None:
     # By id: a signature that was made after the preview stays.
-    ids = [one["id"] for one in selected]
+    ids = [signature["id"] for signature in preview["signatures"]]
     withdrawn: list[api.Signature] = []
     for start in range(0, len(ids), WITHDRAWALS_PER_REQUEST):
         part = api.Withdrawal(ids=ids[start : start + WITHDRAWALS_PER_REQUEST])
@@ -247,7 +268,18 @@ def _withdraw(args: Namespace) -> int:
             )
     if args.format == "json":
         print_json({**preview, "signatures": withdrawn})
-    return ExitCode.DONE
+
+
+def _warn_of_other_signatures(args: Namespace, preview: api.WithdrawalPreview) -> None:
+    # Whoever withdraws only a signer's or a key's signatures wants the others to stay.
+    if preview["remaining"] and not (args.signer or args.key):
+        flags = " ".join(f"--id {signature['id']}" for signature in preview["remaining"])
+        warn(
+            "the image stays signed, so its containers may keep their files; to end that, run "
+            f"`strongroom image withdraw {flags}` as the signer or an admin"
+        )
+    if preview.get("has_unlisted", True):
+        warn(_CANNOT_TELL)
 
 
 def _describe(signature: api.Signature) -> str:

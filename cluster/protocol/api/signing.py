@@ -75,7 +75,7 @@ class Withdrawal(Body):
 
 
 class ImageCheck(Body):
-    """The id and repository digests of one image, and the service that is to admit it."""
+    """The digests of one image, and the service that is to admit it."""
 
     digests: Sequence[str]
     service: str | None = None
@@ -132,10 +132,12 @@ class Impact(TypedDict):
 
 
 class WithdrawalPreview(Impact):
-    """The selected signatures, other signatures of the same digests, and the impact."""
+    """The selected signatures, other signatures of the same images, and the impact. With
+    `has_unlisted` there are further signatures, which may cover these images by other digests."""
 
     signatures: list[Signature]
     remaining: list[Signature]
+    has_unlisted: NotRequired[bool]
 
 
 class Admission(TypedDict):

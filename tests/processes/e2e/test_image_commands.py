@@ -6,6 +6,7 @@ tests/systems/containers/test_signed_images_page.py types the commands that need
 import json
 import os
 import pty
+import re
 import subprocess
 from pathlib import Path
 
@@ -19,6 +20,13 @@ from tests.processes.e2e.how_to_pages import commands_of
 
 COSIGN = Path(__file__).parents[3] / ".tools/cosign/bin/cosign"
 RITA = ("--context", "rita")
+DOCKER = """#!/bin/sh
+case $* in
+*--platform=linux/arm/v7*) [ -n "$MANIFEST" ] && echo "$MANIFEST" ;;
+*) echo '[{"Id": "'"$INDEX"'", "Os": "linux", "Architecture": "arm", "Variant": "v7",
+    "Descriptor": {"mediaType": "application/vnd.oci.image.index.v1+json"}}]' ;;
+esac
+"""
 
 
 @pytest.fixture(scope="module")
@@ -82,6 +90,30 @@ def test_a_signature_counts_until_its_withdrawal_is_confirmed(shell):
     assert answer_on_terminal(shell, b"y", "image", "withdraw", image) == 0
     assert (is_admitted(shell, image), is_admitted(shell, other)) == (False, True)
     assert shell.json("image", "ls", image, "--withdrawn")[0]["withdrawn_by"] == "admin"
+
+
+def test_a_rebuild_stays_signed_until_the_advice_of_a_withdrawal_is_followed(shell, tmp_path):
+    """tests/systems/new_docker has the real engine."""
+    (tmp_path / "docker").write_text(DOCKER)
+    (tmp_path / "docker").chmod(0o755)
+
+    def after_build(index, manifest):
+        path = f"{tmp_path}:{shell.env['PATH']}"
+        variables = {"PATH": path, "INDEX": digest(index), "MANIFEST": manifest}
+        return CommandLine(shell.home, shell.env | variables)
+
+    sign = (*RITA, "image", "sign", "built", "--ssh-key", "release-key")
+    assert "Docker 28.1" in after_build("0", "").run(*sign).stderr
+    first, second, third = (after_build(index, digest("manifest")) for index in "123")
+    assert first.run(*sign).stderr == second.run(*sign).stderr == ""
+    unsigned = shell.run("image", "withdraw", digest("3"), "--yes")
+    assert (unsigned.code, "cannot tell" in unsigned.stderr) == (1, True)
+    warnings = shell.run("image", "withdraw", digest("2"), "--yes").stderr
+    assert "cannot tell" in warnings
+    assert is_admitted(third, "built")
+    (advice,) = re.findall(r"`strongroom (image withdraw .*?)`", warnings)
+    shell.ok(*advice.split(), "--yes")
+    assert not is_admitted(third, "built")
 
 
 def test_a_key_with_a_passphrase_signs_through_ssh_agent_and_outlives_its_removal(shell):

@@ -12,6 +12,7 @@ from strongroom.cluster.protocol.errors import IntegrityError, PermissionDenied
 from strongroom.cluster.protocol.wire import ContainerImage, SigningPolicy, TeamSignatures
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import NodeState, name_id
+from tests.harness.signing import digest
 from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
 from tests.unit.dispatcher.deliveries import issue, next_change
 from tests.unit.dispatcher.signing_lab import NEW, OLD, RED, SigningLab
@@ -151,17 +152,41 @@ async def test_session_from_before_the_upgrade_keeps_its_task(lab, signing):
         assert lab.view.node_statuses[signing.node_id].record.checks_images is True
 
 
-async def test_previews_name_the_containers_that_lose_their_files(lab, signing):
-    await signing.sign("rita", OLD)
+async def report_volume(lab, signing, use):
     async with signing.talk() as talk:
         snapshot = await talk.link.next(wire.Snapshot)
         await talk.carry_out(snapshot)
-        images = (ContainerImage("old", (OLD,)), ContainerImage("new", (NEW,)))
-        use = wire.VolumeUse("data", ("old", "new", "unknown"), images=images)
         talk.link.say(wire.VolumeReport(snapshot.services[0].service_id, (use,)))
         await talk.heard()
         while not lab.services.tasks(ADMIN, "db")[0]["volumes"]:
             await talk.heard()
+
+
+@pytest.mark.threat("T-123")
+async def test_withdrawal_names_a_signature_of_another_digest_or_admits_doubt(lab, signing):
+    manifest = digest("manifest")
+    earlier = await signing.sign("rita", OLD)
+    rebuilt = await signing.sign("rita", NEW, manifest)
+
+    def list_remaining(principal, *digests, ids=()):
+        selection = SignatureSelection(digests=digests, ids=ids)
+        preview = signing.signatures.preview(principal, selection)
+        return [signature["id"] for signature in preview["remaining"]], preview["has_unlisted"]
+
+    assert list_remaining(ADMIN, NEW) == ([], True)
+    assert list_remaining(ADMIN, OLD, manifest, ids=[rebuilt["id"]]) == ([earlier["id"]], False)
+    images = (ContainerImage("old", (OLD, manifest)),)
+    await report_volume(lab, signing, wire.VolumeUse("data", ("old",), images=images))
+    assert list_remaining(ADMIN, NEW) == ([earlier["id"]], False)
+    assert list_remaining(ADMIN, OLD) == ([rebuilt["id"]], False)
+    assert list_remaining(signing.who("rita"), NEW) == ([], True), "she may not view the service"
+
+
+async def test_previews_name_the_containers_that_lose_their_files(lab, signing):
+    await signing.sign("rita", OLD)
+    images = (ContainerImage("old", (OLD,)), ContainerImage("new", (NEW,)))
+    use = wire.VolumeUse("data", ("old", "new", "unknown"), images=images)
+    await report_volume(lab, signing, use)
 
     def losers(preview):
         (service,) = preview["services"]

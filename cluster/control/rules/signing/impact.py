@@ -49,6 +49,25 @@ def preview_withdrawal(view: View, principal: Principal, ids: Collection[str]) -
     return {"services": services, "hidden_services": len(affected) - len(visible)}
 
 
+def find_other_digests(view: View, principal: Principal, digests: set[str]) -> set[str]:
+    """Return all digests of the running images that have one of `digests`.
+
+    Only nodes know which digests belong to one image. Services out of the caller's reach are left
+    out, because a digest finds the signatures of other teams.
+    """
+    found: set[str] = set()
+    for service in view.services.intact():
+        if not in_reach(principal, service.record.spec.labels):
+            continue
+        for task in _tasks(view, service.record):
+            status = view.task_statuses.get_intact(task.id)
+            for volume in status.record.volumes if status is not None else ():
+                for image_digests in volume.images.values():
+                    if not digests.isdisjoint(image_digests):
+                        found.update(image_digests)
+    return found
+
+
 def preview_policy(view: View, policy: SigningPolicyRecord, added: set[str]) -> api.Impact:
     """Return, for an admin, the services that need signatures of the `added` teams."""
     signed = {t: set(signing.team_signatures(t, view.signatures_of_team(t)).signed) for t in added}

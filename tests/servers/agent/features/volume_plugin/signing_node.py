@@ -38,6 +38,8 @@ class Node:
         self.containers: dict[str, str] = {}
         """Image ids by container name; all name the volume."""
         self.repository_digests: dict[str, list[str]] = {}
+        self.manifests: dict[str, str] = {}
+        """By container name, as on the containerd store."""
         self.responds = True
         self.path = Path()
 
@@ -47,13 +49,18 @@ class Node:
         if target.path == "/containers/json" and parse_qs(target.query)["all"] == ["1"]:
             status, body = 200, [
                 {"Id": digest(name)[7:], "Names": [f"/{name}"], "ImageID": image}
+                | self._describe_manifest(name)
                 for name, image in self.containers.items()
             ]  # fmt: skip
-        elif (image := target.path.split("/")[2]) in self.repository_digests:
+        elif (image := target.path.split("/")[-2]) in self.repository_digests:
             status, body = 200, {"Id": image, "RepoDigests": self.repository_digests[image]}
         if self.responds:
             writer.write(f"HTTP/1.1 {status} \r\n\r\n{json.dumps(body)}".encode())
         writer.close()
+
+    def _describe_manifest(self, name: str) -> dict:
+        manifest = self.manifests.get(name)
+        return {"ImageManifestDescriptor": {"digest": manifest}} if manifest else {}
 
     def store(self, *teams, files=(("a", 1),), **changes) -> None:
         """Change the service at the manager; without teams it has no policy."""

@@ -14,6 +14,7 @@ from strongroom.agent.workload.local_api import LocalApi
 from strongroom.cluster.protocol import wire
 from tests.harness.node import PYTHON, finished, start_agent_command
 from tests.harness.running_agent import running, until
+from tests.harness.signing import digest
 from tests.servers.agent.features.volume_plugin.engine import call
 from tests.servers.agent.features.volume_plugin.signing_node import (
     A_1,
@@ -35,6 +36,7 @@ __all__ = ["config", "node"]  # fixtures
 pytestmark = pytest.mark.needs_root
 
 VOLUMES_ONLY = "only containers of signed images get its files"
+AMD64, ARM64 = digest("amd64"), digest("arm64")
 
 
 async def _admit_all(_gate, _volume) -> str:
@@ -70,6 +72,34 @@ async def test_each_team_signs_one_of_the_images_digests(node: Node) -> None:
         node.repository_digests[GOOD] = []  # the tag has moved on
         assert await node.start("web", GOOD) == ""
         await node.assign(team(withdrawn=(PUSHED,)), team(GOOD, name="security"))
+        assert node.values() == set()
+
+
+@pytest.mark.threat("T-117")
+async def test_manifest_covers_its_rebuilds_and_an_index_its_platforms(node: Node) -> None:
+    node.store(team(GOOD, AMD64))
+    node.manifests = {"first": AMD64, "first-arm": ARM64, "again": AMD64, "again-arm": ARM64}
+    async with node.agent():
+        assert await node.start("first", GOOD) == await node.start("first-arm", GOOD) == ""
+        assert await node.start("again", OTHER) == ""
+        assert "container again-arm is not signed" in await node.start("again-arm", OTHER)
+        # It shares its id with an admitted container, but has never seen the volume.
+        await node.assign(team(GOOD, AMD64), files=[("a", 2)])
+        assert (node.path / "a").read_bytes() == A_2
+        await node.assign(team(GOOD, withdrawn=(AMD64,)))
+        assert node.values() == set()
+
+
+@pytest.mark.parametrize(("before", "after"), [({}, {"web": AMD64}), ({"web": AMD64}, {})])
+async def test_withdrawal_wipes_if_only_one_check_knew_the_manifest(node, before, after) -> None:
+    """As after a change to another version of the agent or of Docker."""
+    node.store(team(GOOD))
+    node.manifests = before
+    async with node.agent():
+        assert await node.start("web", GOOD) == ""
+    node.manifests = after
+    async with node.agent():
+        await node.assign(team(withdrawn=(GOOD,)))
         assert node.values() == set()
 
 
