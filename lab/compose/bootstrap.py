@@ -273,8 +273,10 @@ def admit_nodes(cluster: Cluster) -> None:
         before = known.get(node, {})
         if before.get("waits_for_admission"):
             if has_identity(cluster, node):
-                say(f"{node} keeps its files; check `strongroom backup lost`, then admit it:")
-                say(f"  {cluster.compose} exec operator strongroom node admit {node}")
+                say(f"{node} keeps its files, and waits for admission")
+                if not cluster.is_small:  # its script prints these steps
+                    say("check `strongroom backup lost`, then admit it:")
+                    say(f"  {cluster.compose} exec operator strongroom node admit {node}")
                 continue
             cluster.change("strongroom", "node", "rm", "--force", node)
             say(f"{node} of the backup is removed; the agent here takes its place")
@@ -292,7 +294,7 @@ def admit_nodes(cluster: Cluster) -> None:
         if wanted != known_nodes()[node]["labels"]:
             flags = [f"--label-add={key}={value}" for key, value in wanted.items()]
             cluster.change("strongroom", "node", "update", node, *flags)
-        say(f"{node} is ready")
+        say(f"{node} is connected")
 
 
 def hand_token(cluster: Cluster, node: str) -> None:

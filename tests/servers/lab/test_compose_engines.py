@@ -181,3 +181,49 @@ def test_other_system_is_refused_only_without_gnu_programs(clone: Path) -> None:
     (clone.parent / "realpath").unlink()
     is_built, messages = start(clone)
     assert (is_built, "made for Linux" in messages) == (True, True)
+
+
+def resolve_key_mount(clone: Path, directory: str, file: str) -> dict:
+    """Return the unlocker's mount for a remembered choice, which has the same form in 0.6.0."""
+    (clone / SETTINGS / "strongroom.unlock").write_text(f"1000:1000\n{directory}\n{file}\n")
+    mounts = resolve(clone, f"{SMALL_CLUSTER} compose")["services"]["unlocker"]["volumes"]
+    (mount,) = [mount for mount in mounts if mount["type"] == "bind"]
+    return mount
+
+
+@pytest.mark.threat("T-206")
+@pytest.mark.parametrize(
+    ("directory", "file", "source"),
+    [
+        ("/run", "/run/media/ada/Ada's stick: 2/keys/key", "/run/media"),
+        ("/run", "/run/media/sdb1/key", "/run/media"),
+        ("/run", "/run/media/key", "/run"),
+        ("/run", "/run/media2/stick/key", "/run"),
+        ("/run", "/run/user/1000/share/key", "/run"),
+        ("/mnt/a:b", "/mnt/a:b/run/media/usb/key", "/mnt/a:b"),
+    ],
+)
+def test_unlocker_mounts_a_directory_that_it_has_after_a_boot(clone, directory, file, source):
+    mount = resolve_key_mount(clone, directory, file)
+    assert (mount["source"], mount["target"]) == (source, f"/host{source}")
+    assert (mount["read_only"], mount["bind"]["propagation"]) == (True, "rslave")
+    assert mount["bind"].get("create_host_path", False) == (source != directory)
+
+
+@pytest.mark.parametrize(
+    ("words", "is_on_host"),
+    [
+        ("--context rita image sign sha256:ab --ssh-key key", True),
+        ("-q image check --service db shop/db:1", True),
+        ("--context=rita image withdraw --yes db", True),
+        ("image ls db", True),
+        ("image check db@sha256:ab sha256:cd --service db", False),
+        ("image withdraw --signer rita --id 1 --key SHA256:ab --format json", False),
+        ("image add digests.sig", False),
+        ("secret rm image sign db", False),
+    ],
+)
+def test_command_leaves_its_container_only_for_docker_or_ssh_keygen(clone, words, is_on_host):
+    (clone / SMALL_CLUSTER).with_name("run-on-host.sh").write_text('shift; printf %s "$*"')
+    done = enter(clone, f"packaging/small-cluster/strongroom {words}")
+    assert (done.returncode, done.stdout) == (0, words if is_on_host else "")

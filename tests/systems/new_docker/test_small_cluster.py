@@ -1,0 +1,148 @@
+"""The small cluster as on a new desktop: the containerd store, BuildKit, and a stick in /run/media.
+
+The tests share one cluster, and run in their order.
+"""
+
+import os
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.harness.containers.example import (
+    CLUSTER,
+    HERE,
+    HOME,
+    LAB,
+    READER,
+    ROOT,
+    SMALL_CLUSTER,
+    container,
+    end,
+    enter,
+    ok,
+    prepare,
+    typed,
+    wait_until,
+)
+from tests.harness.containers.machine import Machine
+
+CONTAINERD_STORE = ROOT / "etc/containerd-store"
+STICK = "/run/media/ada/stick"
+KEY = f"{STICK}/unlock.key"
+START = f"small-cluster start --key {KEY}"
+BUILD = "printf 'FROM %s\\nLABEL app=shop' $BASE_IMAGE | docker build -q -t postgres:17 -"
+
+
+def type_in(*commands):
+    """Return all that commands print in the reader's home."""
+    scripts = (LAB / SMALL_CLUSTER).relative_to(ROOT)
+    first = f"PATH=/{scripts}:$PATH; unset DOCKER_BUILDKIT COMPOSE_DOCKER_CLI_BUILD; exec 2>&1"
+    return ok("\n".join([first, *commands]), directory=HERE)
+
+
+def plug_in():
+    content = Path(os.environ["STRONGROOM_MEMORY"]) / "desktop-stick"
+    ok(f"install -d -o {READER} {content} {STICK}; mount --bind {content} {STICK}", as_root=True)
+
+
+def read_state():
+    status = f"docker exec {container('m1', CLUSTER)} strongroom status --admin-socket --quiet"
+    return enter(status).stdout.strip()
+
+
+def has_secret():
+    return enter("docker exec shop cat /run/secrets/db-password").stdout == "value"
+
+
+@pytest.fixture(scope="module", autouse=True)
+def cluster():
+    machine = Machine()
+    machine.ok(f"docker save -o /srv/base.tar {os.environ['BASE_IMAGE']}")
+    CONTAINERD_STORE.touch()
+    machine.remove()
+    assert "io.containerd.snapshotter" in machine.ok("docker info")
+    machine.ok("docker load -i /srv/base.tar; rm /srv/base.tar")
+    prepare()
+    # ssh-keygen needs an account. Only the engine's machine sees this mount.
+    account = f"ada:x:{READER}:{READER}::{HOME}:/bin/sh\n"
+    (HERE / "passwd").write_text(Path("/etc/passwd").read_text() + account)
+    machine.ok(f"mount --bind {HOME}/passwd /etc/passwd")
+    plug_in()
+    type_in(f"{START} --own-project --unlock file")
+    yield
+    machine.ok("umount /etc/passwd")
+    CONTAINERD_STORE.unlink()
+    end()
+
+
+@pytest.mark.parametrize("flags", ["", "--unlock file"])
+def test_unchanged_start_recreates_nothing(flags):
+    before = type_in("docker ps --all --format '{{.Names}} {{.ID}}'")
+    printed = type_in(f"{START} {flags}")
+    assert type_in("docker ps --all --format '{{.Names}} {{.ID}}'") == before, printed
+    assert ("small-cluster: ready" in printed, "sees all of" in printed) == (True, False)
+
+
+def test_script_signs_checks_and_withdraws():
+    type_in(
+        BUILD,
+        "printf value | strongroom secret create db-password -",
+        "strongroom service create db --secret db-password --label app=shop",
+    )
+    signers = typed("signed-images#name-the-signers")
+    type_in(*signers[:3], "strongroom context use rita --manager 127.0.0.1:7443", *signers[3:])
+    type_in(
+        *typed("signed-images#sign-then-require-it"),
+        BUILD,
+        "strongroom image check postgres:17 --service db",
+        "docker volume create --driver strongroom db",
+        "docker run -d --name shop --network none -v db:/run/secrets postgres:17 sleep infinity",
+    )
+    assert has_secret()
+    type_in("strongroom image withdraw postgres:17 --yes")
+    wait_until(lambda: not has_secret(), "the wipe")
+    type_in(*typed("signed-images#without-docker-or-ssh-keygen"))
+    wait_until(has_secret, "the files return")
+    type_in("docker rm -f shop")
+
+
+@pytest.mark.threat("T-206")
+def test_late_stick_unlocks_and_the_unlocker_sees_nothing_else_of_run():
+    Machine().power_cut()
+    wait_until(lambda: read_state() == "locked", "the manager is back")
+    wait_until(lambda: container("unlocker", CLUSTER), "the unlocker is back")
+    seen = ok(f"docker exec {container('unlocker', CLUSTER)} find /host")
+    assert seen.split() == ["/host", "/host/run", "/host/run/media"]
+    plug_in()
+    wait_until(lambda: read_state() == "serving", "the manager unlocks itself")
+
+
+def test_restore_is_not_ready_until_its_step_is_taken():
+    type_in("strongroom backup create /mnt/backups")
+    for command in (f"small-cluster restore --key {KEY} --replace /mnt/backups/*", START):
+        printed = type_in(command)
+        (admit,) = re.findall(r"strongroom node admit.*", printed)
+        assert not re.search(r"\bready\b", printed), printed
+    wait_until(lambda: enter(admit).returncode == 0, "the node calls")
+    assert "small-cluster: ready" in type_in(START)
+
+
+def test_replaced_key_in_the_same_file_is_a_change():
+    status = "strongroom status --format json || true"
+    type_in(f"strongroom key unlock rotate first --output {KEY}.new", f"mv {KEY}.new {KEY}")
+    assert "unlock_key_invalid" in type_in(status)
+    assert "unlock_key_invalid" not in type_in(f"{START} --unlock file", status)
+
+
+def test_key_elsewhere_in_run_gets_a_warning_and_still_unlocks():
+    place = f"install -D -o {READER} -m 0600 {KEY} /run/keys/unlock.key"
+    ok(place, as_root=True)
+    printed = type_in("small-cluster start --key /run/keys/unlock.key --unlock file")
+    assert "sees all of /run" in printed
+    Machine().power_cut()
+    wait_until(lambda: read_state() == "locked", "the manager is back")
+    plug_in()
+    ok(place, as_root=True)
+    wait_until(lambda: read_state() == "serving", "the manager unlocks itself")
+    assert "sees all of" not in type_in(f"{START} --unlock file")
