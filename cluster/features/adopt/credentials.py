@@ -285,7 +285,11 @@ def read_compose_secret(resolved: Resolved, key: str) -> str:
     if "environment" in entry:
         content = resolved.inputs.get(str(entry["environment"]), "").encode()
     elif "file" not in entry:
-        raise InvalidRequest("it is external")
+        raise InvalidRequest(
+            "it is external, so its value cannot be read; store it yourself, and replace the entry "
+            "by a volume with `{driver: strongroom, driver_opts: {service: NAME}}` "
+            "(docs/how-to/compose.md#give-your-project-a-secret)"
+        )
     elif not (path := Path(str(entry["file"]))).is_file():
         raise InvalidRequest("its file does not exist")
     else:

@@ -12,7 +12,13 @@ from typing import Final, NamedTuple
 from strongroom.cluster.features.adopt import places
 from strongroom.cluster.features.adopt.credentials import Resolved
 from strongroom.cluster.features.adopt.moves import WORD_FIELDS, Move
-from strongroom.cluster.features.adopt.project import Project, mapping, services_of, walk_texts
+from strongroom.cluster.features.adopt.project import (
+    Project,
+    mapping,
+    sequence,
+    services_of,
+    walk_texts,
+)
 from strongroom.cluster.features.adopt.removal import plan_removal
 from strongroom.cluster.features.imports.dotenv import read_assignments
 from strongroom.cluster.features.imports.patterns import PLACEHOLDER, is_credential_name
@@ -20,6 +26,7 @@ from strongroom.cluster.features.imports.patterns import PLACEHOLDER, is_credent
 _NO_SCRIPT: Final = re.compile(
     r"(?i)\.(?:md|rst|adoc|log|example|sample|dist)$|(?:^|/)(?:node_modules|site-packages)/"
 )
+_HOOKS: Final = ("pre_start", "post_start", "pre_stop")
 _LINES_SHOWN: Final = 10
 _READERS_SHOWN: Final = 40
 
@@ -41,7 +48,8 @@ def find_readers(project: Project, resolved: Resolved, moves: Sequence[Move]) ->
     pattern = re.compile(rf"(?<!\w)(?:{'|'.join(map(re.escape, names))})(?!\w)")
     own = (*project.files, project.override, *places.variable_files(project, resolved))
     skipped = {path.resolve() for path in own}
-    readers = list(_search_fields(resolved, pattern))
+    fields = (*_search_fields(resolved, pattern), *_find_hooks(resolved, moves))
+    readers = list({reader.where: reader for reader in fields}.values())
     for found in places.read_files(project, ()):
         if isinstance(found, places.Place):
             continue  # `find_places` reports what was not searched
@@ -65,9 +73,10 @@ def list_reader_lines(readers: Sequence[Reader]) -> list[str]:
     if more := readers[_READERS_SHOWN:]:
         lines.append(f"{len(more)} more files; --json lists them")
     advice = (
-        "check each: a script gets no value by `exec` after the move, or from your files after "
-        "--remove-originals; one that a container's own command starts, or that uses with-secrets, "
-        "needs no change; see docs/how-to/adopt.md#run-a-command-with-the-variables"
+        "check each: a script gets no value by `exec` or as a compose hook after the move, or "
+        "from your files after --remove-originals; put `sh /run/secrets/with-secrets` before it, "
+        "unless a container's own command starts it; see "
+        "docs/how-to/adopt.md#run-a-command-with-the-variables"
     )
     return [*lines, advice] if readers else []
 
@@ -103,6 +112,18 @@ def _find_names(project: Project, resolved: Resolved, moves: Sequence[Move]) -> 
 def _name_in_scripts(project: Project, path: Path) -> str:
     """A name such as `db` needs its directory to be told from other words."""
     return path.name if re.search(r"[._-]", path.name) else project.display_path(path)
+
+
+def _find_hooks(resolved: Resolved, moves: Sequence[Move]) -> Iterator[Reader]:
+    """Yield the commands that compose runs past the wrapper; they can read any moved variable."""
+    for move in moves:
+        service = mapping(resolved.configuration, "services", move.service)
+        hooks = [field for field in _HOOKS if service.get(field)]
+        watches = sequence(mapping(service, "develop").get("watch"))
+        if any(mapping(watch, "exec").get("command") for watch in watches):
+            hooks.append("develop")
+        if names := tuple(sorted(variable.name for variable in move.variables)):
+            yield from (Reader(f"`{field}` of service {move.service}", names) for field in hooks)
 
 
 def _search_fields(resolved: Resolved, pattern: re.Pattern[str]) -> Iterator[Reader]:

@@ -636,6 +636,17 @@ secrets: {key: {file: tls.key}}
     assert find_readers(shop.project, resolve_project(shop.project), moves) == expected
 
 
+@pytest.mark.parametrize("field", ["pre_start", "post_start", "pre_stop", "develop"])
+def test_a_hook_is_listed_although_its_text_names_no_variable(tmp_path, field):
+    compose = "services: {web: {image: app, environment: {API_TOKEN: of-web}}, other: {image: app}}"
+    shop = Adopted(tmp_path, {"compose.yaml": compose})
+    command = {"command": ["/migrate"]}
+    for service in shop.resolved.configuration["services"].values():  # too new for this compose
+        service[field] = {"watch": [{"exec": command}]} if field == "develop" else [command]
+    readers = find_readers(shop.project, shop.resolved, shop.plan.adoption.moves)
+    assert readers == [(f"`{field}` of service web", ("API_TOKEN",), ())]
+
+
 def test_an_equal_placeholder_joins_no_variables(tmp_path):
     compose = """\
 services:
