@@ -27,10 +27,15 @@ from strongroom.cluster.manager.feature_interfaces import ManagerParts
 PREFIXES: Final = ("", "/v1.{minor:int}")
 _CONTAINERS: Final = "Strongroom runs no containers; ask the Docker engine of the node"
 _ELSEWHERE: Final[Mapping[str, str]] = {
+    "services/create": "services get files and run nothing here; use `strongroom service create "
+    "NAME --secret SECRET`, then start the program with `strongroom-agent exec --service NAME -- "
+    "CMD`, or give its container a volume (docs/how-to/swarm.md)",
+    "(services|tasks)/.+/logs": "use `strongroom service logs SERVICE`",
     "services": "services get files and run nothing here; see `strongroom service --help`",
-    "swarm": "the cluster is managed with its own command; see `strongroom help`",
+    "swarm": "the cluster has its own commands, such as `strongroom ca rotate root` and "
+    "`strongroom unlock`; docs/how-to/swarm.md lists them",
 }
-"""What to do instead of a call that has no meaning, by the first part of its path."""
+"""What to do instead of a call that has no meaning, by a pattern for the start of its path."""
 _INSPECTION: Final = re.compile(r"(containers|images|plugins)/.+/json|(networks|volumes)/[^/]+")
 """`docker inspect` tries these before services and nodes, and goes on only after a 404."""
 
@@ -57,7 +62,8 @@ def refusals(parts: ManagerParts) -> Router:
     async def refuse(request: Request, path: str) -> Response:
         """Say why a call has no meaning here."""
         parts.status.check(await parts.cases.edge.principal(request))
-        message = _ELSEWHERE.get(path.partition("/")[0], _CONTAINERS)
+        advice = (text for start, text in _ELSEWHERE.items() if re.match(start, path))
+        message = next(advice, _CONTAINERS)
         is_inspection = request.method == "GET" and _INSPECTION.fullmatch(path)
         return json_response({"message": message}, 404 if is_inspection else 501)
 

@@ -1,5 +1,6 @@
 """`docker secret` and `docker config`."""
 
+from base64 import b64decode
 from collections.abc import Callable, Mapping
 from typing import Final
 
@@ -95,6 +96,12 @@ def add_configs(router: DockerRouter, edge: Edge, configs: Configs) -> None:
         context: RequestContext, name: str, *, body: api.DockerContentDraft, version: int = 0
     ) -> None:
         name = name_of(context.principal, view.configs, name)
+        # Clients send back the content that they read. The comparison counts as a read, and a
+        # secret never gets one, because it would confirm a guess.
+        if body.Data:
+            content = b64decode((await configs.read(context.principal, name))["data"])
+            if body.Data == content:
+                body = api.DockerContentDraft(Name=body.Name, Labels=body.Labels)
         await _replace_labels(context, configs, name, view.config_by_name, body, version)
 
     @router.change(api.docker_remove_config)
@@ -112,7 +119,8 @@ async def _replace_labels(
 ) -> None:
     if body.Data or body.Name not in {"", name}:
         raise InvalidRequest(
-            "only updates to Labels are allowed; `strongroom secret rotate` changes a value"
+            "only updates to Labels are allowed; `strongroom secret rotate` changes a secret's "
+            "value, and a config is replaced by a new one"
         )
     labels, stored = body.Labels or {}, find(name)
     gone = sorted(stored.record.labels.keys() - labels.keys()) if stored is not None else ()

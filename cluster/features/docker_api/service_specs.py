@@ -35,6 +35,10 @@ _FILES_ONLY: Final = (
     "a service gets files and runs no container; change its secrets, configs, labels, placement, "
     "replicas or update policy"
 )
+_NO_RESTART: Final = (
+    "the files change, but unlike in Swarm, a program is restarted or signalled only if you have "
+    "set that up; see docs/how-to/rotate.md#what-your-program-needs"
+)
 
 
 def show_spec(name: str, spec: ServiceSpec, source_ids: SourceIds) -> api.DockerServiceSpec:
@@ -184,6 +188,8 @@ def changed_spec(
     if container.User not in {"", _user(present)}:
         raise _refusal("TaskTemplate.ContainerSpec.", "User")
     references, warnings = _references(present, container, find_id)
+    if not present["on_change"] and _list_files(references) != _list_files(present["references"]):
+        warnings.append(_NO_RESTART)
     # Docker's command sorts them, which is no change.
     is_same = set(placement.Constraints) == set(present["constraints"])
     changed = {
@@ -197,6 +203,10 @@ def changed_spec(
         "update": _update_policy(present, sent.UpdateConfig),
     }
     return convert_body(changed, ServiceDraft), warnings
+
+
+def _list_files(references: Sequence[Mapping[str, object]]) -> set[tuple[object, ...]]:
+    return {(file["target"], file["source"], file["config"]) for file in references}
 
 
 def _known_fields(sent: object, hint: object, path: str) -> object:

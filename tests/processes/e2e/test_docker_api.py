@@ -2,6 +2,7 @@
 
 import json
 import time
+from base64 import b64encode
 from urllib.parse import quote
 
 import pytest
@@ -210,3 +211,29 @@ def test_events_are_filtered_by_their_object(cluster):
     assert [events(secret=text) for text in ("red", secret, secret[:8])] == ["red"] * 3
     assert events(config="red") is None
     assert events(secret="red", scope="local") is None
+
+
+def test_a_config_that_is_sent_back_is_relabelled_and_a_secret_confirms_no_guess(cluster, red):
+    def relabel(path, content, labels):
+        found = cluster.ok("GET", path)
+        spec = {**found["Spec"], "Labels": labels, "Data": b64encode(content).decode()}
+        path = f"{path}/update?version={found['Version']['Index']}"
+        response = cluster.call("POST", path, spec, credential=red)
+        return response.status, response.body
+
+    cluster.ok("POST", "/v1/configs?name=hidden&label=team=blue", b"hidden")
+    assert relabel("/configs/site", b"site", {**RED, "a": "1"})[0] == 200
+    assert relabel("/configs/site", b"other", RED)[0] == 400
+    assert cluster.ok("GET", "/v1/configs/site")["labels"] == {**RED, "a": "1"}
+    for path, content in (("/secrets/red", b"red"), ("/configs/hidden", b"hidden")):
+        assert relabel(path, content, RED) == relabel(path, b"guess", RED)
+
+
+def test_a_refusal_names_the_command_that_does_the_job(cluster):
+    for method, path, command in (
+        ("POST", "services/create", "service create"),
+        ("GET", "services/web/logs", "service logs"),
+        ("POST", "swarm/update", "ca rotate root"),
+    ):
+        refused = cluster.call(method, f"/v1.41/{path}")
+        assert (refused.status, f"`strongroom {command}" in refused.body["message"]) == (501, True)

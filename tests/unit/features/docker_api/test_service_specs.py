@@ -66,3 +66,11 @@ def test_what_has_no_meaning_is_refused(spec, advice):
     with pytest.raises(InvalidRequest, match=advice) as refusal:
         changed(spec)
     assert "c4n4ry" not in refusal.value.message
+
+
+def test_only_a_change_of_files_that_notifies_nobody_gets_a_warning(monkeypatch):
+    swapped = with_secret(File={"Name": "pw", "Mode": 0o400})
+    assert changed(swapped)[1] == []
+    monkeypatch.setitem(PRESENT, "on_change", None)
+    assert ["restarted" in warning for warning in changed(swapped)[1]] == [True]
+    assert changed({**shown(), "Labels": {}})[1] == []
