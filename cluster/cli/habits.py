@@ -17,7 +17,7 @@ _NEW_NODE: Final = (
 )
 _NEW_CONFIG: Final = (
     "a config does not change: use `strongroom config create NEW FILE`, then "
-    "`strongroom service update SERVICE --config-rm OLD --config-add NEW`"
+    "`strongroom service update SERVICE --config-add source=NEW,target=FILE_NAME`"
 )
 
 _ADVICE: Final[dict[str, tuple[str, ...]]] = {
@@ -47,6 +47,9 @@ _ADVICE: Final[dict[str, tuple[str, ...]]] = {
         "swarm",
         "operator init",
     ),
+    "use `strongroom ca ls`, or to replace the root CA `strongroom ca rotate root`": ("swarm ca",),
+    "managers always lock, and need `strongroom unlock`; for the lifetime of services' "
+    "certificates, use `strongroom ca update --service-ttl 24h`": ("swarm update",),
     "use `strongroom node rm NAME`": ("swarm leave",),
     "use `strongroom node drain NAME`, which also moves the node's tasks away": ("node cordon",),
     "a node cannot become a manager: use `strongroom token create --role manager`, then see "

@@ -56,7 +56,7 @@ EXAMPLES: Final[dict[str, tuple[str, ...]]] = {
     "service update": (
         "web --secret-add api-key",
         "web --secret-rm old-key --dry-run",
-        "web --config-rm site-v1 --config-add site-v2",
+        "web --config-add source=site-v2,target=site.conf",
         "web --replicas 3 --label-add env=prod",
     ),
     "secret create": (

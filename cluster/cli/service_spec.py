@@ -10,9 +10,10 @@ from typing import Final
 
 from strongroom.cluster.cli import arguments, update_flags
 from strongroom.cluster.client.output import warn
-from strongroom.cluster.client.service_changes import references_of
+from strongroom.cluster.client.service_changes import find_removed, references_of
 from strongroom.cluster.protocol.api import service_specs
 from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.ids import strip_directory
 from strongroom.cluster.protocol.labels import without_labels
 
 
@@ -262,12 +263,20 @@ _REFERENCE_FIELDS: Final = (
     "source", "target", "uid", "gid", "mode", "version", "on-lease-loss", "lease",
 )  # fmt: skip
 _READ: Final[Mapping[str, Callable[[str], object]]] = {
+    "target": strip_directory,
     "uid": arguments.user_id,
     "gid": arguments.user_id,
     "lease": arguments.duration,
 }
 _ALSO_CALLED: Final = {"src": "source", "dst": "target", "destination": "target"}
 """Names of fields that Docker takes too."""
+_FILE_SETTINGS: Final = {
+    "uid": "uid={}",
+    "gid": "gid={}",
+    "mode": "mode={}",
+    "on_lease_loss": "on-lease-loss={}",
+    "lease_s": "lease={:.0f}s",
+}
 
 
 def reference(text: str) -> service_specs.ReferenceDraft:
@@ -360,8 +369,8 @@ def add_reference_changes(parser: arguments.Parser) -> None:
         parser.add_repeatable(
             f"--{kind}-rm",
             metavar="NAME",
-            help=f"remove all references to this {kind}, or the reference with this target (file "
-            "name)",
+            help=f"remove all references to this {kind}; if there is none, the file with this "
+            "name. /run/secrets/NAME always means the file",
         )
 
 
@@ -402,14 +411,33 @@ def _changed(
 ) -> list[service_specs.ReferenceDraft]:
     by_target = {_target(one): one for one in references}
     for name in removed:
-        gone = [target for target, one in by_target.items() if name in {target, one.source}]
+        gone = find_removed(references, name)
         if not gone:
             present = dict.fromkeys(one.source for one in by_target.values())
             absent = arguments.describe_absent("the service", f"reference to {kind}", name, present)
             raise InvalidRequest(f"{absent}; see `strongroom service inspect NAME`")
-        for target in gone:
-            del by_target[target]
+        for found in gone:
+            by_target.pop(_target(found), None)
     return [*({**by_target, **{_target(one): one for one in added}}).values()]
+
+
+def warn_of_lost_settings(
+    spec: service_specs.ServiceSpec, changes: service_specs.ServiceDraft
+) -> None:
+    """Warn if a file's new reference omits the owner, mode or lease that the file had."""
+    replacements = {_target(new): new.to_json() for new in changes.references}
+    for old in references_of(spec):
+        settings = old.without_defaults().to_json()
+        lost = [
+            spelling.format(settings[field])
+            for field, spelling in _FILE_SETTINGS.items()
+            if field in settings and field not in replacements.get(old.target, settings)
+        ]
+        if lost:
+            warn(
+                f"the file {old.target} loses {','.join(lost)}; to retain that, add it to the new "
+                "reference"
+            )
 
 
 def _target(one: service_specs.ReferenceDraft) -> str:

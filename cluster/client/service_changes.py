@@ -1,8 +1,11 @@
 """Changes a service by sending back the spec that was read, for commands and the web page. Pure."""
 
+from collections.abc import Sequence
+
 from strongroom.cluster.protocol.api import services
 from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft, ServiceSpec
+from strongroom.cluster.protocol.ids import strip_directory
 
 
 def changed_spec(service: services.Service, changes: ServiceDraft) -> ServiceDraft:
@@ -26,3 +29,13 @@ def update_request(
 def references_of(spec: ServiceSpec) -> list[ReferenceDraft]:
     """Return the references of a spec that was read, to be sent back unchanged."""
     return [ReferenceDraft(source=one["source"]).over(one) for one in spec["references"]]
+
+
+def find_removed(references: Sequence[ReferenceDraft], name: str) -> list[ReferenceDraft]:
+    """Return the references that `--secret-rm NAME` or `--config-rm NAME` means.
+
+    The source comes first: after a swap, the new secret's file has the name of the old secret.
+    """
+    return [found for found in references if found.source == name] or [
+        found for found in references if (found.target or found.source) == strip_directory(name)
+    ]

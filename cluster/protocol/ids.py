@@ -74,12 +74,23 @@ def check_service_name(text: str) -> str:
     return text
 
 
+def strip_directory(target: str) -> str:
+    """Return the file name in `/run/secrets/NAME`, and any other text unchanged."""
+    return target.removeprefix("/run/secrets/") or target
+
+
 def check_target(text: str) -> str:
     """Return `text` if it is a valid name for a secret's file, else raise InvalidName.
 
     It has no slash and no leading dot, so that a target cannot leave its directory or replace the
     mount's `..data` link.
     """
+    if "/" in text:
+        raise InvalidName(
+            "the target is not valid; use a file name, because all of a service's files are in "
+            "/run/secrets; a container can mount one elsewhere with `subpath` "
+            "(docs/how-to/compose.md#stale-and-covered-files)"
+        )
     if _TARGET.fullmatch(text) is None:
         raise InvalidName(
             "the target is not valid; use a file name of 1 to 128 ASCII letters, digits, '-', '_' "

@@ -218,10 +218,10 @@ def test_a_config_is_replaced_by_a_new_one(cluster, admin):
     admin.types("service update web --config-add old")
     (admin.home / "file").write_text("quiet")
     admin.fails(2, "config update old file")
-    update = admin.command("service update", SERVICE="web", OLD="old", NEW="new")
+    update = admin.command("service update", SERVICE="web", FILE_NAME="old", NEW="new")
     admin.follows("config create", NEW="new", FILE="file")
     admin.types(update)
-    assert files(cluster) == {"db": b"one", "new": b"quiet"}
+    assert files(cluster) == {"db": b"one", "old": b"quiet"}
 
 
 def test_events_of_the_last_hour_are_in_the_audit(admin):

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Final, cast
 
 from strongroom.cluster.cli.service_settings import list_settings, restored_spec
-from strongroom.cluster.client.service_changes import references_of, update_request
+from strongroom.cluster.client.service_changes import find_removed, references_of, update_request
 from strongroom.cluster.features.ui import lost_files
 from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.features.ui.forms import form
@@ -185,8 +185,7 @@ def _detach(submission: form.Submission) -> form.Outcome:
     service = _unchanged_service(submission)
     target = submission.entries.required("target", "choose a secret")
     references = references_of(service["spec"])
-    # As `--secret-rm`, which takes the name of a file or of a secret.
-    gone = [one for one in references if not one.config and target in {one.target, one.source}]
+    gone = find_removed([reference for reference in references if not reference.config], target)
     if not gone:
         raise form.FieldError("target", "choose one of the service's secrets")
     with form.beside("target", errors.InvalidReference):

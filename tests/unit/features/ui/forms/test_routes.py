@@ -479,3 +479,15 @@ def test_the_page_of_a_service_says_how_to_start_its_program(
     manager.on("GET /v1/services/web", (200, service() | {"tasks_desired": 1, "tasks_running": 1}))
     shown = page.get("/services/web").text
     assert "<code data-copy>strongroom-agent exec --service web -- PROGRAM</code>" in shown
+
+
+def test_detaching_a_swapped_file_leaves_the_secret_with_its_name(page, manager):
+    swapped = service()
+    old = swapped["spec"]["references"][0]
+    swapped["spec"]["references"] = [old, {**old, "source": "next", "target": old["source"]}]
+    manager.on("GET /v1/services/web", (200, swapped))
+    form = "detach?service=web"
+    _, second = re.findall(r'name="target"[^>]*value="([^"]+)"', page.get(FORMS + form).text)
+    submit(page, form, {"target": second})
+    ((_, _, sent),) = writes(manager)
+    assert sent["spec"]["references"] == [old]
