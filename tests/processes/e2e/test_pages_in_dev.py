@@ -61,7 +61,7 @@ def leave_dev(user, terminal, command):
 def test_the_guide_can_be_typed_in_its_order(tmp_path):
     with new_user(tmp_path) as user:
         terminal = open_dev(user, ORDINARY)
-        for place in GUIDE_IN_DEV:
+        for place in (*GUIDE_IN_DEV, "swarm"):
             for command, quoted in steps_of(section(PAGES, place)):
                 follow_step(terminal, command, quoted)
         files = "$STRONGROOM_DEV/secrets/web"

@@ -1,0 +1,66 @@
+"""What a user of Docker Swarm types, judged by the files on the node."""
+
+import re
+import stat
+
+import pytest
+
+from tests.harness.pages import section
+from tests.harness.simulation.user import admin, cluster, socket_of
+from tests.processes.e2e.how_to_pages import PAGES
+
+__all__ = ["admin", "cluster"]  # fixtures
+
+
+def files(cluster, service):
+    return {file.name: file.read_bytes() for file in cluster.agents[0].mount(service).glob("[!.]*")}
+
+
+@pytest.mark.parametrize("kind", ["secret", "config"])
+def test_a_removal_takes_the_source_or_else_the_file(cluster, admin, kind):
+    admin.types(f"{kind} create key", b"old")
+    admin.types(f"{kind} create next", b"new")
+    both = f"--{kind} source=key,target=before --{kind} source=next,target=/run/secrets/key"
+    admin.types("service create shop")
+    for names, expected in {
+        "key": {"key": b"new"},
+        "key key": {"key": b"new"},
+        "before": {"key": b"new"},
+        "/run/secrets/key": {"before": b"old"},
+    }.items():
+        admin.types(f"service update shop {both}")
+        admin.types("service update shop" + "".join(f" --{kind}-rm {n}" for n in names.split()))
+        assert files(cluster, "shop") == expected, names
+
+
+def test_no_other_path_is_a_target(cluster, admin):
+    for target in ("/etc/site.conf", "/run/secrets/", "/run/secrets/../x", "/run/secrets/a/b"):
+        admin.fails(1, f"service update web --secret-add source=db,target={target}")
+        assert "subpath" in admin.message
+    assert files(cluster, "web") == {"db": b"one"}
+
+
+def test_a_swap_names_the_settings_that_the_file_loses(cluster, admin):
+    admin.types("secret create next", b"two")
+    admin.types("service update web --secret-add source=db,mode=0400,on-lease-loss=wipe,lease=5m")
+    (before,) = admin.inspects("service", "web")["spec"]["references"]
+    swap = "service update web --secret-add source=next,target=db"
+    admin.types(f"{swap} --secret-rm db")
+    admin.types(f"{swap}," + admin.reads(r"the file db loses (\S+);"))
+    assert admin.inspects("service", "web")["spec"]["references"] == [{**before, "source": "next"}]
+    assert stat.S_IMODE((cluster.agents[0].mount("web") / "db").stat().st_mode) == 0o400
+    for intended in ("--label-add a=b", "--secret-rm next"):
+        admin.types(f"service update web {intended}")
+        assert "loses" not in admin.message
+
+
+def test_the_table_of_commands_can_be_typed(cluster, admin):
+    commands = re.findall(r"`strongroom ([^`]+)`", section(PAGES, "swarm#commands"))
+    assert len(commands) > 10
+    for command in commands:
+        if command == "unlock":
+            admin.types(f"unlock --admin-socket {socket_of(cluster)}", cluster.unlock_key.encode())
+        elif command.endswith(" ID"):
+            admin.types(command.replace("ID", admin.types("token ls -q").split()[0]))
+        else:
+            admin.types(command)
