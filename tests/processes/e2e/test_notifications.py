@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.command_line import admin_shell
+from tests.harness.command_line import SCRIPTS, admin_shell
 from tests.harness.mounts import reachable_directory
 from tests.harness.running import Process, running_cluster, wait_until
 from tests.servers.agent.features.volume_plugin.engine import call
@@ -148,6 +148,22 @@ def test_child_of_a_wrapper_is_restarted_in_order_and_only_for_a_change(create):
     held = list(Path(f"/proc/{init}/fd").iterdir())
     assert not [fd for fd in held if fd.is_dir() or str(fd.readlink()).startswith("mnt:")]
     assert program.stop() == 128 + signal.SIGTERM
+
+
+def test_exec_warns_only_if_renewals_will_restart_the_program(create):
+    app = create("renewed", "--certificate")
+
+    def is_warned(*flags):
+        done = app.shell.run_program(
+            str(SCRIPTS / "strongroom-agent"), "exec", "--run-dir", str(app.agent.run_dir),
+            "--service", "renewed", *flags, "--", "true",
+        )  # fmt: skip
+        assert done.code == 0, done
+        return "strongroom ca update --service-ttl" in done.stderr
+
+    assert (is_warned("--restart-on-change"), is_warned()) == (True, False)
+    app.shell.ok("service", "update", "renewed", "--no-certificate")
+    assert not is_warned("--restart-on-change")
 
 
 def test_value_that_ends_the_new_program_is_rolled_back_and_the_program_returns(create):
