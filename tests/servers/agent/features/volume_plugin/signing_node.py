@@ -52,7 +52,9 @@ class Node:
                 | self._describe_manifest(name)
                 for name, image in self.containers.items()
             ]  # fmt: skip
-        elif (image := target.path.split("/")[-2]) in self.repository_digests:
+        elif target.path == "/volumes":
+            status, body = 200, {"Volumes": []}
+        elif (image := target.path.split("/")[2]) in self.repository_digests:
             status, body = 200, {"Id": image, "RepoDigests": self.repository_digests[image]}
         if self.responds:
             writer.write(f"HTTP/1.1 {status} \r\n\r\n{json.dumps(body)}".encode())
