@@ -21,6 +21,10 @@ def remove(args: Namespace) -> int:
     connection = connect(args)
     response = connection.send(api.remove_manager(args.name))
     name = response["name"]
+    output.warn(
+        f"the disk of {name} still has the store, which its unlock keys decrypt; erase it once "
+        "the manager is removed, see docs/how-to/managers.md#replace-a-manager"
+    )
     if args.detach:
         output.print_result(
             args, response, f"manager {name} is being removed", name=response.get("name")
@@ -132,7 +136,7 @@ def add_commands(parser: Parser) -> None:
         help="remove a manager, running or lost",
         description="Revokes the manager's certificate immediately and removes it from etcd. Its "
         "name can then be used again. Refused if the remaining managers would have no "
-        "majority.",
+        "majority. The machine's disk still has the encrypted store afterwards.",
         epilog="To replace a lost manager, remove it, then add a new one with `strongroom join`.",
     )
     rm.add_argument("name", metavar="NAME", help="the manager's name or id, from `manager ls`")

@@ -7,6 +7,7 @@ from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run
 
 REMOVING = {"id": "m3-id", "name": "m3", "state": "removing", "managers_left": 3}
+DISK = "the disk of m3 still has the store"
 STAYS = {"id": "m1-id", "name": "m1", "api_address": "127.0.0.1:1"}
 
 
@@ -20,7 +21,9 @@ def test_removal_returns_once_the_manager_is_out(
     ]
     manager.on("GET /v1/managers", *((200, one) for one in lists))
     done = run("manager", "rm", "m3")
-    assert (done.code, done.out, done.err) == (0, "manager m3 removed\n", "")
+    assert (done.code, done.out) == (0, "manager m3 removed\n")
+    (warning,) = done.err.splitlines()
+    assert DISK in warning
     assert [asked.path for asked in manager.asked].count("/v1/managers") == 2
 
 
@@ -41,6 +44,8 @@ def test_removal_that_waits_goes_on(run: Run, manager: Canned, context: Context)
     assert "the removal continues" in done.err
     detached = run("manager", "rm", "m3", "--detach")
     assert (detached.code, detached.out) == (0, "manager m3 is being removed\n")
+    assert DISK in done.err
+    assert DISK in detached.err
 
 
 @pytest.mark.parametrize(("verb", "next_step"), [("promote", "token create"), ("demote", "rm")])
