@@ -164,7 +164,7 @@ def spec_of(
     sources = [find_source(named) for named in body.references]
     for source in sources:
         if isinstance(source, ConfigRecord) and source.template is not None:
-            _check_inserted(source, references, sources)
+            _check_inserted(source, references, sources, certificate=body.certificate)
     _check_targets(references, reserved=CERTIFICATE_TARGETS if body.certificate else ())
     return services.ServiceSpec(
         references=references,
@@ -245,6 +245,8 @@ def _check_inserted(
     template: ConfigRecord,
     references: tuple[services.SecretReference, ...],
     sources: Sequence[VersionedRecord | None],
+    *,
+    certificate: bool,
 ) -> None:
     """Raise InvalidReference if a template inserts what the service does not have, or a template.
 
@@ -256,6 +258,11 @@ def _check_inserted(
     for kind, name in inserted:
         reference = services.inserted_reference(references, name, config=kind == "config")
         if reference is None:
+            if certificate and name in CERTIFICATE_TARGETS:
+                raise InvalidReference(
+                    f"config {template.name!r} cannot insert a file of the service's certificate; "
+                    f"give the program the path /run/secrets/{name} instead"
+                )
             missing.append(f"--{kind} {name}")
             continue
         source = sources[references.index(reference)]

@@ -354,6 +354,16 @@ async def test_a_service_has_every_secret_that_its_template_inserts(lab: Control
         await lab.services.update(lab.context(), "web", drafted("web", references=named[1:]))
 
 
+async def test_a_template_cannot_insert_the_certificate(lab: ControlLab) -> None:
+    """The usual advice, to add a secret of that name, would be refused too."""
+    await create_template(lab, b'{{ secret "tls.key" }}')
+    references = (reference("app.conf", config=True),)
+    with pytest.raises(InvalidReference, match=r"the path /run/secrets/tls\.key"):
+        await lab.service("web", references=references, certificate=True)
+    with pytest.raises(InvalidReference, match=r"add --secret tls\.key"):
+        await lab.service("web", references=references)
+
+
 async def test_a_config_of_the_name_is_no_secret(lab: ControlLab) -> None:
     await create_template(lab, b'{{ secret "plain" }}')
     await create(lab, "plain")
