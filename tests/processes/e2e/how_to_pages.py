@@ -90,6 +90,7 @@ ELSEWHERE: Final = {
     ("clients#vault-and-openbao", ""): "tests/processes/e2e/test_vault_clients.py",
     ("teams#keep-teams-apart", ""): "tests/processes/e2e/test_reserve_nodes.py",
     ("teams#remove-somebody-who-left", ""): "tests/processes/e2e/test_somebody_leaves.py",
+    ("managers#split-an-unlock-key", ""): "tests/systems/other_software/test_split_unlock_key.py",
     ("managers#unlock-keys", "strongroom"): "tests/slow/simulated/test_unlock_keys.py",
     ("sign-on#connect-a-provider", "strongroom"): "tests/processes/e2e/test_sign_on.py",
     ("sign-on#active-directory", ""): "tests/servers/features/sign_on/ldap/test_presets.py",

@@ -1,0 +1,39 @@
+"""The manual's recipe that splits an unlock key with ssss, typed unchanged."""
+
+import itertools
+import shutil
+from contextlib import closing
+
+import pytest
+
+from tests.harness.machines import Site
+from tests.processes.e2e.how_to_pages import commands_of
+from tests.processes.e2e.how_to_site import type_on
+
+pytestmark = pytest.mark.needs_root
+
+RUN = "strongroom manager run --name m1 --advertise 10.0.0.1"
+
+
+def test_any_two_shares_unlock_and_nothing_less(tmp_path):
+    if not shutil.which("ssss-split"):
+        pytest.skip("ssss is missing; run tools/install_test_packages.sh")
+    split, verify, remove_first, unlock = commands_of("managers#split-an-unlock-key")
+    with closing(Site(tmp_path)) as site:
+        machine = site.add("m1", "10.0.0.1")
+        type_on(machine, RUN)
+        machine.ok("strongroom init --engine sqlite --unlock-key-file first.key")
+        first, second, third = shares = machine.ok(split).encode().splitlines(keepends=True)
+        for pair in itertools.combinations(shares, 2):
+            machine.ok(verify, b"".join(pair))
+        damaged = second[:-2] + (b"1\n" if second.endswith(b"0\n") else b"0\n")
+        assert machine.run(verify, first + damaged).returncode != 0
+        machine.ok(remove_first)
+
+        machine.end(RUN)
+        type_on(machine, RUN)
+        for too_little in (first, first + first, first + damaged):
+            assert machine.run(unlock, too_little).returncode != 0
+        assert machine.run("strongroom unlock --unlock-key-file first.key").returncode != 0
+        machine.ok(unlock, third + first)
+        machine.ok("strongroom secret create db -", b"a value")
