@@ -90,6 +90,7 @@ def authority_routes(edge: Edge, authorities: Authorities) -> Router:
     router.read(authority_api.list_authorities)(authorities.list)
     router.read(authority_api.list_anchors)(authorities.anchors)
     router.write(authority_api.rotate_authority)(authorities.rotate)
+    router.write(authority_api.update_authorities)(authorities.update)
     return router
 
 

@@ -45,7 +45,7 @@ _CORE_COMMANDS: Final[dict[str, dict[str, str]]] = {
     "keys and recovery": {
         "unlock": "unlock this machine's manager after a start",
         "key": "rotate the store's encryption key, and manage unlock keys",
-        "ca": "list and rotate the certificate authorities",
+        "ca": "list, rotate and update the certificate authorities",
         "backup": "create, verify and restore backups of the whole cluster",
     },
 }

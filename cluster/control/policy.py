@@ -279,6 +279,7 @@ class Action(StrEnum):
     ROOT_KEY_STEP = "root-key.step", MANAGER
     AUTHORITY_LIST = "authority.list", ADMIN, AUDITOR
     AUTHORITY_ROTATE = "authority.rotate", ADMIN
+    AUTHORITY_UPDATE = "authority.update", ADMIN
     AUTHORITY_RENEW = "authority.renew", MANAGER, ROOT
     AUTHORITY_STEP = "authority.step", MANAGER
     UNLOCK_KEY_ADD = "unlock-key.add", ADMIN

@@ -2,7 +2,7 @@
 
 from typing import NotRequired, TypedDict
 
-from strongroom.cluster.protocol.api.declaration import Written, operation
+from strongroom.cluster.protocol.api.declaration import Body, Written, operation
 
 
 class AwaitedMember(TypedDict):
@@ -26,12 +26,14 @@ class AuthorityProgress(TypedDict):
 
 
 class AuthoritySummary(TypedDict):
-    """A certificate authority, without its key."""
+    """A certificate authority, without its key. A workload authority has `service_ttl_s`, the
+    lifetime of the certificates that it signs."""
 
     id: str
     role: str
     signs: bool
     expires_at: str
+    service_ttl_s: NotRequired[float]
 
 
 class AuthorityState(AuthoritySummary, AuthorityProgress):
@@ -58,6 +60,21 @@ class AuthorityRotation(Written):
     started: bool
 
 
+class AuthorityUpdate(Body):
+    """The lifetime of services' certificates: 20 seconds to 7 days."""
+
+    service_ttl_s: float
+
+
+class UpdatedAuthorities(Written):
+    """The new and the previous lifetime. `longer_certificates_end_at` is null unless certificates
+    from before a reduction may still be valid."""
+
+    service_ttl_s: float
+    previous_service_ttl_s: float
+    longer_certificates_end_at: str | None
+
+
 @operation("GET", "/v1/authorities")
 def list_authorities() -> AuthorityList:
     """List the certificate authorities, and what the rotation of one waits for."""
@@ -72,3 +89,8 @@ def list_anchors() -> AnchorList:
 @operation("POST", "/v1/authorities/{role}/rotate")
 def rotate_authority(role: str) -> AuthorityRotation:
     """Replace the control or workload authority by a new one, or the root with both."""
+
+
+@operation("PATCH", "/v1/authorities")
+def update_authorities(*, body: AuthorityUpdate) -> UpdatedAuthorities:
+    """Change the lifetime of services' certificates. It applies from their next renewal."""

@@ -130,6 +130,8 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     waiting_unlock_keys: tuple[UnlockKeyEntry, ...] = ()
     """Keys that open nothing until they are admitted after a restore. Format 3."""
     former_authorities: tuple[FormerAuthorities, ...] = ()
+    longer_certificates_end_at: float = 0.0
+    """When all certificates from before a reduction of `service_ttl_s` have expired. Format 6."""
 
     @property
     def service_ids(self) -> IdRange:
@@ -155,7 +157,7 @@ class AuthorityStep(StrEnum):
 
 
 class AuthorityRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
-    """A certificate authority with its key; id is `<role>-<serial>`."""
+    """A certificate authority with its key; id is `<role>-<its or its root's serial>`."""
 
     kind = Kind.AUTHORITY
     role: str

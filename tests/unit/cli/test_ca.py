@@ -55,3 +55,38 @@ def test_rotation_need_not_be_followed(run: Run, manager: Canned) -> None:
     assert run("ca", "rotate", "workload", "--detach", "-q").out == f"{NEW}\n"
     assert len(manager.asked) == 1
     assert run("ca", "rotate", "engine").code == 2
+
+
+@pytest.mark.usefixtures("context")
+def test_a_new_root_needs_consent_to_what_stops_working(run: Run, manager: Canned) -> None:
+    manager.on("GET /v1/authorities", authorities(None))
+    said = run("ca", "rotate", "root")
+    assert said.code == 1
+    for named in ("sign-on contexts", "tokens", "bundles", "outside systems", "theft", "--yes"):
+        assert named in said.err
+    assert [asked.method for asked in manager.asked] == ["GET"]
+
+
+@pytest.mark.usefixtures("context")
+def test_a_repeated_command_only_follows_the_new_root(run: Run, manager: Canned) -> None:
+    unfinished = authorities(3)
+    unfinished[1]["authorities"][0]["waits_for_intermediates"] = True
+    manager.on("GET /v1/authorities", *[unfinished] * 4, authorities(None))
+    said = run("ca", "rotate", "root")
+    assert (said.code, "step 3 of 3" in said.out) == (0, True)
+    assert {asked.method for asked in manager.asked} == {"GET"}
+
+
+@pytest.mark.usefixtures("context")
+def test_a_new_lifetime_is_announced_with_its_costs(run: Run, manager: Canned) -> None:
+    updated = {
+        "service_ttl_s": 300.0,
+        "previous_service_ttl_s": 3600.0,
+        "longer_certificates_end_at": "2026-01-01T10:00:00.000Z",
+    }
+    manager.on("PATCH /v1/authorities", (200, updated))
+    said = run("ca", "update", "--service-ttl", "5m")
+    assert manager.asked[0].json == {"service_ttl_s": 300}
+    assert "last 5m (before: 1h)" in said.out
+    for named in ("removed service's certificates stay valid for up to 5m", "2026-01-01", "outage"):
+        assert named in said.err

@@ -93,12 +93,13 @@ def next_steps(view: View, new: Stored[AuthorityRecord], now_s: float) -> list[S
 
 def step_ends_at_s(view: View, new: AuthorityRecord) -> float:
     """Return when every service's certificate from before the current step has expired."""
-    return new.step_since + _service_ttl_s(view)
+    cluster = view.cluster[CLUSTER_ID].record
+    return max(new.step_since + cluster.service_ttl_s, cluster.longer_certificates_end_at)
 
 
 def settle_s(view: View) -> float:
     """Return how long applications have to load the last renewed files before the next step."""
-    return min(_service_ttl_s(view) * _LOADING, LONGEST_SETTLE_S)
+    return min(view.cluster[CLUSTER_ID].record.service_ttl_s * _LOADING, LONGEST_SETTLE_S)
 
 
 def tasks_to_renew(view: View, now_s: float) -> list[TaskRecord]:
@@ -190,8 +191,3 @@ def _certified(view: View, tasks: Sequence[Stored[TaskRecord]]) -> list[TaskReco
         and (service := view.services.get(stored.record.service_id)) is not None
         and service.record.spec.certificate
     ]
-
-
-def _service_ttl_s(view: View) -> float:
-    cluster = view.cluster.get(CLUSTER_ID)
-    return 0.0 if cluster is None else cluster.record.service_ttl_s

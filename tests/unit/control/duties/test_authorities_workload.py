@@ -11,14 +11,15 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from strongroom.cluster.control.duties.authorities import AuthorityDuty
 from strongroom.cluster.control.operations.authorities import Authorities
-from strongroom.cluster.control.operations.enrolment import ServiceCertificates
+from strongroom.cluster.control.operations.enrolment import PER_LIFE, ServiceCertificates
 from strongroom.cluster.control.rules.identity import authorities
 from strongroom.cluster.control.rules.identity import authorities as rules
 from strongroom.cluster.control.rules.identity.authorities import WORKLOAD, find_rotation
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.pki.ca import Authority, issue_leaf
 from strongroom.cluster.pki.csr import check_received, key_to_pem, make_csr, new_key
-from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied
+from strongroom.cluster.protocol.api.authorities import AuthorityUpdate
+from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied, TooManyRequests
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.protocol.wire import ServiceCertificate
@@ -60,6 +61,9 @@ class Rotation:
         answer = await self.authorities.rotate(self.lab.context(), WORKLOAD)
         assert answer.body["started"] is True
         return str(answer.body["id"])
+
+    async def set_lifetime(self, ttl_s: float) -> None:
+        await self.authorities.update(self.lab.context(), AuthorityUpdate(service_ttl_s=ttl_s))
 
     async def renew(self, node_id: NodeId) -> None:
         """Give the service a new certificate on a node."""
@@ -252,3 +256,86 @@ async def test_step_has_no_end_while_a_node_awaits_admission(rotation: Rotation)
     assert (row["waits_for_admission"], row["step_ends_at"]) == (["n0"], None)
     await lab.nodes.remove(lab.context(), "n0")
     await rotation.settled_round()
+
+
+@pytest.mark.parametrize("ttl_s", [20, 7 * 86_400])
+async def test_the_next_certificate_has_the_new_lifetime(rotation: Rotation, ttl_s: int) -> None:
+    await rotation.set_lifetime(ttl_s)
+    await rotation.renew_all()
+    leaf = x509.load_der_x509_certificate(rotation.held[rotation.nodes[0]].chain[0])
+    assert leaf.not_valid_after_utc.timestamp() == int(rotation.lab.clock.now_s()) + ttl_s
+    rows = (await rotation.authorities.list(AUDITOR))["authorities"]
+    assert [row.get("service_ttl_s") for row in rows] == [None, None, ttl_s]
+
+
+@pytest.mark.threat("T-213")
+async def test_only_an_admin_sets_the_lifetime_and_only_within_bounds(rotation: Rotation) -> None:
+    for ttl_s in (7 * 86_400 + 1, 19.9, 0, float("nan"), float("inf")):
+        with pytest.raises(InvalidRequest):
+            await rotation.set_lifetime(ttl_s)
+    for principal in (AUDITOR, DEPLOYER):
+        context = rotation.lab.context(principal)
+        with pytest.raises(PermissionDenied):
+            await rotation.authorities.update(context, AuthorityUpdate(service_ttl_s=7_200))
+    await rotation.renew_all()
+    assert rotation.held[rotation.nodes[0]].life_s == pytest.approx(TTL_S, abs=1)
+
+
+@pytest.mark.control("T-213", without="cluster/protocol/lifetimes.py::check_lifetimes")
+async def test_a_certificate_lasts_a_year_without_the_bounds(
+    rotation: Rotation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(f"{Authorities.__module__}.check_lifetimes", lambda **_lifetimes: None)
+    await rotation.set_lifetime(365 * 86_400)
+    await rotation.renew_all()
+    assert rotation.held[rotation.nodes[0]].life_s > 364 * 86_400
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+async def test_a_rotation_waits_for_certificates_of_an_earlier_lifetime(
+    rotation: Rotation, is_running: bool
+) -> None:
+    """One node's agent is down, and its program still uses a certificate of one hour."""
+    if is_running:
+        await rotation.start()
+    for ttl_s in (600, 20, 300):
+        await rotation.set_lifetime(ttl_s)
+    if not is_running:
+        await rotation.start()
+    for _ in range(int(TTL_S / 300)):
+        for node_id in rotation.nodes[1:]:
+            await rotation.renew(node_id)
+        rotation.check_trust()
+        await rotation.duty.round()
+        rotation.lab.clock.advance(300.0)
+    await rotation.settled_round()
+    assert rotation.step() == "sign"
+
+
+async def test_renewals_of_a_shorter_lifetime_do_not_count_against_the_limit(
+    rotation: Rotation,
+) -> None:
+    issuer = ServiceCertificates(rotation.lab.requests, rotation.lab.issuer)
+    request = rotation.nodes[0], rotation.service, make_csr(new_key())
+    for _ in range(PER_LIFE):
+        await issuer.issue(*request)
+        rotation.lab.clock.advance(TTL_S / 2)
+    await rotation.set_lifetime(7 * 86_400)
+    for _ in range(PER_LIFE):
+        await issuer.issue(*request)
+    with pytest.raises(TooManyRequests):
+        await issuer.issue(*request)
+
+
+async def test_a_manager_whose_view_is_behind_does_not_use_the_previous_lifetime(
+    rotation: Rotation, stores: StoreLab
+) -> None:
+    engine = WatchedEngine(stores.engine)
+    behind = ControlLab(stores, await stores.open("m2", "b2", engine=cast("Engine", engine)))
+    await behind.store.barrier()
+    engine.flowing.clear()
+    await rotation.set_lifetime(20)
+    asyncio.get_running_loop().call_later(0.1, engine.flowing.set)
+    issuer = ServiceCertificates(behind.requests, behind.issuer)
+    issued = await issuer.issue(rotation.nodes[0], rotation.service, make_csr(new_key()))
+    assert issued.life_s <= 20

@@ -33,6 +33,7 @@ from strongroom.cluster.features.backup_schedule.schedule import Schedule, Sched
 from strongroom.cluster.features.imports.manager.operations import Imports
 from strongroom.cluster.features.sign_on.ldap.operations import DirectorySignOn
 from strongroom.cluster.features.sign_on.operations import SignOn
+from strongroom.cluster.protocol.api.authorities import AuthorityUpdate
 from strongroom.cluster.protocol.api.directory import DirectoryDraft
 from strongroom.cluster.protocol.api.operators import OperatorDraft
 from strongroom.cluster.protocol.api.projects import ProjectDraft
@@ -149,6 +150,16 @@ ROWS: dict[str, tuple[int, Callable[[ControlLab], Awaitable[object]]]] = {
     "control/operations/authorities.py Authorities.rotate": (
         2,
         lambda lab: Authorities(lab.requests, lab.entropy).rotate(lab.context(), "workload"),
+    ),
+    "control/operations/authorities.py Authorities.update": (
+        6,
+        lambda lab: Authorities(lab.requests, lab.entropy).update(
+            lab.context(), AuthorityUpdate(service_ttl_s=60)
+        ),
+    ),
+    "control/operations/new_root.py replace_root": (
+        2,
+        lambda lab: Authorities(lab.requests, lab.entropy).rotate(lab.context(), "root"),
     ),
     "control/operations/configs.py Configs.create": (2, lambda lab: create_template(lab, b"x")),
     "control/operations/configs.py Configs.create 2": (

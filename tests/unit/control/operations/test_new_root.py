@@ -1,0 +1,160 @@
+"""A new root replaces the old one, and nodes follow it by the control key that they trust."""
+
+import subprocess
+from datetime import UTC, datetime, timedelta
+
+import msgspec
+import pytest
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from strongroom.agent.identity import AgentIdentity
+from strongroom.cluster.control.issuing import trust_bundle
+from strongroom.cluster.control.operations import new_root
+from strongroom.cluster.control.rules.identity.authorities import find_rotation, list_for_role
+from strongroom.cluster.pki import ca
+from strongroom.cluster.pki.csr import key_from_pem, new_key
+from strongroom.cluster.pki.trust_bundle import TrustBundle
+from strongroom.cluster.protocol.errors import Conflict, PermissionDenied
+from strongroom.cluster.protocol.identity import Kind, SpiffeId
+from strongroom.cluster.store.records.members import NodeState
+from tests.unit.control.duties.authority_rotation import SETTLE_S, Rotation, pem
+from tests.unit.control.lab import ADMIN, TRUST_DOMAIN
+
+
+class RootRotation(Rotation):
+    """Its node checks each certificate and bundle as an agent does."""
+
+    identity = None
+
+    async def open_session(self):
+        held, bundle = self.held["node"], trust_bundle(self.lab.view)
+        key, node = key_from_pem(held.key), SpiffeId(TRUST_DOMAIN, Kind.NODE, self.node)
+        before = self.identity or AgentIdentity("n1", node, key, held.chain, bundle, (), ())
+        self.identity = before.with_certificate(key, held.chain, bundle)
+        serial = self.lab.view.nodes[self.node].record.serials[0]
+        await self.lab.state(self.node, NodeState.READY, serial=serial, agent_version="0.7.0")
+
+    async def start(self, role="root"):
+        return (await self.authorities.rotate(self.lab.context(), role)).body
+
+    def copy_authority(self, role):
+        record = list_for_role(self.lab.view, role)[0].record
+        return ca.Authority.from_der(record.certificate, record.private_key)
+
+    def offer(self, signer, bundle):
+        """Give the node a certificate of `signer`, with a bundle."""
+        key, lab = new_key(), self.lab
+        leaf = ca.issue_leaf(
+            signer, key.public_key(), self.identity.id, timedelta(days=1), lab.clock, lab.entropy
+        )
+        return self.identity.with_certificate(key, (leaf.public_bytes(Encoding.DER),), bundle)
+
+
+@pytest.fixture
+async def rotation(lab):
+    # TLS compares the certificates with the real date, and each step takes a minute.
+    lab.clock.jump(datetime.now(UTC) - timedelta(minutes=30))
+    made = RootRotation(lab)
+    await made.initialise()
+    return made
+
+
+@pytest.mark.threat("T-212")
+async def test_old_keys_prove_nothing_after_each_of_two_replacements(rotation):
+    lab = rotation.lab
+    for _ in range(2):
+        old_keys = [stored.record.private_key for stored in lab.view.authorities.values()]
+        old_bundle, old_control = trust_bundle(lab.view), rotation.copy_authority("control")
+        assert (await rotation.start())["started"]
+        rotation.check_contact()
+        await rotation.finish()
+        assert not any(new.record.private_key in old_keys for new in lab.view.authorities.values())
+        digest = (await lab.token()).root_digest
+        rotation.identity.bundle.verify(digest)
+        with pytest.raises(PermissionDenied):
+            old_bundle.verify(digest)
+        with pytest.raises(PermissionDenied):
+            rotation.offer(old_control, old_bundle)
+
+
+@pytest.mark.control("T-212", without="cluster/pki/ca.py::new_root")
+async def test_old_keys_convince_a_joining_machine_if_the_root_stays(rotation, monkeypatch):
+    old_bundle, old_root = trust_bundle(rotation.lab.view), rotation.copy_authority("root")
+    monkeypatch.setattr(new_root, "new_root", lambda *_arguments: old_root)
+    await rotation.start()
+    await rotation.finish()
+    old_bundle.verify((await rotation.lab.token()).root_digest)
+
+
+@pytest.mark.threat("T-212")
+async def test_a_node_takes_another_root_only_from_a_control_key_that_it_trusts(rotation):
+    ports = rotation.lab.clock, rotation.lab.entropy
+    root = ca.new_root(TRUST_DOMAIN, *ports)
+    foreign = ca.new_intermediate(root, "control", TRUST_DOMAIN, *ports)
+    known = ca.renew_intermediate(rotation.copy_authority("control"), root, *ports)
+    control = known.to_der()[0], foreign.to_der()[0]
+    bundle = TrustBundle(roots=(root.to_der()[0],), control=control, workload=())
+    assert rotation.offer(known, bundle).bundle == bundle
+    with pytest.raises(PermissionDenied):
+        rotation.offer(foreign, bundle)
+    for roots in (bundle.roots, ()):  # neither has signed the authorities
+        with pytest.raises(PermissionDenied):
+            rotation.offer(known, msgspec.structs.replace(rotation.identity.bundle, roots=roots))
+
+
+async def test_openssl_finds_the_new_root_above_all_four_intermediates(rotation, tmp_path):
+    await rotation.start()
+    bundle = trust_bundle(rotation.lab.view)
+    (tmp_path / "root.pem").write_bytes(pem(bundle.roots))
+    assert (len(bundle.roots), len(bundle.control), len(bundle.workload)) == (1, 2, 2)
+    for der in (*bundle.control, *bundle.workload):
+        verify_with_openssl(der, tmp_path / "root.pem")
+
+
+def verify_with_openssl(der, root_file):
+    command = ["openssl", "verify", "-x509_strict", "-CAfile", root_file]
+    subprocess.run(command, input=pem([der]), check=True, capture_output=True)
+
+
+async def test_a_repeated_request_starts_nothing_while_either_rotation_runs(rotation):
+    first = await rotation.start()
+    for _ in range(7):
+        again = await rotation.start()
+        assert (again["id"], again["started"]) == (first["id"], False)
+        await rotation.duty.round()
+        rotation.lab.clock.advance(SETTLE_S)
+    assert find_rotation(rotation.lab.view, "workload") is None
+    root, *_ = (await rotation.authorities.list(ADMIN))["authorities"]
+    assert root["waits_for_intermediates"]
+
+
+@pytest.mark.parametrize("role", ["control", "workload"])
+async def test_a_later_rotation_of_an_intermediate_does_not_pass_for_a_new_root(rotation, role):
+    await rotation.start()
+    await rotation.finish()
+    await rotation.start(role)
+    with pytest.raises(Conflict, match=f"ca rotate {role}"):
+        await rotation.start()
+
+
+async def test_agents_that_may_be_too_old_are_named_until_they_are_upgraded_or_removed(rotation):
+    lab = rotation.lab
+    old = await lab.join("old")
+    await lab.state(old, NodeState.DOWN, agent_version="0.6.0")
+    await lab.join("silent", ready=False)
+    with pytest.raises(Conflict, match=r": old \(0.6.0\), silent \(never connected\)$"):
+        await rotation.start()
+    await lab.state(old, NodeState.DOWN, agent_version="0.10.0")
+    await lab.nodes.remove(lab.context(), "silent")
+    assert (await rotation.start())["started"]
+
+
+async def test_valid_tokens_are_deleted_with_their_root(rotation):
+    lab = rotation.lab
+    used = list(lab.view.join_tokens.values())
+    tokens = [await lab.token() for _ in range(new_root.MAX_TOKENS + 1)]
+    with pytest.raises(Conflict, match="token rm"):
+        await rotation.start()
+    await lab.tokens.remove(lab.context(), tokens[0].token_id)
+    await rotation.start()
+    assert list(lab.view.join_tokens.values()) == used
