@@ -1,0 +1,124 @@
+"""Follows the recipes of docs/how-to/certificates.md, and repeats their requests.
+
+Every file, command and expected output comes from the page. The machines have their own network,
+/srv and /etc/hosts, so nothing in a recipe has to be replaced.
+"""
+
+import re
+import shlex
+import shutil
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from tests.harness.pages import section
+from tests.harness.postgresql import find_programs
+from tests.harness.running import wait_until
+from tests.processes.e2e.how_to_pages import PAGES, commands_of
+
+RECIPES = "certificates#let-red-talk-only-to-red"
+DRIVER = Path("/usr/share/java/postgresql.jar")
+PAUSE_S = {"red": 0.5, "blue": 2}
+
+_HTTP = {"red": "hello red", "blue": "The requested URL returned error: 403"}
+_SQL = {"red": "red", "blue": 'certificate authentication failed for user "red"'}
+RESPONSES = {"nginx": _HTTP, "haproxy": _HTTP, "log-in-to-postgresql": _SQL, "jdbc": _SQL}
+"""For each section of the page: red's whole response, and a part of blue's. Blue must be refused
+for its name, because a broken client would fail too."""
+
+
+def require_programs():
+    find_programs()
+    if not (DRIVER.exists() and all(map(shutil.which, ("nginx", "haproxy", "curl", "javac")))):
+        pytest.skip("servers or clients are missing; run tools/install_test_packages.sh")
+
+
+def save_files(machine, hosts):
+    """Give a machine its own /etc/hosts with this line, and the page's files."""
+    machine.ok("cat > /run/hosts && mount --bind /run/hosts /etc/hosts", f"{hosts}\n".encode())
+    machine.ok("mount -t tmpfs -o mode=755 tmpfs /srv")
+    blocks = re.findall(
+        r"^```\w+\n(# (/srv/\S+)\n.*?)^```", section(PAGES, RECIPES), re.DOTALL | re.MULTILINE
+    )
+    for content, path in blocks:
+        machine.ok(f"cat > {path}", content.encode())
+
+
+def install_java_application(machine):
+    (url,) = re.findall(r"^jdbc:.*$", section(PAGES, RECIPES), re.MULTILINE)
+    machine.ok("cat > /srv/jdbc-url", url.encode())
+    machine.ok("cat > manifest", f"Main-Class: Login\nClass-Path: {DRIVER}\n".encode())
+    machine.ok("cat > Login.java", Path(__file__).with_name("Login.java").read_bytes())
+    machine.ok("javac Login.java && jar cfm /srv/app.jar manifest Login.class")
+
+
+def type_recipes(machine):
+    """Type the commands, and compare what the page shows of their output. Return the servers."""
+    text = re.sub(r"\\\n\s*", "", section(PAGES, RECIPES))
+    servers = []
+    for command in commands_of(RECIPES):
+        if command == get_request("jdbc"):
+            continue  # it does not end; `Client` types it
+        if command.startswith("strongroom-agent exec") and "--job" not in command:
+            servers.append(_start_server(machine, command))
+        elif shown := re.search(rf"{re.escape(command)}\n([^#`].*\n)", text):
+            done = machine.run(command)
+            assert (done.stdout + done.stderr).decode() == shown[1], command
+        else:
+            machine.ok(command)
+    return servers
+
+
+def _start_server(machine, command):
+    listeners = machine.ok("ss -Hltn")
+    server = machine.start(command)
+
+    def is_ready():
+        assert server.running, server.text()
+        if "postgres" in command:
+            return "ready to accept connections" in server.text()
+        return machine.ok("ss -Hltn") != listeners
+
+    wait_until(is_ready, command)
+    return server
+
+
+def get_request(recipe):
+    """Return the command with which red sends a recipe's request."""
+    commands = commands_of("certificates#" + recipe)
+    (request,) = [command for command in commands if "--service red --job" in command]
+    return request
+
+
+class Client:
+    """Repeats a recipe's request as a service, each time on a new connection."""
+
+    def __init__(self, machine, recipe, service):
+        self.name, self.service = f"{recipe} as {service}", service
+        self._responses = RESPONSES[recipe]
+        self._judged = 0
+        command = get_request(recipe).replace("--service red", f"--service {service}")
+        if recipe != "jdbc":
+            # One `exec` for all requests, because its start costs more than a request.
+            under_exec, _, request = command.partition(" -- ")
+            loop = f"set -f; while sleep {PAUSE_S[service]}; do echo $({request} 2>&1); done"
+            command = f"{under_exec} -- sh -c {shlex.quote(loop)}"
+        self._process = machine.start(command)
+
+    def read_results(self):
+        """Return "admitted", "refused" or the error, for each request so far."""
+        assert self._process.running, self._process.text()
+        *lines, _unfinished = self._process.text().split("\n")
+        return [self._classify(line) for line in lines]
+
+    def take_results(self):
+        """Count the results since the last call."""
+        results = self.read_results()[self._judged :]
+        self._judged += len(results)
+        return Counter(results)
+
+    def _classify(self, line):
+        if line == self._responses["red"]:
+            return "admitted"
+        return "refused" if self._responses["blue"] in line else line
