@@ -1,4 +1,4 @@
-"""Finds the running programs of a service, and containers, by what the kernel says about them.
+"""Finds the running programs of a service by what the kernel says about them.
 
 A program has the service's uid and sees the service's tmpfs at /run/secrets. `exec` started it, or
 a unit of the node that binds the tmpfs there; then its first process counts. Programs that run
@@ -8,7 +8,6 @@ because `exec` uses it. Source: docs/how-to/services.md, proc_pid_status(5).
 
 import io
 import os
-import re
 import signal
 from collections.abc import Iterator
 from contextlib import suppress
@@ -18,8 +17,6 @@ from typing import Final, NamedTuple
 from strongroom.agent import linux
 from strongroom.cluster.host.system_calls import open_pidfd
 
-_CONTAINER: Final = re.compile(r"[0-9a-f]{64}")
-"""A container's id, in the name of its cgroup."""
 _FIRST_PID: Final = "2"
 """The program's pid in its namespace: `agent.programs.sandbox` forks it as pid 1's first child."""
 _JOB: Final = "strongroom-job"
@@ -95,7 +92,7 @@ def find_running(device: int, uid: int, last_found: Path | None) -> Path | None:
 
     def is_program(process: Path) -> bool:
         with suppress(OSError, LookupError):
-            return _is_program(process, _facts(process), device, uid)
+            return _is_program(process, read_status(process), device, uid)
         return False
 
     if last_found is not None and is_program(last_found):
@@ -113,45 +110,6 @@ def _list_processes(uid: int) -> list[Path]:
                 if line in status.read(io.DEFAULT_BUFFER_SIZE):
                     found.append(Path(entry))
     return found
-
-
-class Container(NamedTuple):
-    """A running container. `pidfd`, of its first process, is open until the next one is asked."""
-
-    pidfd: int
-    container_id: str
-    """64 hexadecimal digits; "" if its cgroup has no such name."""
-    handled: int
-    mounts: tuple[linux.MountEntry, ...]
-    root: Path
-    """Its root directory, as this process reaches it."""
-
-    def handles(self, number: signal.Signals) -> bool:
-        """Return whether a signal reaches the program's own code instead of ending it."""
-        return bool(self.handled >> (number - 1) & 1)
-
-
-def containers_with(device: int, path: Path) -> Iterator[Container]:
-    """Yield the containers that see a mount or a part of it, by its device number.
-
-    Their first process is number 1 of a pid namespace of its own. `path`: the mount's own place; a
-    process that sees it there is no container, but has a copy of this machine's mounts.
-    """
-    for entry in Path("/proc").iterdir():
-        if not entry.name.isdigit():
-            continue
-        with suppress(OSError, LookupError), linux.closing(open_pidfd(int(entry.name))) as pidfd:
-            facts = _facts(entry)
-            if facts["NSpid"][1:][-1:] != ["1"]:
-                continue
-            mounts = linux.mount_table(entry)
-            places = {mount.mount_point for mount in mounts if mount.device == device}
-            if not places or str(path) in places:
-                continue
-            found = _CONTAINER.search((entry / "cgroup").read_text())
-            yield Container(
-                pidfd, found[0] if found else "", _handled(entry, facts), mounts, entry / "root"
-            )
 
 
 def open_namespace(device: int, uid: int) -> int | None:
@@ -173,7 +131,7 @@ def _is_program(process: Path, facts: dict[str, list[str]], device: int, uid: in
         return False
     parent = process.parent / facts["PPid"][0]
     if _has_own_namespace(facts):
-        return not is_job(process.parent / _facts(parent)["PPid"][0])
+        return not is_job(process.parent / read_status(parent)["PPid"][0])
     return len(facts["NSpid"]) <= 1 and not _sees(parent, device)
 
 
@@ -182,19 +140,24 @@ def _has_own_namespace(facts: dict[str, list[str]]) -> bool:
 
 
 def _program(process: Path, pidfd: int, device: int, uid: int) -> Program | None:
-    facts = _facts(process)
+    facts = read_status(process)
     if not _is_program(process, facts, device, uid):
         return None
     own_namespace = _has_own_namespace(facts)
-    started = int((process / "stat").read_text().rpartition(")")[2].split()[_START_TIME])
+    started = read_start_time(process)
     blocked = int(facts["SigBlk"][0], 16)
     blocks_all = blocked.bit_count() > signal.NSIG // 2
     masked = blocked & ~int(facts["SigCgt"][0], 16) if blocks_all else 0
     identity = f"{process.name}-{started}"
-    return Program(pidfd, own_namespace, started, _handled(process, facts), identity, masked)
+    return Program(pidfd, own_namespace, started, read_handled(process, facts), identity, masked)
 
 
-def _handled(process: Path, facts: dict[str, list[str]]) -> int:
+def read_start_time(process: Path) -> int:
+    """Return when a process in /proc started, in clock ticks since boot."""
+    return int((process / "stat").read_bytes().rpartition(b")")[2].split()[_START_TIME])
+
+
+def read_handled(process: Path, facts: dict[str, list[str]]) -> int:
     """Return the signals that end nothing: caught, blocked until they are read, or waited for."""
     for thread in (process / "task").iterdir():
         # The kernel shows no signal of sigwait(3) as blocked while a thread waits in it.
@@ -211,6 +174,7 @@ def _sees(process: Path, device: int) -> bool:
         return False
 
 
-def _facts(process: Path) -> dict[str, list[str]]:
-    lines = (process / "status").read_text().splitlines()
+def read_status(process: Path) -> dict[str, list[str]]:
+    """Return the fields of a process in /proc. Its name can have any bytes."""
+    lines = (process / "status").read_text(errors="replace").splitlines()
     return {name: value.split() for name, _, value in (line.partition(":") for line in lines)}

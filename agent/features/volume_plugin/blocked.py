@@ -17,16 +17,14 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import chain
 from typing import Final
 
 import structlog
 
 from strongroom.agent.features.volume_plugin.admission import BLOCKED_MARK, Admission
-from strongroom.agent.features.volume_plugin.engine import (
-    Engine,
-    InspectedContainer,
-    ListedContainer,
-)
+from strongroom.agent.features.volume_plugin.engine import Engine, ListedContainer
+from strongroom.agent.features.volume_plugin.local_volumes import describe_replaced
 from strongroom.agent.features.volume_plugin.volumes import Volume, Volumes
 from strongroom.cluster.protocol.errors import ClusterError, NotFound
 from strongroom.cluster.protocol.wire import MAX_BLOCKED_CONTAINERS, BlockedContainer, EngineReport
@@ -43,7 +41,6 @@ UNREACHABLE_S: Final = 30.0
 LONGEST_RETRY_S: Final = 300.0
 NO_ENGINE_SOCKET: Final = "its agent has no --engine-socket"
 _NOT_RUNNING: Final = frozenset({"created", "exited"})
-_ONE_OFF_LABEL: Final = "com.docker.compose.oneoff"
 _SHARED_NETWORK: Final = "container:"
 _NETWORK_ERROR: Final = "cannot join network"
 
@@ -80,6 +77,8 @@ class BlockedContainers:
         """By container id."""
         self._refused: set[str] = set()
         """The volumes with a refusal that the engine was not asked about, and no Mount since."""
+        self._replaced: dict[str, list[BlockedContainer]] = {}
+        """By volume name: the containers that get a local volume of that name instead."""
         self._wake = asyncio.Event()
         self._settles_at_s = 0.0
         self._engine_error = ""
@@ -98,7 +97,7 @@ class BlockedContainers:
 
     def note_change(self) -> None:
         """Check the blocked containers now, because files have changed."""
-        if self._holds:
+        if self._holds or self._replaced:
             self._wake.set()
 
     def note_engine(self) -> None:
@@ -113,7 +112,8 @@ class BlockedContainers:
             refused = sorted(self._refused & self._volumes.known.keys())
             blocked = (self._describe_refused(self._volumes.find(name)) for name in refused)
         else:
-            blocked = (cause for hold in self._holds.values() for cause in hold.causes)
+            causes = (hold.causes for hold in self._holds.values())
+            blocked = chain(*self._replaced.values(), *causes)
         return EngineReport(tuple(blocked)[:MAX_BLOCKED_CONTAINERS], cannot_start)
 
     async def run(self) -> None:
@@ -137,7 +137,7 @@ class BlockedContainers:
             return POLL_S
         if self._failing_since_s is not None or self._now_s() < self._settles_at_s:
             return SETTLE_POLL_S
-        return POLL_S if self._holds else None
+        return POLL_S if self._holds or self._replaced else None
 
     def _record_failure(self, error: ClusterError) -> None:
         if self._failing_since_s is None:
@@ -159,6 +159,12 @@ class BlockedContainers:
         those that it depends on. Raises ClusterError if the engine does not list them.
         """
         listed = await engine.list_containers() if self._volumes.known else ()
+        local = await engine.list_local_volumes() if self._volumes.known else set()
+        self._replaced = {
+            name: describe_replaced(volume, listed)
+            for name, volume in self._volumes.known.items()
+            if name in local
+        }
         self._refused.clear()
         stopped = [one for one in reversed(listed) if one.state in _NOT_RUNNING]
         self._holds = {one.id: self._holds[one.id] for one in stopped if one.id in self._holds}
@@ -185,7 +191,7 @@ class BlockedContainers:
             return
         found = await engine.inspect_container(container.id)
         error = found.state.error
-        if found.state.status not in _NOT_RUNNING or not error or _is_one_off(found):
+        if found.state.status not in _NOT_RUNNING or not error or found.is_one_off:
             self._holds.pop(container.id, None)
             return
         waits_for_owner = _NETWORK_ERROR in error and (is_known or owner_hold is not None)
@@ -267,7 +273,7 @@ class BlockedContainers:
     def _find_volumes(self, container: ListedContainer) -> list[Volume]:
         known: Mapping[str, Volume] = self._volumes.known
         names = {one.name for one in container.mounts or () if one.driver != "local"}
-        return [known[name] for name in sorted(names & known.keys())]
+        return [known[name] for name in sorted(names & known.keys()) if name not in self._replaced]
 
 
 def _restate(
@@ -290,12 +296,6 @@ def _is_about_volumes(error: str, container: ListedContainer, volumes: Iterable[
         *(f"{re.escape(driver)}\\.sock" for driver in drivers),
     )
     return bool(names) and any(re.search(pattern, error) for pattern in patterns)
-
-
-def _is_one_off(container: InspectedContainer) -> bool:
-    """Return whether a container ran for one command, whose user has seen the refusal."""
-    labels = container.config.labels or {}
-    return container.config.stdin_once or labels.get(_ONE_OFF_LABEL, "").lower() == "true"
 
 
 def _find_network_owner(

@@ -25,10 +25,10 @@ from strongroom.agent import linux
 from strongroom.agent.config import AgentConfig
 from strongroom.agent.features.volume_plugin.copies import DIRECTORY_MODE, Copy
 from strongroom.agent.features.volume_plugin.image_rules import Access
+from strongroom.agent.features.volume_plugin.running import Container, containers_with
 from strongroom.agent.mounts.erasing import Eraser
 from strongroom.agent.mounts.mounts import ServiceMount, attached_services
 from strongroom.agent.mounts.table import MountTable
-from strongroom.agent.programs.processes import Container, containers_with
 from strongroom.agent.session import detached
 from strongroom.agent.workload.demands import explain_unmet, split_labels
 from strongroom.cluster.host import durable
@@ -406,7 +406,7 @@ class Volumes:
         return is_due or any(map(self._has_lost_swapped, self._swapped))
 
     def containers(self, name: str) -> Iterator[Container]:
-        """Yield the running containers that see a volume."""
+        """Yield the running containers that mount a volume, oldest first."""
         if name in self._mounts:
             yield from containers_with(self._mounts[name].device, self._mounts[name].path)
 

@@ -65,10 +65,12 @@ async def serve_engine(socket: Path, log: Path) -> asyncio.Server:
     """Serve an engine's socket that logs each request for a restart."""
 
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if b"/restart " in await reader.read(4096):
+        request = await reader.read(4096)
+        if b"/restart " in request:
             with log.open("a") as file:
                 file.write("container restarted\n")
-        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n[]")
+        body = b"[]" if b"/json?" in request else b'{"Id": "", "State": {"Status": "running"}}'
+        writer.write(b"HTTP/1.1 200 OK\r\n\r\n" + body)
         writer.close()
 
     return await asyncio.start_unix_server(respond, socket)

@@ -31,6 +31,7 @@ class ServedEngine:
     responds: asyncio.Event = field(default_factory=asyncio.Event)
     """Clear while the engine starts."""
     lists: int = 0
+    local_volumes: list[str] = field(default_factory=list)
 
     def add(self, name: str, **fields) -> Container:
         self.containers[name] = Container(name, **fields)
@@ -53,7 +54,7 @@ class ServedEngine:
         try:
             target = (await reader.readuntil(b"\r\n\r\n")).split()[1].decode()
             await self.responds.wait()
-            status, document = await self._respond(*target.partition("?")[0].split("/")[2:])
+            status, document = await self._respond(*target.partition("?")[0].split("/")[1:])
             body = json.dumps(document).encode()
             writer.write(
                 b"HTTP/1.1 %d \r\nContent-Length: %d\r\n\r\n%b" % (status, len(body), body)
@@ -63,7 +64,9 @@ class ServedEngine:
         finally:
             writer.close()
 
-    async def _respond(self, name: str, verb: str = "") -> tuple[int, object]:
+    async def _respond(self, kind: str, name: str = "", verb: str = "") -> tuple[int, object]:
+        if kind == "volumes":
+            return 200, {"Volumes": [{"Name": volume} for volume in self.local_volumes]}
         if not verb:
             self.lists += 1
             return 200, [_listed(one) for one in reversed(self.containers.values())]
@@ -81,6 +84,7 @@ def _listed(container: Container) -> dict[str, object]:
         "Id": container.name,
         "Names": [f"/{container.name}"],
         "State": container.status,
+        "Labels": container.labels,
         "Mounts": [{"Name": name, "Driver": "strongroom"} for name in container.volumes],
         "HostConfig": {"NetworkMode": container.network_mode},
     }

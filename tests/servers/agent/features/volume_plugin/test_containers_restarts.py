@@ -1,7 +1,8 @@
 """`on-change-restart` concerns the containers that run with the old files, and no others."""
 
 import asyncio
-from itertools import groupby
+from contextlib import asynccontextmanager
+from itertools import groupby, pairwise
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -10,9 +11,9 @@ import pytest
 from strongroom.agent.features.volume_plugin import restarted
 from strongroom.agent.features.volume_plugin.containers import Containers
 from strongroom.agent.features.volume_plugin.engine import ContainerState, InspectedContainer
+from strongroom.agent.features.volume_plugin.running import Container
 from strongroom.agent.features.volume_plugin.volumes import Volume
-from strongroom.agent.programs.processes import Container
-from strongroom.cluster.protocol.errors import Conflict, NotFound
+from strongroom.cluster.protocol.errors import Conflict, NotFound, Unavailable
 from strongroom.cluster.protocol.notices import NOT_RESTARTED, RESTART_FAILED, RESTARTING, UNPROVEN
 
 VOLUME = Volume(name="shop_red", service="red", restart=True)
@@ -34,61 +35,149 @@ def volumes_of(pids: dict[str, int]) -> SimpleNamespace:
         path=lambda _: None,
         held=lambda _: [],
         faults={},
+        known={VOLUME.name: VOLUME},
+        find=lambda _: VOLUME,
     )
 
 
-async def change_files(volumes, engine=None, find_blocked=None) -> Containers:
-    async with asyncio.TaskGroup() as group:
-        containers = Containers(
-            volumes, engine, group, lambda: 0.0, find_blocked, Path("/nonexistent")
-        )
-        containers.notify([VOLUME])
-    return containers
+class Node:
+    """An engine with the containers a, b and c, and a clock."""
 
+    def __init__(self, run_dir: Path) -> None:
+        self.run_dir = run_dir
+        self.pids = {"a": 10, "b": 11, "c": 12}
+        self.restarted: list[str] = []
+        self.now_s = 0.0
+        self.attempts_s: list[float] = []
+        self.on_inspect = self.on_restart = lambda _name: None
 
-def get_error(containers: Containers) -> str:
-    containers.look_now()
-    (report,) = containers.reports(1)
-    return report.volumes[0].error
-
-
-async def test_container_that_is_stopped_before_its_turn_stays_down() -> None:
-    pids = {"a": 10, "b": 11, "c": 12}
-    restarted = []
-
-    async def restart_container(name: str) -> None:
-        if not restarted:
-            del pids[max(pids.keys() - {name})]
-        restarted.append(name)
-
-    async def inspect_container(name: str) -> InspectedContainer:
+    async def inspect_container(self, name: str) -> InspectedContainer:
+        self.on_inspect(name)
         return InspectedContainer(name, ContainerState("running"))
 
-    engine = SimpleNamespace(
-        restart_container=restart_container, inspect_container=inspect_container
-    )
-    await change_files(volumes_of(pids), engine)
-    assert sorted(restarted) == sorted(pids)
+    async def restart_container(self, name: str) -> None:
+        self.on_restart(name)
+        self.restarted.append(name)
+        self.pids[name] = 100 + len(self.restarted)
+
+    async def list_containers(self, _volumes):
+        return ()
+
+    @asynccontextmanager
+    async def agent(self, *, has_socket=True):
+        async with asyncio.TaskGroup() as group:
+            self.containers = Containers(
+                volumes_of(self.pids),
+                self if has_socket else None,
+                group,
+                lambda: self.now_s,
+                lambda: self.attempts_s.append(self.now_s),
+                self.run_dir,
+            )
+            yield
+            self.containers.cancel()
+
+    async def change_files(self) -> None:
+        self.containers.notify([VOLUME])
+        await asyncio.sleep(0)
+
+    async def wait(self, seconds: int) -> None:
+        for _ in range(seconds):
+            self.now_s += 1
+            self.containers.restarts.start_due()
+            await asyncio.sleep(0)
+
+    def get_error(self) -> str:
+        self.containers.look_now()
+        (report,) = self.containers.reports(object())
+        return report.volumes[0].error
+
+    def owes_restart(self) -> bool:
+        return ("red", NOT_RESTARTED) in self.containers.restarts.list_notices()
 
 
-async def test_failed_restart_is_followed_by_a_search_for_held_containers() -> None:
-    async def restart_container(_: str) -> None:
-        raise Conflict("cannot access path")
-
-    searched = asyncio.Event()
-    engine = SimpleNamespace(restart_container=restart_container)
-    await change_files(volumes_of({"a": 10}), engine, searched.set)
-    assert searched.is_set()
+@pytest.fixture
+def node(tmp_path) -> Node:
+    return Node(tmp_path)
 
 
-async def test_missed_restart_is_reported_until_the_container_has_started_again() -> None:
-    pids = {"a": 10}
-    containers = await change_files(volumes_of(pids))
-    assert "--engine-socket" in get_error(containers)
-    assert [*containers.list_restart_notices()] == [("red", NOT_RESTARTED)]
-    pids["a"] = 20
-    assert get_error(containers) == ""
-    assert not [*containers.list_restart_notices()]
+def refuse_a(name: str) -> None:
+    if name == "a":
+        raise Unavailable("no response")
+
+
+async def test_container_that_is_stopped_before_its_turn_stays_down(node) -> None:
+    node.on_restart = lambda _: node.pids.pop("c", None)
+    async with node.agent():
+        await node.change_files()
+    assert node.restarted == ["a", "b"]
+
+
+async def test_container_that_stops_while_the_engine_hangs_stays_down(node) -> None:
+    node.on_inspect = lambda _: node.pids.pop("a", None)
+    async with node.agent():
+        await node.change_files()
+    assert node.restarted == ["b", "c"]
+
+
+async def test_second_change_restarts_again_only_what_has_started_before_it(node) -> None:
+    node.on_restart = lambda _: node.restarted == ["a"] and node.containers.notify([VOLUME])
+    async with node.agent():
+        await node.change_files()
+    assert sorted(node.restarted) == ["a", "a", "b", "c"]
+
+
+async def test_failed_restart_is_repeated_with_growing_pauses_and_delays_no_other(node) -> None:
+    node.on_restart = refuse_a
+    async with node.agent():
+        await node.change_files()
+        assert node.restarted == ["b", "c"]
+        await node.wait(1000)
+        pauses_s = [later - earlier for earlier, later in pairwise(node.attempts_s)]
+        assert pauses_s == [5, 10, 20, 40, 80, 160, 300, 300]
+        assert node.get_error() == "container a was not restarted: no response"
+        assert node.owes_restart()
+        node.on_restart = lambda _: None
+        await node.wait(1000)
+        assert (node.get_error(), node.owes_restart()) == ("", False)
+    assert node.restarted == ["b", "c", "a"]
+
+
+async def test_next_agent_restarts_only_the_runs_that_have_not_ended(node) -> None:
+    async with node.agent():
+        node.containers.notify([VOLUME])  # and it stops before its first request
+    del node.pids["b"]
+    node.pids["c"] = 20
+    for is_owed in (True, False):
+        async with node.agent():
+            assert node.owes_restart() is is_owed
+            await node.wait(1)
+    assert node.restarted == ["a"]
+
+
+async def test_container_whose_start_failed_is_reported_but_not_started(node) -> None:
+    def fail_start(name: str) -> None:
+        if name == "a":
+            del node.pids[name]
+            raise Conflict("cannot access path")
+
+    node.on_restart = fail_start
+    async with node.agent():
+        await node.change_files()
+        await node.wait(100)
+        assert node.attempts_s == [0], "one search for held containers"
+        assert "cannot access path" in node.get_error()
+        node.pids["recreated"] = 20
+        assert node.get_error() == ""
+
+
+async def test_missed_restart_is_reported_until_the_container_has_started_again(node) -> None:
+    async with node.agent(has_socket=False):
+        await node.change_files()
+        assert "--engine-socket" in node.get_error()
+        assert node.owes_restart()
+        node.pids.update(a=20, b=21, c=22)
+        assert (node.get_error(), node.owes_restart()) == ("", False)
 
 
 @pytest.mark.parametrize(
@@ -105,11 +194,12 @@ async def test_missed_restart_is_reported_until_the_container_has_started_again(
         ("exited:3 change exited:3 exited:3", [RESTART_FAILED, UNPROVEN, ""]),
     ],
 )
-async def test_notices_follow_a_restarted_container(states, expected) -> None:
+async def test_notices_follow_a_restarted_container(states, expected, tmp_path) -> None:
+    states = f"running {states}"  # before the restart
     script, crashes, seen = iter(states.replace("change", "change exited").split()), [], []
 
     async def note_notice(_: str = "") -> None:
-        seen.append(dict(containers.list_restart_notices()).get("red", ""))
+        seen.append(dict(containers.restarts.list_notices()).get("red", ""))
 
     async def inspect_container(name: str) -> InspectedContainer:
         await note_notice()
@@ -117,7 +207,7 @@ async def test_notices_follow_a_restarted_container(states, expected) -> None:
             if word == "crash":
                 crashes.append(word)
             elif word == "change":
-                containers.on_probation.follow({"red": "other files"})
+                containers.restarts.on_probation.follow({"red": "other files"})
             else:
                 status, _, code = word.partition(":")
                 state = ContainerState(status, exit_code=int(code or 0))
@@ -127,12 +217,15 @@ async def test_notices_follow_a_restarted_container(states, expected) -> None:
     engine = SimpleNamespace(restart_container=note_notice, inspect_container=inspect_container)
     async with asyncio.TaskGroup() as group:
         volumes = volumes_of({"a": 10})
-        containers = Containers(volumes, engine, group, lambda: 0.0, None, Path("/nonexistent"))
+        containers = Containers(volumes, engine, group, lambda: 0.0, lambda: None, tmp_path)
         containers.notify([VOLUME])
         await note_notice()  # the one that goes with the ack
     await note_notice()
     assert [notice for notice, _ in groupby(seen)] == [RESTARTING, UNPROVEN, *expected]
 
 
-async def test_files_that_arrive_before_the_container_need_no_restart() -> None:
-    assert get_error(await change_files(volumes_of({}))) == ""
+async def test_files_that_arrive_before_the_container_need_no_restart(node) -> None:
+    node.pids.clear()
+    async with node.agent(has_socket=False):
+        await node.change_files()
+        assert node.get_error() == ""

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 from strongroom.agent import linux
 from strongroom.agent.features.volume_plugin import containers
+from strongroom.agent.features.volume_plugin.running import Container
 from strongroom.agent.features.volume_plugin.volumes import Volume
-from strongroom.agent.programs.processes import Container
 from strongroom.cluster.host.system_calls import open_pidfd
 
 
@@ -26,7 +26,7 @@ async def test_next_agent_signals_a_container_that_was_still_starting(tmp_path, 
     )
 
     def new_agent(group=None):
-        return containers.Containers(volumes, None, group, lambda: 0.0, None, tmp_path / "owed")
+        return containers.Containers(volumes, None, group, lambda: 0.0, None, tmp_path)
 
     with linux.closing(open_pidfd(program.pid)) as pidfd:
         handled = 0

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 import pytest
 
 from strongroom.agent.features.volume_plugin.containers import Containers
+from strongroom.agent.features.volume_plugin.running import Container
 from strongroom.agent.features.volume_plugin.volumes import Volume
 from strongroom.agent.features.volume_plugin.wrappers import has_wrapper
-from strongroom.agent.programs.processes import Container
 from strongroom.cluster.features.adopt.moves import Insert, Move, Variable
 
 SECRET = (Insert("db"),)
@@ -54,5 +54,5 @@ def test_volume_that_a_restarting_one_has_replaced_is_not_fixed(
         held=lambda _: [],
         faults={},
     )
-    containers = Containers(volumes, None, None, lambda: 0.0, None, tmp_path / "signals")
+    containers = Containers(volumes, None, None, lambda: 0.0, None, tmp_path)
     assert containers.reports(1)[0].volumes[0].is_fixed is expected

@@ -1,0 +1,199 @@
+"""Restarts containers for `on-change-restart`, until the engine has carried that out.
+
+A restart is owed to one run of a container, and ends with that run: the engine's restart would also
+start a container that has stopped. Source: docs/design/internals.md#notifications.
+"""
+
+import asyncio
+from collections.abc import Callable, Collection, Iterator
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import structlog
+
+from strongroom.agent.features.volume_plugin.engine import SHORT_ID, Engine
+from strongroom.agent.features.volume_plugin.restarted import RestartedContainers
+from strongroom.agent.features.volume_plugin.running import Run, find_sidecars
+from strongroom.agent.features.volume_plugin.volumes import Volumes
+from strongroom.agent.state_files import load_state, save_state
+from strongroom.cluster.protocol.errors import ClusterError, Conflict, NotFound, Unavailable
+from strongroom.cluster.protocol.name_lists import join_first
+from strongroom.cluster.protocol.notices import NOT_RESTARTED, RESTARTING
+
+log = structlog.get_logger(__name__)
+
+FIRST_PAUSE_S: Final = 5.0
+LONGEST_PAUSE_S: Final = 300.0
+_MOST_NAMED: Final = 3
+_NO_ENGINE_SOCKET: Final = "the agent may not restart containers; start it with --engine-socket"
+
+
+class _Retry(NamedTuple):
+    reason: str
+    pause_s: float = 0.0
+    due_s: float = 0.0
+
+
+class _Outage(NamedTuple):
+    """A container that the engine stopped for its restart, but did not start."""
+
+    error: str
+    expected: int
+    """How many containers of the volume run once it is back, perhaps with another id."""
+
+
+class Restarts:
+    """The restarts that this agent owes. Each mapping is by volume name."""
+
+    def __init__(
+        self,
+        volumes: Volumes,
+        engine: Engine | None,
+        group: asyncio.TaskGroup,
+        now_s: Callable[[], float],
+        on_attempt: Callable[[], None],
+        file: Path,
+    ) -> None:
+        """`on_attempt`: called after each attempt. `file`: for the agent's next process."""
+        self._volumes = volumes
+        self._engine = engine
+        self._group = group
+        self._now_s = now_s
+        self._on_attempt = on_attempt
+        self._file = file
+        self._owed = load_state(file, dict[str, set[Run]]) or {}
+        self._retries = dict.fromkeys(self._owed, _Retry("the agent was stopped, and tries again"))
+        self._outages: dict[str, _Outage] = {}
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self.on_probation = RestartedContainers(group)
+
+    def get_owed(self, name: str) -> set[Run]:
+        """Return the runs that are owed a restart for a volume."""
+        return self._owed.get(name, set())
+
+    def add(self, name: str, runs: Collection[Run]) -> None:
+        """Record that these runs have outdated files of a volume, and begin to restart them."""
+        self._retries.pop(name, None)
+        self._outages.pop(name, None)
+        self._set_owed(name, self.get_owed(name).union(runs))
+        self.start_due()
+
+    def start_due(self) -> None:
+        """Begin the attempts that are due, in separate tasks."""
+        for name in self._owed.keys() - self._tasks.keys():
+            if name not in self._retries or self._now_s() >= self._retries[name].due_s:
+                self._tasks[name] = self._group.create_task(self._attempt(name))
+
+    def note_running(self, name: str, runs: Collection[Run]) -> None:
+        """Forget what is outdated, given all present runs of a volume's containers."""
+        self._set_owed(name, self.get_owed(name).intersection(runs))
+        if name in self._outages and len(runs) >= self._outages[name].expected:
+            del self._outages[name]
+
+    def is_under_way(self, name: str) -> bool:
+        """Return whether a volume's containers are being restarted, and no attempt has failed."""
+        return name in self._tasks and name not in self._retries
+
+    def explain_failure(self, name: str) -> str:
+        """Return which of a volume's containers were not restarted, and why; or ""."""
+        if name in self._retries:
+            return _describe(dict(self._owed[name]), self._retries[name].reason)
+        return self._outages[name].error if name in self._outages else ""
+
+    def list_notices(self) -> Iterator[tuple[str, str]]:
+        """Yield a service's name and a notice for each restart that has not succeeded yet."""
+        known = self._volumes.known
+        restarting = {known[name].service for name in known if self.is_under_way(name)}
+        yield from ((service, RESTARTING) for service in restarting)
+        for service, notice in self.on_probation.list_notices():
+            # How a container ends for a restart says nothing about the new files.
+            if service not in restarting:
+                yield service, notice
+        yield from ((known[name].service, NOT_RESTARTED) for name in self._retries if name in known)
+
+    def cancel(self) -> None:
+        """Cancel all attempts; their restarts stay owed."""
+        self.on_probation.cancel()
+        for task in self._tasks.values():
+            task.cancel()
+
+    async def _attempt(self, name: str) -> None:
+        """Try each owed restart once, also those that are added meanwhile."""
+        failed: set[Run] = set()
+        reason = ""
+        try:
+            while due := [run for run in self._find_owed(name) if run not in failed]:
+                try:
+                    engine = await self._reach_engine(due[0])
+                    await self._restart(engine, name, due[0])
+                except ClusterError as error:
+                    failed.add(due[0])
+                    reason = error.message
+                    log.warning("volume.not_notified", volume=name, reason=reason)
+                else:
+                    self._set_owed(name, self.get_owed(name) - {due[0]})
+        finally:
+            del self._tasks[name]
+        if name in self._owed:
+            last_pause_s = self._retries[name].pause_s if name in self._retries else 0.0
+            pause_s = min(2 * last_pause_s or FIRST_PAUSE_S, LONGEST_PAUSE_S)
+            self._retries[name] = _Retry(reason, pause_s, self._now_s() + pause_s)
+        self._on_attempt()
+
+    async def _reach_engine(self, run: Run) -> Engine:
+        """Return the engine once it has said that a container runs, or raise ClusterError.
+
+        An engine that hangs would carry out a restart later, when the container may have stopped.
+        """
+        if self._engine is None:
+            raise Unavailable(_NO_ENGINE_SOCKET)
+        status = (await self._engine.inspect_container(run[0])).state.status
+        if status not in {"running", "paused"}:
+            raise Conflict(f"the engine lists it as {status}")
+        return self._engine
+
+    async def _restart(self, engine: Engine, name: str, run: Run) -> None:
+        """Restart a container, unless its run has ended. Raises ClusterError if that stays owed."""
+        service, container_id = self._volumes.find(name).service, run[0]
+        if run not in (runs := self._find_runs(name)):
+            return
+        # Its restart kills its sidecars, so they are restarted after it.
+        for member in (container_id, *find_sidecars(container_id)):
+            try:
+                if member != container_id and (await engine.inspect_container(member)).is_one_off:
+                    continue
+                await engine.restart_container(member)
+            except ClusterError as error:
+                if run in self._find_runs(name):
+                    raise
+                if not isinstance(error, NotFound):
+                    outage = _Outage(_describe([member], error.message), len(runs))
+                    self._outages.setdefault(name, outage)
+                    log.warning("volume.not_notified", volume=name, reason=outage.error)
+            else:
+                log.info("volume.container_restarted", volume=name, container=member)
+                if member in dict(runs):
+                    self.on_probation.watch(engine, service, member)
+
+    def _find_runs(self, name: str) -> list[Run]:
+        return [container.run for container in self._volumes.containers(name)]
+
+    def _find_owed(self, name: str) -> list[Run]:
+        """Return the owed runs that have not ended. A container comes before its sidecars."""
+        runs = self._find_runs(name)
+        self.note_running(name, runs)
+        return [run for run in runs if run in self.get_owed(name)]
+
+    def _set_owed(self, name: str, runs: set[Run]) -> None:
+        before = self._owed.pop(name, set())
+        if runs:
+            self._owed[name] = runs
+        else:
+            self._retries.pop(name, None)
+        if runs != before:
+            save_state(self._file, self._owed)
+
+
+def _describe(container_ids: Collection[str], reason: str) -> str:
+    ids = sorted(container_id[:SHORT_ID] for container_id in container_ids)
+    return f"container {join_first(ids, _MOST_NAMED)} was not restarted: {reason}"

@@ -1,0 +1,95 @@
+"""Which processes count as a volume's containers, in real namespaces with real mounts."""
+
+import hashlib
+import os
+import signal
+import subprocess
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from strongroom.agent.features.volume_plugin import running
+from tests.harness.mounts import mounts_taken_away, reachable_directory
+
+pytestmark = pytest.mark.needs_root
+
+OWN_PIDS = "unshare --mount --pid --fork"
+HOST_PIDS = "unshare --mount"
+VOLUME = 'mount --bind "$V" /mnt'
+MONITOR = 'mount --rbind "$V/.." /srv; umount "$V"'
+
+
+class Machine:
+    def __init__(self, directory: Path, stack: ExitStack) -> None:
+        self.stack = stack
+        self.volume = directory / ("5e" * 16)
+        self.volume.mkdir()
+        subprocess.run(["mount", "-t", "tmpfs", "none", self.volume], check=True)
+
+    def start(self, container: str, command: str, mounts: str = "true") -> int:
+        """Start a process whose cgroup names a container, and return its pid."""
+        script = f"{mounts}; read -r pid _ </proc/self/stat; echo $pid; read -r _"
+        argv = ["env", f"V={self.volume}", *command.split(), "bash", "-ec", script]
+        process = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        pid = int(self.stack.enter_context(process).stdout.readline())
+        cgroup = self.volume.with_name(container)
+        cgroup.write_text(f"0::/system.slice/docker-{self.identify(container)}.scope\n")
+        subprocess.run(["mount", "--bind", cgroup, f"/proc/{pid}/cgroup"], check=True)
+        self.stack.callback(subprocess.run, ["umount", "-l", f"/proc/{pid}/cgroup"], check=True)
+        return pid
+
+    def identify(self, container: str) -> str:
+        return hashlib.sha256(os.fsencode(self.volume / container)).hexdigest()
+
+    def find(self) -> list[running.Container]:
+        return list(running.containers_with(self.volume.stat().st_dev, self.volume))
+
+    def find_pids(self) -> list[int]:
+        return [int(container.root.parent.name) for container in self.find()]
+
+
+@pytest.fixture
+def machine():
+    with reachable_directory() as directory, mounts_taken_away(directory), ExitStack() as stack:
+        yield Machine(directory, stack)
+
+
+def test_monitor_counts_only_if_it_mounts_the_volume_too(machine, monkeypatch):
+    app = machine.start("app", OWN_PIDS, VOLUME)
+    both = machine.start("both", OWN_PIDS, f"{VOLUME}; {MONITOR}")
+    monitor = machine.start("monitor", OWN_PIDS, MONITOR)
+    assert machine.find_pids() == [app, both]
+    monkeypatch.setattr(running, "_is_inherited", lambda *_: False)
+    assert monitor in machine.find_pids()
+
+
+@pytest.mark.parametrize("place", ["tmp/safe-mount123", f"overlay2/{'0' * 64}/merged/run/secrets"])
+def test_mount_that_the_engine_makes_for_itself_does_not_count(machine, place):
+    mounts = f'mount -t tmpfs none /mnt; mkdir -p /mnt/{place}; mount --bind "$V" /mnt/{place}'
+    machine.start("monitor", OWN_PIDS, mounts)
+    assert machine.find() == []
+
+
+@pytest.mark.parametrize("command", [OWN_PIDS, HOST_PIDS])
+def test_container_is_found_once_by_its_first_process(machine, command):
+    first = machine.start("app", command, VOLUME)
+    machine.start("app", f"nsenter --mount --target {first}")
+    machine.start("app", OWN_PIDS, VOLUME)
+    assert machine.find_pids() == [first]
+
+
+def test_sidecar_is_found_after_the_container_with_which_it_ends(machine):
+    app = machine.start("app", OWN_PIDS, VOLUME)
+    sidecar = machine.start("sidecar", f"nsenter --pid --target {app} {HOST_PIDS}", VOLUME)
+    assert machine.find_pids() == [app, sidecar]
+    machine.start("host", HOST_PIDS)
+    machine.start("other-host", HOST_PIDS)
+    for name, expected in {"app": [machine.identify("sidecar")], "sidecar": [], "host": []}.items():
+        assert running.find_sidecars(machine.identify(name)) == expected
+
+
+@pytest.mark.parametrize(("name", "expected"), [(r"caf\xc3", True), ("runc:[2:INIT]", False)])
+def test_program_of_any_name_can_be_signalled_but_not_the_runtime(machine, name, expected):
+    machine.start("app", OWN_PIDS, f"{VOLUME}; trap : HUP; printf '{name}' >/proc/self/comm")
+    assert [container.handles(signal.SIGHUP) for container in machine.find()] == [expected]
