@@ -276,6 +276,8 @@ WORKING_S: Final = 60.0
 OVERDUE_S: Final = 60.0
 SPREAD_S: Final = 30.0
 """Rotations overdue by `OVERDUE_S` start at random moments within this time."""
+CLOCK_MARGIN_S: Final = 10.0
+"""How far the clock of the manager that planned a rotation may be ahead of this one."""
 STALE_READY_S: Final = 25.0
 """How long after the duty is taken a node without a session may still be recorded as ready."""
 
@@ -482,7 +484,10 @@ class RotationDuty:
             schedule = found.record.schedule
             if schedule is None or schedule.next_at is None:
                 continue
-            if now_s < schedule.next_at:
+            if schedule.every_s and schedule.next_at > now_s + schedule.every_s + CLOCK_MARGIN_S:
+                with self._store.view.suspensions.skip_if_damaged("rotations"):
+                    await self._plan_again(found, schedule, now_s)
+            elif now_s < schedule.next_at:
                 self._look_by(schedule.next_at)
             elif room > 0 and revocations.has_room_to_fail(found.record):
                 with self._store.view.suspensions.skip_if_damaged("rotations"):
@@ -491,6 +496,18 @@ class RotationDuty:
                     free = await self._free_secret(found.record.id, now_s, is_scheduled=True)
                     if free and free.record.schedule == schedule and free.record.queued is None:
                         room -= await self._start(free, schedule, now_s)
+
+    async def _plan_again(
+        self, stored: Stored[secrets.SecretRecord], schedule: secrets.RotationSchedule, now_s: float
+    ) -> None:
+        """Replace a time that is more than a period away: a clock that was ahead has written it."""
+        planned = self._with_next_time(stored.record, schedule, now_s).schedule
+        steps = [Replace(stored, msgspec.structs.replace(stored.record, schedule=planned))]
+        resource = Resource(Kind.SECRET.value, stored.record.name)
+        detail = "the schedule is planned again, because the clock went back"
+        await self._store.commit(
+            self._moves.holder.write(steps, Action.ROTATION_STEP, resource, detail)
+        )
 
     def _must_wait(self, secret: secrets.SecretRecord, now_s: float) -> bool:
         """Return whether a due schedule waits, after a restore or for a node.
@@ -538,7 +555,7 @@ class RotationDuty:
         """Start a scheduled rotation; if it is long overdue, wait a random time first."""
         secret = stored.record
         begins_at = self._starts_at.setdefault(secret.id, self._begin(schedule, now_s))
-        if now_s < begins_at:
+        if now_s < begins_at <= now_s + SPREAD_S:  # a later time is of a clock that was ahead
             self._look_by(begins_at)
             return False
         del self._starts_at[secret.id]

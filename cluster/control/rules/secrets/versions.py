@@ -282,6 +282,19 @@ def in_overlap(version: secrets.SecretVersion, now_s: float) -> bool:
     return version.state is secrets.VersionState.ACTIVE and ends_at is not None and now_s < ends_at
 
 
+def find_overlap_start(
+    secret: secrets.SecretRecord, version: secrets.SecretVersion
+) -> float | None:
+    """Return when an active version's overlap began, by the clock that wrote its end; or None."""
+    if version.retire_at == secret.updated_at:  # a rollback, which creates no version
+        return version.retire_at
+    for later in secret.versions:
+        was_primary_later = later is secret.primary or later.left_turn > version.left_turn
+        if later.number > version.number and was_primary_later:
+            return later.created_at
+    return None
+
+
 def with_overlaps_ended(
     secret: secrets.SecretRecord, now_s: float, numbers: Collection[int] | None = None
 ) -> secrets.SecretRecord:
