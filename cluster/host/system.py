@@ -29,6 +29,13 @@ class Clock:
         """Return the wall-clock time in Unix seconds, as records hold it."""
         return time.time()
 
+    def skew_s(self) -> float:
+        """Return how far the machine's wall clock, which OpenSSL reads, is ahead of `now_s`.
+
+        They differ only on a manager that uses the time of the other managers.
+        """
+        return 0.0
+
     def monotonic_s(self) -> float:
         """Return seconds that never go back, without time in suspend (CLOCK_MONOTONIC)."""
         return time.monotonic()

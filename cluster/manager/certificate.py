@@ -5,6 +5,9 @@ one expired while the manager was off, or begins in the future because the clock
 serial number is committed to the store before the certificate is used. An intermediate authority
 that expires is renewed first.
 
+A manager whose machine has a wrong clock uses the majority's time (`clocks.py`), but OpenSSL and
+the other programs on that machine do not. So it renews its certificate, which then covers both.
+
 If the manager's configured addresses are not those on its record, both are replaced together: the
 record is what agents, operators and other managers get. It also says how the manager is unlocked.
 """
@@ -14,7 +17,7 @@ import ssl
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Final
 
 import structlog
@@ -29,6 +32,7 @@ from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.rules.identity.authorities import CONTROL, step_mark
 from strongroom.cluster.engine.interface import EngineMembership
 from strongroom.cluster.host.system import Clock, Entropy
+from strongroom.cluster.manager.clocks import agree
 from strongroom.cluster.manager.unlocking import KeySource, SealFile, key_source
 from strongroom.cluster.pki.audit_statement import AuditStatement, sign
 from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
@@ -78,6 +82,8 @@ class ManagerCertificate:
     on_distrust: Callable[[Collection[str]], object] = lambda _key_ids: None
     """Called when an authority is no longer trusted, with the key ids of the others."""
     lacks_key_file: Callable[[], bool] = bool
+    _skew_s: float = 0.0
+    """Of the machine's clock, at the last renewal."""
 
     @property
     def contents(self) -> SealFileContents:
@@ -149,7 +155,7 @@ class ManagerCertificate:
         self._reload()
 
     def wake(self) -> None:
-        """Look at once: the authorities have changed."""
+        """Look at once: the authorities have changed, or the clock."""
         self._woken.set()
 
     def _reload(self) -> None:
@@ -170,18 +176,27 @@ class ManagerCertificate:
         self._not_before = leaf.not_valid_before_utc
         self._not_after = leaf.not_valid_after_utc
         draw = self.entropy.uniform(0.0, 1.0)
-        self._renew_at = renew_at(leaf.not_valid_before_utc, leaf.not_valid_after_utc, draw)
+        # The part that was added for the machine's clock is not part of the certificate's life.
+        begin, end, skew = self._not_before, self._not_after, timedelta(seconds=self._skew_s)
+        if self._skew_s < 0:
+            begin -= skew
+        elif end - skew > self.clock.now():
+            end -= skew
+        self._renew_at = renew_at(begin, end, draw)
 
     def _is_due(self) -> bool:
         now = self.clock.now()
         if now >= self._renew_at or now < self._not_before or not self._is_trusted():
+            return True
+        if not agree(self.clock.skew_s(), self._skew_s):
             return True
         mark, own = step_mark(self.store.view, CONTROL), self.contents.manager_id
         stored = self.store.view.managers.get(own)
         return bool(mark) and stored is not None and stored.record.renewed_in != mark
 
     def _is_in_time(self) -> bool:
-        return self._not_before <= self.clock.now() < self._not_after
+        machine_now = self.clock.now() + timedelta(seconds=self.clock.skew_s())
+        return self._not_before <= machine_now < self._not_after
 
     def _is_trusted(self) -> bool:
         """Return whether the authority that signed the certificate is still trusted."""
@@ -241,7 +256,7 @@ class ManagerCertificate:
             await self.managers.note_unlocking(self.principal, manager_id, now)
 
     async def _renew(self, moved_to: ManagerAddresses | None = None) -> None:
-        key = new_key()
+        key, skew_s = new_key(), self.clock.skew_s()
         issued = await self.managers.renew(
             self.principal, ManagerId(self.contents.manager_id), make_csr(key), moved_to
         )
@@ -252,6 +267,7 @@ class ManagerCertificate:
         await self.file.change(
             lambda contents: replace(contents, tls_certificate_chain=pem, tls_key=tls_key)
         )
+        self._skew_s = skew_s
         self._plan()
         log.info("certificate.renewed", manager_id=self.contents.manager_id)
 

@@ -241,6 +241,7 @@ class Duties:
     it leaves the duties to others."""
     feature_duties: Mapping[str, Duty] = field(default_factory=dict)
     """By the name of their task. Without one named "directory", its people lose access."""
+    has_right_clock: Callable[[], bool] = lambda: True
     _alive: frozenset[ManagerId] = frozenset()
     _orphaned_since: dict[NodeId, float] = field(default_factory=dict)
 
@@ -333,12 +334,14 @@ class Duties:
 
     async def _until(self, *, able: bool) -> None:
         """Wait until this manager can perform the duties (`able`), or until it cannot."""
-        while self.is_able() is not able:  # noqa: ASYNC110  # changes with time, without an event
+        while (self.is_able() and self.has_right_clock()) is not able:  # noqa: ASYNC110  # changes with time, without an event
             await asyncio.sleep(ABLE_POLL_S)
         if not able:
             reason = "the record cannot be written"
             if self.store.view.suspensions.has_intact_peer:
                 reason = "another manager has no damaged record"
+            elif not self.has_right_clock():
+                reason = "this machine's clock differs from the majority's"
             log.warning("duty.given_up", duty=DUTY, reason=reason)
 
     async def _watch_orphans(self, guard: interface.Compare) -> None:

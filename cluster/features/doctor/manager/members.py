@@ -35,6 +35,8 @@ WRONG_CLOCK_S: Final = 60.0
 DAY_S: Final = 86_400.0
 SOON_S: Final = 7 * DAY_S
 AUTHORITY_SOON_S: Final = 90 * DAY_S
+OVERDUE: Final = "it should have been renewed by now"
+REPLACE_ROOT: Final = "replace the root before then with `strongroom ca rotate root`"
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,8 +67,11 @@ class MemberChecks:
         return [*self._recorded(now_s), *(check for checks in asked for check in checks)]
 
     def _recorded(self, now_s: float) -> Iterator[Check]:
-        for role, ends in authority_ends(self.view):
-            yield expiry_check(f"{role} authority", ends, now_s, AUTHORITY_SOON_S)
+        authorities = authority_ends(self.view)
+        for role, ends in authorities:
+            # No renewal takes an authority beyond the end of the root.
+            advice = REPLACE_ROOT if ("root", ends) in authorities else OVERDUE
+            yield expiry_check(f"{role} authority", ends, now_s, AUTHORITY_SOON_S, advice)
         operators = [s.record for s in self.view.operators.values() if s.record.removed_at is None]
         admins = [one for one in operators if one.role is OperatorRole.ADMIN]
         if not any(one.not_after > now_s for one in admins):
@@ -102,7 +107,9 @@ class MemberChecks:
                 why = f"{cause_of(error)}; {_advise_on_own_address(manager.join_address)}"
             return [Check(name, Strength.INSECURE, f"does not answer: {why}")]
         certificate = expiry_check(f"{name} certificate", ends, after_s, SOON_S)
-        return [certificate, clock_check(f"{name} clock", answer.headers, before_s, after_s)]
+        skew_s = self.clock.skew_s()  # the machines' clocks are compared
+        clock = clock_check(f"{name} clock", answer.headers, before_s + skew_s, after_s + skew_s)
+        return [certificate, clock]
 
     def _certificate_end(self, manager: ManagerRecord, context: ssl.SSLContext) -> datetime:
         wait = Deadline(ASK_S, self.clock.monotonic_s)
@@ -124,14 +131,16 @@ def _advise_on_own_address(join_address: str) -> str:
     )
 
 
-def expiry_check(name: str, ends: datetime, now_s: float, soon_s: float) -> Check:
+def expiry_check(
+    name: str, ends: datetime, now_s: float, soon_s: float, advice: str = OVERDUE
+) -> Check:
     """Check the remaining validity of a certificate."""
     left_s = ends.timestamp() - now_s
     if left_s <= 0:
         return Check(name, Strength.INSECURE, f"expired on {ends:%Y-%m-%d}")
     days = int(left_s // DAY_S)
     if left_s <= soon_s:
-        return Check(name, Strength.WEAK, f"{days} days left: it should have been renewed by now")
+        return Check(name, Strength.WEAK, f"{days} days left: {advice}")
     return Check(name, Strength.SECURE, f"{days} days left")
 
 

@@ -17,6 +17,7 @@ from strongroom.cluster.features.doctor.manager.members import (
     expiry_check,
 )
 from strongroom.cluster.host.checks import Check, Strength
+from strongroom.cluster.pki.ca import ROOT_LIFE
 from strongroom.cluster.store.steps import Create, Replace, Write
 from tests.harness.clock import ManualClock
 from tests.harness.stores import node
@@ -70,6 +71,11 @@ def test_certificates_are_judged_by_the_time_left(
     ends = clock.now() + timedelta(seconds=left_s)
     check = expiry_check("m2", ends, clock.now_s(), 7 * DAY_S)
     assert check.strength is strength
+
+
+async def test_end_of_the_root_names_its_replacement(founded: Founded) -> None:
+    founded.clock.advance(ROOT_LIFE - timedelta(days=30))
+    assert "`strongroom ca rotate root`" in (await found(founded))["root authority"].detail
 
 
 async def test_authorities_and_operators_are_looked_at(founded: Founded) -> None:
