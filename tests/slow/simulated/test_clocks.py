@@ -1,0 +1,209 @@
+"""Wrong clocks of managers. OpenSSL keeps the real date here; see `e2e/test_wrong_clock.py`."""
+
+import asyncio
+import time
+from datetime import timedelta
+
+import pytest
+
+from strongroom.cluster.client.context_files import ContextFiles, read_settings
+from strongroom.cluster.manager import clocks, time_requests
+from strongroom.cluster.pki import ca
+from tests.harness.command_line import admin_shell
+from tests.harness.simulation.hooked import HOUR_S, PERIOD_S, site
+from tests.harness.simulation.processes import InProcessCommandLine, simulated_cluster
+from tests.harness.simulation.skipping_loop import LoopClock
+from tests.harness.simulation.user import User
+
+__all__ = ["site"]  # a fixture
+
+WEEKS_S = 14 * 24 * HOUR_S
+
+
+class ShiftedClock(LoopClock):
+    def __init__(self, right, ahead_s):
+        vars(self).update(vars(right))
+        self.move_calendar(ahead_s)
+
+
+class Three:
+    """Three managers, and a service with the secret `key` and its previous version."""
+
+    def __init__(self, cluster):
+        self.cluster, self.members = cluster, cluster.members
+        self.managers = {manager.name: manager for manager in cluster.managers}
+        self.admin = User(admin_shell(cluster, InProcessCommandLine))
+        self.admin.types("secret create key -", b"first")
+        self.admin.types("service create web --secret source=key,previous")
+        self.wait(clocks.COMPARE_S + 2)
+
+    def wait(self, seconds):
+        self.members.loop.run_until_complete(asyncio.sleep(seconds))
+
+    def set_clock(self, name, ahead_s):
+        self.members.managers[name].clock.machine = ShiftedClock(self.members.clock, ahead_s)
+
+    def error_s(self, name):
+        return round(self.members.managers[name].clock.now_s() - self.members.clock.now_s())
+
+    def use(self, name):
+        address = f"127.0.0.1:{self.managers[name].api_port}"
+        context = ContextFiles(read_settings(self.admin.shell.env)).chosen(None).name
+        self.admin.types(f"context use {context} --manager {address}")
+
+    def rotate(self, overlap):
+        self.admin.types(f"secret rotate key - --overlap {overlap}", b"second")
+
+    def has_previous(self):
+        return self.members.path("n1", "web", "key.previous").exists()
+
+    def holder(self):
+        return [event.member for event in self.members.events if event.name == "duty.taken"][-1]
+
+    def problems(self):
+        findings = self.admin.shell.json("status")["findings"]
+        return [found["problem"] for found in findings if found["code"] == "clock_differs"]
+
+
+@pytest.fixture
+def three():
+    with simulated_cluster(managers=3, agents=1, start_s=time.time() - 5 * HOUR_S) as cluster:
+        yield Three(cluster)
+
+
+@pytest.mark.parametrize(
+    ("wrong", "ahead_s", "says"),
+    [
+        ("m1", 2 * HOUR_S, "7200 s (2.0 hours) ahead of"),
+        ("m1", -WEEKS_S, "1209600 s (336.0 hours) behind"),
+        ("m2", -2 * HOUR_S, "7200 s (2.0 hours) behind"),
+        ("m2", WEEKS_S, "1209600 s (336.0 hours) ahead of"),
+    ],
+)
+def test_overlap_requested_in_the_instant_after_a_jump_lasts_its_time(three, wrong, ahead_s, says):
+    assert three.holder() == "m1"
+    three.use(wrong)
+    three.set_clock(wrong, ahead_s)
+    assert three.error_s(wrong) == 0
+    three.rotate("30s")
+    three.wait(25)
+    assert three.has_previous()
+    assert three.holder() != wrong
+    for name in (wrong, "m3"):
+        three.use(name)
+        assert three.problems() == [f"the clock of manager {wrong} is {says} the majority's"]
+    three.admin.types("status")  # exits with 0
+    three.set_clock(wrong, 0)
+    three.wait(clocks.COMPARE_S + 2)
+    assert not three.has_previous()
+    assert three.problems() == []
+
+
+def test_overlap_survives_a_jump_while_another_manager_restarts(three):
+    three.rotate("1h")
+    three.managers["m3"].stop()
+    three.set_clock("m1", WEEKS_S)
+    three.wait(30)
+    assert (three.error_s("m1"), three.has_previous()) == (0, True)
+
+
+def test_overlap_survives_a_power_cut_after_which_the_wrong_manager_is_first(three):
+    three.rotate("1h")
+    for manager in three.managers.values():
+        manager.stop()
+    for name in ("m1", "m2"):
+        three.managers[name].start()
+    three.set_clock("m1", 2 * HOUR_S)
+    three.cluster.unlock_all()
+    three.wait(10)
+    three.managers["m3"].start()
+    three.cluster.unlock_all()
+    three.wait(30)
+    assert (three.error_s("m1"), three.has_previous()) == (0, True)
+
+
+def test_without_an_agreeing_majority_each_manager_serves_by_its_own_clock(three):
+    three.set_clock("m2", HOUR_S)
+    three.set_clock("m3", 2 * HOUR_S)
+    three.wait(clocks.COMPARE_S + 2)
+    assert [three.error_s(name) for name in three.managers] == [0, HOUR_S, 2 * HOUR_S]
+    three.use("m1")
+    three.rotate("1h")
+    assert ["no majority agrees" in problem for problem in three.problems()] == [True, True]
+
+
+def test_manager_that_is_gone_for_long_no_longer_counts(three, monkeypatch):
+    monkeypatch.setattr(clocks, "REMEMBER_S", 20)
+    three.managers["m3"].stop()
+    three.set_clock("m1", HOUR_S)
+    three.wait(25)
+    assert three.error_s("m1") == HOUR_S
+
+
+def test_request_in_the_instant_after_all_clocks_jumped_gets_the_new_time(three):
+    three.members.clock.move_calendar(2 * HOUR_S)
+    three.rotate("1h")
+    three.wait(20)
+    assert [three.error_s(name) for name in three.managers] == [0, 0, 0]
+    assert three.has_previous()
+
+
+def test_managers_of_earlier_releases_vote_with_their_date_header(three, monkeypatch):
+    monkeypatch.setattr(time_requests, "add_time", lambda send, _machine: send)
+    monkeypatch.setattr(clocks, "REMEMBER_S", 0)
+    three.set_clock("m1", WEEKS_S)
+    three.wait(5)
+    assert three.error_s("m1") == 0
+
+
+@pytest.mark.threat("T-214")
+@pytest.mark.control("T-214", without="cluster/manager/time_requests.py::require_identity")
+def test_one_manager_has_one_vote(three, monkeypatch):
+    """m2 has a wrong clock, and also gets the connections for m3."""
+    ports = {three.managers["m3"].join_port: three.managers["m2"].join_port}
+    connect = asyncio.open_connection
+    monkeypatch.setattr(
+        asyncio,
+        "open_connection",
+        lambda host, port, **options: connect(host, ports.get(port, port), **options),
+    )
+    three.set_clock("m2", HOUR_S)
+    three.wait(clocks.COMPARE_S + 2)
+    assert three.error_s("m1") == 0
+    monkeypatch.setattr(time_requests, "require_identity", lambda *_: None)
+    three.wait(clocks.COMPARE_S + 2)
+    assert three.error_s("m1") == HOUR_S
+
+
+def test_status_announces_the_end_of_the_root_until_its_advice_is_typed(monkeypatch):
+    with monkeypatch.context() as founding:
+        founding.setattr(ca, "ROOT_LIFE", timedelta(days=365, hours=1))
+        with simulated_cluster(start_s=time.time() - 5 * HOUR_S) as cluster:
+            founding.undo()
+            admin = User(admin_shell(cluster, InProcessCommandLine))
+            assert "root authority" not in admin.types("status")
+            cluster.members.clock.move_calendar(2 * HOUR_S)
+            assert "root authority" in admin.types("status")
+            admin.types(f"{admin.command('ca rotate')} --yes")
+            assert "root authority" not in admin.types("status")
+
+
+def test_schedule_and_revocation_resume_after_a_jump_ahead_and_back(site):
+    site.admin.types("secret update db --overlap 3m")
+    site.skip(2 * PERIOD_S)
+    second = site.node.read("web", "db")
+    site.skip(-2 * PERIOD_S)
+    assert site.party.accepted == {b"first", second} != {b"first"}
+    site.wait(90)
+    assert site.party.accepted == {second}
+    site.skip(PERIOD_S)
+    assert site.node.read("web", "db") != second
+    assert site.logs_in()
+
+
+def test_overlap_survives_a_jump_back_and_ahead(site):
+    site.admin.types("secret rotate db --generate --overlap 1h --detach")
+    site.wait(10)
+    site.skip(-2 * HOUR_S)
+    site.skip(2 * HOUR_S)
+    assert len(site.party.accepted) == 2
