@@ -17,3 +17,15 @@ def need_faketime() -> Path:
             for library in prefix.glob(f"{directory}/libfaketimeMT.so.1"):
                 return library
     pytest.skip("no libfaketime; `make tools` says how to get it")
+
+
+def clock_environment(clock: Path) -> dict[str, str]:
+    """Return what makes a process read its calendar time with the offset in `clock`."""
+    clock.write_text("+0")
+    return {
+        "LD_PRELOAD": str(need_faketime()),
+        "FAKETIME_TIMESTAMP_FILE": str(clock),
+        "FAKETIME_CACHE_DURATION": "1",
+        "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+        "FAKETIME_FORCE_MONOTONIC_FIX": "0",  # with it, threads spin while they wait for the GIL
+    }

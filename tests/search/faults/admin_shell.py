@@ -2,14 +2,10 @@
 clients, because a command may renew it."""
 
 import base64
-import contextlib
 import subprocess
 import threading
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
-
-from cryptography import x509
 
 from strongroom.cluster.client.context_files import ContextFiles, read_settings
 from tests.harness.command_line import CommandLine, Done
@@ -53,20 +49,7 @@ class AdminShell:
             done = self.shell.run(*words, stdin=stdin)
         except subprocess.TimeoutExpired:
             done = Done(TIMED_OUT, "", "no end within the timeout")
-        self._replace_early_certificate()
         self.share_credential()
         error = f": {done.stderr.strip()}" if done.code else ""
         self.log.append(f"strongroom {' '.join(words)}  # exit {done.code}{error}")
         return done
-
-    def _replace_early_certificate(self) -> None:
-        """Do as the manual says if a manager whose clock is ahead has renewed the certificate."""
-        with self._lock:
-            for manager in self.cluster.fault_managers():
-                leaf = x509.load_pem_x509_certificate(load_credential(self.shell).chain_pem)
-                if leaf.not_valid_before_utc <= datetime.now(UTC):
-                    return
-                with contextlib.suppress(subprocess.TimeoutExpired):
-                    self.shell.run(
-                        "operator", "renew", "admin", "--admin-socket", str(manager.admin_socket)
-                    )

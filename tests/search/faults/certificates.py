@@ -1,12 +1,14 @@
 """Looks at the certificates of services again and again: a set is whole, and stays.
 
-Whether a set has run out is judged at rest alone: managers whose clocks jump issue by them, and
-a node that reaches no manager keeps what it has.
+A valid set is never replaced by one that is not valid. A node that reaches no manager keeps what it
+has, so whether a set has run out is judged only between faults, also while a manager's clock is
+still wrong.
 """
 
 import itertools
 import threading
-from collections.abc import Iterator, Mapping, Sequence
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
@@ -20,6 +22,8 @@ from tests.harness.running import TRUST_DOMAIN, AgentProcess, Credential
 from tests.search.faults.observer import read_in_place
 
 LOOK_S: Final = 0.2
+RENEWAL_S: Final = 60.0
+"""How long a node may take to reconnect after a fault, and to replace an expired certificate."""
 FILES: Final = ("tls.crt", "tls.key", "ca.crt")
 
 
@@ -106,6 +110,7 @@ class CertificateObserver:
     faults: list[str] = field(default_factory=list)
     seen: dict[str, set[bytes]] = field(default_factory=dict)
     """Agent -> the certificates it had."""
+    judged_under_skew: int = 0
     _stop: threading.Event = field(default_factory=threading.Event)
     _thread: threading.Thread | None = None
 
@@ -137,9 +142,30 @@ class CertificateObserver:
             if agent.name == self.lasting and self.seen.get(agent.name):
                 self.faults.append(f"{agent.name} {self.service}: its certificate is gone")
             return
-        if last.get(agent.name) == found:
+        before = last.get(agent.name)
+        if before == found:
             return
         last[agent.name] = found
         self.seen.setdefault(agent.name, set()).add(found.chain)
         if fault := found.fault(self.service):
             self.faults.append(f"{agent.name} {self.service}: {fault}")
+        elif (
+            before
+            and not before.fault(self.service)
+            and not found.is_current()
+            and before.is_current()
+        ):
+            self.faults.append(f"{agent.name} {self.service}: gave up a valid certificate")
+
+    def require_valid(self, rest: Callable[[float], None], patience_s: float = RENEWAL_S) -> None:
+        """Wait until every set that is in place is valid; note those that are not in time."""
+        until = time.monotonic() + patience_s
+        self.judged_under_skew += 1
+        for agent in list(self.agents):
+            while (found := look(agent.mount(self.service))) and not found.is_current():
+                if time.monotonic() >= until:
+                    self.faults.append(
+                        f"{agent.name} {self.service}: not valid under a wrong clock"
+                    )
+                    break
+                rest(LOOK_S)

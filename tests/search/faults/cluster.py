@@ -19,7 +19,7 @@ from typing import Any, Final, Self
 
 from strongroom.agent import linux
 from strongroom.cluster.protocol.errors import ClusterError
-from tests.harness.faketime import need_faketime
+from tests.harness.faketime import clock_environment
 from tests.harness.netns import Network
 from tests.harness.running import (
     SCRIPTS,
@@ -39,18 +39,6 @@ SERVING_S: Final = 300.0
 RESTART_S: Final = 1.0
 """Between two starts of a manager that ends by itself, as a service manager would have it."""
 PORTS: Final = (7443, 7444, 7445)
-
-
-def clock_environment(clock: Path) -> dict[str, str]:
-    """Return what makes a process read its calendar time with the offset in `clock`."""
-    clock.write_text("+0")
-    return {
-        "LD_PRELOAD": str(need_faketime()),
-        "FAKETIME_TIMESTAMP_FILE": str(clock),
-        "FAKETIME_CACHE_DURATION": "1",
-        "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-        "FAKETIME_FORCE_MONOTONIC_FIX": "0",  # with it, threads spin while they wait for the GIL
-    }
 
 
 def _ends_with_us(argv: Sequence[str]) -> list[str]:

@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import shutil
 import signal
 import subprocess
 import threading
@@ -11,11 +10,10 @@ from collections.abc import Callable, Iterator
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from strongroom.cluster.control.operations.enrolment import REPLY_KEPT
 from strongroom.cluster.protocol.errors import ClusterError
 from tests.harness.etcd_cluster import need_etcd
 from tests.harness.running import SCRIPTS, Process
-from tests.search.faults.cluster import FaultAgent, FaultCluster, FaultManager
+from tests.search.faults.cluster import FaultAgent, FaultManager
 from tests.search.faults.workload import BOTH, EVERYWHERE
 
 if TYPE_CHECKING:
@@ -97,25 +95,10 @@ def join_manager(nemesis: "Nemesis") -> Iterator[str]:
             break
         with contextlib.suppress(ClusterError, OSError, ValueError):
             said = newcomer.admin_steps("/admin/join", body)[-1]
-        if "check the managers' clocks" in str(said) and _clocks_outrun_a_join(cluster):
-            nemesis.note(f"join-manager {name} is refused, and follows the advice")
-            cluster.set_clocks_right()
-            newcomer.kill()
-            shutil.rmtree(newcomer.seal_file.parent)
-            body["token"] = _create_token(nemesis, "manager")
         nemesis.rest(0.5)
     cluster.managers.append(newcomer)
     newcomer.wanted = True
     yield f"{name}, {struck.name} killed, {attempts} attempts"
-
-
-def _clocks_outrun_a_join(cluster: FaultCluster) -> bool:
-    """Return whether the managers' clocks differ by more than the hour that a join may take.
-
-    Only then may a join expire at once. Otherwise a refusal of its repetition is a failure.
-    """
-    offsets = [int(manager.clock.read_text()) for manager in cluster.fault_managers()]
-    return max(offsets) - min(offsets) >= REPLY_KEPT.total_seconds()
 
 
 @contextlib.contextmanager

@@ -235,6 +235,7 @@ def _told_of_rotations(seen: Seen, events: Sequence[Event]) -> dict[str, Any]:
         "hook_calls": len(calls(seen.workload.cluster.base)),
         "hooked_versions": len(list(_pushed(events))),
         "hooked_issues": len(seen.rotations.issued),
+        "certificates_judged_under_skew": seen.certificates.judged_under_skew,
         "certificates_seen": sum(map(len, seen.certificates.seen.values())),
     }
 

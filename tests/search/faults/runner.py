@@ -112,7 +112,7 @@ def _run(options: Options, cluster: FaultCluster, kinds: list[str]) -> Verdict:
         workload.start()
         rotations.start()
         maintenance.start()
-        _strike(options, nemesis, kinds, workload, maintenance)
+        _strike(options, nemesis, kinds, seen, maintenance)
         maintenance.stop()
         rotations.stop()
         workload.stop()
@@ -156,7 +156,7 @@ def _rest(nemesis: Nemesis, seen: Seen, maintenance: Maintenance, verdict: Verdi
 
 
 def _strike(
-    options: Options, nemesis: Nemesis, kinds: list[str], workload: Workload, tasks: Maintenance
+    options: Options, nemesis: Nemesis, kinds: list[str], seen: Seen, tasks: Maintenance
 ) -> None:
     until = time.monotonic() + options.minutes * 60
     settle_at = time.monotonic() + SETTLE_EVERY_S
@@ -168,12 +168,14 @@ def _strike(
         if time.monotonic() > settle_at:
             nemesis.cluster.set_clocks_right()
             nemesis.cluster.all_serve()
-            workload.settle(UNDER_WAY_S)
+            seen.workload.settle(UNDER_WAY_S)
             settle_at = time.monotonic() + SETTLE_EVERY_S
         nemesis.rest(nemesis.random.uniform(*PAUSE_S))
         if not left:
             left = nemesis.random.sample(kinds, len(kinds))
         nemesis.strike(left.pop(), overlap=options.overlap, all_long=options.all_long)
+        if any(int(manager.clock.read_text()) for manager in nemesis.cluster.fault_managers()):
+            seen.certificates.require_valid(nemesis.rest)
 
 
 def _counts(

@@ -46,6 +46,19 @@ def put(mount: Path, name: str, files: CertificateSet) -> None:
     (mount / "..data").symlink_to(name)
 
 
+def test_a_set_from_a_wrong_clock_is_found(tmp_path: Path) -> None:
+    agent = cast("Any", SimpleNamespace(name="n1", mount=lambda _service: tmp_path))
+    observer, last = CertificateObserver([agent], "y0", "n1"), {}
+    late = ClusterAuthority(TRUST_DOMAIN, ManualClock())
+    for name, authority, faults in (("..1", AUTHORITY, 0), ("..2", late, 2)):
+        issued = authority.issue(Kind.SERVICE, "y0")
+        anchor = authority.workload.certificate.public_bytes(Encoding.PEM)
+        put(tmp_path, name, CertificateSet(issued.chain_pem, issued.key_pem, anchor))
+        observer.look_at(agent, last)
+        observer.require_valid(lambda _seconds: None, patience_s=0)
+        assert len(observer.faults) == faults
+
+
 def test_a_gap_on_the_node_where_it_stays_is_found(tmp_path: Path) -> None:
     """Elsewhere it may go, and before the first set there is nothing to stay."""
     agents = [
