@@ -15,6 +15,7 @@ from tests.harness.running import Credential
 from tests.search.stories import fault_actions as faults
 from tests.search.stories.key_actions import (
     rotate_authority,
+    rotate_root_authority,
     rotate_store_key,
     rotate_unlock_key,
     toggle_recovery_key,
@@ -549,6 +550,7 @@ ACTIONS: Final = {
         Action(toggle_recovery_key, 2, {}),
         Action(rotate_store_key, 2, {"key": ("record", "root")}, fits_recovery=True),
         Action(rotate_authority, 2, _ROLE | {"wait": ("yes", "no", "no")}, fits_recovery=True),
+        Action(rotate_root_authority, 1, {"wait": ("yes", "no")}, fits_recovery=True),
         Action(recover_quorum, 3, {}),
         Action(faults.toggle_lease, 0, _SECRET | _LEASE, fits_absence=False),
         Action(faults.fail_manager, 0, _MANAGER_FAULT),

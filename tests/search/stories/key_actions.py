@@ -3,6 +3,7 @@
 import json
 from typing import Final
 
+from strongroom.agent.identity import DataDirectory
 from tests.harness.running import wait_until
 from tests.search.stories.model import MEMBERS
 from tests.search.stories.story import Story, expect
@@ -51,6 +52,50 @@ def rotate_authority(story: Story, role: str, wait: str) -> None:
     done = story.run(f"ca rotate {role} --detach --format json")
     if wait == "no" or (awaited and role == "workload"):
         return
+    if not _wait_for_rotation(story, role):
+        return
+    expect(not awaited, "rotation-ignores-node", f"it ended, and {sorted(awaited)} await admission")
+    _make_backup_due(story)
+    if json.loads(done.stdout)["started"]:
+        new = stage.find_authorities(role)
+        expect(len(new) == 1 and new != old, "false-success", f"authorities {old} became {new}")
+        for node in story.model.nodes_of(story.model.services["web"]) if role == "workload" else ():
+            is_replaced = stage.read_certificates()[node].authority != certificates[node].authority
+            expect(is_replaced, "false-success", f"web on {node} trusts the old authority")
+
+
+def rotate_root_authority(story: Story, wait: str) -> None:
+    """`ca rotate root`. During any rotation, it starts nothing."""
+    stage, roles = story.stage, ("control", "workload")
+    old, was_rotating = stage.find_authorities("root"), any(map(stage.find_rotation, roles))
+    node_roots, certificates = _read_node_roots(story), stage.read_certificates()
+    codes = (0, 1) if was_rotating else (0,)
+    done = story.run("ca rotate root --yes --detach --format json", *codes)
+    is_started = done.code == 0 and json.loads(done.stdout)["started"]
+    new = stage.find_authorities("root")
+    expect(len(new) == 1 and (new != old) == is_started, "false-success", f"{old} became {new}")
+    expect(is_started or was_rotating, "false-success", "no new root, although no rotation ran")
+    if not is_started or wait == "no" or story.model.awaited:
+        return
+    for role in roles:
+        _wait_for_rotation(story, role)
+    _make_backup_due(story)
+    for node in story.model.nodes_of(story.model.services["web"]):
+        has_new_root = _read_node_roots(story)[node] != node_roots[node]
+        is_replaced = stage.read_certificates()[node].authority != certificates[node].authority
+        expect(has_new_root and is_replaced, "false-success", f"{node} trusts an old authority")
+
+
+def _read_node_roots(story: Story) -> dict[str, str]:
+    return {
+        name: DataDirectory(agent.data_dir).fetch_identity().bundle.root_digest()
+        for name, agent in story.stage.agents.items()
+    }
+
+
+def _wait_for_rotation(story: Story, role: str) -> bool:
+    """Return True once it has ended, or False once it waits only for the admission of nodes."""
+    stage, awaited = story.stage, story.model.awaited
 
     def is_as_far_as_it_gets() -> bool:
         row = stage.find_rotation(role)
@@ -62,16 +107,7 @@ def rotate_authority(story: Story, role: str, wait: str) -> None:
     wait_until(
         is_as_far_as_it_gets, f"the {role} authority is replaced", ROTATION_S + story.patience_s
     )
-    if stage.find_rotation(role) is not None:
-        return
-    expect(not awaited, "rotation-ignores-node", f"it ended, and {sorted(awaited)} await admission")
-    _make_backup_due(story)
-    if json.loads(done.stdout)["started"]:
-        new = stage.find_authorities(role)
-        expect(len(new) == 1 and new != old, "false-success", f"authorities {old} became {new}")
-        for node in story.model.nodes_of(story.model.services["web"]) if role == "workload" else ():
-            is_replaced = stage.read_certificates()[node].authority != certificates[node].authority
-            expect(is_replaced, "false-success", f"web on {node} trusts the old authority")
+    return stage.find_rotation(role) is None
 
 
 def _make_backup_due(story: Story) -> None:
