@@ -45,6 +45,8 @@ class Link:
     resyncs: int = 0
     is_cut_off: bool = False
     """Whether the manager has reported that it has no majority."""
+    has_other_time: bool = False
+    """Whether the manager's certificates do not fit this node's calendar."""
     on_change_results: bool = False
     """Whether the manager accepts OnChangeResult."""
     capabilities: tuple[str, ...] = ()

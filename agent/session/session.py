@@ -15,8 +15,9 @@ agent writes the files (the effect Apply) and sends an Ack. Begin with `on_messa
 Theory of operation
 -------------------
 A *link* is one WebSocket to one manager, identified by a number. There is one current link. While
-the certificate is renewed, or the manager has no majority or grants no lease, there is also a
-successor, which becomes current when its first Snapshot is accepted. The phases of a link:
+the certificate is renewed, or the manager has no majority, grants no lease or has another time,
+there is also a successor, which becomes current when its first Snapshot is accepted. The phases of
+a link:
 
     OPENING    --Welcome-->   SYNCING    --Snapshot-->   STREAMING   --Resync sent-->   SYNCING
 
@@ -281,6 +282,11 @@ class Session:
         self._links.renewal.asked_until_s = now_s + links.ANSWER_LIMIT_S
         return [effects.Send(link.number, wire.SigningRequest(csr))]
 
+    def on_other_time(self) -> None:
+        """Look for another manager, because this one's clock differs. It serves meanwhile."""
+        if (link := self._links.current) is not None:
+            link.has_other_time = True
+
     def on_node_change(self, now_s: float) -> _Todo:
         """Apply again: a service's first certificate or the owner of its ids is known now."""
         return self._apply_again(now_s)
@@ -515,7 +521,7 @@ class Session:
             lease_s = min(lease_s, OLDER_MANAGER_LEASE_S)
         if self._links.is_current(link):
             is_silent = self._lease.is_unanswered(link.number, lease_s, now_s)
-            self._links.search(now_s, is_needed=link.is_cut_off or is_silent)
+            self._links.search(now_s, is_needed=link.is_cut_off or is_silent or link.has_other_time)
         if self._lease.is_due(link.number, lease_s, now_s):
             return [self._ask_lease(link, now_s)]
         return []

@@ -54,6 +54,8 @@ class ServiceDescription:
     versions: dict[str, str] | None = None
     """By target: a text that changes with the file's content, for `agent.programs.starts`."""
     has_certificate: bool = False
+    certificate_fault: str = ""
+    """Why its certificate is not renewed, and whether that is overdue or has expired."""
 
 
 @dataclass(eq=False, repr=False)
@@ -140,6 +142,7 @@ class LocalApi:
                     unisolated=self.config.unisolated,
                     labels=service.labels,
                     versions=describe_versions(service),
+                    certificate_fault=self.table.certificate_faults.get(service_id, ""),
                 )
         return None
 

@@ -1,4 +1,4 @@
-"""Chooses the command that gives an operator a new certificate after theirs has ended."""
+"""Chooses the command that gives an operator a new certificate when theirs is not valid."""
 
 import os
 import pwd
@@ -9,31 +9,57 @@ from pathlib import Path
 from typing import Final
 
 from strongroom.cluster.client.context_files import Context, ContextFiles
+from strongroom.cluster.protocol.certificate_dates import CLOCK_ADVICE, describe_dates
 from strongroom.cluster.protocol.fallback_addresses import has_local_manager
 
 WRAPPED_CONTEXT: Final = "STRONGROOM_WRAPPED_CONTEXT"
 """Set by the small cluster's wrapper, which opens the admin socket for this context's user."""
 
 
-def describe_expiry(context: Context, files: ContextFiles) -> str:
+def read_beginning_s(context: Context) -> float:
+    """Return when the context's certificate becomes valid, in Unix seconds."""
+    from cryptography import x509
+
+    leaf = x509.load_pem_x509_certificate(context.chain_pem.encode())
+    return leaf.not_valid_before_utc.timestamp()
+
+
+def describe_expiry(context: Context, files: ContextFiles, now_s: float | None = None) -> str:
     """Return the message for an expired context. Only the user's own command is in backticks."""
+    ended = f"the certificate of operator {context.operator} has expired"
+    if context.sign_on is not None:
+        ended = f"the sign-on of operator {context.operator} has ended"
+    with suppress(ValueError):  # a damaged certificate needs the same command
+        ended += f" ({describe_dates(read_beginning_s(context), context.not_after, now_s)})"
+    return f"{ended}; {_advise_renewal(context, files)}"
+
+
+def describe_refusal(context: Context, files: ContextFiles, now_s: float) -> str:
+    """Return the message for a certificate that TLS refuses, which tells no reason."""
+    dates = describe_dates(read_beginning_s(context), context.not_after, now_s)
+    return (
+        f"the manager does not accept this certificate ({dates}); {CLOCK_ADVICE}; if they are "
+        f"right, {_advise_renewal(context, files)}"
+    )
+
+
+def _advise_renewal(context: Context, files: ContextFiles) -> str:
     if context.sign_on is not None:
         user = ("--user", context.sign_on.user) if context.sign_on.user else ()
         login = shlex.join(("strongroom", "operator", "login", "--context", context.name, *user))
-        return f"the sign-on of operator {context.operator} has ended; run `{login}`"
-    expired = f"the certificate of operator {context.operator} has expired"
+        return f"run `{login}`"
     renew = f"operator renew {context.operator} --context {context.name}"
     if os.environ.get(WRAPPED_CONTEXT) == context.name:
-        return f"{expired}; run `strongroom {renew}`"
+        return f"run `strongroom {renew}`"
     if context.role != "admin" or not has_local_manager():
-        return f"{expired}; {advise_new_token(context)}"
+        return advise_new_token(context)
     if os.getuid() != 0:
         return (
-            f"{expired}; run `{_format_sudo(files)} {renew} --for-caller` (without sudo, see "
+            f"run `{_format_sudo(files)} {renew} --for-caller` (without sudo, see "
             "docs/how-to/nodes.md#expired-certificates)"
         )
     program = _format_sudo(files) if "SUDO_USER" in os.environ else shlex.quote(_find_program())
-    return f"{expired}; run `{program} {renew}`"
+    return f"run `{program} {renew}`"
 
 
 def advise_new_token(context: Context) -> str:

@@ -55,6 +55,10 @@ class Renewals:
     async def sign_service(self, request: wire.ServiceSigningRequest, agent: AgentFacts) -> bool:
         """Send a service's certificate, or a refusal; return whether it was issued."""
         service_id = ServiceId(request.service_id)
+        if request.fit is not None and not self._services.would_fit(*request.fit):
+            # The node would decline it, and a rotation would count it as renewed all the same.
+            await self._link.send(wire.ServiceCertificateRefused(service_id, wire.CLOCK_DIFFERS))
+            return False
         try:
             certificate = await self._services.issue(self._node_id, service_id, request.csr, agent)
         except ClusterError as error:

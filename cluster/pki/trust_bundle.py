@@ -162,13 +162,18 @@ class ProvenCluster:
         order = sorted(addresses, key=lambda address: address not in reached)
         return cls(order, bundle.trust_domain(root_digest), bundle)
 
-    def send(self, request: ApiRequest[R], headers: Mapping[str, str] | None = None) -> R:
+    def send(
+        self,
+        request: ApiRequest[R],
+        headers: Mapping[str, str] | None = None,
+        failover: Failover | None = None,
+    ) -> R:
         """Return the response to a request, or raise the error in it.
 
         Tries the next manager if one has no majority. That is safe, because a manager recognises a
-        repeated request by the public key in it.
+        repeated request by the public key in it. `failover`: to go on after an earlier call.
         """
-        failover, failures = Failover(self.addresses), list[errors.Unavailable]()
+        failover, failures = failover or Failover(self.addresses), list[errors.Unavailable]()
         while True:
             try:
                 return self._send_once(failover, request, headers)

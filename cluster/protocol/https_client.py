@@ -19,7 +19,7 @@ from contextlib import closing, contextmanager
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
-from strongroom.cluster.protocol import errors
+from strongroom.cluster.protocol import certificate_dates, errors
 from strongroom.cluster.protocol.addresses import short_address
 from strongroom.cluster.protocol.handshakes import Handshakes
 from strongroom.cluster.protocol.identity import manager_identity
@@ -48,7 +48,7 @@ RESPONSE_LIMIT = 8 * 1024 * 1024
 LINE_LIMIT = 1024 * 1024
 _READ_SIZE = 65_536
 _SAFE_METHODS = frozenset({"GET", "HEAD"})
-_REFUSED = (
+CERTIFICATE_REFUSED = (
     "the manager does not accept this certificate (expired, revoked or of another cluster); "
     "enrol or join again"
 )
@@ -98,6 +98,7 @@ def connect_any(
 def cause_of(error: errors.ClusterError) -> str:
     """Return why a server that is no manager was not reached, without the advice on managers."""
     cause = error.message.removesuffix(f"); {LOCKED_ADVICE}")
+    cause = cause.removesuffix(f"); {certificate_dates.CLOCK_ADVICE}")
     if cause.startswith(_NO_ANSWER):
         return cause.removeprefix(_NO_ANSWER)
     return cause.partition(";")[0].replace("the manager", "it")
@@ -122,10 +123,15 @@ def _connect_first(
                 return connected
         if connected := handshakes.wait(float("inf")):
             return connected
-    failures = [f"{endpoint}: {_reason(handshakes.failures[endpoint])}" for endpoint in endpoints]
-    raise errors.Unavailable(
-        f"{_NO_ANSWER}{'; '.join(failures) or 'no address given'}); {LOCKED_ADVICE}"
-    )
+    failures, advice = [], LOCKED_ADVICE
+    for endpoint in endpoints:
+        failure = handshakes.failures[endpoint]
+        failures.append(f"{endpoint}: {_reason(failure)}")
+        # Only the servers that are no managers, such as hooks, are known by their host names.
+        if context and not context.check_hostname and certificate_dates.is_out_of_time(failure):
+            failures[-1] += f": {certificate_dates.fetch_dates(endpoint, context)}"
+            advice = certificate_dates.CLOCK_ADVICE
+    raise errors.Unavailable(f"{_NO_ANSWER}{'; '.join(failures) or 'no address given'}); {advice}")
 
 
 def _connect_locally(path: str, wait: Deadline) -> socket.socket:
@@ -364,7 +370,7 @@ def stream_lines(
         try:
             connection, host = connect_any(endpoints, context, trust_domain, wait)
         except errors.Unavailable:
-            raise errors.Unauthenticated(_REFUSED) from None
+            raise errors.Unauthenticated(CERTIFICATE_REFUSED) from None
 
 
 def exchange_over(

@@ -29,6 +29,8 @@ VALUES_PER_MESSAGE_BYTES: Final = 1024 * 1024
 KEY_TARGET: Final = "tls.key"
 CERTIFICATE_TARGETS: Final = ("tls.crt", KEY_TARGET, "ca.crt")
 """The files of a service's certificate: chain, key, and the authorities for its peers."""
+CLOCK_DIFFERS: Final = "clock_differs"
+"""The code of a ServiceCertificateRefused if no certificate would meet the request's `fit`."""
 NOT_ASKED: Final = "not asked: "
 """Prefix of a health report's detail if the node may not run the service's check."""
 REQUEST_IDS: Final = 128
@@ -430,11 +432,14 @@ class UseReport(msgspec.Struct, frozen=True, tag="use"):
     without_files: tuple[ProgramWithoutFiles, ...] = ()
 
 
-class ServiceSigningRequest(msgspec.Struct, frozen=True, tag="service-csr"):
+class ServiceSigningRequest(msgspec.Struct, frozen=True, omit_defaults=True, tag="service-csr"):
     """Requests a certificate for a service on this node; the key stays on the node."""
 
     service_id: str
     csr: bytes
+    fit: tuple[float, float] | None = None
+    """The node's time in Unix seconds, at which the certificate must have begun, and the share of
+    its life that may be over by then. None: the node takes any dates."""
 
 
 class LogLine(msgspec.Struct, frozen=True, array_like=True):

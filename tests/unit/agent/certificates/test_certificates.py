@@ -194,23 +194,6 @@ def test_key_is_not_shown(cluster: ClusterAuthority) -> None:
     assert "EllipticCurve" not in repr(certificates._renewals)
 
 
-def test_certificate_that_is_not_valid_yet_is_replaced_early_but_not_all_the_time(
-    cluster: ClusterAuthority,
-) -> None:
-    """The clock was ahead and is right again, or this node's clock is behind for good."""
-    certificates, behind = schedule(), cluster.clock.now() - timedelta(hours=5)
-    accepted(certificates, cluster, 0.0)
-    certificates.replace_early(cluster.clock.now(), 1.0)
-    assert certificates.due(1.0) == []
-    replaced = 0
-    for second in range(2, 50):
-        certificates.replace_early(behind, float(second))
-        for asked in certificates.due(float(second)):
-            certificates.accept(answer(cluster, asked), float(second))
-            replaced += 1
-    assert replaced == 1
-
-
 def test_a_manager_can_ask_for_an_early_renewal(cluster: ClusterAuthority) -> None:
     """Nodes spread their requests; one that is under way is not sent again."""
     certificates = schedule()

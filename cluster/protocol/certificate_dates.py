@@ -1,0 +1,52 @@
+"""Puts a certificate's dates beside this machine's time, for error messages.
+
+A wrong clock looks like an expired certificate. Only the dates tell the reader which it is.
+"""
+
+import ssl
+import time
+from contextlib import closing, suppress
+from typing import Final
+
+from strongroom.cluster.protocol.handshakes import Handshakes
+
+CLOCK_ADVICE: Final = "check the clocks of both machines"
+OWN_TIME: Final = ", and this machine's time is "
+_OUT_OF_TIME: Final = frozenset({9, 10})
+"""X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED."""
+_NO_CHECK_TIME: Final = 0x200000
+"""X509_V_FLAG_NO_CHECK_TIME, which `ssl` does not name."""
+_LIMIT_S: Final = 2.0
+
+
+def describe_dates(begins_s: float, ends_s: float, now_s: float | None) -> str:
+    """Return a certificate's validity and the time, all Unix seconds; None: OpenSSL's time."""
+    begins, ends, now = (
+        time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(at_s)) for at_s in (begins_s, ends_s, now_s)
+    )
+    return f"it is valid from {begins} to {ends}{OWN_TIME}{now}"
+
+
+def is_out_of_time(error: Exception) -> bool:
+    """Return whether a handshake failed because of the dates of the server's certificate."""
+    return isinstance(error, ssl.SSLCertVerificationError) and error.verify_code in _OUT_OF_TIME
+
+
+def fetch_dates(endpoint: str, refusing: ssl.SSLContext) -> str:
+    """Describe the dates of a manager's certificate that a context has refused for them.
+
+    A failed handshake does not give the certificate. So this makes another, with the same
+    authorities, which ignores dates. It shows no certificate and sends no request.
+    """
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_flags = refusing.verify_flags | _NO_CHECK_TIME
+    with suppress(OSError, ValueError), closing(Handshakes()) as handshakes:
+        context.load_verify_locations(cadata=b"".join(refusing.get_ca_certs(binary_form=True)))
+        handshakes.start(endpoint, context, _LIMIT_S)
+        if connected := handshakes.wait(_LIMIT_S):
+            with connected[0] as connection:
+                leaf = connection.getpeercert() or {}
+            begins_s = ssl.cert_time_to_seconds(str(leaf["notBefore"]))
+            return describe_dates(begins_s, ssl.cert_time_to_seconds(str(leaf["notAfter"])), None)
+    return "its dates could not be read"

@@ -1,0 +1,123 @@
+"""A node's own certificate while a manager's clock, or the node's, is wrong."""
+
+import asyncio
+import tempfile
+from dataclasses import replace
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+from structlog.testing import capture_logs
+
+from strongroom.agent.config import AgentConfig, MountKind
+from strongroom.agent.identity import DataDirectory
+from strongroom.agent.session.client import Closed, Connected, Links
+from strongroom.cluster.host.system import Clock, Entropy
+from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.identity import Kind
+from tests.harness.clock import ManualClock
+from tests.harness.running_agent import enrol, running, until
+from tests.harness.tls_peer import TlsPeer, served
+
+
+def clock_ahead(hours):
+    return ManualClock(Clock().now() + timedelta(hours=hours))
+
+
+def identity_from(manager, hours):
+    manager.issues_at = clock_ahead(hours)
+    identity, manager.issues_at = manager.identity(), Clock()
+    return identity
+
+
+@pytest.fixture
+def config(monkeypatch):
+    monkeypatch.setattr("strongroom.agent.main.SPREAD_S", 0.0)
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as root:
+        data, run, secrets = (Path(root, name) for name in ("data", "run", "secrets"))
+        secrets.mkdir()
+        yield AgentConfig(data, run, MountKind.GIVEN, secrets, unisolated=True)
+
+
+@pytest.fixture
+async def managers():
+    async with served(TlsPeer()) as first, served(TlsPeer(authority=first.authority)) as second:
+        yield first, second
+
+
+async def connect(identity, directory, clock, attempts=1):
+    """Return the last attempt's event, and the links."""
+    async with asyncio.TaskGroup() as group:
+        links = Links(identity, DataDirectory(directory), (), clock, Entropy(), group, print)
+        for _ in range(attempts):
+            links.open()
+            event = await links.events.get()
+        await links.close_all()
+    return event, links
+
+
+@pytest.mark.parametrize("hours", [2, -14 * 24])
+async def test_another_manager_renews_it(config, managers, hours):
+    config = replace(config, managers=tuple(manager.address for manager in managers))
+    enrol(config, managers[0])
+    data = DataDirectory(config.data_dir)
+    before = data.fetch_identity().chain
+    async with running(config):
+        await until(lambda: any(manager.acks for manager in managers))
+        right, wrong = sorted(managers, key=lambda manager: len(manager.acks))
+        wrong.issues_at = clock_ahead(hours)
+        await wrong.tell(wire.RenewEarly((), node=True))
+        await until(lambda: data.fetch_identity().chain != before)
+    assert (wrong.renewals, right.renewals, wrong.joins, right.joins) == (1, 1, [], [])
+
+
+async def test_a_node_that_is_behind_renews_when_a_rotation_waits(config, managers):
+    manager, data = managers[0], DataDirectory(config.data_dir)
+    data.prepare()
+    data.save_identity(before := identity_from(manager, -0.3))
+    async with running(config, clock_ahead(-0.2)):
+        await until(lambda: bool(manager.acks))
+        await manager.tell(wire.RenewEarly((), node=True))
+        await until(lambda: data.fetch_identity().chain != before.chain)
+    assert manager.renewals == 1
+
+
+@pytest.mark.parametrize("hours", [2, -14 * 24])
+async def test_an_expired_node_returns_by_another_manager(managers, tmp_path, hours):
+    identity = replace(
+        identity_from(managers[0], -3),
+        managers=tuple(manager.address for manager in managers),
+        join_addresses=tuple(manager.join_address for manager in managers),
+    )
+    managers[0].issues_at = clock_ahead(hours)
+    event, _ = await connect(identity, tmp_path, Clock())
+    assert isinstance(event, Connected)
+    assert [len(manager.joins) for manager in managers] == [1, 1]
+
+
+async def test_it_takes_no_older_certificate_and_pauses_longer(managers, tmp_path, monkeypatch):
+    identity, pauses, sleep = identity_from(managers[0], -3), [], asyncio.sleep
+    managers[0].issues_at = clock_ahead(-14 * 24)
+    monkeypatch.setattr(asyncio, "sleep", lambda seconds: pauses.append(seconds) or sleep(0))
+    event, links = await connect(identity, tmp_path, Clock(), attempts=5)
+    assert (event, links.identity) == (Closed(None), identity)
+    assert list(filter(None, pauses)) == [1, 3, 6, 6]
+    assert "this machine's time is" in links.failure
+
+
+@pytest.mark.parametrize("own_hours", [0, 48], ids=["session", "return"])
+async def test_a_node_with_an_old_date_logs_the_managers_dates(tmp_path, own_hours):
+    manager = TlsPeer()
+    shown = manager.authority.issue(Kind.MANAGER, "m1", clock=clock_ahead(48))
+    async with served(manager, shown):
+        _, links = await connect(identity_from(manager, own_hours), tmp_path, Clock())
+    assert f"valid from {shown.certificate.not_valid_before_utc:%FT%TZ}" in links.failure
+    assert links.failure.endswith("check the clocks of both machines")
+
+
+async def test_a_node_that_a_late_manager_refuses_logs_its_own_dates(managers, tmp_path):
+    identity = identity_from(managers[0], 48)
+    with capture_logs() as logged:
+        await connect(identity, tmp_path, clock_ahead(48), attempts=10)
+    (line,) = logged
+    assert f"valid from {identity.validity[0]:%FT%TZ}" in line["reason"]
