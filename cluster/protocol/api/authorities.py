@@ -91,6 +91,6 @@ def rotate_authority(role: str) -> AuthorityRotation:
     """Replace the control or workload authority by a new one, or the root with both."""
 
 
-@operation("PATCH", "/v1/authorities")
+@operation("PATCH", "/v1/authorities/workload")
 def update_authorities(*, body: AuthorityUpdate) -> UpdatedAuthorities:
     """Change the lifetime of services' certificates. It applies from their next renewal."""

@@ -148,7 +148,7 @@ TABLE = (
     Row("POST", "/v1/keys/root/rotate", "admin"),
     Row("POST", "/v1/upgrade/finish", "admin"),
     Row("GET", "/v1/authorities", READERS),
-    Row("PATCH", "/v1/authorities", "admin", body={"service_ttl_s": 3600}),
+    Row("PATCH", "/v1/authorities/workload", "admin", body={"service_ttl_s": 3600}),
     Row("GET", "/v1/authorities/control/anchors", ALL),
     Row("POST", "/v1/authorities/{role}/rotate", "admin", "/v1/authorities/none/rotate"),
     Row("GET", "/v1/nodes", READERS),

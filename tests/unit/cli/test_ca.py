@@ -84,7 +84,7 @@ def test_a_new_lifetime_is_announced_with_its_costs(run: Run, manager: Canned) -
         "previous_service_ttl_s": 3600.0,
         "longer_certificates_end_at": "2026-01-01T10:00:00.000Z",
     }
-    manager.on("PATCH /v1/authorities", (200, updated))
+    manager.on("PATCH /v1/authorities/workload", (200, updated))
     said = run("ca", "update", "--service-ttl", "5m")
     assert manager.asked[0].json == {"service_ttl_s": 300}
     assert "last 5m (before: 1h)" in said.out
