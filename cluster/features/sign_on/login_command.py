@@ -4,6 +4,7 @@ The key is made on this machine and stays here. The cluster proves itself by its
 the address that an admin gave, later from the context.
 """
 
+import shlex
 from collections.abc import Sequence
 from typing import Final
 
@@ -104,8 +105,8 @@ def _context(
     context = files.load(wanted)
     if context.sign_on is None or context.sign_on.root_digest != place.root_digest:
         raise errors.AlreadyExists(
-            f"context {wanted} belongs to another cluster or has a certificate of its own; give a "
-            "new name with --context NAME"
+            f"context {wanted} belongs to another cluster or root CA, or has a certificate of its "
+            "own; give a new name with --context NAME"
         )
     return wanted, context.operator
 
@@ -115,6 +116,9 @@ def _proven(place: context_files.SignOnPlace) -> ProvenCluster:
     try:
         return ProvenCluster.prove(tuple(addresses), place.root_digest)
     except errors.PermissionDenied:
+        user = f" --user {shlex.quote(place.user)}" if place.user else ""
         raise errors.PermissionDenied(
-            f"{place.managers[0]} does not belong to the cluster that the address names; {_ASK}"
+            f"{place.managers[0]} does not belong to the cluster that the address names, or has "
+            f"a new root CA; {_ASK}, run `strongroom operator login --manager ADDRESS --context "
+            f"NEW_NAME{user}`, then `strongroom context use NEW_NAME`"
         ) from None

@@ -1,0 +1,147 @@
+"""Contexts and a node that have missed a new root CA return by the advice that they get."""
+
+import os
+import re
+import shlex
+import shutil
+import signal
+from dataclasses import replace
+
+import pytest
+from cryptography import x509
+
+from strongroom.agent.identity import DataDirectory
+from strongroom.cluster.client.context_files import ContextFiles, Settings
+from strongroom.cluster.pki.ca import LEAF_BACKDATE
+from tests.harness.command_line import CommandLine, admin_shell
+from tests.harness.directory import READER_PASSWORD, password_of, running_slapd
+from tests.harness.ports import free_ports
+from tests.harness.running import empty_cluster, wait_until
+from tests.processes.e2e.how_to_pages import commands_of
+
+pytestmark = [pytest.mark.needs_root, pytest.mark.long]
+
+
+def files_of(shell):
+    return ContextFiles(Settings(shell.home / "strongroom", None))
+
+
+def commands_in(message, **placeholders):
+    """Return the words of each quoted command or flag, with the placeholders filled in."""
+    return [
+        [placeholders.get(word, word) for word in shlex.split(quoted.removeprefix("strongroom "))]
+        for quoted in re.findall("`([^`]*)`", message)
+    ]
+
+
+@pytest.fixture(scope="module")
+def site():
+    """A cluster with a new root, and its admin. Ada's context and the node's key are older."""
+    with empty_cluster() as cluster:
+        cluster.found()
+        node, admin = cluster.add_agent(), admin_shell(cluster)
+        admin.ok("ca", "update", "--service-ttl", "20s")
+        token = admin.ok("operator", "add", "ada", "--role", "admin").encode()
+        CommandLine(cluster.base / "ada").ok(
+            "operator", "enrol", "--manager", cluster.managers[0].join, stdin=token
+        )
+        admin.ok("operator", "add", "ada", "--again")  # so no step waits for her, as after expiry
+        identity = DataDirectory(node.data_dir).fetch_identity()
+
+        command = admin.start("ca", "rotate", "root", "--yes")
+        wait_until(lambda: "step 1 of 3" in command.text(), "it has started")
+        os.kill(command.pid, signal.SIGINT)
+        assert command.wait() == 130
+        root = admin.json("ca", "ls")[0]["id"]
+        assert admin.json("ca", "rotate", "root") == {"id": root, "role": "root", "started": False}
+        assert [row["step"] for row in admin.json("ca", "ls")] == [None] * 3
+        assert admin.json("token", "ls") == []
+        assert admin.json("audit", "verify")["whole"]
+
+        node.stop()
+        DataDirectory(node.data_dir).save_identity(identity)
+        yield cluster, admin
+
+
+@pytest.fixture
+def ada(site, tmp_path):
+    cluster, _ = site
+    shell = CommandLine(tmp_path)
+    files_of(shell).save(files_of(CommandLine(cluster.base / "ada")).load("default"))
+    files_of(shell).use("default")
+    return shell
+
+
+def test_an_expired_context_is_led_to_a_new_one_with_a_single_token(site, ada):
+    _, admin = site
+    expired = files_of(ada).load("default")._replace(not_after=1.0)
+    files_of(ada).save(expired)
+    again, *_ = commands_in(ada.refused(3, "secret", "ls"))
+    token = admin.ok("operator", "add", "ada", "--again").encode()
+    for command in commands_in(ada.refused(1, *again, stdin=token), NEW_NAME="new"):
+        ada.ok(*command, stdin=token)
+    ada.ok("secret", "ls")
+    assert files_of(ada).load("default") == expired
+
+
+def test_an_admin_with_sudo_needs_no_token(site, ada):
+    cluster, _ = site
+    ada.env["SUDO_USER"] = "root"
+    socket = ("--admin-socket", str(cluster.managers[0].admin_socket))
+    renew = ("operator", "renew", "ada", "--context", "default", "--for-caller", *socket)
+    flag, use, _ = commands_in(ada.refused(1, *renew), NEW_NAME="new")
+    ada.ok(*renew[:3], *flag, *renew[5:])
+    ada.ok(*use)
+    ada.ok("secret", "ls")
+
+
+def test_a_second_copy_of_a_context_enrols_anew(site, ada):
+    cluster, admin = site
+    placeholders = {"HOST:7444": cluster.managers[0].join, "NEW_NAME": "new"}
+    enrol, *_ = commands_in(ada.run("secret", "ls").stderr, **placeholders)
+    ada.ok(*enrol, stdin=admin.ok("operator", "add", "ada", "--again").encode())
+    ada.ok("secret", "ls", "--context", "new")
+
+
+def test_a_node_that_has_also_missed_a_new_address_returns_by_a_trust_token(site):
+    cluster, admin = site
+    (node,) = cluster.agents
+    data, gone = DataDirectory(node.data_dir), (f"127.0.0.1:{free_ports(1)[0]}",)
+    identity = replace(data.fetch_identity(), managers=gone, join_addresses=gone)
+    shutil.rmtree(data.path)
+    data.prepare()
+    data.save_identity(identity)
+    here = ("--data-dir", str(data.path))
+    update = ("join", "--update-address", "--manager", cluster.managers[0].join, *here)
+    refusal = admin.run(*update, program="strongroom-agent").stderr
+    create_token, (program, trust), flag = commands_in(refusal, NAME=node.name)
+    admin.ok(trust, *flag, *here, stdin=admin.ok(*create_token).encode(), program=program)
+    node.start()
+    admin.ok("service", "create", "red", "--certificate", "--global", "--detach")
+    chain = wait_until(lambda: node.read("red", "tls.crt"), "the node works")
+    leaf = x509.load_pem_x509_certificate(chain)
+    assert (leaf.not_valid_after_utc - leaf.not_valid_before_utc - LEAF_BACKDATE).seconds == 20
+
+
+def test_a_person_who_signs_on_gets_a_new_context(tmp_path):
+    with empty_cluster() as cluster, running_slapd(tmp_path / "slapd") as server:
+        cluster.found()
+        admin, dan = admin_shell(cluster), CommandLine(tmp_path / "dan")
+        server.add_group(
+            "engineering", server.add_group("strongroom-admins", server.add_person("dan"))
+        )
+        (admin.home / "reader.password").write_text(READER_PASSWORD)
+        (admin.home / "ca.pem").write_text(server.ca_file.read_text())
+        typed = commands_of("sign-on#openldap")[0].replace("ldaps://ldap.example.org", server.url)
+        admin.ok(*shlex.split(typed)[1:])
+        login, password = ("operator", "login", "--user", "dan"), password_of("dan").encode()
+        dan.ok(*login, "--manager", admin.json("sign-on", "show")["login"][0], stdin=password)
+
+        said = dan.run("ca", "rotate", "root", "--yes", "--detach").stderr
+        show, *_ = commands_in(said.partition("your own")[2])
+        address = dan.json(*show)["login"][0]
+        refusal = dan.refused(3, *login, stdin=password)
+        for command in commands_in(refusal, ADDRESS=address, NEW_NAME="new"):
+            dan.ok(*command, stdin=password)
+        dan.ok(*login, stdin=password)
+        dan.ok("secret", "ls")
