@@ -55,6 +55,8 @@ def machine():
         yield Machine(directory, stack)
 
 
+@pytest.mark.threat("T-215")
+@pytest.mark.control("T-215", without="agent/features/volume_plugin/running.py::_is_inherited")
 def test_monitor_counts_only_if_it_mounts_the_volume_too(machine, monkeypatch):
     app = machine.start("app", OWN_PIDS, VOLUME)
     both = machine.start("both", OWN_PIDS, f"{VOLUME}; {MONITOR}")
