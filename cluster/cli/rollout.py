@@ -44,6 +44,7 @@ from strongroom.cluster.client.rollout_report import (
     describe_failed_program,
     describe_left_behind,
     describe_no_tasks,
+    describe_pause,
     describe_reach,
     describe_revoked,
     is_rollback,
@@ -461,7 +462,7 @@ def _report_stop(
         case "paused":
             then = f"{progress['retained']}; then " if progress.get("retained") else ""
             return complain(
-                f"{what} is paused on {describe_reach(progress)}: {reason}; {then}continue it with "
+                f"{what} is paused {describe_pause(progress, reason)}; {then}continue it with "
                 f"`strongroom rollout resume {rollout}`"
                 f"{back if is_way_back_safe(progress) else ''}",
                 ExitCode.STOPPED,

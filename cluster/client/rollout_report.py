@@ -66,6 +66,20 @@ def describe_failed_program(progress: RolloutProgress) -> str:
     return f"{progress['reason']}; fix the program, or {way_back}"
 
 
+def describe_pause(progress: RolloutProgress, reason: str | None) -> str:
+    """Return the words after "is paused".
+
+    The count has only the nodes where the change works. So those where it failed are named, as
+    their programs may be reading a wrong value.
+    """
+    text = f"on {describe_reach(progress)}: {reason}"
+    failed = {target["node"] for target in progress["targets"] if target.get("state") == "failed"}
+    if not failed:
+        return text
+    nodes = ", ".join(_shortened(sorted(failed)))
+    return f"{text}; the change was already sent to {nodes}, and the pause does not undo it"
+
+
 def describe_revoked(version: int | None, repair: str) -> str:
     """Return what to do after a rollback to a revoked version. `repair`: the command."""
     return (

@@ -102,7 +102,8 @@ def test_a_response_with_only_the_changed_tasks_is_completed_from_the_one_before
             shown("paused", "failed", "pending", reason="web on n1: unhealthy"),
             6,
             (
-                "version 3 is paused on 0 of 2 nodes: web on n1: unhealthy; continue it with "
+                "version 3 is paused on 0 of 2 nodes: web on n1: unhealthy; the change was already "
+                "sent to n1, and the pause does not undo it; continue it with "
                 "`strongroom rollout resume r1`, or roll it back with "
                 "`strongroom rollout rollback r1`"
             ),

@@ -72,8 +72,10 @@ def describe_rollout(rollout: RolloutProgress, reached: str = "arrived on") -> L
         resume = f"continue it with `strongroom rollout resume {rollout['id']}`"
         back = f", or roll it back with `strongroom rollout rollback {rollout['id']}`"
         back = back if rollout_report.is_way_back_safe(rollout) else ""
-        why = rollout_report.describe_failed_program(rollout) or f"{reason}; {resume}{back}"
-        return Line("bad", f"the rollout is paused on {nodes}: {why}")
+        if failure := rollout_report.describe_failed_program(rollout):
+            return Line("bad", f"the change is delivered, but failed: {failure}")
+        pause = rollout_report.describe_pause(rollout, reason)
+        return Line("bad", f"the rollout is paused {pause}; {resume}{back}")
     if state != "finished":
         ended = "was rolled back" if state == "rolled_back" else f"ended as {state} on {nodes}"
         return Line("bad", f"the rollout {ended}: {reason}")

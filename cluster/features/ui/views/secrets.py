@@ -12,6 +12,7 @@ from strongroom.cluster.features.ui.listing import Searchable, label_filters
 from strongroom.cluster.features.ui.timeline import timeline
 from strongroom.cluster.protocol.api import exposure as exposure_api
 from strongroom.cluster.protocol.api.access import list_secret_access
+from strongroom.cluster.protocol.api.rollouts import Rollout, list_rollouts
 from strongroom.cluster.protocol.api.rotations import inspect_rotation
 from strongroom.cluster.protocol.api.secrets import Secret, inspect_secret, list_secrets
 from strongroom.cluster.protocol.api.timeline import show_timeline
@@ -130,6 +131,7 @@ def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) ->
         "name": name,
         "secret": secret,
         "problem": secret and problem_of(secret, now),
+        "paused": secret and _fetch_paused_rollout(client, secret["name"]),
         "versions": versions[::-1],
         "history": history,
         "timeline": timeline(history["periods"] if history else [], now),
@@ -146,6 +148,14 @@ def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) ->
         "left_out": where.get("left_out", 0),
         "kept_days": deliveries.KEPT_DAYS,
     }
+
+
+def _fetch_paused_rollout(client: PageClient, name: str) -> Rollout | None:
+    listed = client.send_optional(list_rollouts())
+    for rollout in listed["rollouts"] if listed else ():
+        if (rollout["what"], rollout["name"], rollout["state"]) == ("rotate", name, "paused"):
+            return rollout
+    return None
 
 
 def rollback_target(secret: Secret, revoked: Container[int] = ()) -> int | None:

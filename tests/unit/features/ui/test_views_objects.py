@@ -64,6 +64,15 @@ def test_a_member_gets_only_commands_that_their_teams_allow(
     assert re.findall("strongroom secret create (.*?)<", page.get("/secrets").text) == creates
 
 
+@pytest.mark.parametrize("other", [{}, {"what": "service"}, {"name": "key"}, {"state": "finished"}])
+def test_a_secret_warns_of_its_own_paused_rollout(page: Browser, manager: Canned, other) -> None:
+    paused = {"id": "r1", "what": "rotate", "name": "db", "version": 2, "state": "paused"}
+    rollout = {**paused, "reason": "web on n1: unhealthy", **other}
+    manager.on("GET /v1/rollouts", (200, {"rollouts": [rollout]}))
+    assert suggested(page, manager)
+    assert ("is paused: web on n1: unhealthy" in page.get("/secrets/db").text) == (not other)
+
+
 def test_a_refused_section_is_not_requested_again(page: Browser, manager: Canned) -> None:
     """Each refusal is an entry of the audit log, and the page updates itself."""
     manager.on("GET /v1/secrets/db/access", (403, {"code": "permission_denied", "message": "no"}))

@@ -1,0 +1,92 @@
+"""Chooses the rollback that `strongroom status` offers for a service with a problem. Pure.
+
+A service's files change by an update of the service, or by a rotation of one of its secrets. Each
+has its own rollback, and the wrong one does harm: after a bad rotation, `service rollback` leaves
+the wrong value in place, and may remove the health check that reported it.
+
+So `find_suspect` picks one change from the rollouts, and `propose_undo` returns the command for
+that change. In doubt nothing is offered.
+"""
+
+from operator import attrgetter
+
+from strongroom.cluster.control.rules.findings import fix
+from strongroom.cluster.control.rules.rollouts import rollbacks, rollouts
+from strongroom.cluster.control.rules.secrets.versions import follows_primary
+from strongroom.cluster.protocol.api.status import Fix
+from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutState, TargetState
+from strongroom.cluster.store.records.services import ServiceRecord
+from strongroom.cluster.store.view import View
+
+
+def find_suspect(view: View, service: ServiceRecord) -> RolloutRecord | None:
+    """Return the change that the service first failed with, or else its latest known change."""
+    changes = [
+        rollout
+        for rollout in (stored.record for stored in view.rollouts.intact())
+        if rollout.service_id == service.id
+        or (rollout.secret_id is not None and follows_primary(rollout.secret_id, service.spec))
+    ]
+    changes.sort(key=attrgetter("started_at"))
+    # Once a service fails, every later change pauses too, however good it is.
+    for rollout in changes:
+        if rollout.state is RolloutState.PAUSED and service.id in list_failed_services(rollout):
+            return rollout
+    return changes[-1] if changes else None
+
+
+def list_failed_services(rollout: RolloutRecord) -> set[str]:
+    """Return the ids of the services with a task that has failed in a rollout."""
+    return {target.service_id for target in rollout.targets if target.state is TargetState.FAILED}
+
+
+def propose_undo(view: View, rollout: RolloutRecord) -> Fix | None:
+    """Return the command that undoes a change; None if it is undone, or no way back is safe."""
+    if rollout.secret_id is not None:
+        return _undo_rotation(view, rollout)
+    return _undo_update(view, rollout)
+
+
+def _undo_rotation(view: View, rollout: RolloutRecord) -> Fix | None:
+    secret = view.secrets.get_intact(rollout.secret_id or "")
+    if secret is None or secret.record.primary.number != rollout.version:
+        return None
+    version = rollouts.find_rollback_version(view, rollout)
+    # A higher number: the change was itself a rollback, from a value that did not work.
+    if version is None or version > secret.record.primary.number:
+        return None
+    when = f"If the new value of secret {rollout.name} is wrong, go back to version {version}"
+    if _is_open_with_policy(rollout):
+        return fix(when, "rollout", "rollback", rollout.id)
+    return fix(when, "secret", "rollback", rollout.name, "--to", str(version))
+
+
+def _undo_update(view: View, rollout: RolloutRecord) -> Fix | None:
+    stored = view.services.get_intact(rollout.service_id or "")
+    if stored is None or stored.record.spec_number != rollout.spec_number:
+        return None
+    if stored.record.previous_spec is None or would_hide_failure(view, rollout):
+        return None
+    when = "If its last update caused this, undo it"
+    if _is_open_with_policy(rollout):
+        # After two bad updates, `service rollback` would return to the first of them.
+        return fix(when, "rollout", "rollback", rollout.id)
+    return fix(when, "service", "rollback", rollout.name)
+
+
+def would_hide_failure(view: View, rollout: RolloutRecord) -> bool:
+    """Return whether undoing an update removes a health check or notification, but no file."""
+    stored = view.services.get_intact(rollout.service_id or "")
+    if stored is None:
+        return False
+    present, former = stored.record.spec, stored.record.previous_spec
+    if _is_open_with_policy(rollout):
+        former = rollbacks.spec_before(rollout)
+    if former is None or former.references != present.references:
+        return False
+    loses_check = present.health is not None and former.health is None
+    return loses_check or (present.on_change is not None and former.on_change is None)
+
+
+def _is_open_with_policy(rollout: RolloutRecord) -> bool:
+    return rollout.finished_at is None and rollout.policy is not None

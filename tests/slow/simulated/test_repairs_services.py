@@ -1,0 +1,178 @@
+"""What `status` offers for a service or a node repairs it, as the node's files show."""
+
+import asyncio
+import contextlib
+import time
+
+import pytest
+
+from strongroom.cluster.protocol.finding_codes import Code
+from strongroom.cluster.protocol.wire import Use
+from tests.harness.advice import Advice
+from tests.harness.running import wait_until
+from tests.harness.simulation.processes import InProcessCommandLine
+from tests.harness.simulation.programs import RestartedProgram
+from tests.harness.simulation.user import User, admin, cluster
+
+__all__ = ["admin", "cluster"]  # fixtures
+
+
+class Application:
+    """The program of `web`, whose health endpoint fails unless its database accepts its file."""
+
+    def __init__(self, node):
+        self.node, self.accepted, self.url = node, {b"one"}, ""
+
+    def works(self):
+        return self.node.read("web", "db") in self.accepted
+
+    async def respond(self, reader, writer):
+        with contextlib.closing(writer):
+            await reader.read(4096)
+            writer.write(b"HTTP/1.1 %d -\r\n\r\n" % (200 if self.works() else 500))
+
+
+@pytest.fixture
+def unchecked(cluster):
+    application = Application(cluster.agents[0])
+    starting = asyncio.start_server(application.respond, "127.0.0.1", 0)
+    with contextlib.closing(cluster.members.loop.run_until_complete(starting)) as server:
+        application.url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/"
+        yield application
+        application.node.stop()
+
+
+@pytest.fixture
+def web(unchecked, admin):
+    admin.types(f"service update web --health-url {unchecked.url}")
+    time.sleep(1)
+    return unchecked
+
+
+def assert_repaired(web, admin):
+    assert web.works()
+    assert admin.inspects("service", "web")["spec"]["health"]
+
+
+def attach_wrong_secret(admin, name):
+    admin.types(f"secret create {name}", b"wrong")
+    admin.fails(6, f"service update web --secret source={name},target=db")
+
+
+@pytest.mark.parametrize(("times", "on_failure"), [(1, "pause"), (2, "pause"), (1, "continue")])
+def test_bad_rotation_is_undone_and_the_health_check_stays(web, admin, times, on_failure):
+    for _ in range(times):
+        admin.fails(6, f"secret rotate db --on-failure {on_failure}", b"wrong")
+    Advice(admin.shell, Code.SERVICE_FAILING).follow()
+    assert_repaired(web, admin)
+
+
+def test_bad_rotation_is_undone_although_an_update_followed(web, admin):
+    admin.fails(6, "secret rotate db", b"wrong")
+    admin.types("service update web --label-add tier=front --detach")
+    Advice(admin.shell, Code.SERVICE_FAILING).follow()
+    assert_repaired(web, admin)
+
+
+@pytest.mark.parametrize("times", [1, 2])
+def test_bad_update_is_undone_and_an_earlier_rotation_stays(web, admin, times):
+    web.accepted.add(b"two")
+    admin.types("secret rotate db", b"two")
+    web.accepted.remove(b"one")
+    for number in range(times):
+        attach_wrong_secret(admin, f"other-{number}")
+    Advice(admin.shell, Code.SERVICE_FAILING).follow()
+    assert_repaired(web, admin)
+
+
+def test_bad_update_that_did_not_pause_is_undone(web, admin):
+    admin.types("service update web --update-failure-action continue")
+    attach_wrong_secret(admin, "other")
+    Advice(admin.shell, Code.SERVICE_FAILING).follow()
+    assert_repaired(web, admin)
+
+
+@pytest.mark.parametrize("undone", ["nothing", "rotation", "rollout", "update"])
+def test_outage_of_the_database_is_blamed_on_no_check_and_no_rollback(web, admin, undone):
+    if undone == "update":
+        attach_wrong_secret(admin, "other")
+    elif undone != "nothing":
+        on_failure = "pause" if undone == "rollout" else "continue"
+        admin.fails(6, f"secret rotate db --on-failure {on_failure}", b"wrong")
+    if undone != "nothing":
+        Advice(admin.shell, Code.SERVICE_FAILING).follow()
+    web.accepted.clear()
+    advice = Advice(admin.shell, Code.SERVICE_FAILING)
+    assert advice.repairs == []
+    assert "500" in advice.look()
+
+
+def test_new_health_check_that_finds_a_wrong_value_is_not_removed(unchecked, admin):
+    admin.types("secret rotate db", b"two")
+    admin.fails(6, f"service update web --health-url {unchecked.url}")
+    assert Advice(admin.shell, Code.SERVICE_FAILING).repairs == []
+    assert "rollout resume" in Advice(admin.shell, Code.ROLLOUT_PAUSED).repairs[0]
+
+
+def test_rollback_of_a_secret_is_offered_only_to_those_who_control_it(cluster, web, admin):
+    bob = User(InProcessCommandLine(cluster.base / "bob"))
+    token = admin.types("operator add bob --role member")
+    bob.types(f"operator enrol --manager {cluster.managers[0].join}", token.encode())
+    admin.types("team create shop --member bob:control --grant team=shop:control")
+    admin.types("service update web --label-add team=shop")
+    admin.fails(6, "secret rotate db", b"wrong")
+    assert Advice(bob.shell, Code.SERVICE_FAILING).repairs == []
+    admin.types("secret label db team=shop")
+    Advice(bob.shell, Code.SERVICE_FAILING).follow()
+    assert_repaired(web, admin)
+
+
+def test_rollout_that_a_failure_paused_is_rolled_back(web, admin):
+    admin.fails(6, "secret rotate db", b"wrong")
+    assert "already sent to n1" in admin.message
+    Advice(admin.shell, Code.ROLLOUT_PAUSED).follow()
+    assert_repaired(web, admin)
+
+
+def test_rollout_that_an_operator_paused_is_resumed(cluster, admin):
+    cluster.add_agent()
+    admin.types("service update web --replicas 2 --update-parallelism 1 --update-delay 10s")
+    started = admin.shell.json("secret", "rotate", "db", "--detach", stdin=b"two")
+    admin.types(f"rollout pause {started['rollout']}")
+    Advice(admin.shell, Code.ROLLOUT_PAUSED).follow()
+    assert {node.read("web", "db") for node in cluster.agents} == {b"two"}
+
+
+def test_program_that_crashes_with_a_new_value_runs_again(cluster, admin):
+    node, service_id = cluster.agents[0], admin.inspects("service", "web")["id"]
+    admin.types("service update web --label-add tier=front")
+    program = RestartedProgram(node.base / "run", service_id, node.mount("web") / "db", bool)
+    program.crashes_with = lambda password: password != "one"
+    running = cluster.members.loop.create_task(program.run())
+    time.sleep(3)
+    admin.fails(6, "secret rotate db", b"wrong")
+    Advice(admin.shell, Code.PROGRAM_OUTDATED).follow()
+    wait_until(lambda: program.password == "one", "the program runs")
+    running.cancel()
+
+
+@pytest.mark.parametrize(
+    "flags", ["--constraint node.name==n7", "--constraint node.labels.disk==ssd", "--replicas 5"]
+)
+def test_service_that_no_node_fits_gets_its_tasks(cluster, admin, flags):
+    admin.types(f"service create shop --secret db --detach {flags}")
+    advice = Advice(admin.shell, Code.SERVICE_LACKS_TASKS)
+    advice.follow(NODE="n1")
+    advice.wait_until_gone()
+    assert cluster.agents[0].read("shop", "db") == b"one"
+
+
+def test_program_whose_task_moved_away_gets_new_values_again(cluster, admin):
+    home, other = cluster.agents[0], cluster.add_agent()
+    home.stop()
+    wait_until(lambda: other.read("web", "db"), "the task has moved", patience_s=180)
+    cluster.members.uses = {("n1", "web"): Use.RUNNING, ("n2", "web"): Use.UNKNOWN}
+    home.start()
+    Advice(admin.shell, Code.FILES_WITHOUT_TASK).follow()
+    admin.types("secret rotate db", b"two")
+    assert (home.read("web", "db"), other.read("web", "db")) == (b"two", None)
