@@ -140,8 +140,7 @@ def _list(args: Namespace, connection: Connection) -> None:
     if silent := found.get("not_reported"):
         warn(
             f"these nodes have not reported to this manager: {cell(silent)}; they too retain their "
-            "files when they are admitted. If one should have, see "
-            "docs/how-to/nodes.md#return-a-node"
+            "files when they return. If one should have, see docs/how-to/nodes.md#return-a-node"
         )
     elif not found["lost"]:
         unknown = "; versions that no node reports are not known" if found.get("restored") else ""
@@ -157,12 +156,20 @@ def _list(args: Namespace, connection: Connection) -> None:
     # The pause does not hold up the rotations that this command has started.
     has_started = args.rotate and any(row["outcome"] == _ROTATING for row in found["lost"])
     if found.get("paused") and not has_started:
-        warn(
-            "schedules and hooks are paused until a node of the backup is admitted, and the others "
-            "are admitted or removed; if none of them returns and this is not a drill, pass "
-            "--resume"
-        )
+        _explain_pause(found)
     advise_on_old_passwords(found.get("old_passwords", []), getattr(args, "context", None))
+
+
+def _explain_pause(found: api.LostList) -> None:
+    until = "a node of the backup is admitted, and the others are admitted or removed"
+    if waiting := found.get("waiting"):
+        until += f" (still waiting: {cell(waiting)})"
+    elif "waiting" in found:  # older managers lack the field
+        until = "the nodes of the backup have reconnected"
+    warn(
+        f"schedules and hooks are paused until {until}; if none of them returns and this is not a "
+        "drill, pass --resume"
+    )
 
 
 def _list_new(args: Namespace, connection: Connection) -> None:
