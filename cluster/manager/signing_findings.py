@@ -82,7 +82,7 @@ def _problems(view: View, policy: SigningPolicyRecord, signing: set[str]) -> Ite
                 Code.SIGNING_POLICY_ADMITS_NOTHING,
                 f"{needs} {team}, which has signed none",
                 subject,
-                step="a member runs `strongroom image sign`",
+                step="a member runs `strongroom image sign --ssh-key FILE IMAGE`",
             )
 
 

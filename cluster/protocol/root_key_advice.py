@@ -14,7 +14,7 @@ def advise_on_root_key(waiting: Sequence[str], running: Collection[str]) -> str:
     if stopped:
         advice.append(
             f"{', '.join(stopped)}: start and unlock them, or remove them with `strongroom "
-            "manager rm`"
+            "manager rm NAME`"
         )
     if unable:
         advice.append(

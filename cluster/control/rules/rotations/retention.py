@@ -26,7 +26,7 @@ from strongroom.cluster.control.rules.secrets.versions import (
 )
 from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api.status import ExpiringVersion, Finding
-from strongroom.cluster.protocol.errors import Conflict
+from strongroom.cluster.protocol.errors import Conflict, IntegrityError
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.store.records.secrets import SecretRecord, SecretVersion, VersionState
@@ -193,7 +193,10 @@ def findings(view: View, shown: Sequence[ExpiringVersion]) -> Iterator[Finding]:
 
 def _advise_on_expiry(view: View, version: ExpiringVersion) -> str:
     name = version["secret"]
-    stored = view.secret_by_name(name)
+    try:
+        stored = view.secret_by_name(name)
+    except IntegrityError:
+        return ""  # the damage has its own finding
     if stored is None or stored.record.primary.number != version["version"]:
         return f"it is replaced; see what still uses it: `strongroom secret versions {name}`"
     # A value that is typed bypasses the hook, so the third party would refuse it.

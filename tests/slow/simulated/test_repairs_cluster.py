@@ -1,0 +1,162 @@
+"""What `status` offers for managers, keys, backups and people repairs the cause."""
+
+import time
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from strongroom.cluster.features.backup_schedule.schedule import POLL_S, RETRY_S
+from strongroom.cluster.protocol.finding_codes import Code
+from strongroom.cluster.seal import keyring
+from tests.harness.advice import Advice
+from tests.harness.signing import SshSigner, digest
+from tests.harness.simulation.processes import InProcessCommandLine
+from tests.harness.simulation.user import User, admin, cluster
+
+__all__ = ["admin", "cluster"]  # fixtures
+
+
+@pytest.fixture
+def managers(cluster):
+    for _ in range(2):
+        cluster.join_manager(cluster.add_manager())
+    return cluster.managers
+
+
+def assert_delivers(cluster, admin):
+    time.sleep(20)
+    admin.types("secret rotate db", b"two")
+    assert cluster.agents[0].read("web", "db") == b"two"
+
+
+def assert_opens(admin, backup, key):
+    (admin.home / "key").write_text(key)
+    assert admin.shell.json("backup", "verify", str(backup), "--unlock-key-file", "key")["verified"]
+
+
+def enrol(cluster, admin, name, role="admin"):
+    user = User(InProcessCommandLine(cluster.base / name))
+    token = admin.types(f"operator add {name} --role {role}")
+    user.types(f"operator enrol --manager {cluster.managers[0].join}", token.encode())
+    return user
+
+
+def schedule_backups(cluster, manager, directory):
+    manager.stop()
+    every = timedelta(minutes=10)
+    manager._config = replace(manager._config, backup_every=every, backup_directory=directory)
+    manager.start()
+    cluster.unlock_all()
+
+
+def test_added_managers_let_the_cluster_survive_a_failure(cluster, admin):
+    (admin.home / "key").write_text(cluster.unlock_key)
+    for _ in range(2):
+        token = Advice(admin.shell, Code.TOO_FEW_MANAGERS).follow()
+        flags = f"--unlock-key-file key --admin-socket {cluster.add_manager().admin_socket}"
+        admin.types(f"join --manager {cluster.managers[0].join} {flags}", token.encode())
+    cluster.managers[1].stop()
+    assert_delivers(cluster, admin)
+
+
+def test_locked_manager_counts_for_the_majority_again(cluster, managers, admin):
+    managers[2].stop()
+    managers[2].start()
+    Advice(admin.shell, Code.MANAGER_DOWN, on=managers[2]).follow(cluster.unlock_key.encode())
+    managers[1].stop()
+    assert_delivers(cluster, admin)
+
+
+def test_unwritable_store_leads_to_the_locked_managers(cluster, managers, admin):
+    for manager in managers[1:]:
+        manager.stop()
+        manager.start()
+    time.sleep(30)
+    advice = Advice(admin.shell, Code.STORE_UNWRITABLE, on=managers[1])
+    advice.type(advice.look().split("`")[1], cluster.unlock_key.encode())
+    assert_delivers(cluster, admin)
+
+
+def test_root_key_is_replaced_without_a_lost_manager(cluster, managers, admin):
+    store = cluster.members.managers["m1"].serving().store
+    before = store.cluster.root_key_at
+    time.sleep(5)
+    managers[2].stop()
+    admin.types("key rotate --root --detach")
+    time.sleep(20)
+    advice = Advice(admin.shell, Code.ROOT_KEY_BEING_REPLACED)
+    advice.follow(NAME="m3")
+    advice.wait_until_gone()
+    assert store.cluster.root_key_at != before
+
+
+def test_replacement_of_an_authority_shows_the_node_that_it_waits_for(cluster, admin):
+    cluster.agents[0].stop()
+    admin.types("ca rotate control --detach")
+    assert "n1" in Advice(admin.shell, Code.AUTHORITY_BEING_REPLACED).look()
+
+
+def test_finished_upgrade_turns_the_newest_format_on(monkeypatch, request):
+    monkeypatch.setattr(keyring.new_keyring, "__defaults__", (keyring.FORMAT_2,))
+    admin = request.getfixturevalue("admin")
+    admin.fails(1, line := "secret update db --owner-decides")
+    Advice(admin.shell, Code.UPGRADE_UNFINISHED).follow()
+    admin.types(line)
+
+
+def test_due_backup_opens_with_the_new_key(admin, tmp_path):
+    admin.types("key unlock add bob --output bob.key")
+    Advice(admin.shell, Code.BACKUP_DUE).follow(DIRECTORY=str(tmp_path))
+    assert_opens(admin, *tmp_path.iterdir(), (admin.home / "bob.key").read_text())
+
+
+def test_failed_schedule_is_bridged_by_hand_and_recovers(cluster, admin, tmp_path):
+    cluster.agents[0].stop()
+    schedule_backups(cluster, cluster.managers[0], missing := cluster.base / "backups")
+    advice = Advice(admin.shell, Code.BACKUP_FAILED)
+    advice.follow(DIRECTORY=str(tmp_path))
+    assert_opens(admin, *tmp_path.iterdir(), cluster.unlock_key)
+    assert str(missing) in advice.finding["problem"]
+    missing.mkdir()
+    time.sleep(RETRY_S + POLL_S)
+    assert_opens(admin, *missing.iterdir(), cluster.unlock_key)
+
+
+def test_overdue_schedule_is_bridged_by_hand(cluster, managers, admin, tmp_path):
+    schedule_backups(cluster, managers[2], admin.home)
+    time.sleep(5)
+    managers[2].stop()
+    cluster.members.clock.move_calendar(2 * 3_600)
+    Advice(admin.shell, Code.BACKUP_OVERDUE).follow(DIRECTORY=str(tmp_path))
+    assert_opens(admin, *tmp_path.iterdir(), cluster.unlock_key)
+
+
+def test_operator_whom_a_leaver_added_loses_access(cluster, admin):
+    friend = enrol(cluster, enrol(cluster, admin, "bob"), "friend")
+    admin.types("operator rm bob")
+    friend.types("secret ls")
+    Advice(admin.shell, Code.OPERATOR_LEFTOVER).follow()
+    friend.fails(3, "secret ls")
+
+
+def test_policy_of_a_removed_team_no_longer_withholds_the_files(cluster, admin):
+    admin.types("team create release")
+    admin.types("secret update db --signed-by release --yes")
+    admin.types("team rm release")
+    advice = Advice(admin.shell, Code.SIGNING_POLICY_ADMITS_NOTHING)
+    assert cluster.agents[0].read("web", "db") is None
+    advice.follow()
+    assert_delivers(cluster, admin)
+
+
+def test_member_signs_for_a_policy_and_the_signature_is_shown_when_they_leave(cluster, admin):
+    bob, image = enrol(cluster, admin, "bob", "member"), digest("shop")
+    bob.shell.env["DOCKER_HOST"] = f"unix://{bob.home}/no-engine"
+    SshSigner(bob.home / "key")
+    bob.types("operator signing-key add key.pub")
+    admin.types("team create release --member bob:view --grant team=shop:view")
+    admin.types("secret create key --signed-by release --label team=shop", b"value")
+    Advice(bob.shell, Code.SIGNING_POLICY_ADMITS_NOTHING).follow(FILE="key", IMAGE=image)
+    admin.types("team update release --no-member bob")
+    assert image[7:19] in Advice(admin.shell, Code.SIGNER_LEFT).look()

@@ -1,0 +1,156 @@
+"""What `status` offers for a secret repairs it, as the third party behind its hook sees it."""
+
+import re
+
+from strongroom.cluster.engine.interface import Put
+from strongroom.cluster.hook.contract import HookAction, HookResult
+from strongroom.cluster.protocol.finding_codes import Code
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import name_id
+from tests.harness.advice import Advice
+from tests.harness.simulation.hooked import PERIOD_S, site
+
+__all__ = ["site"]  # a fixture
+
+
+def assert_replaced(site):
+    """The node has a new password, and the third party accepts no other."""
+    site.wait(10)
+    assert site.party.accepted == {site.node.read("web", "db")} != {b"first"}
+
+
+def expose(site, secret):
+    site.cluster.add_agent()
+    site.admin.types(f"service create shop --secret {secret} --constraint node.name==n2")
+    site.admin.types("node evict n2 --rotate --detach")
+
+
+def test_exposed_password_stops_working_despite_an_overlap(site):
+    site.admin.types("secret update db --overlap 1h")
+    site.party.refuses.add(HookAction.PREPARE)  # so that the eviction's own rotation fails
+    expose(site, "db")
+    site.wait(120)
+    site.party.refuses.clear()
+    Advice(site.admin.shell, Code.SECRET_EXPOSED).follow()
+    assert_replaced(site)
+
+
+def test_exposed_value_without_a_hook_is_replaced_by_the_operators(site):
+    site.admin.types("secret create key", b"stolen")
+    site.admin.types("service update web --secret-add key")
+    expose(site, "key")
+    (site.admin.home / "new").write_text("reissued")
+    Advice(site.admin.shell, Code.SECRET_EXPOSED).follow(FILE="new")
+    assert site.node.read("web", "key") == b"reissued"
+
+
+def test_expiring_password_is_replaced_through_its_hook(site):
+    site.admin.types("secret update db --expires 1h")
+    Advice(site.admin.shell, Code.VERSION_EXPIRING).follow(b"typed")
+    assert_replaced(site)
+
+
+def test_expired_value_without_a_hook_is_replaced_by_the_operators(site):
+    site.admin.types("secret create key --expires 5s", b"old")
+    site.admin.types("service update web --secret-add key")
+    Advice(site.admin.shell, Code.VERSION_EXPIRED).follow(b"reissued")
+    assert site.node.read("web", "key") == b"reissued"
+
+
+def test_expiring_version_that_is_pinned_leads_to_the_pin(site):
+    site.admin.types("secret create key --expires 1h", b"old")
+    site.admin.types("service create shop --secret source=key,version=1")
+    site.admin.types("secret rotate key", b"new")
+    advice = Advice(site.admin.shell, Code.VERSION_EXPIRING)
+    assert advice.repairs == []
+    assert "shop" in advice.look()
+
+
+def test_damaged_name_of_an_expiring_secret_is_found_by_the_verification(site):
+    site.admin.types("secret update db --expires 1h")
+    keyring = site.cluster.members.managers["m1"].serving().store.keyring
+    key = keyring.engine_key(Kind.NAME.value, name_id(Kind.SECRET, "db"))
+
+    async def damage():
+        site.cluster.members.store.commit([Put(key, b"damaged")])
+
+    site.cluster.members.loop.run_until_complete(damage())
+    verify = Advice(site.admin.shell, Code.DATA_DAMAGED).commands[0]
+    done = site.admin.shell.run(*verify.split()[1:])
+    assert (done.code, "name" in done.stdout + done.stderr) == (1, True), done
+
+
+def test_failed_rotation_shows_its_cause_and_is_repeated(site):
+    site.party.refuses.add(HookAction.PREPARE)
+    site.skip(PERIOD_S)
+    advice = Advice(site.admin.shell, Code.ROTATION_FAILED)
+    assert "exit status 1" in advice.look()
+    site.party.refuses.clear()
+    advice.follow()
+    assert_replaced(site)
+
+
+def test_queued_rotation_is_carried_out(site):
+    site.admin.types("secret rotate db --generate --overlap 1h")
+    site.admin.types("secret rotate db --generate --detach")
+    before = site.node.read("web", "db")
+    Advice(site.admin.shell, Code.ROTATION_QUEUED).follow()
+    assert_replaced(site)
+    assert before not in site.party.accepted
+
+
+def test_overdue_rotation_shows_what_it_waits_for(site):
+    site.node.stop()
+    site.wait(30)
+    site.skip(PERIOD_S)
+    advice = Advice(site.admin.shell, Code.ROTATION_OVERDUE)
+    assert "overdue" in advice.look()
+    assert (advice.repairs, "waits for a node" in advice.finding["problem"]) == ([], True)
+    site.node.start()
+    site.wait(60)
+    assert_replaced(site)
+
+
+def test_password_that_was_replaced_by_hand_is_revoked(site):
+    site.party.accepted.add(b"by hand")
+    site.admin.types("secret rotate db", b"by hand")
+    Advice(site.admin.shell, Code.REVOCATION_OWED).follow()
+    assert_replaced(site)
+
+
+def test_revocation_that_waits_for_a_node_is_carried_out(site):
+    site.node.stop()
+    site.wait(30)
+    site.admin.types("secret rotate db --generate --detach")
+    site.wait(120)
+    advice = Advice(site.admin.shell, Code.REVOCATION_OWED)
+    site.admin.fails(4, advice.repairs[0].removeprefix("strongroom "))  # no node confirms it
+    assert b"first" not in site.party.accepted
+    site.node.start()
+    assert_replaced(site)
+
+
+def test_revoked_primary_is_replaced(site):
+    site.admin.types("secret rotate db --generate")
+    site.admin.types("secret rollback db")
+    Advice(site.admin.shell, Code.PRIMARY_REVOKED).follow()
+    assert_replaced(site)
+
+
+def test_pin_of_a_revoked_version_is_shown(site):
+    site.admin.types("service create shop --secret source=db,version=1 --constraint node.name==n1")
+    site.admin.types("secret label db team=database")
+    site.admin.types("team create shop --grant team=shop:control")
+    site.admin.types("service update shop --label-add team=shop")
+    site.admin.types("secret update db --owner-decides")
+    site.admin.types("secret rotate db --generate")
+    shown = Advice(site.admin.shell, Code.PINNED_VERSION_REVOKED).look()
+    assert re.search(r"db +db .* 1 ", shown)
+    site.admin.types("service update shop --secret db")
+    assert site.node.read("shop", "db") in site.party.accepted
+
+
+def test_other_passwords_of_the_account_are_shown(site):
+    site.party.result = HookResult(other_passwords=("5e884898",))
+    site.admin.types("secret rotate db --generate")
+    assert "5e884898" in Advice(site.admin.shell, Code.OTHER_PASSWORDS_ACCEPTED).look()
