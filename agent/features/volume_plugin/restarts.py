@@ -123,15 +123,17 @@ class Restarts:
         reason = ""
         try:
             while due := [run for run in self._find_owed(name) if run not in failed]:
+                run = due[0]
+                # Before any request: another volume's task may be about to stop a sidecar.
+                sidecars = find_sidecars(run[0])
                 try:
-                    engine = await self._reach_engine(due[0])
-                    await self._restart(engine, name, due[0])
+                    await self._restart(await self._reach_engine(run), name, run, sidecars)
                 except ClusterError as error:
-                    failed.add(due[0])
+                    failed.add(run)
                     reason = error.message
                     log.warning("volume.not_notified", volume=name, reason=reason)
                 else:
-                    self._set_owed(name, self.get_owed(name) - {due[0]})
+                    self._set_owed(name, self.get_owed(name) - {run})
         finally:
             del self._tasks[name]
         if name in self._owed:
@@ -152,13 +154,13 @@ class Restarts:
             raise Conflict(f"the engine lists it as {status}")
         return self._engine
 
-    async def _restart(self, engine: Engine, name: str, run: Run) -> None:
+    async def _restart(self, engine: Engine, name: str, run: Run, sidecars: list[str]) -> None:
         """Restart a container, unless its run has ended. Raises ClusterError if that stays owed."""
         service, container_id = self._volumes.find(name).service, run[0]
         if run not in (runs := self._find_runs(name)):
             return
         # Its restart kills its sidecars, so they are restarted after it.
-        for member in (container_id, *find_sidecars(container_id)):
+        for member in (container_id, *sidecars):
             try:
                 if member != container_id and (await engine.inspect_container(member)).is_one_off:
                     continue
