@@ -21,6 +21,7 @@ def remove(args: Namespace) -> int:
     connection = connect(args)
     response = connection.send(api.remove_manager(args.name))
     name = response["name"]
+    is_gone = not args.detach and _is_gone(connection, response["id"], args.timeout)
     output.warn(
         f"the disk of {name} still has the store, which its unlock keys decrypt; erase it once "
         "the manager is removed, see docs/how-to/managers.md#replace-a-manager"
@@ -30,7 +31,7 @@ def remove(args: Namespace) -> int:
             args, response, f"manager {name} is being removed", name=response.get("name")
         )
         return output.ExitCode.DONE
-    if not _is_gone(connection, response["id"], args.timeout):
+    if not is_gone:
         return output.complain(
             f"manager {name} is not removed yet: the engine waits for the other managers to "
             "connect; the removal continues, see `strongroom manager ls`",
