@@ -19,7 +19,11 @@ OWN = {"operation": "o1", "step": "retire", "settled": True, "version": 2}
         ({"done": False, "reached": 0, "total": 0}, "warn", "stored, but no node has it yet"),
         ({"reason": "n2 is down", "reached": 1}, "warn", "n2 is down"),
         ({"superseded_by": "r2"}, "bad", "superseded"),
-        ({"state": "paused", "policy": {"canary": 1}}, "bad", "`strongroom rollout resume r1`"),
+        (
+            {"state": "paused", "policy": {"canary": 1}, "targets": []},
+            "bad",
+            "`strongroom rollout resume r1`",
+        ),
         ({"state": "paused", "name": "db", "rollback_version": 1}, "bad", "rollback db --to 1`"),
         ({"state": "rolled_back", "reason": "n1 failed"}, "bad", "was rolled back: n1 failed"),
         ({"state": "failed", "reason": "n1 failed"}, "bad", "ended as failed"),
