@@ -285,6 +285,8 @@ async def test_only_an_admin_sets_the_lifetime_and_only_within_bounds(rotation: 
 async def test_a_certificate_lasts_a_year_without_the_bounds(
     rotation: Rotation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    with pytest.raises(InvalidRequest):
+        await rotation.set_lifetime(365 * 86_400)
     monkeypatch.setattr(f"{Authorities.__module__}.check_lifetimes", lambda **_lifetimes: None)
     await rotation.set_lifetime(365 * 86_400)
     await rotation.renew_all()

@@ -79,11 +79,16 @@ async def test_old_keys_prove_nothing_after_each_of_two_replacements(rotation):
 
 @pytest.mark.control("T-212", without="cluster/pki/ca.py::new_root")
 async def test_old_keys_convince_a_joining_machine_if_the_root_stays(rotation, monkeypatch):
-    old_bundle, old_root = trust_bundle(rotation.lab.view), rotation.copy_authority("root")
-    monkeypatch.setattr(new_root, "new_root", lambda *_arguments: old_root)
-    await rotation.start()
-    await rotation.finish()
-    old_bundle.verify((await rotation.lab.token()).root_digest)
+    async def does_new_token_name_old_root():
+        old_digest = trust_bundle(rotation.lab.view).root_digest()
+        await rotation.start()
+        await rotation.finish()
+        return (await rotation.lab.token()).root_digest == old_digest
+
+    with monkeypatch.context() as patch:
+        patch.setattr(new_root, "new_root", lambda *_arguments: rotation.copy_authority("root"))
+        assert await does_new_token_name_old_root()
+    assert not await does_new_token_name_old_root()
 
 
 @pytest.mark.threat("T-212")
