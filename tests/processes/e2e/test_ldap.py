@@ -11,6 +11,8 @@ import pytest
 
 from strongroom.cluster.client.context_files import ContextFiles, Settings
 from strongroom.cluster.features.sign_on.ldap.check import CHECK_S
+from strongroom.cluster.protocol.finding_codes import Code
+from tests.harness.advice import Advice
 from tests.harness.command_line import CommandLine
 from tests.harness.directory import GROUPS, PEOPLE, READER_PASSWORD, password_of, running_slapd
 from tests.harness.printed_commands import run_commands
@@ -100,7 +102,25 @@ def test_a_teams_group_without_members_is_a_warning(office):
     groups = ("--group", f"cn=web,{GROUPS}", "--group", "web")
     (warning,) = office.admin.run("team", "update", "typo", *groups, "-q").stderr.splitlines()
     assert "'web' matches nobody" in warning
+    assert f"cn=web,{GROUPS}" in Advice(office.admin, Code.GROUP_UNMATCHED).look(NAME="bob")
     office.admin.ok("team", "rm", "typo")
+
+
+@pytest.mark.long
+def test_a_person_who_is_hidden_from_the_reader_is_removed_by_hand(office):
+    server = office.server
+    unit = server.add_unit("interns")
+    server.change(f"cn=web,{GROUPS}", "add", "member", server.add_person("intern", unit))
+    intern = office.login("intern")
+    server.restart(access=f'access to dn.subtree="{unit}" by * none')
+    office.admin.ok("team", "create", "starts-a-check")
+    advice = Advice(office.admin, Code.DIRECTORY_UNCLEAR)
+    intern.ok("secret", "ls")
+    tested = office.admin.run(*advice.commands[0].replace("NAME", "intern").split()[1:])
+    assert "reader" in tested.stdout + tested.stderr, tested
+    advice.type(advice.repairs[0], NAME="intern")
+    intern.refused(3, "secret", "ls")
+    server.restart()
 
 
 def test_a_dry_run_shows_who_would_lose_access(office):
@@ -169,13 +189,16 @@ def test_a_typed_password_is_on_no_screen_and_in_no_file(office):
 def test_a_leaver_loses_access_and_their_open_stream(office):
     server, web = office.server, f"cn=web,{GROUPS}"
     server.change(web, "add", "member", dn := server.add_person("erin"))
-    erin = office.login("erin")
+    server.change(web, "add", "member", server.add_person("leaver"))
+    erin, leaver = office.login("erin"), office.login("leaver")
     stream = erin.start("events", "--follow", "--since", erin.json(*CREATE)["revision"])
     erin.ok("secret", "rm", "seen")
     wait_until(lambda: "seen" in stream.text(), "the stream is open")
     server.stop()
     office.admin.ok("team", "create", "wakes-the-check")
     wait_until(lambda: "connection refused" in office.findings(), "status warns")
+    Advice(office.admin, Code.DIRECTORY_CHECK_FAILED).follow(NAME="leaver")
+    leaver.refused(3, "secret", "ls")
     erin.ok("secret", "ls")
     server.start()
     server.delete(dn)
@@ -184,7 +207,8 @@ def test_a_leaver_loses_access_and_their_open_stream(office):
     assert "operator login" in erin.refused(3, "secret", "ls")
     assert "ended the access of erin" in office.findings()
     assert "the entry is gone" in office.admin.ok("audit", "query", "--action", "operator.check")
-    office.admin.ok("operator", "rm", "erin")
+    Advice(office.admin, Code.DIRECTORY_ENDED_ACCESS).follow(NAME="erin")
+    assert "erin" not in office.admin.ok("operator", "ls", "-q")
     wait_until(lambda: "directory" not in office.findings(), "status is quiet")
 
 

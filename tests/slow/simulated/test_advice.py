@@ -137,18 +137,6 @@ def test_a_constraint_in_dockers_words_is_rewritten(cluster, admin):
     assert (files(cluster, "shop"), files(cluster, "shop", node=1)) == ({}, {"db": b"one"})
 
 
-@pytest.mark.parametrize("flags", ["--constraint node.name==n7", "--replicas 5"])
-def test_status_gives_the_update_for_a_service_that_no_node_fits(cluster, admin, flags):
-    def find_shortages():
-        findings = json.loads(admin.types("status --format json"))["findings"]
-        return [one for one in findings if one["code"] == "service_lacks_tasks"]
-
-    admin.types(f"service create shop --secret db --detach {flags}")
-    (finding,) = find_shortages()
-    admin.types(finding["fixes"][0]["command"].removeprefix("strongroom "))
-    assert (find_shortages(), files(cluster, "shop")) == ([], {"db": b"one"})
-
-
 def test_logs_are_turned_on(admin):
     admin.fails(1, "service logs web")
     admin.follows("service update")

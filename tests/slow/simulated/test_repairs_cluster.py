@@ -5,8 +5,10 @@ from dataclasses import replace
 from datetime import timedelta
 
 import pytest
+from cryptography import x509
 
 from strongroom.cluster.features.backup_schedule.schedule import POLL_S, RETRY_S
+from strongroom.cluster.pki import ca
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.seal import keyring
 from tests.harness.advice import Advice
@@ -95,6 +97,20 @@ def test_replacement_of_an_authority_shows_the_node_that_it_waits_for(cluster, a
     cluster.agents[0].stop()
     admin.types("ca rotate control --detach")
     assert "n1" in Advice(admin.shell, Code.AUTHORITY_BEING_REPLACED).look()
+
+
+@pytest.mark.long
+def test_root_that_ends_soon_is_replaced_on_the_node(monkeypatch, request):
+    with monkeypatch.context() as shortened:
+        shortened.setattr(ca, "ROOT_LIFE", timedelta(days=100))
+        cluster, admin = map(request.getfixturevalue, ("cluster", "admin"))
+    admin.types("service update web --certificate")
+    advice = Advice(admin.shell, Code.ROOT_AUTHORITY_ENDING)
+    advice.type(f"{advice.commands[0]} --yes")  # at a terminal, it asks
+    trusted = x509.load_pem_x509_certificates(cluster.agents[0].read("web", "ca.crt"))
+    end = min(certificate.not_valid_after_utc for certificate in trusted)
+    assert end > cluster.members.clock.now() + timedelta(days=1_000)
+    assert_delivers(cluster, admin)
 
 
 def test_finished_upgrade_turns_the_newest_format_on(monkeypatch, request):

@@ -38,6 +38,16 @@ def restore(site, *lost_commands):
     site.wait(30)
 
 
+def revert_rotation(site):
+    """Rotate, stop the node, and revert the manager to a snapshot from before that."""
+    snapshot = Snapshot(site.cluster)
+    site.wait(10)
+    site.admin.types(ROTATE)
+    site.node.stop()
+    snapshot.revert()
+    site.admin.types(f"context use {site.admin.types('context ls -q')} --accept-older-store")
+
+
 def admit(site):
     site.admin.types("node admit n1")
     site.wait(30)
@@ -122,6 +132,18 @@ def test_password_that_was_revoked_after_the_backup_is_replaced(site):
     assert site.logs_in()
 
 
+def test_node_that_a_reused_version_number_blocks_gets_changes_again(site):
+    revert_rotation(site)
+    site.admin.types("secret rotate db --detach", b"other bytes")
+    site.node.start()
+    site.wait(10)
+    admit(site)
+    follow_list(Advice(site.admin.shell, Code.NODE_BLOCKED_BY_LOST_VERSIONS))
+    site.wait(30)
+    site.admin.types("service create shop --secret db")
+    assert site.node.read("shop", "db") in site.party.accepted
+
+
 def test_suspended_right_works_again(site):
     site.admin.types("backup key create --output recovery.key")
     key = site.admin.home / "recovery.key"
@@ -143,11 +165,8 @@ def test_signing_policy_is_confirmed_and_stays_in_force(site):
 
 
 def test_node_that_is_ahead_of_a_reverted_store_gets_new_values_again(site):
-    snapshot = Snapshot(site.cluster)
-    site.wait(10)
-    site.admin.types(ROTATE)
-    snapshot.revert()
-    site.admin.types(f"context use {site.admin.types('context ls -q')} --accept-older-store")
+    revert_rotation(site)
+    site.node.start()
     Advice(site.admin.shell, Code.NODE_AHEAD_OF_STORE).follow()
     site.wait(30)
     site.admin.types("service create shop --secret db")

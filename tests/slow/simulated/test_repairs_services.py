@@ -6,8 +6,11 @@ import time
 
 import pytest
 
+from strongroom.cluster.engine.interface import Put
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.wire import Use
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.secrets import value_id
 from tests.harness.advice import Advice
 from tests.harness.running import wait_until
 from tests.harness.simulation.processes import InProcessCommandLine
@@ -105,6 +108,17 @@ def test_outage_of_the_database_is_blamed_on_no_check_and_no_rollback(web, admin
     advice = Advice(admin.shell, Code.SERVICE_FAILING)
     assert advice.repairs == []
     assert "500" in advice.look()
+
+
+def test_damage_is_not_blamed_on_an_update_that_worked(cluster, admin):
+    admin.types("service update web --certificate")
+    keyring = cluster.members.managers["m1"].serving().store.keyring
+    value = value_id(admin.inspects("secret", "db")["id"], 1)
+    damage = Put(keyring.engine_key(Kind.SECRET_VALUE.value, value), b"damaged")
+    cluster.members.loop.call_soon(cluster.members.store.commit, [damage])
+    cluster.agents[0].stop()
+    cluster.agents[0].start()
+    assert Advice(admin.shell, Code.SERVICE_FAILING).repairs == []
 
 
 def test_new_health_check_that_finds_a_wrong_value_is_not_removed(unchecked, admin):

@@ -1,0 +1,110 @@
+"""What `status` offers repairs the troubles that need real mounts, commands or engines."""
+
+import asyncio
+import json
+import tempfile
+from pathlib import Path
+
+import grpc
+import pytest
+
+from strongroom.cluster.engine import etcd_pb2 as pb
+from strongroom.cluster.engine.etcd_channel import TXN, EtcdChannel
+from strongroom.cluster.protocol.finding_codes import Code
+from tests.harness.advice import Advice
+from tests.harness.command_line import admin_shell
+from tests.harness.running import PATIENCE_S, empty_cluster, running_cluster, wait_until
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with running_cluster(agents=1) as running:
+        running.create_secret("db", b"one")
+        yield running
+
+
+@pytest.fixture
+def shell(cluster):
+    return admin_shell(cluster)
+
+
+@pytest.fixture
+def reloaded():
+    """The file to which a service's on-change command copies its secret."""
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory).chmod(0o777)
+        yield Path(directory, "reloaded")
+
+
+def copy_on_change(file):
+    return "--on-change-command", json.dumps(["/bin/cp", "-f", "/run/secrets/db", str(file)])
+
+
+def test_update_that_broke_the_notification_is_undone(shell, reloaded):
+    shell.ok("secret", "create", "key", stdin=b"key")
+    shell.ok("service", "create", "web", "--secret", "db", "--uid=22001", *copy_on_change(reloaded))
+    broken = copy_on_change(reloaded / "missing")
+    shell.ok("service", "update", "web", "--secret-add", "key", *broken, "--detach")
+    Advice(shell, Code.NOTIFICATION_FAILED).follow()
+    wait_until(reloaded.exists, "the program is notified")
+    shell.ok("service", "rm", "web")
+
+
+def test_service_outside_the_range_of_ids_runs_its_commands_inside_it(shell, reloaded):
+    shell.ok(
+        "service", "create", "shop", "--secret", "db", "--uid=21090", *copy_on_change(reloaded)
+    )
+    shell.ok("service", "ids", "22000-22999")
+    Advice(shell, Code.SERVICE_IDS_OUT_OF_RANGE).follow()
+    shell.ok("secret", "rotate", "db", stdin=b"two")
+    wait_until(lambda: reloaded.exists() and reloaded.read_bytes() == b"two", "the command ran")
+    assert reloaded.stat().st_uid in range(22_000, 23_000)
+
+
+def test_update_that_left_no_room_for_a_rotation_is_undone(cluster, shell):
+    names = [f"large-{number}" for number in range(5)]  # together over half of the tmpfs
+    for name in names:
+        shell.ok("secret", "create", name, stdin=bytes(450_000))
+    shell.ok("service", "create", "big", *(f"--secret={name}" for name in names[:3]))
+    shell.ok("service", "update", "big", *(f"--secret={name}" for name in names))
+    Advice(shell, Code.TMPFS_TOO_SMALL).follow()
+    shell.ok("secret", "rotate", names[0], stdin=b"x" * 450_000)
+    assert cluster.agents[0].read("big", names[0]) == b"x" * 450_000
+
+
+def test_only_manager_on_sqlite_gets_a_second():
+    with empty_cluster("etcd") as cluster:  # its managers know where etcd is
+        cluster.found(engine="sqlite")
+        advice = Advice(admin_shell(cluster), Code.TOO_FEW_MANAGERS, on=cluster.managers[0])
+        advice.follow(cluster.unlock_key.encode())
+        cluster.join_manager(cluster.add_manager())
+
+
+def fill_engine(manager, mebibytes):
+    """Overwrite a key outside the store's data, so that etcd's history takes the space."""
+
+    async def overwrite(socket):
+        channel = EtcdChannel(socket)
+        put = pb.RequestOp(request_put=pb.PutRequest(key=b"\xff", value=bytes(2**20)))
+        try:
+            for _ in range(mebibytes):
+                await channel.ask(TXN, pb.TxnRequest(success=[put]), timeout_s=PATIENCE_S)
+        finally:
+            await channel.close()
+
+    asyncio.run(overwrite(next((manager.base / "run").rglob("*.sock:0"))))
+
+
+def test_full_engine_has_room_again():
+    with running_cluster(engine="etcd") as cluster:
+        shell, (manager,) = admin_shell(cluster), cluster.managers
+        fill_engine(manager, 800)
+        Advice(shell, Code.ENGINE_NEARLY_FULL, on=manager).follow()
+        assert next((manager.base / "data").rglob("snap/db")).stat().st_size < 100 * 2**20
+        with pytest.raises(grpc.RpcError, match="space"):
+            fill_engine(manager, 2_000)
+        assert shell.run("secret", "create", "db", stdin=b"one").code != 0
+        Advice(shell, Code.ENGINE_ALARM, on=manager).follow()
+        shell.ok("secret", "create", "db", stdin=b"one")

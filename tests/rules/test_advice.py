@@ -1,0 +1,18 @@
+"""The advice of each finding of `status` is typed by a test, or its page says why it is not."""
+
+import re
+
+from strongroom.cluster.protocol.finding_codes import Code
+
+PAGE = "docs/design/advice.md"
+
+
+def test_each_finding_is_either_tested_or_listed(root):
+    tested = {
+        name.lower()
+        for path in (root / "tests").rglob("test_*.py")
+        for name in re.findall(r"\bAdvice\([^,]+,\s*Code\.(\w+)", path.read_text())
+    }
+    items_and_first_cells = re.findall(r"(?m)^[-|] ([^|\n]*)", (root / PAGE).read_text())
+    listed = set(re.findall(r"`(\w+)`", " ".join(items_and_first_cells)))
+    assert listed == set(Code) - tested, f"test its advice, or give the reason in {PAGE}"
