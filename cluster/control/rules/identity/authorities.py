@@ -33,7 +33,7 @@ from strongroom.cluster.store.records.cluster import (
     ManagerRecord,
     ManagerState,
 )
-from strongroom.cluster.store.records.members import NodeRecord, OperatorRecord
+from strongroom.cluster.store.records.members import NodeRecord, NodeState, OperatorRecord
 from strongroom.cluster.store.records.services import TaskRecord, TaskState
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 from strongroom.cluster.store.view import Stored, View
@@ -142,7 +142,8 @@ def members_to_renew(
             for one in nodes
             if (one.serials or get_open_report(view, one))
             and one.revoked_at is None
-            and now_s < one.not_after + grace_s
+            # The recorded end may be that of a certificate which the node has declined.
+            and (now_s < one.not_after + grace_s or _is_ready(view, one))
             and not (one.renewed_in == mark and _uses_newest(view, one))
         ),
         *(
@@ -158,6 +159,11 @@ def must_renew(view: View, caller: SpiffeId) -> bool:
     mark = step_mark(view, CONTROL)
     stored = view.operators.get(caller.subject) if caller.kind is IdentityKind.OPERATOR else None
     return bool(mark) and stored is not None and stored.record.renewed_in != mark
+
+
+def _is_ready(view: View, node: NodeRecord) -> bool:
+    status = view.node_statuses.get(node.id)
+    return status is not None and status.record.state is NodeState.READY
 
 
 def _uses_newest(view: View, node: NodeRecord) -> bool:

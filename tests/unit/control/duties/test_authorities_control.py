@@ -117,6 +117,16 @@ async def test_a_step_waits_for_each_until_it_has_the_new_bundle(rotation: Rotat
     assert rotation.waits_for() == []
 
 
+async def test_a_node_that_declined_an_expired_certificate_is_waited_for(rotation):
+    lab, now = rotation.lab, rotation.lab.clock.now()
+    await rotation.open_session()
+    await rotation.authorities.rotate(lab.context(), CONTROL)
+    lab.clock.jump(now - timedelta(days=14))
+    await rotation.renew_node(arrives=False)
+    lab.clock.jump(now)
+    assert "node" in rotation.waits_for()
+
+
 async def test_who_was_removed_is_not_waited_for(rotation: Rotation) -> None:
     lab = rotation.lab
     await rotation.authorities.rotate(lab.context(), CONTROL)
