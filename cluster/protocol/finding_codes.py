@@ -72,6 +72,7 @@ class Code(StrEnum):
     FILES_WITHOUT_TASK = auto()
     TMPFS_TOO_SMALL = auto()
     CONTAINER_HELD = auto()
+    CONTAINER_RESTARTS_AT_RENEWAL = auto()
     ROLLOUT_PAUSED = auto()
     # People and signed images.
     OPERATOR_LEFTOVER = auto()

@@ -369,6 +369,8 @@ class VolumeUse(msgspec.Struct, frozen=True, array_like=True):
     """For previews of a withdrawal or a new signing policy; no decision depends on them."""
     is_fixed: bool | None = None
     """Whether a wrapper reads it only at its start, and nothing restarts it; None: not known."""
+    restarts_at_renewal: bool = False
+    """Whether each renewal of the service's certificate restarts running containers."""
 
 
 class VolumeReport(msgspec.Struct, frozen=True, tag="volumes"):

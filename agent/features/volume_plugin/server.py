@@ -31,7 +31,6 @@ from strongroom.agent.features.volume_plugin.volumes import Volume, Volumes, dem
 from strongroom.agent.local_http import REQUEST_LIMIT, encoded_response, read_request, server_side
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.addresses import short_address
-from strongroom.cluster.protocol.lifetimes import RESTART_AT_RENEWAL
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 REQUEST_TIMEOUT_S: Final = 10.0
@@ -234,8 +233,6 @@ class PluginServer:
             raise errors.Unavailable(self._admission.describe_refusal(volume, reason))
         if self._admission.explain_missing(volume):
             self._log.warning("volume.empty", volume=name, service=volume.service)
-        if self._restarts_at_renewal(volume):
-            self._log.warning("volume.restarts_at_renewal", volume=name, reason=RESTART_AT_RENEWAL)
         self._containers.look_soon()
         return {"Mountpoint": str(path), "Err": ""}
 
@@ -251,10 +248,6 @@ class PluginServer:
                 async with asyncio.timeout(min(left_s, _RECHECK_S)):
                     await self._changed.wait()
 
-    def _restarts_at_renewal(self, volume: Volume) -> bool:
-        service = self._admission.deliveries.find_assignment(volume.service)
-        return volume.restart and service is not None and service.certificate
-
     def _shown(self, name: str) -> dict[str, object]:
         volume, path = self._volumes.find(name), self._volumes.path(name)
         status = {"service": volume.service, "files": self._volumes.held(name)}
@@ -263,8 +256,6 @@ class PluginServer:
             fault = fault or self._admission.explain_missing(volume)
         if fault:
             status["fault"] = fault
-        if self._restarts_at_renewal(volume):
-            status["warning"] = RESTART_AT_RENEWAL
         return {
             "Name": name,
             "Mountpoint": str(path or ""),

@@ -219,6 +219,8 @@ class TaskVolume(msgspec.Struct, frozen=True, omit_defaults=True):
     is_fixed: bool | None = None
     """Whether a wrapper reads it only at its start, and nothing restarts it; None: not known.
     Format 5."""
+    restarts_at_renewal: bool = False
+    """Whether each renewal of the service's certificate restarts running containers. Format 6."""
 
 
 class TaskStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):

@@ -31,7 +31,7 @@ def volumes_of(pids: dict[str, int]) -> SimpleNamespace:
         containers=lambda _: [
             Container(-1, name, 0, (), Path(f"/proc/{pid}/root")) for name, pid in pids.items()
         ],
-        in_use=lambda: [(VOLUME, SimpleNamespace(service_id="id-red"))],
+        in_use=lambda: [(VOLUME, SimpleNamespace(service_id="id-red", certificate=False))],
         path=lambda _: None,
         held=lambda _: [],
         faults={},

@@ -47,7 +47,8 @@ def test_volume_that_a_restarting_one_has_replaced_is_not_fixed(
     )
     volumes = SimpleNamespace(
         in_use=lambda: [
-            (one, SimpleNamespace(service_id=one.service, files=files)) for one in (old, new)
+            (one, SimpleNamespace(service_id=one.service, files=files, certificate=False))
+            for one in (old, new)
         ],
         containers=lambda _: [Container(-1, "a", 0, (), tmp_path)] if is_used else [],
         path=lambda _: tmp_path,
