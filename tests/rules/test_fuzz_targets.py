@@ -54,6 +54,7 @@ WITHOUT: Final = {
     "cluster/features/image_signing/programs.py::resolve_image": "the signer's own `docker`",
     "cluster/cli/config.py::_content": MANAGER,
     "cluster/client/connection.py::Connection._tls": "what `context` took",
+    "cluster/client/expiry.py::read_beginning_s": "a chain that `received-leaf` took",
     "cluster/client/enrolment.py::_chain": MANAGER,
     "cluster/client/enrolment.py::enrol": "what `context` took",
     "cluster/client/enrolment.py::renew_for_caller": "what `context` took",
