@@ -26,6 +26,7 @@ from tests.harness.mounts import (
     mounts_taken_away,
     reachable_directory,
 )
+from tests.harness.node import finished, start_agent_command
 from tests.harness.running_agent import enrol, running, until
 from tests.harness.scripted_peer import service
 from tests.harness.tls_peer import TlsPeer, served
@@ -41,6 +42,7 @@ class CertifyingManager(TlsPeer):
 
     refuses: str = ""
     asked: int = 0
+    services_clock: Clock | None = None
 
     def receive(self, link: int, message: wire.FromAgent) -> list[wire.FromManager]:
         if not isinstance(message, wire.ServiceSigningRequest):
@@ -54,7 +56,7 @@ class CertifyingManager(TlsPeer):
             check_csr(message.csr),
             SpiffeId(self.authority.trust_domain, Kind.SERVICE, "red"),
             timedelta(seconds=LIFE_S),
-            self.issues_at,
+            self.services_clock or self.issues_at,
             self.authority.entropy,
         )
         anchor = trust_anchor(signer, self.authority.entropy)
@@ -166,7 +168,7 @@ async def test_failed_renewal_leaves_the_set_and_is_made_up_for(
     async with running(config, clock):
         await mounted(config, manager)
         first = read(config, "tls.key")
-        manager.refuses = "unavailable"
+        manager.refuses, manager.services_clock = "unavailable", clock
         clock.advance(0.9 * LIFE_S)
         await pass_until(clock, lambda: manager.asked >= 4)
         assert read(config, "tls.key") == first
@@ -180,6 +182,20 @@ async def test_failed_renewal_leaves_the_set_and_is_made_up_for(
         await pass_until(clock, lambda: read(config, "tls.key") != first)
         assert b"no certificate" not in await status(config)
         assert read(config, "a") == b"value of a version 1"
+
+
+async def test_exec_warns_of_an_expired_certificate_and_starts_the_program(config, manager, clock):
+    command = ("exec", "--run-dir", str(config.run_dir), "--service", "red", "--", "echo", "runs")
+    async with running(config, clock):
+        await mounted(config, manager)
+        assert (await finished(await start_agent_command(*command))).stderr == ""
+        manager.refuses = "unavailable"
+        clock.jump(clock.now() + timedelta(hours=2))
+        await until_status(config, lambda told: b"the present certificate" in told)
+        done = await finished(await start_agent_command(*command))
+    assert (done.code, done.stdout) == (0, "runs\n")
+    assert "has expired" in done.stderr
+    assert f"{clock.now():%FT%TZ}" in done.stderr
 
 
 async def test_no_fault_is_left_of_a_service_that_wants_no_certificate_any_more(

@@ -1,0 +1,163 @@
+"""Services' certificates while clocks differ, and no majority of managers can correct that."""
+
+import contextlib
+import subprocess
+import time
+from unittest import mock
+
+import pytest
+
+from strongroom.cluster.control.operations.enrolment import PER_LIFE, ServiceCertificates
+from tests.harness.running import wait_until
+from tests.harness.simulation.network import MEMBER
+from tests.harness.simulation.processes import simulated_cluster
+
+MINUTE, HOUR = 60, 3_600
+
+
+class Site:
+    """A node with the service `web`. `ahead_s` has the error of each member's calendar."""
+
+    def __init__(self, cluster):
+        self.cluster, self.agent, self.ahead_s = cluster, cluster.agents[0], {}
+        self.true_s = cluster.members.clock.now_s
+        cluster.members.clock.now_s = lambda: self.true_s() + self.ahead_s.get(MEMBER.get(), 0)
+
+    def create(self):
+        self.cluster.create_service("web", 27_100, certificate=True)
+        wait_until(self.read, "the service has a certificate")
+        return self.read()
+
+    def read(self):
+        return self.agent.read("web", "tls.crt")
+
+    def is_valid(self, later_s=0):
+        """Return OpenSSL's verdict, by the true time."""
+        verify = ("openssl", "verify", "-attime", str(int(self.true_s() + later_s)))
+        files = ("-CAfile", "ca.crt", "tls.crt")
+        return not subprocess.call((*verify, *files), cwd=self.agent.mount("web"))
+
+    def stays_valid(self, seconds):
+        for _ in range(seconds // 5):
+            time.sleep(5)
+            assert self.is_valid()
+
+    def find_manager(self):
+        log = self.cluster.members.logs[self.agent.name]
+        address = [line["manager"] for line in log if line["event"] == "link.opened"][-1]
+        return next(manager.name for manager in self.cluster.managers if manager.api == address)
+
+    def rotate(self):
+        self.cluster.ok("POST", "/v1/authorities/workload/rotate")
+
+    def list_steps(self):
+        rows = self.cluster.ok("GET", "/v1/authorities")["authorities"]
+        return [row["step"] for row in rows if row["step"]]
+
+
+@contextlib.contextmanager
+def new_site(managers=1, **settings):
+    with simulated_cluster(managers, agents=1, **settings) as cluster:
+        yield Site(cluster)
+
+
+@pytest.fixture(params=["refuses", pytest.param("issues", marks=pytest.mark.long)])
+def _either_release(request, monkeypatch):
+    """Managers up to 0.6.0 issue a certificate whatever the node's time is."""
+    if request.param == "issues":
+        monkeypatch.setattr(ServiceCertificates, "would_fit", lambda *_: True)
+
+
+@pytest.mark.parametrize("first", ["node", "manager"])
+def test_after_a_pause_it_is_valid_soon_after_the_second_clock_is_corrected(first):
+    with new_site() as site:
+        site.create()
+        order = [site.agent.name, site.find_manager()][:: 1 if first == "node" else -1]
+        for later_s in (3 * HOUR, 6 * HOUR):
+            site.ahead_s[order[0]] = later_s
+            time.sleep(100)
+            site.ahead_s[order[1]] = later_s
+            time.sleep(10)
+            assert site.is_valid(later_s)
+        assert site.agent.text().count("certificate.received") == 3
+
+
+@pytest.mark.usefixtures("_either_release")
+@pytest.mark.parametrize("error_s", [-2 * HOUR, pytest.param(2 * HOUR, marks=pytest.mark.long)])
+def test_first_and_later_certificates_come_from_the_manager_with_the_right_time(error_s):
+    with new_site(managers=2, service_ttl_s=MINUTE) as site:
+        site.ahead_s = {site.find_manager(): error_s}
+        site.create()
+        assert site.is_valid()
+        site.ahead_s = {site.find_manager(): error_s}
+        site.stays_valid(70)
+        assert "session.lost" not in site.agent.text()
+
+
+@pytest.mark.usefixtures("_either_release")
+@pytest.mark.long
+def test_a_rotation_ends_with_valid_certificates_although_a_clock_is_wrong():
+    with new_site(managers=2) as site:
+        site.create()
+        old_authority = site.agent.read("web", "ca.crt")
+        site.ahead_s = {site.find_manager(): 20 * MINUTE}
+        site.rotate()
+        site.stays_valid(4 * MINUTE)
+        assert site.list_steps() == []
+        assert old_authority not in site.agent.read("web", "ca.crt")
+
+
+@pytest.mark.parametrize("error_s", [-2 * HOUR, 2 * HOUR])
+def test_a_rotation_waits_for_a_service_that_retains_its_valid_certificate(error_s):
+    with new_site() as site:
+        first = site.create()
+        site.ahead_s = {site.find_manager(): error_s}
+        site.rotate()
+        time.sleep(90)
+        site.agent.stop()
+        site.agent.start()
+        time.sleep(30)
+        assert (site.read(), site.list_steps()) == (first, [1])
+        site.ahead_s = {}
+        time.sleep(10)
+        assert site.read() != first
+        assert site.is_valid()
+
+
+@pytest.mark.usefixtures("_either_release")
+@pytest.mark.parametrize(
+    ("managers", "error_s"), [(1, -2 * HOUR), (1, -310), (1, 40), (1, 2 * HOUR), (2, 2 * HOUR)]
+)
+def test_a_node_with_a_wrong_clock_gets_its_regular_renewals_and_no_more(managers, error_s):
+    with new_site(managers, service_ttl_s=MINUTE) as site:
+        site.create()
+        site.ahead_s = {site.agent.name: error_s}
+        site.stays_valid(115)
+        assert site.agent.text().count("certificate.received") <= 4
+
+
+def test_declined_certificates_stay_within_an_older_managers_limit():
+    """Beyond it, the regular renewals would be refused too."""
+    issues = mock.patch.object(ServiceCertificates, "would_fit", return_value=True)
+    with new_site() as site, issues as asked:
+        site.create()
+        site.ahead_s = {site.agent.name: 2 * HOUR}
+        time.sleep(6 * MINUTE)
+        assert 1 < asked.call_count < PER_LIFE / 2
+
+
+def test_without_a_manager_the_agent_reports_it_once_for_each_state_also_after_a_restart():
+    with new_site(service_ttl_s=MINUTE) as site:
+        site.create()
+        site.cluster.managers[0].stop()
+        site.agent.stop()
+        site.agent.start()
+        time.sleep(90)
+        log = site.cluster.members.logs[site.agent.name]
+        overdue, expired = (line["reason"] for line in log if line["event"] == "certificate.failed")
+        assert "is overdue" in overdue
+        assert "has expired (it is valid from" in expired
+        site.cluster.managers[0].start()
+        site.cluster.unlock_all()
+        time.sleep(10)
+        assert site.is_valid()
