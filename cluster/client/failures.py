@@ -23,9 +23,10 @@ _OF_STREAMS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.E
 """Ordinary failures of input and output. Any other error without a file's name needs its place."""
 _LOCAL_TIMEOUT_S: Final = 2.0
 _NOT_TRUSTED: Final = (
-    "check the address and the clocks; if the cluster was restored from a backup, ask an admin for "
-    "a new token and run `strongroom operator enrol --manager HOST:7444 --context NEW_NAME`, or "
-    "sign on again with `strongroom operator login` and a new context"
+    "check the address and the clocks; if the cluster was restored from a backup or has a new "
+    "authority, ask an admin for a new token and run `strongroom operator enrol --manager "
+    "HOST:7444 --context NEW_NAME`, or sign on again with `strongroom operator login` and a new "
+    "context"
 )
 _PROBABLY_LOCKED: Final = (
     "a manager is locked after every start: run `sudo strongroom unlock`; if that does not help, "
