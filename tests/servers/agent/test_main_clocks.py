@@ -121,3 +121,24 @@ async def test_a_node_that_a_late_manager_refuses_logs_its_own_dates(managers, t
         await connect(identity, tmp_path, clock_ahead(48), attempts=10)
     (line,) = logged
     assert f"valid from {identity.validity[0]:%FT%TZ}" in line["reason"]
+
+
+class ManagerWeeksAhead(TlsPeer):
+    """By its clock, the time to return is over."""
+
+    async def answer_http(self, reader, writer):
+        await reader.readuntil(b"}")
+        writer.write(b'HTTP/1.1 403 No\r\n\r\n{"code": "permission_denied", "message": "too old"}')
+        writer.close()
+
+
+async def test_one_managers_refusal_does_not_end_a_return(managers, tmp_path):
+    right = managers[0]
+    async with served(ManagerWeeksAhead(authority=right.authority)) as wrong:
+        identity = replace(
+            identity_from(right, -3),
+            managers=(wrong.address, right.address),
+            join_addresses=(wrong.join_address, right.join_address),
+        )
+        event, _ = await connect(identity, tmp_path, Clock())
+    assert isinstance(event, Connected)

@@ -320,3 +320,9 @@ async def test_task_is_written_once_in_a_step_of_a_rotation(lab):
     marked = lab.view.tasks[task_id(service_id, node_id)]
     await issuer.issue(node_id, service_id, request)
     assert lab.view.tasks[task_id(service_id, node_id)] == marked
+
+
+async def test_a_certificate_fits_from_its_beginning_to_the_share_that_the_node_names(lab):
+    issuer, now_s = ServiceCertificates(lab.requests, lab.issuer), lab.clock.now_s()
+    fits = [issuer.would_fit(now_s + ahead_s, 0.5) for ahead_s in (-301, -300, 1_800, 1_801)]
+    assert fits == [False, True, True, False]
