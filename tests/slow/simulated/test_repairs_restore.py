@@ -4,6 +4,8 @@ import re
 import shutil
 from unittest import mock
 
+import pytest
+
 from strongroom.cluster.manager import engine_start
 from strongroom.cluster.protocol.finding_codes import Code
 from tests.harness.advice import Advice
@@ -58,6 +60,7 @@ def follow_list(advice):
     advice.type(re.search("`(strongroom [^`]*)`", advice.look())[1])
 
 
+@pytest.mark.long
 def test_waiting_node_gets_new_values_again(site):
     restore(site)
     Advice(site.admin.shell, Code.NODE_AWAITS_ADMISSION).follow(NAME="n1")
@@ -82,6 +85,7 @@ def test_nothing_asks_for_the_admission_of_a_node_that_is_admitted(site):
     assert not re.search("admi|paused", read_advice())
 
 
+@pytest.mark.long
 def test_schedule_runs_again_although_no_node_returns(site):
     site.admin.types("service rm web")
     site.node.stop()
@@ -91,6 +95,7 @@ def test_schedule_runs_again_although_no_node_returns(site):
     assert b"first" not in site.party.accepted
 
 
+@pytest.mark.long
 def test_lost_password_is_replaced_by_one_that_the_store_has(site):
     restore(site, ROTATE)
     admit(site)
@@ -101,6 +106,7 @@ def test_lost_password_is_replaced_by_one_that_the_store_has(site):
     assert site.logs_in()
 
 
+@pytest.mark.long
 def test_lost_password_that_a_reboot_erased_is_replaced_and_then_revoked(site):
     restore(site, ROTATE)
     admit(site)
@@ -124,6 +130,7 @@ def test_lost_password_that_a_reboot_erased_is_replaced_and_then_revoked(site):
     assert site.logs_in()
 
 
+@pytest.mark.long
 def test_password_that_was_revoked_after_the_backup_is_replaced(site):
     restore(site, ROTATE, "service rm web")
     admit(site)
@@ -144,6 +151,7 @@ def test_node_that_a_reused_version_number_blocks_gets_changes_again(site):
     assert site.node.read("shop", "db") in site.party.accepted
 
 
+@pytest.mark.long
 def test_suspended_right_works_again(site):
     site.admin.types("backup key create --output recovery.key")
     key = site.admin.home / "recovery.key"
@@ -153,6 +161,7 @@ def test_suspended_right_works_again(site):
     site.admin.types(f"backup verify next --recovery-key-file {key}")
 
 
+@pytest.mark.long
 def test_signing_policy_is_confirmed_and_stays_in_force(site):
     site.admin.types("team create release")
     site.admin.types("secret create key --signed-by release", b"value")
@@ -164,6 +173,7 @@ def test_signing_policy_is_confirmed_and_stays_in_force(site):
     assert site.admin.inspects("secret", "key")["signed_by"] == ["release"]
 
 
+@pytest.mark.long
 def test_node_that_is_ahead_of_a_reverted_store_gets_new_values_again(site):
     revert_rotation(site)
     site.node.start()
