@@ -360,6 +360,25 @@ MUTANTS: Final = (
         "kill-one,pause-agent",
     ),
     Mutant(
+        "any-clock-dates",
+        "a manager issues by its wrong clock, and the node installs the certificate",
+        (
+            (
+                "cluster/manager/clocks.py",
+                "FEWEST_TO_OUTVOTE: Final = 3",
+                "FEWEST_TO_OUTVOTE: Final = 99",
+            ),
+            ("cluster/dispatcher/renewals.py", "if request.fit is not None and", "if False and"),
+            (
+                "agent/certificates/certificates.py",
+                "if dates.fit(self._date, EARLIEST):",
+                "if True:",
+            ),
+        ),
+        "clock-jump",
+        3.0,
+    ),
+    Mutant(
         "act-without-the-duty",
         "a holder that lost its lease goes on writing (a lock without fencing)",
         (
