@@ -354,7 +354,7 @@ class ContainerImage(msgspec.Struct, frozen=True, array_like=True):
     container: str
     """As in `VolumeUse.containers`."""
     digests: tuple[str, ...]
-    """The image's id, then its repository digests, each as `sha256:HEX`."""
+    """The image's id, then its other digests, each as `sha256:HEX`."""
 
 
 class VolumeUse(msgspec.Struct, frozen=True, array_like=True):
