@@ -6,7 +6,8 @@
 from typing import Protocol
 
 from strongroom.cluster.config import Config
-from strongroom.cluster.host.system import Clock, Entropy
+from strongroom.cluster.host.system import Entropy
+from strongroom.cluster.manager.clocks import ClusterClock
 from strongroom.cluster.manager.engine_start import StartedEngine
 from strongroom.cluster.protocol.admin import State
 from strongroom.cluster.seal.unlock import SealFileContents, SealKey
@@ -16,7 +17,7 @@ class PausableManager(Protocol):
     """A manager that lends its engine. Each `pause` ends with `resume` or `give_up`."""
 
     config: Config
-    clock: Clock
+    clock: ClusterClock
     entropy: Entropy
     state: State
 
