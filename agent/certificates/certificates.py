@@ -142,6 +142,11 @@ class Certificates:
         """Manage a certificate that an earlier agent installed."""
         self._renewals[service.service_id] = _Renewal(service.name, due_s, installed)
 
+    def list_installed(self) -> dict[str, Dates]:
+        """Return the dates of the installed certificates, by service id."""
+        renewals = self._renewals.items()
+        return {key: renewal.installed for key, renewal in renewals if renewal.installed}
+
     def check_dates(self, date: float, now_s: float) -> list[str]:
         """Compare the certificates with the calendar's `date`, in Unix seconds.
 

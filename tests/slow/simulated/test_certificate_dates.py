@@ -1,6 +1,7 @@
 """Services' certificates while clocks differ, and no majority of managers can correct that."""
 
 import contextlib
+import os
 import subprocess
 import time
 from unittest import mock
@@ -134,6 +135,21 @@ def test_a_node_with_a_wrong_clock_gets_its_regular_renewals_and_no_more(manager
         site.ahead_s = {site.agent.name: error_s}
         site.stays_valid(115)
         assert site.agent.text().count("certificate.received") <= 4
+
+
+@pytest.mark.long
+def test_a_restarted_agent_still_knows_that_its_own_clock_was_set_back():
+    """By that clock, its certificate is new, and the next one has not begun."""
+    with new_site(service_ttl_s=10 * MINUTE) as site:
+        site.create()
+        issued_s = site.true_s()
+        time.sleep(290)
+        os.utime(site.agent.mount("web") / "tls.crt", (issued_s, issued_s))  # not by the real clock
+        site.agent.stop()
+        site.ahead_s = {site.agent.name: -310}
+        site.agent.start()
+        time.sleep(320)
+        assert site.is_valid()
 
 
 def test_declined_certificates_stay_within_an_older_managers_limit():

@@ -215,7 +215,7 @@ async def test_no_fault_is_left_of_a_service_that_wants_no_certificate_any_more(
 async def test_silence_is_a_fault_too_until_the_node_is_wiped(config: AgentConfig) -> None:
     """Requests that no manager answers are counted as those that one refuses."""
     table = MountTable(config)
-    installer = CertificateInstaller("lab.example", table, lambda: 0.0)
+    installer = CertificateInstaller("lab.example", table, lambda: 0.0, config.run_dir)
     installer.follow([red(("a", 1))], 0.0)
     found = []
     for now_s in (0.0, 100.0, 200.0):
