@@ -69,14 +69,15 @@ def describe_failed_program(progress: RolloutProgress) -> str:
 def describe_pause(progress: RolloutProgress, reason: str | None) -> str:
     """Return the words after "is paused".
 
-    The count has only the nodes where the change works. So those where it failed are named, as
-    their programs may be reading a wrong value.
+    The count has only the nodes where the change works. So after a failure, the others that got it
+    are named, as their programs may be reading a wrong value.
     """
     text = f"on {describe_reach(progress)}: {reason}"
-    failed = {target["node"] for target in progress["targets"] if target.get("state") == "failed"}
-    if not failed:
+    targets = progress["targets"]
+    if not any(target.get("state") == "failed" for target in targets):
         return text
-    nodes = ", ".join(_shortened(sorted(failed)))
+    sent = {target["node"] for target in targets if target.get("state") in {"failed", "released"}}
+    nodes = ", ".join(_shortened(sorted(sent)))
     return f"{text}; the change was already sent to {nodes}, and the pause does not undo it"
 
 
