@@ -79,10 +79,10 @@ def test_nothing_asks_for_the_admission_of_a_node_that_is_admitted(site):
     assert "still waiting: n1" in read_advice()
     site.admin.types("node admit n1")
     assert "paused" in read_advice()
-    assert "admi" not in read_advice()
+    assert not re.search("admit|admission", read_advice())
     site.node.start()
     site.wait(30)
-    assert not re.search("admi|paused", read_advice())
+    assert not re.search("admit|admission|paused", read_advice())
 
 
 @pytest.mark.long

@@ -91,7 +91,7 @@ def test_sidecar_is_found_after_the_container_with_which_it_ends(machine):
         assert running.find_sidecars(machine.identify(name)) == expected
 
 
-@pytest.mark.parametrize(("name", "expected"), [(r"caf\xc3", True), ("runc:[2:INIT]", False)])
+@pytest.mark.parametrize(("name", "expected"), [(r"name\xc3", True), ("runc:[2:INIT]", False)])
 def test_program_of_any_name_can_be_signalled_but_not_the_runtime(machine, name, expected):
     machine.start("app", OWN_PIDS, f"{VOLUME}; trap : HUP; printf '{name}' >/proc/self/comm")
     assert [container.handles(signal.SIGHUP) for container in machine.find()] == [expected]
