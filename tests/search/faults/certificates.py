@@ -157,15 +157,20 @@ class CertificateObserver:
         ):
             self.faults.append(f"{agent.name} {self.service}: gave up a valid certificate")
 
-    def require_valid(self, rest: Callable[[float], None], patience_s: float = RENEWAL_S) -> None:
-        """Wait until every set that is in place is valid; note those that are not in time."""
-        until = time.monotonic() + patience_s
+    def require_valid(self, all_serve: Callable[[], None], patience_s: float = RENEWAL_S) -> None:
+        """Wait until every set that is in place is valid; note those that are not in time.
+
+        The time counts from when the managers serve: after a fault they may still be starting.
+        """
         self.judged_under_skew += 1
-        for agent in list(self.agents):
-            while (found := look(agent.mount(self.service))) and not found.is_current():
-                if time.monotonic() >= until:
-                    self.faults.append(
-                        f"{agent.name} {self.service}: not valid under a wrong clock"
-                    )
-                    break
-                rest(LOOK_S)
+        if not self._list_invalid():
+            return
+        all_serve()
+        until = time.monotonic() + patience_s
+        while (invalid := self._list_invalid()) and time.monotonic() < until:
+            time.sleep(LOOK_S)
+        self.faults += [f"{name} {self.service}: not valid under a wrong clock" for name in invalid]
+
+    def _list_invalid(self) -> list[str]:
+        sets = {agent.name: look(agent.mount(self.service)) for agent in list(self.agents)}
+        return [name for name, found in sets.items() if found and not found.is_current()]

@@ -175,7 +175,7 @@ def _strike(
             left = nemesis.random.sample(kinds, len(kinds))
         nemesis.strike(left.pop(), overlap=options.overlap, all_long=options.all_long)
         if any(int(manager.clock.read_text()) for manager in nemesis.cluster.fault_managers()):
-            seen.certificates.require_valid(nemesis.rest)
+            seen.certificates.require_valid(nemesis.cluster.all_serve)
 
 
 def _counts(

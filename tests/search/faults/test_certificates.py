@@ -55,7 +55,7 @@ def test_a_set_from_a_wrong_clock_is_found(tmp_path: Path) -> None:
         anchor = authority.workload.certificate.public_bytes(Encoding.PEM)
         put(tmp_path, name, CertificateSet(issued.chain_pem, issued.key_pem, anchor))
         observer.look_at(agent, last)
-        observer.require_valid(lambda _seconds: None, patience_s=0)
+        observer.require_valid(lambda: None, patience_s=0)
         assert len(observer.faults) == faults
 
 
