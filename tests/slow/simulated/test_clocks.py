@@ -107,19 +107,21 @@ def test_overlap_survives_a_jump_while_another_manager_restarts(three):
     assert (three.error_s("m1"), three.has_previous()) == (0, True)
 
 
-def test_overlap_survives_a_power_cut_after_which_the_wrong_manager_is_first(three):
+@pytest.mark.parametrize("wrong", ["m1", "m2"])  # either may win the duties
+def test_overlap_survives_a_power_cut_after_which_a_right_manager_is_late(three, wrong):
     three.rotate("1h")
     for manager in three.managers.values():
         manager.stop()
+    three.wait(10)  # the duties become free
     for name in ("m1", "m2"):
         three.managers[name].start()
-    three.set_clock("m1", 2 * HOUR_S)
+    three.set_clock(wrong, 2 * HOUR_S)
     three.cluster.unlock_all()
     three.wait(10)
     three.managers["m3"].start()
     three.cluster.unlock_all()
     three.wait(30)
-    assert (three.error_s("m1"), three.has_previous()) == (0, True)
+    assert (three.error_s(wrong), three.has_previous()) == (0, True)
 
 
 def test_without_an_agreeing_majority_each_manager_serves_by_its_own_clock(three):
