@@ -460,10 +460,10 @@ def _report_stop(
     back = f", or roll it back with `strongroom rollout rollback {rollout}`"
     match progress.get("state"):
         case "paused":
-            then = f"{progress['retained']}; then " if progress.get("retained") else ""
+            first = progress.get("retained") or "if it failed, fix the cause"
             return complain(
-                f"{what} is paused {describe_pause(progress, reason)}; {then}continue it with "
-                f"`strongroom rollout resume {rollout}`"
+                f"{what} is paused {describe_pause(progress, reason)}; {first}; then continue it "
+                f"with `strongroom rollout resume {rollout}`"
                 f"{back if is_way_back_safe(progress) else ''}",
                 ExitCode.STOPPED,
             )

@@ -31,6 +31,7 @@ def describe_expiry(context: Context, files: ContextFiles, now_s: float | None =
         ended = f"the sign-on of operator {context.operator} has ended"
     with suppress(ValueError):  # a damaged certificate needs the same command
         ended += f" ({describe_dates(read_beginning_s(context), context.not_after, now_s)})"
+        return f"{ended}; if that time is right, {_advise_renewal(context, files)}"
     return f"{ended}; {_advise_renewal(context, files)}"
 
 

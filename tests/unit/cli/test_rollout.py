@@ -103,7 +103,8 @@ def test_a_response_with_only_the_changed_tasks_is_completed_from_the_one_before
             6,
             (
                 "version 3 is paused on 0 of 2 nodes: web on n1: unhealthy; the change was already "
-                "sent to n1, and the pause does not undo it; continue it with "
+                "sent to n1, and the pause does not undo it; if it failed, fix the cause; "
+                "then continue it with "
                 "`strongroom rollout resume r1`, or roll it back with "
                 "`strongroom rollout rollback r1`"
             ),
