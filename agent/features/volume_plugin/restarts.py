@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 import structlog
 
+from strongroom.agent.features.volume_plugin.admission import BLOCKED_MARK
 from strongroom.agent.features.volume_plugin.engine import SHORT_ID, Engine
 from strongroom.agent.features.volume_plugin.restarted import RestartedContainers
 from strongroom.agent.features.volume_plugin.running import Run, find_sidecars
@@ -34,14 +35,6 @@ class _Retry(NamedTuple):
     due_s: float = 0.0
 
 
-class _Outage(NamedTuple):
-    """A container that the engine stopped for its restart, but did not start."""
-
-    error: str
-    expected: int
-    """How many containers of the volume run once it is back, perhaps with another id."""
-
-
 class Restarts:
     """The restarts that this agent owes. Each mapping is by volume name."""
 
@@ -51,21 +44,23 @@ class Restarts:
         engine: Engine | None,
         group: asyncio.TaskGroup,
         now_s: Callable[[], float],
-        on_attempt: Callable[[], None],
+        on_change: Callable[[], None],
         file: Path,
     ) -> None:
-        """`on_attempt`: called after each attempt. `file`: for the agent's next process."""
+        """`on_change`: called after each attempt, and when a container goes down or comes back.
+
+        `file`: has what is owed, for the agent's next process.
+        """
         self._volumes = volumes
         self._engine = engine
         self._group = group
         self._now_s = now_s
-        self._on_attempt = on_attempt
+        self._on_change = on_change
         self._file = file
         self._owed = load_state(file, dict[str, set[Run]]) or {}
         self._retries = dict.fromkeys(self._owed, _Retry("the agent was stopped, and tries again"))
-        self._outages: dict[str, _Outage] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
-        self.on_probation = RestartedContainers(group)
+        self.on_probation = RestartedContainers(group, on_change)
 
     def get_owed(self, name: str) -> set[Run]:
         """Return the runs that are owed a restart for a volume."""
@@ -74,7 +69,6 @@ class Restarts:
     def add(self, name: str, runs: Collection[Run]) -> None:
         """Record that these runs have outdated files of a volume, and begin to restart them."""
         self._retries.pop(name, None)
-        self._outages.pop(name, None)
         self._set_owed(name, self.get_owed(name).union(runs))
         self.start_due()
 
@@ -85,10 +79,8 @@ class Restarts:
                 self._tasks[name] = self._group.create_task(self._attempt(name))
 
     def note_running(self, name: str, runs: Collection[Run]) -> None:
-        """Forget what is outdated, given all present runs of a volume's containers."""
+        """Forget the runs that have ended, given all present runs of a volume's containers."""
         self._set_owed(name, self.get_owed(name).intersection(runs))
-        if name in self._outages and len(runs) >= self._outages[name].expected:
-            del self._outages[name]
 
     def is_under_way(self, name: str) -> bool:
         """Return whether a volume's containers are being restarted, and no attempt has failed."""
@@ -97,8 +89,15 @@ class Restarts:
     def explain_failure(self, name: str) -> str:
         """Return which of a volume's containers were not restarted, and why; or ""."""
         if name in self._retries:
-            return _describe(dict(self._owed[name]), self._retries[name].reason)
-        return self._outages[name].error if name in self._outages else ""
+            owed = sorted(container_id[:SHORT_ID] for container_id, _ in self._owed[name])
+            reason = self._retries[name].reason
+            return f"container {join_first(owed, _MOST_NAMED)} was not restarted: {reason}"
+        down = [] if name in self._tasks else self.on_probation.list_down(name)
+        # Not the engine's message: it is long, has the cause at its end, and may quote a command.
+        ids = " ".join(container_id[:SHORT_ID] for container_id in down[:_MOST_NAMED])
+        return ids and (
+            f"container {ids} is stopped since its restart; run `docker start {ids}`, or remove it"
+        )
 
     def list_notices(self) -> Iterator[tuple[str, str]]:
         """Yield a service's name and a notice for each restart that has not succeeded yet."""
@@ -140,7 +139,7 @@ class Restarts:
             last_pause_s = self._retries[name].pause_s if name in self._retries else 0.0
             pause_s = min(2 * last_pause_s or FIRST_PAUSE_S, LONGEST_PAUSE_S)
             self._retries[name] = _Retry(reason, pause_s, self._now_s() + pause_s)
-        self._on_attempt()
+        self._on_change()
 
     async def _reach_engine(self, run: Run) -> Engine:
         """Return the engine once it has said that a container runs, or raise ClusterError.
@@ -156,26 +155,25 @@ class Restarts:
 
     async def _restart(self, engine: Engine, name: str, run: Run, sidecars: list[str]) -> None:
         """Restart a container, unless its run has ended. Raises ClusterError if that stays owed."""
-        service, container_id = self._volumes.find(name).service, run[0]
-        if run not in (runs := self._find_runs(name)):
+        if run not in self._find_runs(name):
             return
+        volume = self._volumes.find(name)
         # Its restart kills its sidecars, so they are restarted after it.
-        for member in (container_id, *sidecars):
+        for member in (run[0], *sidecars):
+            is_sidecar, is_down = member in sidecars, False
             try:
-                if member != container_id and (await engine.inspect_container(member)).is_one_off:
+                if is_sidecar and (await engine.inspect_container(member)).is_one_off:
                     continue
                 await engine.restart_container(member)
+                log.info("volume.container_restarted", volume=name, container=member)
             except ClusterError as error:
                 if run in self._find_runs(name):
                     raise
-                if not isinstance(error, NotFound):
-                    outage = _Outage(_describe([member], error.message), len(runs))
-                    self._outages.setdefault(name, outage)
-                    log.warning("volume.not_notified", volume=name, reason=outage.error)
-            else:
-                log.info("volume.container_restarted", volume=name, container=member)
-                if member in dict(runs):
-                    self.on_probation.watch(engine, service, member)
+                log.warning("container.not_started", container=member, code=error.code)
+                if isinstance(error, NotFound) or BLOCKED_MARK in error.message:
+                    continue  # a blocked container is reported as such, and started later
+                is_down = True
+            self.on_probation.watch(engine, volume, member, is_sidecar=is_sidecar, is_down=is_down)
 
     def _find_runs(self, name: str) -> list[Run]:
         return [container.run for container in self._volumes.containers(name)]
@@ -194,8 +192,3 @@ class Restarts:
             self._retries.pop(name, None)
         if runs != before:
             save_state(self._file, self._owed)
-
-
-def _describe(container_ids: Collection[str], reason: str) -> str:
-    ids = sorted(container_id[:SHORT_ID] for container_id in container_ids)
-    return f"container {join_first(ids, _MOST_NAMED)} was not restarted: {reason}"

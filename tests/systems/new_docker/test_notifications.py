@@ -176,6 +176,19 @@ def test_sidecar_with_a_volume_of_its_own_survives_the_restart_of_both(site):
     wait_until(lambda: "was not restarted" not in get_status(site), "no finding")
 
 
+def test_start_that_fails_pauses_the_rotation_and_is_reported_after_the_rollback(site):
+    start_project(site, {"app": USERS["app"], **PROFILER}, RESTART)
+    site.ok("touch broken; docker cp shop-app-1:/bin/sh sh; docker cp broken shop-app-1:/bin/sh")
+    assert site.run("strongroom secret rotate key -", "second").returncode == 6
+    site.ok("strongroom secret rollback key")
+    wait_until(lambda: "is stopped" in get_status(site), "a finding", 60)
+    site.ok("docker cp sh shop-app-1:/bin/sh")
+    site.ok(re.search(r"'(docker start .*?)'", get_status(site))[1])
+    logs = {"shop-app-1": ["start first"] * 2, "shop-profiler-1": ["start"] * 2}
+    assert_becomes(lambda: read_logs(site), logs)
+    wait_until(lambda: "unhealthy:" not in get_status(site), "no finding", 60)
+
+
 def test_restart_stays_owed_to_one_run_across_restarts_of_the_agent(site):
     restart_agent(site, ("--engine-socket", "/run/late.sock"))
     names = ("app", "stopped", "crashed", "by-hand")

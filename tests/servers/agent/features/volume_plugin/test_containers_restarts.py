@@ -8,13 +8,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from strongroom.agent.features.volume_plugin import restarted
+from strongroom.agent.features.volume_plugin import restarted, restarts
 from strongroom.agent.features.volume_plugin.containers import Containers
 from strongroom.agent.features.volume_plugin.engine import ContainerState, InspectedContainer
 from strongroom.agent.features.volume_plugin.running import Container
 from strongroom.agent.features.volume_plugin.volumes import Volume
 from strongroom.cluster.protocol.errors import Conflict, NotFound, Unavailable
 from strongroom.cluster.protocol.notices import NOT_RESTARTED, RESTART_FAILED, RESTARTING, UNPROVEN
+from tests.harness.running_agent import until
 
 VOLUME = Volume(name="shop_red", service="red", restart=True)
 
@@ -47,12 +48,20 @@ class Node:
         self.run_dir = run_dir
         self.pids = {"a": 10, "b": 11, "c": 12}
         self.restarted: list[str] = []
+        self.exit_codes: dict[str, int] = {}
+        self.removed: set[str] = set()
         self.now_s = 0.0
         self.attempts_s: list[float] = []
         self.on_inspect = self.on_restart = lambda _name: None
 
     async def inspect_container(self, name: str) -> InspectedContainer:
         self.on_inspect(name)
+        if name in self.removed:
+            raise NotFound("no such container")
+        if name in self.exit_codes:
+            return InspectedContainer(
+                name, ContainerState("exited", exit_code=self.exit_codes[name])
+            )
         return InspectedContainer(name, ContainerState("running"))
 
     async def restart_container(self, name: str) -> None:
@@ -91,6 +100,23 @@ class Node:
         self.containers.look_now()
         (report,) = self.containers.reports(object())
         return report.volumes[0].error
+
+    def get_notices(self) -> set[str]:
+        return {notice for _, notice in self.containers.restarts.list_notices() if notice}
+
+    def fail_start_of_a(self, message: str) -> None:
+        def fail(name: str) -> None:
+            if name == "a":
+                del self.pids[name]
+                self.exit_codes[name] = 0
+                raise Conflict(message)
+
+        self.on_restart = fail
+
+    async def roll_back(self) -> None:
+        self.containers.restarts.on_probation.follow({"red": "earlier files"})
+        await self.change_files()
+        await until(lambda: not self.get_notices())
 
     def owes_restart(self) -> bool:
         return ("red", NOT_RESTARTED) in self.containers.restarts.list_notices()
@@ -155,20 +181,35 @@ async def test_next_agent_restarts_only_the_runs_that_have_not_ended(node) -> No
     assert node.restarted == ["a"]
 
 
-async def test_container_whose_start_failed_is_reported_but_not_started(node) -> None:
-    def fail_start(name: str) -> None:
-        if name == "a":
-            del node.pids[name]
-            raise Conflict("cannot access path")
-
-    node.on_restart = fail_start
+@pytest.mark.parametrize("is_removed", [False, True])
+async def test_failed_start_is_reported_until_the_container_runs_or_is_removed(node, is_removed):
+    node.fail_start_of_a("failed to create shim task")
     async with node.agent():
         await node.change_files()
-        await node.wait(100)
-        assert node.attempts_s == [0], "one search for held containers"
-        assert "cannot access path" in node.get_error()
-        node.pids["recreated"] = 20
-        assert node.get_error() == ""
+        await until(lambda: node.get_notices() == {RESTART_FAILED})
+        await node.roll_back()
+        assert "`docker start a`" in node.get_error()
+        (node.removed.add if is_removed else node.exit_codes.pop)("a")
+        await until(lambda: not node.get_error())
+    assert "a" not in node.restarted
+
+
+async def test_held_container_has_not_failed_and_is_searched_for(node) -> None:
+    node.fail_start_of_a("strongroom: volume shop_red is held: its lease has ended")
+    async with node.agent():
+        await node.change_files()
+        assert (node.get_notices(), node.attempts_s) == ({UNPROVEN}, [0])
+
+
+async def test_crashed_container_and_its_sidecar_are_reported_after_a_rollback(node, monkeypatch):
+    monkeypatch.setattr(restarts, "find_sidecars", lambda name: ["b"] if name == "a" else [])
+    async with node.agent():
+        await node.change_files()
+        node.pids.clear()
+        node.exit_codes.update(a=1, b=137, c=137)  # somebody has stopped c
+        await until(lambda: RESTART_FAILED in node.get_notices())
+        await node.roll_back()
+        assert "`docker start a b`" in node.get_error()
 
 
 async def test_missed_restart_is_reported_until_the_container_has_started_again(node) -> None:
