@@ -69,6 +69,10 @@ class VolumeDriver:
         """Return why containers do not use their present files yet, by service id."""
         return {}
 
+    def find_restarting(self) -> set[str]:
+        """Return the ids of the services with a volume that restarts its containers on change."""
+        return set()
+
     def find_containers(self, _is_wanted: Callable[[str], bool], /) -> Iterable[tuple[str, str]]:
         """Return service name and id of the running containers with volumes of wanted services."""
         return ()

@@ -109,6 +109,24 @@ def test_rotation_says_that_a_starting_container_is_owed_its_signal(cluster, cre
     wait_until(lambda: app.log() == ["started", "two", "three"], "the next one has arrived")
 
 
+def test_a_starting_agent_renews_no_certificate_that_would_restart_a_container(cluster, create):
+    app, other = create("steady", "--certificate"), create("volumeless", "--certificate")
+    app.agent.kill()
+    app.agent.argv = [*app.agent.argv, "--engine-socket", str(cluster.base / "no-engine.sock")]
+    app.restart_agent()
+    options = {"on-change-restart": "true"}
+    asyncio.run(
+        call(cluster.base / "plugin.sock", "VolumeDriver.Create", Name="steady", Opts=options)
+    )
+    app.rotate("two")  # the renewals of that start are done by now
+    before = {name: app.agent.read(name, "tls.crt") for name in (app.name, other.name)}
+    app.agent.argv = app.agent.argv[:-2]
+    app.restart_agent()
+    wait_until(lambda: app.agent.read(other.name, "tls.crt") != before[other.name], "a renewal")
+    app.rotate("three")
+    assert app.agent.read(app.name, "tls.crt") == before[app.name]
+
+
 @pytest.mark.parametrize(("way", "how"), [("signal", "USR1"), ("command", "/bin/false")])
 def test_warning_goes_when_a_newer_program_runs(create, way, how):
     app = create(way, f"--on-change-{way}", how)
