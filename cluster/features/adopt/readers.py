@@ -22,6 +22,7 @@ from strongroom.cluster.features.adopt.project import (
 from strongroom.cluster.features.adopt.removal import plan_removal
 from strongroom.cluster.features.imports.dotenv import read_assignments
 from strongroom.cluster.features.imports.patterns import PLACEHOLDER, is_credential_name
+from strongroom.cluster.protocol.lockouts import EXEC_FILE
 
 _NO_SCRIPT: Final = re.compile(
     r"(?i)\.(?:md|rst|adoc|log|example|sample|dist)$|(?:^|/)(?:node_modules|site-packages)/"
@@ -37,6 +38,8 @@ class Reader(NamedTuple):
     where: str
     names: tuple[str, ...]
     lines: tuple[int, ...] = ()
+    prefix: str = ""
+    """For a hook of compose: the words that give its command the variables."""
 
 
 def find_readers(project: Project, resolved: Resolved, moves: Sequence[Move]) -> list[Reader]:
@@ -67,16 +70,16 @@ def find_readers(project: Project, resolved: Resolved, moves: Sequence[Move]) ->
 def list_reader_lines(readers: Sequence[Reader]) -> list[str]:
     """Return the readers as text, with what to do about them."""
     lines = []
-    for where, names, numbers in readers[:_READERS_SHOWN]:
+    for where, names, numbers, prefix in readers[:_READERS_SHOWN]:
         place = f"{where}, line {', '.join(map(str, numbers))}" if numbers else where
-        lines.append(f"{place}: uses {', '.join(names)}")
+        use = f"may use {', '.join(names)}; its command must begin with `{prefix}`"
+        lines.append(f"{place}: {use}" if prefix else f"{place}: uses {', '.join(names)}")
     if more := readers[_READERS_SHOWN:]:
         lines.append(f"{len(more)} more files; --json lists them")
     advice = (
-        "check each: a script gets no value by `exec` or as a compose hook after the move, or "
-        "from your files after --remove-originals; put `sh /run/secrets/with-secrets` before it, "
-        "unless a container's own command starts it; see "
-        "docs/how-to/adopt.md#run-a-command-with-the-variables"
+        "check each: a script gets no value by `exec` after the move, or from your files after "
+        "--remove-originals; one that a container's own command starts, or that uses with-secrets, "
+        "needs no change; see docs/how-to/adopt.md#run-a-command-with-the-variables"
     )
     return [*lines, advice] if readers else []
 
@@ -123,7 +126,9 @@ def _find_hooks(resolved: Resolved, moves: Sequence[Move]) -> Iterator[Reader]:
         if any(mapping(watch, "exec").get("command") for watch in watches):
             hooks.append("develop")
         if names := tuple(sorted(variable.name for variable in move.variables)):
-            yield from (Reader(f"`{field}` of service {move.service}", names) for field in hooks)
+            prefix = f"sh {move.directory}/{EXEC_FILE}"
+            for field in hooks:
+                yield Reader(f"`{field}` of service {move.service}", names, prefix=prefix)
 
 
 def _search_fields(resolved: Resolved, pattern: re.Pattern[str]) -> Iterator[Reader]:

@@ -626,9 +626,9 @@ secrets: {key: {file: tls.key}}
     }
     shop = Adopted(tmp_path, {"compose.yaml": compose, **files})
     expected = [
-        ("`labels` of service db", ("MYSQL_ROOT_PASSWORD",), ()),
-        ("Makefile", ("tls.key",), (2,)),
-        ("backup", ("DBROOT",), (3,)),
+        ("`labels` of service db", ("MYSQL_ROOT_PASSWORD",), (), ""),
+        ("Makefile", ("tls.key",), (2,), ""),
+        ("backup", ("DBROOT",), (3,), ""),
     ]
     moves = shop.plan.adoption.moves
     assert find_readers(shop.project, shop.resolved, moves) == expected
@@ -638,13 +638,19 @@ secrets: {key: {file: tls.key}}
 
 @pytest.mark.parametrize("field", ["pre_start", "post_start", "pre_stop", "develop"])
 def test_a_hook_is_listed_although_its_text_names_no_variable(tmp_path, field):
-    compose = "services: {web: {image: app, environment: {API_TOKEN: of-web}}, other: {image: app}}"
+    compose = """\
+services:
+  web: {image: app, environment: {API_TOKEN: of-web}, secrets: [outside]}
+  other: {image: app}
+secrets: {outside: {external: true}}
+"""
     shop = Adopted(tmp_path, {"compose.yaml": compose})
     command = {"command": ["/migrate"]}
     for service in shop.resolved.configuration["services"].values():  # too new for this compose
         service[field] = {"watch": [{"exec": command}]} if field == "develop" else [command]
     readers = find_readers(shop.project, shop.resolved, shop.plan.adoption.moves)
-    assert readers == [(f"`{field}` of service web", ("API_TOKEN",), ())]
+    prefix = "sh /run/strongroom/with-secrets"  # the external secret occupies /run/secrets
+    assert readers == [(f"`{field}` of service web", ("API_TOKEN",), (), prefix)]
 
 
 def test_an_equal_placeholder_joins_no_variables(tmp_path):
