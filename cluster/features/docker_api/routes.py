@@ -30,7 +30,8 @@ _ELSEWHERE: Final[Mapping[str, str]] = {
     "services/create": "services get files and run nothing here; use `strongroom service create "
     "NAME --secret SECRET`, then start the program with `strongroom-agent exec --service NAME -- "
     "CMD`, or give its container a volume (docs/how-to/swarm.md)",
-    "(services|tasks)/.+/logs": "use `strongroom service logs SERVICE`",
+    "(services|tasks)/.+/logs": "use `strongroom service logs SERVICE` for a program under exec; "
+    "for a container, run `docker logs CONTAINER` on its node",
     "services": "services get files and run nothing here; see `strongroom service --help`",
     "swarm": "the cluster has its own commands, such as `strongroom ca rotate root` and "
     "`strongroom unlock`; docs/how-to/swarm.md lists them",
