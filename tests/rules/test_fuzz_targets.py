@@ -30,6 +30,7 @@ WITHOUT: Final = {
     "agent/features/volume_plugin/server.py::_engine": "what the kernel says of a peer",
     "agent/features/volume_plugin/engine.py::_decode": ENGINE,
     "agent/features/volume_plugin/engine.py::_read_response": ENGINE,
+    "cluster/features/docker_api/routes_contents.py::add_configs": "this manager's own base64",
     "agent/workload/peers.py::attested": "what the kernel says of a peer",
     "agent/certificates/certificates.py::_pem": "a chain that `received-leaf` took",
     "agent/mounts/certificate_installer.py::CertificateInstaller.resume": "its own file",

@@ -33,7 +33,7 @@ async def ailing(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterator
         for stored in (secret(name, 1) for name in NAMES):
             stolen = msgspec.structs.replace(stored.versions[0], exposed_at=1.0, exposed_by="n1")
             await cluster.write(founded, msgspec.structs.replace(stored, versions=(stolen,)))
-        down = msgspec.structs.replace(node("n2"), serials=("1",))
+        down = msgspec.structs.replace(node("n2"), serials=("1",), not_after=clock.now_s())
         await cluster.write(founded, down, cluster.standing("n2", NodeState.DOWN))
         await cluster.write(founded, cluster.manager("m2"))
         await cluster.run_service(founded, "web", "red", "n2", error="\x1b[2Jno room")
