@@ -17,6 +17,7 @@ import ssl
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -40,6 +41,8 @@ from tests.harness.mounts import can_mount, require_mounting
 from tests.harness.ports import free_ports
 from tests.harness.preloaded import Preloaded, can_start, run_preloaded
 
+_DECODING: Final = threading.Lock()
+"""msgspec can crash if two threads decode a nested type for the first time."""
 TRUST_DOMAIN: Final = "test.strongroom"
 PATIENCE_S: Final = 90.0
 """How long a test waits for what must come true; generous, because it is no measurement."""
@@ -89,7 +92,8 @@ class Credential:
         """Return what a thief finds in an agent's data directory."""
         from strongroom.agent.identity import DataDirectory
 
-        identity = DataDirectory(data_dir).load_identity()
+        with _DECODING:
+            identity = DataDirectory(data_dir).load_identity()
         assert identity is not None
         return cls(identity.chain_pem, identity.key_pem, identity.bundle.control)
 
