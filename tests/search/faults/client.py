@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from strongroom.cluster.protocol.errors import ClusterError, Unavailable
+from strongroom.cluster.protocol.errors import ClusterError, OutcomeUnknown, Unavailable
 from strongroom.cluster.protocol.https_client import Response, request
 from strongroom.cluster.protocol.ids import Revision, format_id
 from tests.harness.running import TRUST_DOMAIN
@@ -185,8 +185,8 @@ class Client:
                 [endpoint], method, path, body=body, headers=headers, context=self.context(),
                 trust_domain=TRUST_DOMAIN, timeout_s=EXCHANGE_S, monotonic_s=time.monotonic,
             )  # fmt: skip
-        except Unavailable:
-            return None, method == "GET"
+        except Unavailable as error:
+            return None, method == "GET" or isinstance(error, OutcomeUnknown)
         except (ClusterError, OSError):
             return None, True
         return _read(reply), True
