@@ -55,7 +55,8 @@ curl --cacert DIR/ca.pem --cert DIR/cert.pem --key DIR/key.pem \\
 - `Strongroom-Request-Id` makes a write safe to repeat: 26 random characters out of `a-z` and `2-7`,
   new for each write. For 10 minutes the same caller, id and request get the first response again,
   without a token's text. The id is in every response, in the manager's log and in the audit entry
-  of a write, unless a limit refused the request before any work.
+  of a write, unless a limit refused the request before any work. A refusal is not stored, so an
+  earlier attempt that got no response may still take effect after it.
 - Lists are ordered by name. `limit=1..1000` requests a page, which may be shorter; `next` in the
   response is the `after` of the following page, or null. Filters apply first, and an object that
   exists throughout is listed once. Without `limit`, a [long list](limits.md#lists) is refused.

@@ -385,6 +385,14 @@ def test_an_outcome_that_stays_unknown_is_said_to_be(
     assert len({asked.headers["strongroom-request-id"] for asked in manager.asked}) == 1
 
 
+def test_a_refusal_after_a_lost_response_is_not_called_final(run, manager, context):
+    """The first attempt may wait at a slow manager, and succeed later."""
+    refused = (409, {"code": "already_exists", "message": "it exists", "retryable": False})
+    manager.on("POST /v1/secrets", (0, None), refused)
+    results = [run("secret", "create", "db", stdin=b"v") for _ in range(2)]
+    assert [(done.code, "may still" in done.err) for done in results] == [(1, True), (1, False)]
+
+
 def test_verbose_tells_the_id_of_every_request(run: Run, manager: Canned, context: Context) -> None:
     """The id of a write is the one that its resends carry, too."""
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
