@@ -170,9 +170,10 @@ async def test_after_new_authorities_nodes_are_not_told_to_be_admitted(founded: 
     assert "node admit" not in nodes
 
 
-async def test_nodes_are_counted_and_their_faults_reported(founded: Founded) -> None:
+async def test_nodes_are_counted_and_their_faults_reported(founded: Founded, clock) -> None:
     for name in ("up", "down", "weak", "new"):
-        await write(founded, msgspec.structs.replace(node(name), serials=("1",)))
+        joined = msgspec.structs.replace(node(name), serials=("1",), not_after=clock.now_s())
+        await write(founded, joined)
     await write(
         founded,
         standing("up", NodeState.READY),
