@@ -1,5 +1,6 @@
 """`strongroom setup` from the wheel in a user's home directory, on machines that boot."""
 
+import base64
 import json
 import re
 import shlex
@@ -457,14 +458,12 @@ def test_certificates_get_the_lifetimes_of_an_interrupted_run(machine):
     assert "ca update" in machine.ok(f"{setup} 2>&1")
     machine.ok("strongroom service create web --certificate")
     service = machine.ok("sudo strongroom-agent exec --service web -- cat /run/secrets/tls.crt")
-    node = machine.ok("sudo cat /var/lib/strongroom-agent/identity.json").replace("\\n", "\n")
-    days = [
-        min(
-            (certificate.not_valid_after_utc - certificate.not_valid_before_utc).days
-            for certificate in x509.load_pem_x509_certificates(text.encode())
-        )
-        for text in (node, service)
-    ]
+    node = json.loads(machine.ok("sudo cat /var/lib/strongroom-agent/identity.json"))
+    leaves = (
+        x509.load_der_x509_certificate(base64.b64decode(node["chain"][0])),
+        x509.load_pem_x509_certificate(service.encode()),
+    )
+    days = [(leaf.not_valid_after_utc - leaf.not_valid_before_utc).days for leaf in leaves]
     assert days == [10, 2]
 
 
