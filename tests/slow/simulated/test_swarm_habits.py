@@ -60,6 +60,8 @@ def test_the_table_of_commands_can_be_typed(cluster, admin):
     for command in commands:
         if command == "unlock":
             admin.types(f"unlock --admin-socket {socket_of(cluster)}", cluster.unlock_key.encode())
+        elif command == "ca rotate root":
+            admin.types(f"{command} --yes")  # there is no terminal for its question
         elif command.endswith(" ID"):
             admin.types(command.replace("ID", admin.types("token ls -q").split()[0]))
         else:
