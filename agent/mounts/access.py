@@ -34,13 +34,19 @@ def admit_owners(generation: int, service: tuple[int | None, int]) -> None:
     _store(generation, entries)
 
 
-def narrow(directory: int, generation: int) -> None:
-    """Close a directory to the accounts that may not enter a generation."""
+def is_same(directory: int, generation: int) -> bool:
+    """Return whether a directory admits exactly the accounts that may enter a generation."""
+    return acl.load(directory) == acl.load(generation)
+
+
+def widen(directory: int, generation: int) -> None:
+    """Admit to a directory also the accounts that may enter a generation.
+
+    The entries that both have would not do: one may admit an account as a user and the other by a
+    group, and the agent does not know who is in a group.
+    """
     outer, inner = acl.load(directory), acl.load(generation)
-    if outer[acl.OTHERS, acl.NO_ID]:
-        _store(directory, inner)  # every account could enter so far, so this admits no new one
-    else:
-        _store(directory, {key: outer[key] & inner[key] for key in outer.keys() & inner.keys()})
+    _store(directory, {key: outer.get(key, 0) | inner.get(key, 0) for key in outer | inner})
 
 
 def copy(directory: int, generation: int) -> None:

@@ -7,6 +7,12 @@ _LATE_VOLUME = f"{_LEASED}; fill web-volume pages 0; swap web y c; wait 55"
 STORIES = (
     # A named owner opened the directory to every account.
     "create web + attach web x a + chown web x owner - + chmod web x 0444",
+    # An account that became a file's group instead of its owner was shut out during the switch.
+    (
+        "create web + attach web x a 30s + chown web x owner other + attach web y e 30s"
+        " + attach web z b none; chmod web z 0440 + chown web x owner -;"
+        " die 22 + detach web z + chown web x - owner"
+    ),
     # A detached secret stayed in an old generation.
     "create web + attach web x a + attach web y b + template web env x y; detach web x",
     # After a failed update, a secret that was no longer assigned outlived its lease.

@@ -4,11 +4,12 @@ import errno
 import os
 import struct
 import subprocess
+from functools import partial
 
 import pytest
 from structlog.testing import capture_logs
 
-from strongroom.agent import acl, linux
+from strongroom.agent import linux
 from strongroom.agent.mounts import access
 from strongroom.agent.mounts.generations import Generations
 from strongroom.agent.mounts.mounts import File, ServiceMount
@@ -223,36 +224,64 @@ def test_volume_for_unknown_users_keeps_its_mode(tmp_path):
     assert tmp_path.stat().st_mode & 0o777 == 0o755
 
 
-@pytest.mark.parametrize(("before", "opened"), [(0o751, {"public"}), (0o700, set())])
-def test_narrowing_admits_nobody_new_and_keeps_those_of_both(path, before, opened):
-    mount = kernel(path)
-    mount.publish([*files(), owned_by(GUEST)])
-    with (
-        linux.opened(mount.files, os.O_RDONLY) as directory,
-        linux.opened(path / "..1", os.O_RDONLY) as generation,
-    ):
-        acl.store(directory, acl.from_mode(before))
-        access.narrow(directory, generation)
-    assert opened_by(GUEST, path) == opened_by(SERVICE, path) & {"public"} == opened
+def read_at_every_step(account, file, monkeypatch):
+    """Return a list that gets what an account reads after each rename and each change of an ACL."""
+    seen = []
+
+    def call_and_read(call, *arguments, **directories):
+        call(*arguments, **directories)
+        as_account = {"user": account, "group": account, "extra_groups": ()}
+        done = subprocess.run(["cat", file], **as_account, capture_output=True, check=False)
+        seen.append(done.stdout)
+
+    for name in ("rename", "setxattr"):
+        monkeypatch.setattr(os, name, partial(call_and_read, getattr(os, name)))
+    return seen
 
 
-@pytest.mark.parametrize("was_left_open", [False, True])
-def test_directory_is_closed_before_a_hard_link_leads_to_a_new_value(
-    path, monkeypatch, was_left_open
+@pytest.mark.parametrize(
+    ("before", "after", "readable"),
+    [
+        ({"uid": GUEST}, {"gid": GUEST}, {b"old", b"new"}),
+        ({"gid": GUEST}, {"uid": GUEST}, {b"old", b"new"}),
+        ({"uid": GUEST}, {}, {b"old", b""}),
+        ({}, {"uid": GUEST}, {b"", b"new"}),
+    ],
+    ids=["user-to-group", "group-to-user", "removed", "added"],
+)
+def test_account_reads_exactly_the_sets_that_name_it_at_every_step(
+    path, monkeypatch, before, after, readable
 ):
-    mount, rename, seen = kernel(path), os.rename, []
+    mount = kernel(path)
+    mount.publish([File("public", SecretBytes(b"old"), **before, mode=0o444)])
+    seen = read_at_every_step(GUEST, path / "public", monkeypatch)
+    mount.publish([File("public", SecretBytes(b"new"), **after, mode=0o444)])
+    assert set(seen) == readable
+    assert not (path / "public").is_symlink()
+
+
+def test_new_owner_is_shut_out_again_if_the_switch_fails(path, monkeypatch):
+    mount, rename = kernel(path), os.rename
+    mount.publish(files())
+
+    def fail_to_switch(source, name, **directories):
+        if name == "..data":
+            raise OSError(errno.EIO, "failed")
+        rename(source, name, **directories)
+
+    monkeypatch.setattr(os, "rename", fail_to_switch)
+    seen = read_at_every_step(GUEST, path / "public", monkeypatch)
+    with pytest.raises(OSError, match="failed"):
+        mount.publish([*files(b"2"), owned_by(GUEST)])
+    assert (set(seen), opened_by(GUEST, path)) == ({b""}, set())
+
+
+def test_directory_that_was_left_open_is_closed_before_a_hard_link_is_made(path, monkeypatch):
+    mount = kernel(path)
     mount.publish([File("public", SecretBytes(b"1"), GUEST, mode=0o444)])
-
-    def rename_and_look(*names, **directories):
-        rename(*names, **directories)
-        seen.append(opened_by(STRANGER if was_left_open else GUEST, path))
-
-    monkeypatch.setattr(os, "rename", rename_and_look)
-    if was_left_open:
-        mount.files.chmod(access.OPEN_MODE)
-        (mount.files / "public").unlink()
-        (mount.files / "public").symlink_to("..data/public")
-        mount.generations.adopt()
-    else:
-        mount.publish([File("public", SecretBytes(b"2"), mode=0o444)])
-    assert seen[0] == set()
+    mount.files.chmod(access.OPEN_MODE)
+    (mount.files / "public").unlink()
+    (mount.files / "public").symlink_to("..data/public")
+    seen = read_at_every_step(STRANGER, path / "public", monkeypatch)
+    mount.generations.adopt()
+    assert set(seen) == {b""}
