@@ -8,6 +8,7 @@ Every command loads this module, so it uses named tuples: `dataclasses` is slow 
 """
 
 import re
+from collections.abc import Iterable
 from typing import NamedTuple, NewType
 
 from strongroom.cluster.protocol.errors import InvalidName, InvalidRequest
@@ -77,6 +78,16 @@ def check_service_name(text: str) -> str:
 def strip_directory(target: str) -> str:
     """Return the file name in `/run/secrets/NAME`, and any other text unchanged."""
     return target.removeprefix("/run/secrets/") or target
+
+
+def qualify_target(target: str, files: Iterable[tuple[str, str]]) -> str:
+    """Return the argument with which `--secret-rm` or `--config-rm` removes only this file.
+
+    They match a source first, so a file with the name of another file's source needs its directory.
+    `files`: the source and target of each of the service's references.
+    """
+    is_ambiguous = any(source == target and other != target for source, other in files)
+    return f"/run/secrets/{target}" if is_ambiguous else target
 
 
 def check_target(text: str) -> str:

@@ -216,6 +216,15 @@ def test_rerun_says_how_to_detach_emptied_and_deleted_entries(cluster, admin):
     assert set(files_of(cluster, "aw")) == {"A", "aw-key"}
 
 
+def test_advice_spares_a_secret_with_the_name_of_a_deleted_entry(cluster, admin):
+    assert run_import(admin, "ax", "A=1\ntoken=2\n").code == 0
+    cluster.create_secret("token", b"added by hand")
+    admin.ok("service", "update", "ax", "--secret-add=source=token,target=own", "--detach")
+    warning = run_import(admin, "ax", "A=1\n").stderr
+    admin.ok(*warning.split("`")[1].split()[1:], "--detach")
+    assert files_of(cluster, "ax") == {"A": "ax-a", "own": "token"}
+
+
 def test_file_of_a_kubernetes_secret_has_the_name_of_its_key(cluster, admin):
     manifest = "kind: Secret\nmetadata: {name: web}\nstringData: {API_KEY: x}\n"
     assert run_import(admin, "pod", manifest, "--prefix=").code == 0

@@ -69,6 +69,17 @@ def test_harmless_parts_move_into_a_template_and_the_warning_ends(cluster, admin
     assert cluster.agents[1].read("shop", "URL") == b"redis://shop:third@db:6390"
 
 
+def test_update_spares_a_secret_with_the_name_of_a_part(admin):
+    admin.types("secret create URL.part1 -", b"unrelated")
+    admin.types("service update shop --secret-add source=URL.part1,target=own --detach")
+    _, _, create, update, _ = list_fixes(admin)
+    (admin.home / "FILE").write_text("redis://db")
+    admin.types(create)
+    admin.types(f"{update} --detach")
+    references = admin.inspects("service", "shop")["spec"]["references"]
+    assert {reference["target"] for reference in references} == {"PASSWORD", "URL", "own"}
+
+
 def test_part_with_a_credential_gets_its_new_text(cluster, admin):
     (admin.home / "FILE").write_text("redis://other:")
     admin.types(list_fixes(admin)[0])

@@ -14,6 +14,7 @@ from strongroom.cluster.control.rules.findings import fix
 from strongroom.cluster.control.rules.secrets.versions import specs_of
 from strongroom.cluster.protocol.api.status import Fix
 from strongroom.cluster.protocol.entry_parts import is_part_of
+from strongroom.cluster.protocol.ids import qualify_target
 from strongroom.cluster.store.records.members import Level
 from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.records.services import LeaseLoss, SecretReference, ServiceRecord
@@ -108,9 +109,17 @@ def _replace_template(entry: ImportedEntry, config: str) -> Fix:
         "lease": None if old.lease_s is None else f"{old.lease_s:.0f}s",
     }
     added = ",".join(f"{key}={value}" for key, value in settings.items() if value is not None)
+    files = [(file.source, file.target) for file in entry.service.spec.references]
+    parts = [qualify_target(part.target, files) for part in entry.parts]
     return fix(
         "Give it to the service in place of the parts",
-        *("service", "update", entry.service.name, "--config-rm", old.target),
+        *(
+            "service",
+            "update",
+            entry.service.name,
+            "--config-rm",
+            qualify_target(old.target, files),
+        ),
         *("--config-add", added),
-        *(word for part in entry.parts for word in ("--secret-rm", part.target)),
+        *(word for part in parts for word in ("--secret-rm", part)),
     )
