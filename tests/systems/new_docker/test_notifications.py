@@ -5,13 +5,16 @@ The judges are what each program prints, and the engine's own list of a volume's
 
 import json
 import re
+import shutil
 
 import pytest
 
 from tests.harness.containers.fixtures import REPOSITORY
-from tests.harness.containers.machine import ROOT
+from tests.harness.containers.machine import HOME, ROOT
 from tests.harness.containers.stale_files import IMAGE, read, short_id, volumes
+from tests.harness.mounts import reachable_directory
 from tests.harness.running import wait_until
+from tests.harness.systemd import user_systemd
 
 CONTAINERD_STORE = ROOT / "etc/containerd-store"
 PLUGIN_SPEC = ROOT / "etc/docker/plugins/strongroom.spec"
@@ -83,6 +86,13 @@ def site(containerd):
 def restart_agent(site, flags=None):
     site.stop_agent()
     site.start_agent(flags)
+
+
+def boot_without_the_cluster(site):
+    PLUGIN_SPEC.parent.mkdir(parents=True, exist_ok=True)
+    PLUGIN_SPEC.write_text(re.search(r"npipe://[\w-]+", PAGE)[0])
+    (ROOT / "etc/on-boot").unlink()
+    site.power_cut()
 
 
 def rotate(site, value):
@@ -237,10 +247,7 @@ def test_local_volume_from_the_seconds_after_a_boot_is_reported_with_its_repair(
         assert (done.returncode > 0, error in done.stderr, error in PAGE) == (True,) * 3, done
 
     start_project(site, {"app": USERS["app"]}, {})
-    PLUGIN_SPEC.parent.mkdir(parents=True, exist_ok=True)
-    PLUGIN_SPEC.write_text(re.search(r"npipe://[\w-]+", PAGE)[0])
-    (ROOT / "etc/on-boot").unlink()
-    site.power_cut()
+    boot_without_the_cluster(site)
     unit_command = re.search(r"ExecStart=(.*)", PAGE)[1]
     assert_fails(unit_command, "protocol not available")
     mount = re.search(r"`(--mount .*?)`", PAGE)[1].replace("NAME", VOLUME)
@@ -263,3 +270,25 @@ def test_local_volume_from_the_seconds_after_a_boot_is_reported_with_its_repair(
     site.ok("\n".join(re.findall(r"'(docker [^']*)'", finding)))
     assert_becomes(lambda: read_logs(site), {"shop-app-1": ["start first"]})
     wait_until(lambda: "unhealthy:" not in get_status(site), "no finding")
+
+
+def test_unit_of_the_manual_starts_the_project_once_the_agent_is_back(site, tmp_path):
+    """systemd runs outside the engine's machine, so the unit's command enters that first."""
+    start_project(site, {"app": USERS["app"]}, {})
+    boot_without_the_cluster(site)
+    engine, unit = tmp_path / "docker.service", tmp_path / "shop.service"
+    engine.write_text("[Service]\nExecStart=sleep infinity\n")
+    unit.write_text(re.search(r"(?s)\[Unit\].*?(?=```)", PAGE)[0])
+    places = {"/srv/shop": "/", "ExecStart=": f"ExecStart={shutil.which('on-host')} env -C {HOME} "}
+    with reachable_directory() as base, user_systemd(base) as systemd:
+        systemd.install(engine, {}, base)
+        systemd.install(unit, places, base)
+        systemd.ok("systemctl", "--user", "start", "--no-block", "shop")
+        limit = int(systemd.shown("shop", "StartLimitBurst"))
+        wait_until(lambda: int(systemd.shown("shop", "NRestarts")) > limit, "retries go on", 180)
+        assert read_logs(site) == {}
+        site.start_manager()
+        site.unlock()
+        site.start_agent()
+        wait_until(lambda: systemd.shown("shop", "ActiveState") == "active", "the unit succeeds")
+    assert_becomes(lambda: read_logs(site), {"shop-app-1": ["start first", "start first"]})

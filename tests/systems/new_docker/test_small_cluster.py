@@ -107,6 +107,38 @@ def test_script_signs_checks_and_withdraws():
     type_in("docker rm -f shop")
 
 
+@pytest.mark.parametrize(
+    ("option", "event"), [("signal=HUP", "signal"), ("on-change-restart=true", "start")]
+)
+def test_agent_in_a_container_notifies_exactly_the_containers_of_a_volume(option, event):
+    program = (
+        'say() { echo $1 $(cat /run/secrets/key 2>/dev/null); }; trap "say signal" HUP;'
+        " trap exit TERM; say start; sleep 3000 & while :; do wait; done"
+    )
+    mount = f"-v {event}:/run/secrets"
+    users = {"app": mount, "host-pid": f"{mount} --pid host", "init": "--volumes-from app --init"}
+    others = {"monitor": "-v /:/hostfs:ro", "exporter": "-v /:/hostfs:ro,rslave --pid host"}
+    type_in(
+        f"printf first | strongroom secret create {event} -",
+        f"strongroom service create {event} --secret source={event},target=key",
+        f"docker volume create --driver strongroom --opt {option} {event}",
+    )
+    for name, flags in (users | others).items():
+        type_in(f"docker run -d --name {name} --network none {flags} $BASE_IMAGE sh -c '{program}'")
+    expected = dict.fromkeys(users, "start first\n") | dict.fromkeys(others, "start\n")
+
+    def is_as_expected():
+        return {name: type_in(f"docker logs {name}") for name in expected} == expected
+
+    wait_until(is_as_expected, "the programs run")
+    for value in ("second", "third"):
+        type_in(f"printf {value} | strongroom secret rotate {event} - --timeout 3m")
+        for name in users:
+            expected[name] += f"{event} {value}\n"
+        wait_until(is_as_expected, f"only the volume's containers print {value}")
+    type_in(f"docker rm -f {' '.join(expected)}")
+
+
 @pytest.mark.threat("T-206")
 def test_late_stick_unlocks_and_the_unlocker_sees_nothing_else_of_run():
     Machine().power_cut()
