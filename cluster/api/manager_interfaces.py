@@ -9,7 +9,7 @@ from strongroom.cluster.protocol.api.status import Status
 
 
 class StatusSource(Protocol):
-    """Reports the state of the cluster; see `manager/status.py`."""
+    """Reports the state of the cluster; see `manager/reporting/status.py`."""
 
     @property
     def requests(self) -> Requests:
@@ -30,7 +30,7 @@ class StatusSource(Protocol):
 
 
 class ManagerRemover(Protocol):
-    """Removes managers from the cluster; see `manager/admission.py`."""
+    """Removes managers from the cluster; see `manager/membership/admission.py`."""
 
     async def remove(self, context: RequestContext, name: str) -> Result[RemovedManager]:
         """Record the removal of a manager. Raises NotFound, Conflict."""

@@ -2,7 +2,7 @@
 
 Anyone on the network can call them: bodies are small, rates are limited before any work, and a
 caller proves itself by a join token or the key of an expired certificate. `Membership` is the
-interface to the engine's members; `cluster.manager.admission` implements it.
+interface to the engine's members; `cluster.manager.membership.admission` implements it.
 """
 
 from collections.abc import Callable

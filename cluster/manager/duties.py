@@ -41,9 +41,9 @@ from strongroom.cluster.dispatcher.presence import mark_down
 from strongroom.cluster.engine import interface
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.host.system import Clock, Entropy
-from strongroom.cluster.manager.root_key import RootKeyDuty, RootKeyShares
-from strongroom.cluster.manager.slow_writes import SLOW_WRITE_S, SlowWrites
-from strongroom.cluster.manager.space_estimates import is_nearly_full
+from strongroom.cluster.manager.keys.root_key import RootKeyDuty, RootKeyShares
+from strongroom.cluster.manager.reporting.slow_writes import SLOW_WRITE_S, SlowWrites
+from strongroom.cluster.manager.storage.space_estimates import is_nearly_full
 from strongroom.cluster.protocol.errors import ClusterError, StorageFull
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
 from strongroom.cluster.store.audit_trim import AuditTrim

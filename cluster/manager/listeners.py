@@ -12,7 +12,7 @@ from strongroom.cluster.api.peer import ConnectionRegistry, connection_places, p
 from strongroom.cluster.api.refused import LimitedLog, Refused
 from strongroom.cluster.api.request_log import RequestCounters, RequestLog
 from strongroom.cluster.host.system import Clock, Entropy
-from strongroom.cluster.manager.certificate import ManagerCertificate
+from strongroom.cluster.manager.keys.certificate import ManagerCertificate
 from strongroom.cluster.pki.tls import LiveContext
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.identity import Kind as IdentityKind

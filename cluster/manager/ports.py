@@ -5,7 +5,7 @@ import socket
 
 from strongroom.cluster.api.listener import reserve_tcp
 from strongroom.cluster.config import Config
-from strongroom.cluster.manager.engine_start import has_member_log
+from strongroom.cluster.manager.storage.engine_start import has_member_log
 from strongroom.cluster.protocol.errors import Unavailable
 
 

@@ -11,7 +11,7 @@ from starlette.responses import Response
 
 from strongroom.cluster.api.router import Router
 from strongroom.cluster.api.routes_backup_files import send_file
-from strongroom.cluster.manager.received_backup import RestoreSize
+from strongroom.cluster.manager.recovery.received_backup import RestoreSize
 from strongroom.cluster.protocol.api import admin as api
 from strongroom.cluster.protocol.api import backup_files
 

@@ -10,7 +10,7 @@ import msgspec
 from strongroom.cluster.config import Config
 from strongroom.cluster.engine.interface import REQUEST_ID_SIZE, Committed, Put
 from strongroom.cluster.host.system import Clock, Entropy
-from strongroom.cluster.manager.engine_start import start_engine, wait_for_keyring
+from strongroom.cluster.manager.storage.engine_start import start_engine, wait_for_keyring
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.ids import (
     ManagerId,

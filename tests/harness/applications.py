@@ -9,9 +9,9 @@ from strongroom.cluster.api.application import application
 from strongroom.cluster.backup.creating import Backups
 from strongroom.cluster.backup.export_copies import ExportCopies
 from strongroom.cluster.manager import routes_admin
-from strongroom.cluster.manager.admission import MemberRemoval, NoAdmission
 from strongroom.cluster.manager.applications import Applications, create_loopback_api
 from strongroom.cluster.manager.features import FEATURES
+from strongroom.cluster.manager.membership.admission import MemberRemoval, NoAdmission
 from strongroom.cluster.manager.use_cases import UseCases
 from strongroom.cluster.protocol.admin import State
 

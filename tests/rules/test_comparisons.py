@@ -26,7 +26,7 @@ ALLOWED = {
     "cluster/control/operations/keys.py: verifier in valid": (
         "they are `SecretBytes`, which compare in constant time"
     ),
-    "cluster/manager/new_authorities.py: half.verifier in verifiers": "the same",
+    "cluster/manager/recovery/new_authorities.py: half.verifier in verifiers": "the same",
     "cluster/backup/due.py: saved.get(name, digest) != digest": "both are the store's own",
     "cluster/control/operations/image_signatures.py: digest in signature.digests": (
         "public digests of images, in a search"

@@ -22,9 +22,9 @@ from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
 from strongroom.cluster.engine.sqlite import SqliteEngine
 from strongroom.cluster.host.system import Clock, Entropy
-from strongroom.cluster.manager.engine_start import SQLITE_FILE
 from strongroom.cluster.manager.lifecycle import Lifecycle
 from strongroom.cluster.manager.serving import UnlockedManager
+from strongroom.cluster.manager.storage.engine_start import SQLITE_FILE
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.addresses import Address

@@ -3,11 +3,11 @@
 - The record key: a rotation starts a new epoch and reseals every record under it. The request's id
   is committed with the keyring, so a repeated request starts none. Any manager can continue the
   resealing. `drop_epoch` destroys an old epoch once no record is sealed under it.
-- The root key: an operator starts the rotation here, `cluster.manager.root_key` carries it out.
+- The root key: an operator starts the rotation here, `cluster.manager.keys.root_key` performs it.
 - Unlock keys: an operator's command creates the key and sends only what the cluster needs to seal
   to it, so no manager has an unlock key that it was not started with. The list is part of the
   cluster record: two concurrent removals cannot leave it empty. Each manager then changes its own
-  seal file (`cluster.manager.unlocking`) and reports the keys that open it.
+  seal file (`cluster.manager.keys.unlocking`) and reports the keys that open it.
 
 Source: docs/design/keys.md, ADR 0019, ADR 0021.
 """

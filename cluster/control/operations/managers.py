@@ -6,9 +6,9 @@ active manager never gets the keys again. The caller supplies the function that 
 the joiner's own key.
 
 A removal has two steps. `begin` records the decision: from then on the manager's certificate is
-refused and agents no longer get its address. `cluster.manager.admission` then takes its member out
-of the engine, which any other manager may repeat. `finish` records that and frees the name. Source:
-ADR 0007.
+refused and agents no longer get its address. `cluster.manager.membership.admission` then takes its
+member out of the engine, which any other manager may repeat. `finish` records that and frees the
+name. Source: ADR 0007.
 """
 
 import base64

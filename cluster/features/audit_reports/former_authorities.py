@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from strongroom.cluster.manager.new_authorities import digest_checkpoint
+from strongroom.cluster.manager.recovery.new_authorities import digest_checkpoint
 from strongroom.cluster.pki.audit_statement import AuditStatement, verify_statement
 from strongroom.cluster.protocol.errors import AuditChainBroken, PermissionDenied
 from strongroom.cluster.protocol.ids import Incarnation

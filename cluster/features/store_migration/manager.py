@@ -1,6 +1,6 @@
 """Attaches the migration to a manager."""
 
-from strongroom.cluster.manager.engine_change import EngineChanges, ReportProgress
+from strongroom.cluster.manager.recovery.engine_change import EngineChanges, ReportProgress
 
 
 async def migrate(changes: EngineChanges, report: ReportProgress) -> None:

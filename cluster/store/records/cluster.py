@@ -313,7 +313,7 @@ class ManagerRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     backup: BackupStatus | None = None
     """None if its configuration has no schedule for backups."""
     unlocked_by: str = ""
-    """What gives it the unlock key, as `cluster.manager.unlocking` names it; empty: an operator."""
+    """What gives it the unlock key, as `manager.keys.unlocking` names it; empty: an operator."""
     unlock_keys: dict[str, str] = msgspec.field(default_factory=dict)
     """The unlock keys that open its seal file, id -> name; empty if it has not reported them."""
     root_key_share: RootKeyShare | None = None

@@ -22,8 +22,8 @@ from strongroom.agent.joining import join
 from strongroom.agent.main import Agent
 from strongroom.cluster.client.enrolment import context_of
 from strongroom.cluster.config import Config
-from strongroom.cluster.manager.engine_start import MEMBER_DIR, Engines, StartedEngine
 from strongroom.cluster.manager.lifecycle import Lifecycle
+from strongroom.cluster.manager.storage.engine_start import MEMBER_DIR, Engines, StartedEngine
 from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.pki.tls import client_context

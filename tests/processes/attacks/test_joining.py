@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from strongroom.cluster.host.system import Entropy
-from strongroom.cluster.manager.admission import JOIN_PURPOSE, JoinSecrets
+from strongroom.cluster.manager.membership.admission import JOIN_PURPOSE, JoinSecrets
 from strongroom.cluster.pki.ca import Authority
 from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
 from strongroom.cluster.pki.join_token import JoinToken

@@ -9,7 +9,7 @@ import pytest
 
 from strongroom.cluster.control.operations.keys import unlock_key_entry
 from strongroom.cluster.host.system import Entropy
-from strongroom.cluster.manager import admission as admission_module
+from strongroom.cluster.manager.membership import admission as admission_module
 from strongroom.cluster.protocol.errors import IntegrityError, OpenFailed, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal import aead, kept_key, unlock

@@ -14,7 +14,7 @@ MANAGER = """
 import errno, sys, time
 from strongroom.cluster.cli.main import main
 from strongroom.cluster.dispatcher.presence import Presence
-from strongroom.cluster.manager.joining import Joiner
+from strongroom.cluster.manager.membership.joining import Joiner
 
 def disk_full(*_):
     raise OSError(errno.ENOSPC, "canary-5e1f")

@@ -44,7 +44,7 @@ def _kind(cluster: RunningCluster) -> str:
 def test_killed_around_the_commit_it_is_one_store_or_the_other(cluster: RunningCluster) -> None:
     """Kill -9 before the tombstone, about when it is written, and after it: nothing acknowledged
     is lost, and in the end it is on etcd. Every step is cut short in
-    tests/servers/manager/test_migration.py."""
+    tests/servers/manager/storage/test_migration.py."""
     (manager,) = cluster.managers
     (agent,) = cluster.agents
     kinds, created = [], {"db"}

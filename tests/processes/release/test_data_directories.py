@@ -5,7 +5,7 @@ import sqlite3
 
 import pytest
 
-from strongroom.cluster.manager.engine_start import SQLITE_FILE
+from strongroom.cluster.manager.storage.engine_start import SQLITE_FILE
 from tests.harness.release.comparison import lost
 from tests.harness.release.everything import OF_THE_MOMENT, everything
 from tests.harness.release.releases import NEW, RELEASED, V1, Release, Site, of_release, up_to

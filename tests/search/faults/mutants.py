@@ -364,7 +364,7 @@ MUTANTS: Final = (
         "a manager issues by its wrong clock, and the node installs the certificate",
         (
             (
-                "cluster/manager/clocks.py",
+                "cluster/manager/timekeeping/clocks.py",
                 "FEWEST_TO_OUTVOTE: Final = 3",
                 "FEWEST_TO_OUTVOTE: Final = 99",
             ),

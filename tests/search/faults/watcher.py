@@ -22,7 +22,7 @@ from strongroom.cluster.control.operations.upgrade import ALIVE_PREFIX
 from strongroom.cluster.engine.etcd_channel import EtcdChannel
 from strongroom.cluster.engine.etcd_watch import watch
 from strongroom.cluster.engine.interface import REQUEST_ID_SIZE, Change, WatchBatch
-from strongroom.cluster.manager.admission import MEMBERSHIP_DUTY
+from strongroom.cluster.manager.membership.admission import MEMBERSHIP_DUTY
 from strongroom.cluster.protocol.errors import ClusterError, Compacted
 
 OTHER_CAMPAIGNS: Final = (ALIVE_PREFIX.encode(), MEMBERSHIP_DUTY.encode())

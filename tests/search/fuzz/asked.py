@@ -28,7 +28,7 @@ from strongroom.cluster.client.terminal_table import describe
 from strongroom.cluster.control.rules.secrets import versions
 from strongroom.cluster.engine.etcd_peer import parse_view
 from strongroom.cluster.features.audit_reports import routes as routes_audit
-from strongroom.cluster.manager import migration
+from strongroom.cluster.manager.storage import migration
 from strongroom.cluster.pki import audit_statement
 from strongroom.cluster.pki.audit_statement import AuditStatement, StatedHead
 from strongroom.cluster.protocol import responses, templates

@@ -22,7 +22,7 @@ from strongroom.cluster.engine.etcd import EtcdEngine
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.engine.sqlite import SqliteEngine
 from strongroom.cluster.host.system import Clock, Entropy
-from strongroom.cluster.manager.engine_start import SQLITE_FILE
+from strongroom.cluster.manager.storage.engine_start import SQLITE_FILE
 from strongroom.cluster.protocol.ids import ManagerId, SecretId, VersionNumber, format_id
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import Keyring

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from strongroom.cluster.config import Config
 from strongroom.cluster.engine.etcd_peer import parse_view
 from strongroom.cluster.host.system import Clock, Entropy
-from strongroom.cluster.manager import engine_start
+from strongroom.cluster.manager.storage import engine_start
 from strongroom.cluster.pki.ca import new_engine_authority
 from strongroom.cluster.pki.tls import server_context
 from strongroom.cluster.protocol.addresses import Address

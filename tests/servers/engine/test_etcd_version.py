@@ -8,7 +8,7 @@ from strongroom.cluster.engine.etcd_version import (
     parse_cluster_version,
     require_compatible,
 )
-from strongroom.cluster.manager.etcd_findings import version_findings
+from strongroom.cluster.manager.reporting.etcd_findings import version_findings
 from strongroom.cluster.protocol.errors import Unavailable
 
 

@@ -5,9 +5,9 @@ from typing import Any, cast
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
 from strongroom.cluster.engine.etcd import EtcdEngine
-from strongroom.cluster.manager.admission import ManagerAdmission
-from strongroom.cluster.manager.certificate import ManagerCertificate
-from strongroom.cluster.manager.unlocking import SealFile
+from strongroom.cluster.manager.keys.certificate import ManagerCertificate
+from strongroom.cluster.manager.keys.unlocking import SealFile
+from strongroom.cluster.manager.membership.admission import ManagerAdmission
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.api.enrolment import ManagerJoinRequest
 from strongroom.cluster.protocol.api.tokens import TokenDraft

@@ -2,7 +2,7 @@
 
 import pytest
 
-from strongroom.cluster.manager import engine_start
+from strongroom.cluster.manager.storage import engine_start
 from tests.unit.backup.conftest import lab
 
 __all__ = ["lab"]

@@ -8,8 +8,8 @@ from pathlib import Path
 from strongroom.cluster.config import Config
 from strongroom.cluster.engine.interface import Engine, EngineStatus
 from strongroom.cluster.engine.sqlite import SqliteEngine
-from strongroom.cluster.manager.engine_start import StartedEngine
-from strongroom.cluster.manager.new_cluster import Founder, Founding
+from strongroom.cluster.manager.storage.engine_start import StartedEngine
+from strongroom.cluster.manager.storage.new_cluster import Founder, Founding
 from strongroom.cluster.manager.use_cases import UseCases
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.addresses import Address

@@ -7,8 +7,8 @@ from typing import Any
 from strongroom.cluster.control.duties.audit import AuditDuty
 from strongroom.cluster.control.duties.reconcile_loop import DutyHolder
 from strongroom.cluster.features.audit_reports.operations import AuditArchives
-from strongroom.cluster.manager.root_key import RootKeyDuty, RootKeyShares
-from strongroom.cluster.manager.unlocking import SealFile
+from strongroom.cluster.manager.keys.root_key import RootKeyDuty, RootKeyShares
+from strongroom.cluster.manager.keys.unlocking import SealFile
 from strongroom.cluster.manager.use_cases import UseCases
 from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
 from strongroom.cluster.store.audit_trim import AuditTrim

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 from strongroom.cluster.control.policy import Role
-from strongroom.cluster.manager.status import ClusterStatus
+from strongroom.cluster.manager.reporting.status import ClusterStatus
 from strongroom.cluster.protocol.ids import ManagerId, NodeId, ServiceId
 from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
 from strongroom.cluster.store.records.kinds import Record

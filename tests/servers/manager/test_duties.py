@@ -13,8 +13,9 @@ from strongroom.cluster.control.operations.upgrade import ALIVE_PREFIX
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.dispatcher.presence import mark_down
 from strongroom.cluster.engine.interface import Engine, EngineStatus, OutcomeUnknown, Put
-from strongroom.cluster.manager import duties, space_estimates
+from strongroom.cluster.manager import duties
 from strongroom.cluster.manager.duties import ORPHAN_AFTER_S, Duties, Writability
+from strongroom.cluster.manager.storage import space_estimates
 from strongroom.cluster.protocol.errors import Conflict, NoQuorum, StorageFull
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import ManagerId, NodeId

@@ -1,6 +1,7 @@
 """The test writes of an idle manager turn etcd's log over as fast as those of a busy one."""
 
-from strongroom.cluster.manager import duties, space_estimates
+from strongroom.cluster.manager import duties
+from strongroom.cluster.manager.storage import space_estimates
 from strongroom.cluster.protocol.ids import ManagerId
 from tests.harness.etcd_cluster import etcd_cluster
 from tests.harness.stores import initialised

@@ -14,7 +14,7 @@ import pytest
 from strongroom.cluster.config import Config
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.lifecycle import Lifecycle, State, loggable
-from strongroom.cluster.manager.new_cluster import FOUNDING_MARK
+from strongroom.cluster.manager.storage.new_cluster import FOUNDING_MARK
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.addresses import Address

@@ -12,8 +12,8 @@ from strongroom.cluster.control.operations.keys import UnlockKeys
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
 from strongroom.cluster.host.system import Clock, Entropy
-from strongroom.cluster.manager.engine_start import StartedEngine, start_engine
 from strongroom.cluster.manager.lifecycle import Lifecycle
+from strongroom.cluster.manager.storage.engine_start import StartedEngine, start_engine
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.api.admin import InitRequest, RecoverRequest

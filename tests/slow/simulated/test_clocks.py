@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from strongroom.cluster.client.context_files import ContextFiles, read_settings
-from strongroom.cluster.manager import clocks, time_requests
+from strongroom.cluster.manager.timekeeping import clocks, time_requests
 from strongroom.cluster.pki import ca
 from tests.harness.command_line import admin_shell
 from tests.harness.simulation.hooked import HOUR_S, PERIOD_S, site
@@ -159,7 +159,9 @@ def test_managers_of_earlier_releases_vote_with_their_date_header(three, monkeyp
 
 
 @pytest.mark.threat("T-214")
-@pytest.mark.control("T-214", without="cluster/manager/time_requests.py::require_identity")
+@pytest.mark.control(
+    "T-214", without="cluster/manager/timekeeping/time_requests.py::require_identity"
+)
 def test_one_manager_has_one_vote(three, monkeypatch):
     """m2 has a wrong clock, and also gets the connections for m3."""
     ports = {three.managers["m3"].join_port: three.managers["m2"].join_port}

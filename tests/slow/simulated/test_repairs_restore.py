@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 
-from strongroom.cluster.manager import engine_start
+from strongroom.cluster.manager.storage import engine_start
 from strongroom.cluster.protocol.finding_codes import Code
 from tests.harness.advice import Advice
 from tests.harness.printed_commands import run_commands

@@ -11,7 +11,7 @@ import pytest
 from strongroom.cluster.backup.audit_exports import list_exports
 from strongroom.cluster.backup.file import PartType, read_parts
 from strongroom.cluster.backup.reading import read_cover
-from strongroom.cluster.manager import new_cluster
+from strongroom.cluster.manager.storage import new_cluster
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.seal.keyring import FORMAT_2, new_keyring
 from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState

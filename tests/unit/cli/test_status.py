@@ -11,7 +11,7 @@ import pytest
 
 from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.control.policy import Principal
-from strongroom.cluster.manager import object_findings
+from strongroom.cluster.manager.reporting import object_findings
 from strongroom.cluster.store.records.members import NodeState
 from tests.harness.clock import ManualClock
 from tests.harness.stores import node, secret

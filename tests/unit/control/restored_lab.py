@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import msgspec
 
-from strongroom.cluster.manager.migration import NewIncarnation
+from strongroom.cluster.manager.storage.migration import NewIncarnation
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.cluster import CLUSTER_ID, FormerAuthorities

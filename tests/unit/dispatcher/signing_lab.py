@@ -11,7 +11,7 @@ from strongroom.cluster.control.operations.signing_keys import SigningKeys
 from strongroom.cluster.control.operations.signing_policies import SigningPolicies
 from strongroom.cluster.control.operations.teams import Teams
 from strongroom.cluster.control.policy import Principal, Role
-from strongroom.cluster.manager import signing_findings
+from strongroom.cluster.manager.reporting import signing_findings
 from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.signing import (

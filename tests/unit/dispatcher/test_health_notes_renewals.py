@@ -2,7 +2,7 @@
 
 import pytest
 
-from strongroom.cluster.manager.object_findings import restarts_at_renewal
+from strongroom.cluster.manager.reporting.object_findings import restarts_at_renewal
 from strongroom.cluster.protocol.wire import VolumeReport, VolumeUse
 from strongroom.cluster.seal.keyring import FORMAT_5
 from tests.unit.control.lab import ADMIN, DEPLOYER

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 import msgspec
 import pytest
 
-from strongroom.cluster.manager.rights_findings import lost_policies
+from strongroom.cluster.manager.reporting.rights_findings import lost_policies
 from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
 from tests.unit.control.lab import ADMIN, DEPLOYER

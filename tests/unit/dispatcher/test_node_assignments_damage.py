@@ -11,7 +11,7 @@ from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.rules.delivery.delivery import DAMAGED
 from strongroom.cluster.control.rules.rollouts import rollbacks
 from strongroom.cluster.dispatcher import unacknowledged
-from strongroom.cluster.manager.damage import damage_findings
+from strongroom.cluster.manager.reporting.damage import damage_findings
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.api.secrets import Rollback

@@ -7,7 +7,7 @@ import pytest
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.rules import responses
 from strongroom.cluster.dispatcher.receipts import CHANGES_PER_WRITE
-from strongroom.cluster.manager.object_findings import services_without_room
+from strongroom.cluster.manager.reporting.object_findings import services_without_room
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import PermissionDenied

@@ -3,7 +3,7 @@
 import pytest
 
 from strongroom.cluster.hook.contract import HookAction
-from strongroom.cluster.manager.object_findings import failed_rotations
+from strongroom.cluster.manager.reporting.object_findings import failed_rotations
 from tests.unit.control.lab import ADMIN, AUDITOR
 from tests.unit.control.rotation_lab import RotationLab
 

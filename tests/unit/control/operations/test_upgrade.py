@@ -108,10 +108,10 @@ def test_no_feature_is_gated_by_the_newest_format() -> None:
     }
     assert users == {
         "api/routes_join.py",  # which format a joining manager reads
-        "manager/admission.py",
-        "manager/joining.py",
+        "manager/membership/admission.py",
+        "manager/membership/joining.py",
         "control/operations/upgrade.py",  # whether an upgrade is finished
-        "manager/status.py",
+        "manager/reporting/status.py",
         "seal/keyring.py",  # the format of new stores
         "store/view.py",
     }

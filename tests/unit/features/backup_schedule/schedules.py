@@ -5,7 +5,7 @@ from datetime import timedelta
 from pathlib import Path
 
 from strongroom.cluster.features.backup_schedule.schedule import Schedule, ScheduledBackups
-from strongroom.cluster.manager.status import ClusterStatus
+from strongroom.cluster.manager.reporting.status import ClusterStatus
 from tests.unit.backup.lab import ADA, BackupLab
 
 DAY_S = 86_400.0

@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 from strongroom.cluster.features.sign_on.ldap import connection, memberships, samples, subjects
-from strongroom.cluster.manager import new_cluster
+from strongroom.cluster.manager.storage import new_cluster
 from strongroom.cluster.protocol.errors import (
     Conflict,
     InvalidRequest,

@@ -7,8 +7,8 @@ from strongroom.cluster.control.operations.waiting_rights import WaitingRights
 from strongroom.cluster.control.policy import Role
 from strongroom.cluster.control.rules.rights import waiting_rights
 from strongroom.cluster.control.rules.rights.waiting_rights import suspend_members
-from strongroom.cluster.manager.restoring import removals
-from strongroom.cluster.manager.suspending import commit_in_batches
+from strongroom.cluster.manager.recovery.restoring import removals
+from strongroom.cluster.manager.recovery.suspending import commit_in_batches
 from strongroom.cluster.protocol.api.operators import OperatorDraft
 from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, Unauthenticated
 from strongroom.cluster.protocol.identity import Kind

@@ -18,7 +18,7 @@ from strongroom.cluster.control.rules.rights import waiting_rights
 from strongroom.cluster.control.rules.rights.waiting_rights import choose_unlock_key_name
 from strongroom.cluster.control.rules.rights.waiting_rights_format2 import PARKED_KEYS_ID
 from strongroom.cluster.features.secret_access.operations import AccessReport
-from strongroom.cluster.manager.suspending import suspend_and_list_rights
+from strongroom.cluster.manager.recovery.suspending import suspend_and_list_rights
 from strongroom.cluster.protocol.api.operators import OperatorDraft
 from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyDraft
 from strongroom.cluster.protocol.api.teams import TeamDraft, TeamUpdate

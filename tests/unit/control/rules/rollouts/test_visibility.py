@@ -11,7 +11,7 @@ from strongroom.cluster.control.rules.rollouts import visibility
 from strongroom.cluster.control.rules.rollouts.progress import NO_FILES
 from strongroom.cluster.control.rules.secrets.ownership import describe_overruling
 from strongroom.cluster.features.events.operations import Events
-from strongroom.cluster.manager import object_findings
+from strongroom.cluster.manager.reporting import object_findings
 from strongroom.cluster.protocol.api.service_specs import HealthDraft, UpdateDraft
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.secret_bytes import SecretBytes

@@ -13,7 +13,7 @@ from strongroom.cluster.control.rules.rollouts import rollbacks
 from strongroom.cluster.control.rules.rotations import rotation
 from strongroom.cluster.control.rules.secrets.ownership import Ownership
 from strongroom.cluster.hook.contract import HookAction
-from strongroom.cluster.manager.object_findings import revoked_pins
+from strongroom.cluster.manager.reporting.object_findings import revoked_pins
 from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.service_specs import (
     HealthDraft,

@@ -1,0 +1,282 @@
+"""The manager's own TLS certificate: renewed before it serves and while it runs, without a restart.
+
+A manager holds the control authority's key, so it can issue its own certificate, even if the old
+one expired while the manager was off, or begins in the future because the clock was ahead. The new
+serial number is committed to the store before the certificate is used. An intermediate authority
+that expires is renewed first.
+
+A manager whose machine has a wrong clock uses the majority's time (`clocks.py`), but OpenSSL and
+the other programs on that machine do not. So it renews its certificate, which then covers both.
+
+If the manager's configured addresses are not those on its record, both are replaced together: the
+record is what agents, operators and other managers get. It also says how the manager is unlocked.
+"""
+
+import asyncio
+import ssl
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime, timedelta
+from typing import Final
+
+import structlog
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from strongroom.cluster.config import Config
+from strongroom.cluster.control.issuing import trust_bundle
+from strongroom.cluster.control.operations.authority_renewal import renew_authorities
+from strongroom.cluster.control.operations.managers import ManagerAddresses, Managers
+from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.control.rules.identity.authorities import CONTROL, step_mark
+from strongroom.cluster.engine.interface import EngineMembership
+from strongroom.cluster.host.system import Clock, Entropy
+from strongroom.cluster.manager.keys.unlocking import KeySource, SealFile, key_source
+from strongroom.cluster.manager.timekeeping.clocks import agree
+from strongroom.cluster.pki.audit_statement import AuditStatement, sign
+from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
+from strongroom.cluster.pki.renewal import renew_at
+from strongroom.cluster.pki.tls import LiveContext, client_context, key_id_of, server_context
+from strongroom.cluster.protocol.errors import ClusterError, Conflict, Unavailable
+from strongroom.cluster.protocol.ids import ManagerId
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.seal.unlock import SealFileContents
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.view import View
+
+log = structlog.get_logger(__name__)
+
+POLL_S: Final = 30.0
+RETRY_S: Final = 10.0
+
+
+def create_client_context(contents: SealFileContents, view: View) -> ssl.SSLContext:
+    """Return a context for this manager's requests to the API of other managers."""
+    chain, key = contents.tls_certificate_chain, contents.tls_key.reveal()
+    return client_context(trust_bundle(view).control, chain, key)
+
+
+@dataclass(slots=True)
+class ManagerCertificate:
+    """Keeps this manager's certificate valid and the listeners' TLS contexts current."""
+
+    config: Config
+    file: SealFile
+    store: SealedStore
+    managers: Managers
+    principal: Principal
+    clock: Clock
+    entropy: Entropy
+    membership: EngineMembership | None = None
+    """The engine's members, of which this manager's own has an address too. None on SQLite."""
+    api_context: LiveContext = field(init=False)
+    """Requires a client certificate of the control authorities."""
+    join_context: LiveContext = field(init=False)
+    _renew_at: datetime = field(default=datetime.min.replace(tzinfo=UTC))
+    _not_before: datetime = field(default=datetime.min.replace(tzinfo=UTC))
+    _not_after: datetime = field(default=datetime.min.replace(tzinfo=UTC))
+    _in_force: tuple[bytes, tuple[bytes, ...]] = (b"", ())
+    _woken: asyncio.Event = field(default_factory=asyncio.Event)
+    on_distrust: Callable[[Collection[str]], object] = lambda _key_ids: None
+    """Called when an authority is no longer trusted, with the key ids of the others."""
+    lacks_key_file: Callable[[], bool] = bool
+    _skew_s: float = 0.0
+    """Of the machine's clock, at the last renewal."""
+
+    @property
+    def contents(self) -> SealFileContents:
+        """The contents of the seal file, with the current certificate."""
+        return self.file.contents
+
+    def ends_at_s(self) -> float:
+        """Return when the current certificate expires, in Unix seconds."""
+        return self._not_after.timestamp()
+
+    def sign(self, statement: AuditStatement) -> bytes:
+        """Return an audit statement as a file, signed with the current certificate's key."""
+        chain, _ = self._current()
+        root = trust_bundle(self.store.view).roots[0]
+        return sign(statement, self.contents.tls_key.reveal(), chain, root)
+
+    async def ensure_fresh(self) -> None:
+        """Renew the certificate if it is due, and create the TLS contexts of the listeners.
+
+        Raises IntegrityError if an authority is damaged.
+        """
+        self._plan()
+        with suppress(ClusterError):  # `run` tries again
+            await self._renew_authorities()
+            await self._follow_address()
+            await self._follow_unlocking()
+        with self.store.view.suspensions.skip_if_damaged("certificate"):
+            await self._renew_while_due()
+        api, join = self._contexts()
+        self.api_context, self.join_context = LiveContext(api), LiveContext(join)
+        self._in_force = self._current()
+
+    async def _renew_while_due(self) -> None:
+        while self._is_due():
+            try:
+                await self._renew_authorities()
+                await self._renew()
+            except Unavailable as error:
+                log.warning("certificate.renewal_postponed", code=error.code)
+                if self._is_in_time():
+                    break  # still valid; `run` tries again
+                await asyncio.sleep(RETRY_S)
+
+    async def run(self) -> None:
+        """Renew the certificate when it is due, and apply changes of the trust bundle."""
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(POLL_S):
+                    await self._woken.wait()
+            self._woken.clear()
+            try:
+                with self.store.view.suspensions.skip_if_damaged():
+                    await self.look()
+            except ClusterError as error:
+                log.warning("certificate.renewal_postponed", code=error.code)
+                await asyncio.sleep(RETRY_S)
+
+    async def look(self) -> None:
+        """Renew the certificate if it is due, and reload the TLS contexts if anything changed."""
+        await self._renew_authorities()
+        await self._follow_address()
+        await self._follow_unlocking()
+        if self._is_trusted() and self._is_in_time():
+            # Before the renewal, which tells the others that this manager trusts a new authority.
+            # With an invalid certificate the reload would fail, and the renewal never be reached.
+            self._reload()
+        if self._is_due():
+            await self._renew()
+        self._reload()
+
+    def wake(self) -> None:
+        """Look at once: the authorities have changed, or the clock."""
+        self._woken.set()
+
+    def _reload(self) -> None:
+        if self._in_force != self._current():
+            self._swap()
+
+    def _current(self) -> tuple[bytes, tuple[bytes, ...]]:
+        """Return the inputs of the TLS contexts: the own chain and the trusted authorities."""
+        return self.contents.tls_certificate_chain, trust_bundle(self.store.view).control
+
+    def _contexts(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+        chain, trusted = self._current()
+        key = self.contents.tls_key.reveal()
+        return server_context(chain, key, trusted), server_context(chain, key, None)
+
+    def _plan(self) -> None:
+        leaf = x509.load_pem_x509_certificates(self.contents.tls_certificate_chain)[0]
+        self._not_before = leaf.not_valid_before_utc
+        self._not_after = leaf.not_valid_after_utc
+        draw = self.entropy.uniform(0.0, 1.0)
+        # The part that was added for the machine's clock is not part of the certificate's life.
+        begin, end, skew = self._not_before, self._not_after, timedelta(seconds=self._skew_s)
+        if self._skew_s < 0:
+            begin -= skew
+        elif end - skew > self.clock.now():
+            end -= skew
+        self._renew_at = renew_at(begin, end, draw)
+
+    def _is_due(self) -> bool:
+        now = self.clock.now()
+        if now >= self._renew_at or now < self._not_before or not self._is_trusted():
+            return True
+        if not agree(self.clock.skew_s(), self._skew_s):
+            return True
+        mark, own = step_mark(self.store.view, CONTROL), self.contents.manager_id
+        stored = self.store.view.managers.get(own)
+        return bool(mark) and stored is not None and stored.record.renewed_in != mark
+
+    def _is_in_time(self) -> bool:
+        machine_now = self.clock.now() + timedelta(seconds=self.clock.skew_s())
+        return self._not_before <= machine_now < self._not_after
+
+    def _is_trusted(self) -> bool:
+        """Return whether the authority that signed the certificate is still trusted."""
+        _, authority = x509.load_pem_x509_certificates(self.contents.tls_certificate_chain)
+        return authority.public_bytes(Encoding.DER) in trust_bundle(self.store.view).control
+
+    async def _renew_authorities(self) -> None:
+        await renew_authorities(self.store, self.principal, self.clock, self.entropy)
+
+    async def _follow_address(self) -> None:
+        """Record this manager's configured addresses if the record has others. Raises ClusterError.
+
+        The engine's member comes first: while its new address is refused, the record keeps the old
+        ones, and `strongroom status` says so.
+        """
+        stored = self.store.view.managers.get(self.contents.manager_id)
+        config = self.config
+        now = ManagerAddresses(config.api_address, config.join_address, config.peer_address)
+        if stored is None or ManagerAddresses.of(stored.record) == now:
+            return
+        try:
+            if self.membership is not None:
+                await self._move_member(self.membership, stored.record.peer_address)
+            await self._renew(now)
+        except ClusterError as error:
+            log.warning("manager.address_not_recorded", address=now.api, reason=error.message)
+            raise
+        log.info("manager.moved", before=stored.record.api_address, address=now.api)
+
+    async def _move_member(self, membership: EngineMembership, recorded: str) -> None:
+        """Give this manager's member its configured address. Raises Conflict while it is taken."""
+        config = self.config
+        # By name: after an interrupted move, another member may have the recorded address.
+        named = [member for member in await membership.members() if member.name == config.name]
+        old = named[0].peer_address if len(named) == 1 else recorded
+        try:
+            await membership.move(old, config.peer_address)
+        except Conflict:
+            # Managers that have exchanged addresses would wait for each other. etcd compares
+            # addresses as text, so a port with a leading zero frees the old one, and connects.
+            host, _, port = config.peer_address.rpartition(":")
+            interim = f"{host}:{port.zfill(5)}"
+            if config.peers and old != interim:
+                await membership.move(old, interim)
+            self.wake()  # `run` tries again after `RETRY_S`
+            raise
+
+    async def _follow_unlocking(self) -> None:
+        """Record what gives this manager its unlock key, if that changed. Raises ClusterError."""
+        stored = self.store.view.managers.get(self.contents.manager_id)
+        source = key_source(self.config, lacks_file=self.lacks_key_file())
+        now = "" if source is KeySource.OPERATOR else source.value
+        if stored is None or stored.record.unlocked_by == now:
+            return
+        if self.store.view.format >= FORMAT_2:  # 0.1.0 would drop the field
+            manager_id = ManagerId(self.contents.manager_id)
+            await self.managers.note_unlocking(self.principal, manager_id, now)
+
+    async def _renew(self, moved_to: ManagerAddresses | None = None) -> None:
+        key, skew_s = new_key(), self.clock.skew_s()
+        issued = await self.managers.renew(
+            self.principal, ManagerId(self.contents.manager_id), make_csr(key), moved_to
+        )
+        pem = b"".join(
+            x509.load_der_x509_certificate(der).public_bytes(Encoding.PEM) for der in issued.chain
+        )
+        tls_key = SecretBytes(key_to_pem(key))
+        await self.file.change(
+            lambda contents: replace(contents, tls_certificate_chain=pem, tls_key=tls_key)
+        )
+        self._skew_s = skew_s
+        self._plan()
+        log.info("certificate.renewed", manager_id=self.contents.manager_id)
+
+    def _swap(self) -> None:
+        chain, trusted = self._current()
+        rehearsal = client_context(trusted, chain, self.contents.tls_key.reveal())
+        api, join = self._contexts()
+        self.api_context.reload(api, rehearsal, self.contents.trust_domain)
+        self.join_context.reload(join, rehearsal, self.contents.trust_domain)
+        if not set(self._in_force[1]) <= set(trusted):
+            self.on_distrust({key_id_of(authority) for authority in trusted})
+        self._in_force = chain, trusted

@@ -1,0 +1,308 @@
+"""Replaces the root key while managers serve.
+
+Each step is decided from the records and the seal file, and may be repeated after a crash:
+
+    step      every manager                          the manager with the duties
+    share     announces a public key, saves the      makes the new key; once every manager has it,
+              new root key that is sealed to it,     stores the keyring under it, with a new key
+              and says so in its record              epoch
+    reseal    deletes the old root key               seals every record again
+    drop                                             waits until the old key epochs are destroyed
+
+The old root key opens an old keyring, and that opens whatever is sealed under its epochs. So the
+new key must never be readable with them: it reaches managers sealed to keys that are only in their
+memory. Source: ADR 0021.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+from typing import Final
+
+import msgspec
+import structlog
+
+from strongroom.cluster.control.duties import reconcile_loop
+from strongroom.cluster.control.operations import keys
+from strongroom.cluster.control.policy import Action
+from strongroom.cluster.host.system import Entropy
+from strongroom.cluster.manager.keys.unlocking import SealFile
+from strongroom.cluster.protocol import errors
+from strongroom.cluster.protocol.ids import ManagerId
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.seal.aead import KEY_SIZE, frame, hpke_keypair, hpke_open, hpke_seal
+from strongroom.cluster.seal.keyring import root_key_id
+from strongroom.cluster.store.key_epochs import reseal
+from strongroom.cluster.store.records import cluster
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Create, Replace, Require, Step, Write
+from strongroom.cluster.store.view import Stored, View
+
+log = structlog.get_logger(__name__)
+
+_PURPOSE: Final = "strongroom root key 1"
+_CONCERNED: Final = (Kind.CLUSTER, Kind.MANAGER)
+RETRY_S: Final = 5.0
+RECHECK_S: Final = 60.0
+POLL_S: Final = 1.0
+
+
+class RootKeyShares:
+    """This manager's part: it gets the new root key, and hands it on."""
+
+    def __init__(
+        self, file: SealFile, store: SealedStore, manager_id: ManagerId, entropy: Entropy
+    ) -> None:
+        self.file = file
+        self.store = store
+        self.manager_id = manager_id
+        self.entropy = entropy
+        self._pair = hpke_keypair()
+        self._changing = asyncio.Lock()
+
+    async def run(self) -> None:
+        """Follow rotations until cancelled."""
+        await reconcile_loop.ReconcileLoop(
+            self.store.view, reconcile_loop.changes_of(*_CONCERNED), self._follow
+        ).run()
+
+    async def _follow(self) -> reconcile_loop.Pause:
+        try:
+            await self.look()
+        except (errors.ClusterError, OSError) as error:
+            log.warning("root_key.postponed", error=type(error).__name__, reason=_reason(error))
+            return reconcile_loop.Pause(RETRY_S)
+        return reconcile_loop.Pause(RECHECK_S)
+
+    async def look(self) -> None:
+        """Do what this manager can do now."""
+        async with self._changing:
+            root_key = self.store.root_key
+            if self.file.contents.root_key != root_key:
+                await self.file.change(lambda contents: contents.with_root_key(root_key))
+                log.info("root_key.replaced")
+            await self._receive()
+            await self.store.update(self._report)
+        await self.store.update(self._hand_on)
+
+    async def make(self, commit: Callable[[str], Write]) -> None:
+        """Make a new root key and save it, then commit what `commit` returns for its id."""
+        async with self._changing:
+            # The seal file's next key may already open the store, or others may count on it.
+            await self.store.barrier()
+            rotation = keys.rotation_of(self.store.view)
+            if rotation is None or self.new_root_key(rotation) is not None:
+                return
+            root_key = SecretBytes(self.entropy.token(KEY_SIZE))
+            await self._save(root_key)
+            await self.store.commit(commit(root_key_id(root_key)))
+
+    def new_root_key(self, rotation: cluster.RootKeyRotation) -> SecretBytes | None:
+        """Return the new root key if it is in the seal file."""
+        key = self.file.contents.next_root_key
+        return key if key and root_key_id(key) == rotation.key_id else None
+
+    async def _save(self, root_key: SecretBytes) -> None:
+        # After a rotation that just ended, the key that opens the store may still be the next one.
+        present = self.store.root_key
+        await self.file.change(
+            lambda contents: replace(contents.with_root_key(present), next_root_key=root_key)
+        )
+        self.store.expect_root_key(root_key)
+
+    async def _receive(self) -> None:
+        """Save the new root key if another manager has sealed it to this one."""
+        rotation, stored = keys.rotation_of(self.store.view), self._own(self.store.view)
+        share = None if stored is None else stored.record.root_key_share
+        if rotation is None or share is None or not share.sealed:
+            return
+        if share.public_key != self._pair.public_key:
+            return
+        bound = _bound(self.manager_id, rotation)
+        try:
+            root_key = hpke_open(self._pair.private_key, _PURPOSE, bound, share.sealed)
+        except errors.OpenFailed:
+            # It was sealed before another key was made: ask again.
+            self._pair = hpke_keypair()
+            return
+        await self._save(root_key)
+
+    def _report(self, view: View) -> Write | None:
+        """Ask for the new root key, or say that it is saved."""
+        rotation, stored = keys.rotation_of(view), self._own(view)
+        if stored is None:
+            return None
+        share, wanted = stored.record.root_key_share, None
+        if rotation is not None and rotation.step is cluster.RootKeyStep.SHARE:
+            if self.new_root_key(rotation) is not None:
+                wanted = cluster.RootKeyShare(key_id=rotation.key_id)
+            elif share is not None and share.public_key == self._pair.public_key:
+                return None
+            else:
+                wanted = cluster.RootKeyShare(public_key=self._pair.public_key)
+        return None if share == wanted else Write((_with_share(stored, wanted),))
+
+    def _hand_on(self, view: View) -> Write | None:
+        """Seal the new root key to the managers that ask for it."""
+        rotation = keys.rotation_of(view)
+        root_key = None if rotation is None else self.new_root_key(rotation)
+        if rotation is None or root_key is None:
+            return None
+        steps = []
+        for stored in keys.managers_of(view):
+            share = stored.record.root_key_share
+            if stored.record.state is not cluster.ManagerState.ACTIVE or share is None:
+                continue
+            if share.public_key and not share.sealed:
+                bound = _bound(stored.record.id, rotation)
+                sealed = hpke_seal(share.public_key, _PURPOSE, bound, root_key)
+                given = msgspec.structs.replace(share, sealed=sealed)
+                steps.append(_with_share(stored, given))
+        return Write(tuple(steps)) if steps else None
+
+    def _own(self, view: View) -> Stored[cluster.ManagerRecord] | None:
+        return view.managers.get(self.manager_id)
+
+
+class RootKeyDuty:
+    """The part of the manager with the duties; create one whenever this manager takes them."""
+
+    def __init__(
+        self,
+        holder: reconcile_loop.DutyHolder,
+        shares: RootKeyShares,
+        drop_epochs: Callable[[], None],
+    ) -> None:
+        """`drop_epochs`: asks the audit duty to destroy the old epochs soon."""
+        self._holder = holder
+        self._store, self._clock = holder.store, holder.clock
+        self._shares = shares
+        self._drop_epochs = drop_epochs
+        self._dropping = ""
+        """The root key for which the old epochs are being destroyed."""
+
+    async def run(self) -> None:
+        """Run until cancelled. Raises Conflict if the campaign was lost."""
+        await reconcile_loop.ReconcileLoop(
+            self._store.view, reconcile_loop.changes_of(*_CONCERNED), self._reconcile
+        ).run()
+
+    async def _reconcile(self) -> reconcile_loop.Pause:
+        try:
+            return reconcile_loop.Pause(await self.round())
+        except (errors.ClusterError, OSError) as error:
+            if isinstance(error, errors.Conflict) and not isinstance(
+                error, errors.StaleVersion | errors.AlreadyExists
+            ):
+                raise
+            # Also for a record that fails its check: the other duties go on without this one.
+            log.warning("root_key.again", error=type(error).__name__, reason=_reason(error))
+            return reconcile_loop.Pause(RETRY_S)
+
+    async def round(self) -> float:
+        """Take the next step if nothing is missing; return in how many seconds to look again."""
+        view = self._store.view
+        rotation = keys.rotation_of(view)
+        if rotation is None:
+            return RECHECK_S
+        match rotation.step:
+            case cluster.RootKeyStep.SHARE if not self._has_new_key(rotation):
+                await self._shares.make(self._made)
+                return POLL_S
+            case cluster.RootKeyStep.SHARE if keys.managers_without_new_key(view):
+                return RETRY_S
+            case cluster.RootKeyStep.SHARE:
+                root_key = self._shares.new_root_key(rotation)
+                if root_key is None:  # its seal file was replaced: it will ask again
+                    return POLL_S
+                await self._replace(rotation, root_key)
+            case cluster.RootKeyStep.RESEAL:
+                async for _ in reseal(self._store):
+                    pass
+                dropping = msgspec.structs.replace(rotation, step=cluster.RootKeyStep.DROP)
+                step = self._cluster_with(dropping, root_key_since=view.revision)
+                await self._commit(rotation, step)
+            case cluster.RootKeyStep.DROP if min(self._store.keyring.epochs) < rotation.epoch:
+                self._ask_to_drop(rotation)
+                return POLL_S
+            case cluster.RootKeyStep.DROP:
+                await self._commit(
+                    rotation, self._cluster_with(None, root_key_at=self._clock.now_s())
+                )
+        return 0.0
+
+    def _has_new_key(self, rotation: cluster.RootKeyRotation) -> bool:
+        """Return whether a manager that runs has the new root key, and can hand it on."""
+        alive = self._holder.alive()
+        return any(
+            keys.has_new_key(one.record, rotation)
+            for one in keys.managers_of(self._store.view)
+            if one.record.id in alive
+        )
+
+    def _ask_to_drop(self, rotation: cluster.RootKeyRotation) -> None:
+        """Ask once: an export of the audit that fails is not to be hurried."""
+        if self._dropping != rotation.key_id:
+            self._dropping = rotation.key_id
+            self._drop_epochs()
+
+    def _made(self, key_id: str) -> Write:
+        """Return the write that names a new root key and the manager that has it."""
+        own = self._store.view.managers[self._shares.manager_id]
+        steps = (
+            self._cluster_with(cluster.RootKeyRotation(key_id=key_id)),
+            _with_share(own, cluster.RootKeyShare(key_id=key_id)),
+        )
+        return self._write(steps, f"new root key {key_id}")
+
+    async def _replace(self, rotation: cluster.RootKeyRotation, root_key: SecretBytes) -> None:
+        """Store the keyring under the new root key, with a new key epoch."""
+        keyring = self._store.keyring.with_new_epoch(self._shares.entropy)
+        old = self._store.root_key
+        former = cluster.RootKeyRecord(
+            id=root_key_id(old), key=old, replaced_at=self._clock.now_s()
+        )
+        resealing = msgspec.structs.replace(
+            rotation, step=cluster.RootKeyStep.RESEAL, epoch=keyring.current
+        )
+        steps: tuple[Step, ...] = (
+            self._cluster_with(resealing),
+            Create(former),
+            # A manager without the new root key could never open the store again.
+            *(Require(manager) for manager in keys.managers_of(self._store.view)),
+        )
+        write = self._write(steps, _detail(rotation))
+        await self._store.replace_keyring(keyring, write=write, root_key=root_key)
+        log.info("root_key.step_done", step=rotation.step.value)
+
+    async def _commit(self, rotation: cluster.RootKeyRotation, step: Replace) -> None:
+        await self._store.commit(self._write((step,), _detail(rotation)))
+        log.info("root_key.step_done", step=rotation.step.value)
+
+    def _cluster_with(self, rotation: cluster.RootKeyRotation | None, **changed: float) -> Replace:
+        stored = self._store.view.cluster[cluster.CLUSTER_ID]
+        return Replace(
+            stored, msgspec.structs.replace(stored.record, root_rotation=rotation, **changed)
+        )
+
+    def _write(self, steps: Iterable[Step], detail: str) -> Write:
+        return self._holder.write(steps, Action.ROOT_KEY_STEP, keys.RESOURCE, detail)
+
+
+def _reason(error: errors.ClusterError | OSError) -> str | None:
+    return error.message if isinstance(error, errors.ClusterError) else error.strerror
+
+
+def _detail(rotation: cluster.RootKeyRotation) -> str:
+    return f"{rotation.step.value} is done"
+
+
+def _bound(manager_id: str, rotation: cluster.RootKeyRotation) -> bytes:
+    return frame(manager_id.encode(), rotation.key_id.encode())
+
+
+def _with_share(
+    stored: Stored[cluster.ManagerRecord], share: cluster.RootKeyShare | None
+) -> Replace:
+    return Replace(stored, msgspec.structs.replace(stored.record, root_key_share=share))

@@ -1,0 +1,1 @@
+"""How a manager joins the cluster, and how it is removed."""

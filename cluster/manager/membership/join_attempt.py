@@ -1,0 +1,105 @@
+"""Keeps a failed `strongroom join` from costing the cluster its majority.
+
+A learner cannot read the store, so a manager becomes a voter before it knows that it can serve.
+From then on, a cluster of one manager needs its vote. So neither a client that disconnects nor a
+signal interrupts this stage, and after a failure the member removes itself while it still votes.
+A manager that is killed cannot do that: it votes again once it is restarted and unlocked.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+from typing import Final
+
+import structlog
+
+from strongroom.cluster.config import Config
+from strongroom.cluster.host.tracebacks import describe_failure
+from strongroom.cluster.manager.recovery.engine_change import Background
+from strongroom.cluster.manager.storage.engine_start import StartedEngine
+from strongroom.cluster.protocol.errors import ClusterError, Unavailable
+
+STOP_TIMEOUT_S: Final = 30.0
+"""etcd removes no member in the first seconds of a connection."""
+EXIT_TIMEOUT_S: Final = 15.0
+SETTLE_S: Final = 0.5
+"""For a promotion that the leader has committed to reach this member."""
+
+log = structlog.get_logger(__name__)
+
+
+class JoinAttempt:
+    """One run of the command on the joining manager."""
+
+    def __init__(self, config: Config, changing: asyncio.Lock) -> None:
+        """`changing`: locked by whatever changes the manager's state."""
+        self._config = config
+        self.background = Background(changing)
+        self.abandoned = asyncio.Event()
+        """Set when no further promotion may be requested."""
+        self._promoting = asyncio.Lock()
+
+    @contextlib.asynccontextmanager
+    async def promoting(self, started: StartedEngine) -> AsyncIterator[None]:
+        """Enclose the stage in which the member may be a voter; after an error it is removed."""
+        async with self._promoting:
+            try:
+                yield
+            except Exception as error:
+                log.warning("manager.join_failed", trace=describe_failure(error))
+                if not await self._is_voter(started):
+                    raise
+                is_ours = isinstance(error, ClusterError)
+                cause = str(error) if is_ours else "the join failed; see the manager's log"
+                has_left = await self._leave(started)
+                raise Unavailable(f"{cause}. {self._advise(has_left)}") from None
+
+    async def stop(self) -> None:
+        """End the attempt, at the end of the process; a voter may finish or leave first."""
+        self.abandoned.set()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(STOP_TIMEOUT_S), self._promoting:
+                pass
+        await self.background.stop()
+
+    async def _is_voter(self, started: StartedEngine) -> bool:
+        await asyncio.sleep(SETTLE_S)
+        try:
+            return self._config.peer_address in await started.voters()
+        except Unavailable:
+            return False
+
+    async def _leave(self, started: StartedEngine) -> bool:
+        """Remove this manager's member, and return whether that was seen to succeed."""
+        if started.etcd is None or started.member is None:
+            return False
+        membership = started.etcd.membership
+
+        async def request_removal() -> None:
+            with contextlib.suppress(ClusterError):
+                for member in await membership.members():
+                    if member.peer_address == self._config.peer_address:
+                        await membership.remove_member(member.member_id)
+
+        # A removed member exits, perhaps before it responds.
+        request = asyncio.create_task(request_removal())
+        exited = asyncio.create_task(started.member.removed.wait())
+        try:
+            await asyncio.wait({request, exited}, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait({exited}, timeout=EXIT_TIMEOUT_S)
+        finally:
+            request.cancel()
+            exited.cancel()
+        return started.member.removed.is_set()
+
+    def _advise(self, has_left: bool) -> str:
+        if not has_left:
+            return (
+                "The cluster may need this manager's vote: correct the cause, then restart and "
+                "unlock this manager; otherwise see docs/how-to/managers.md#a-manager-is-lost"
+            )
+        return (
+            "The cluster continues without this manager: correct the cause, run `strongroom "
+            f"manager rm {self._config.name}` as an admin, stop this manager, empty "
+            f"{self._config.data_dir}, start it, and join with a new token"
+        )

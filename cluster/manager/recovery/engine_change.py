@@ -1,0 +1,166 @@
+"""Replaces the engine of an unlocked manager: a migration, or a recovery from a lost quorum.
+
+The manager stops serving, the engine is replaced, and the manager serves from the result. After a
+failure that is the old engine. The work continues if the client that requested it disconnects. The
+steps of a recovery are in `quorum_recovery`; a feature has those of a migration.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import dataclass, field
+from functools import partial
+
+from strongroom.cluster.config import Config
+from strongroom.cluster.host.system import Clock, Entropy
+from strongroom.cluster.manager.recovery import quorum_recovery
+from strongroom.cluster.manager.storage.engine_start import StartedEngine
+from strongroom.cluster.manager.storage.pausing import PausableManager
+from strongroom.cluster.protocol.admin import State
+from strongroom.cluster.protocol.api.admin import LostQuorum, MigrateRequest, RecoverRequest, Step
+from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
+from strongroom.cluster.seal.unlock import SealFileContents, SealKey
+
+ReportProgress = Callable[[str | Step], None]
+"""Receives each step, or its name."""
+
+
+class Background:
+    """Runs one piece of work at a time, which continues if its client disconnects."""
+
+    def __init__(self, lock: asyncio.Lock) -> None:
+        """`lock`: shared with other code that changes the manager's state."""
+        self._lock = lock
+        self._task: asyncio.Task[None] | None = None
+
+    async def run(self, work: Callable[[ReportProgress], Awaitable[None]]) -> AsyncIterator[Step]:
+        """Run `work` and yield its steps until it is done; its errors are raised here.
+
+        Raises Conflict while earlier work is still running.
+        """
+        if self._task is not None and not self._task.done():
+            raise Conflict("the engine is already being replaced; wait until that is done")
+        steps: asyncio.Queue[str | Step] = asyncio.Queue()
+
+        async def run_locked() -> None:
+            async with self._lock:
+                await work(steps.put_nowait)
+
+        task = self._task = asyncio.create_task(run_locked(), name="engine-change")
+        while not (task.done() and steps.empty()):
+            next_step = asyncio.create_task(steps.get())
+            try:
+                await asyncio.wait({task, next_step}, return_when=asyncio.FIRST_COMPLETED)
+            finally:
+                next_step.cancel()  # also if the client disconnects
+            if next_step.done():
+                step = next_step.result()
+                yield Step(step=step) if isinstance(step, str) else step
+        task.result()
+        yield Step(done=True)
+
+    async def stop(self) -> None:
+        """Cancel the work, at the end of the process."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
+
+
+Changed = tuple[StartedEngine, Exception | None]
+"""The engine to serve from, and the error if the change failed."""
+MigrateStore = Callable[["EngineChanges", ReportProgress], Awaitable[None]]
+
+
+@dataclass(slots=True)
+class EngineChanges:
+    """The changes that a client can request for one manager's engine."""
+
+    life: PausableManager
+    config: Config
+    clock: Clock
+    entropy: Entropy
+    lock: asyncio.Lock
+    migrate_store: MigrateStore | None
+    background: Background = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.background = Background(self.lock)
+
+    def migrate(self, request: MigrateRequest) -> AsyncIterator[Step]:
+        """Move the store to etcd and serve from there; after a failure, continue on SQLite."""
+        if request.to != "etcd":
+            raise InvalidRequest("a store can only be migrated to etcd")
+        if self.migrate_store is None:
+            raise InvalidRequest("this build cannot migrate a store; restore a backup onto etcd")
+        return self.background.run(partial(self.migrate_store, self))
+
+    async def lost_quorum(self) -> LostQuorum:
+        """Return which managers are unreachable and how recent this one's data are.
+
+        Raises Conflict if a majority answers.
+        """
+        loss = await quorum_recovery.inspect_loss(self.config, self.life.engine())
+        return {
+            "own": loss.own,
+            "voters": list(loss.voters),
+            "unreachable": list(loss.unreachable),
+            "revision": loss.revision,
+        }
+
+    def recover_quorum(self, request: RecoverRequest) -> AsyncIterator[Step]:
+        """Continue as a new cluster of this manager alone, after the majority is lost for good."""
+        if not request.data_may_be_lost:
+            raise InvalidRequest(
+                "data that only the lost managers held are lost; set data_may_be_lost to agree"
+            )
+        return self.background.run(partial(self._recover_quorum, request))
+
+    async def _recover_quorum(self, request: RecoverRequest, report: ReportProgress) -> None:
+        loss = await quorum_recovery.inspect_loss(self.config, self.life.engine())
+
+        async def change(contents: SealFileContents, key: SealKey, old: StartedEngine) -> Changed:
+            recovery = quorum_recovery.Recovery(
+                self.config,
+                contents,
+                self.clock,
+                self.entropy,
+                loss.voters,
+                key.opener,
+                awaits_admission=request.await_admission,
+            )
+            following, failure = await quorum_recovery.run_recovery(recovery, old, report)
+            if failure is None and recovery.review is not None:
+                report(Step(step="rights are suspended", review=recovery.review))
+            return following, failure
+
+        await self.replace_engine(
+            State.RECOVERING,
+            change,
+            report,
+            quorum_recovery.RecoveryDirectory(self.config).require_space,
+        )
+
+    async def replace_engine(
+        self,
+        state: State,
+        change: Callable[[SealFileContents, SealKey, StartedEngine], Awaitable[Changed]],
+        report: ReportProgress,
+        require_space: Callable[[], None],
+    ) -> None:
+        """Pause the manager in `state`, run `change`, and serve from the engine that it returns."""
+        await asyncio.to_thread(require_space)
+        started = self.life.engine()
+        report("stopping the listeners")
+        contents, seal_key = await self.life.pause(state)
+        try:
+            following, failure = await change(contents, seal_key, started)
+            report("opening the store")
+            # After a failed recovery there is still no quorum, so this must not wait for one.
+            wait = failure is None or state is State.MIGRATING
+            await self.life.resume(contents, seal_key, following, wait=wait)
+        except BaseException as error:
+            self.life.give_up(error)
+            raise
+        if failure is not None:
+            # Each engine fails in its own way if something else has filled the disk meanwhile.
+            await asyncio.to_thread(require_space)
+            raise failure

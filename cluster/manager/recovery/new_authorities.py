@@ -1,0 +1,283 @@
+"""`backup restore --new-authorities`: presents a backup with every key in it replaced.
+
+The restore copies this backup like any other, so no old key is ever in force in the new store.
+
+    in the backup                      in the result
+    root, control, workload authority  new ones; the old control certificates verify old checkpoints
+    record keys                        a new one
+    index key                          a new one, so every record and link has a new engine key
+    unlock keys, recovery keys         the new unlock key alone
+    join tokens, stored responses      none
+    versions of secrets                marked as exposed, with the digests of their values
+
+Every restore creates a root key, the engine's authority and the manager's key, and clears serials.
+
+Audit links are unchanged, so that their digests still match signed checkpoints. They name records
+by their old engine keys, which the check at a manager's start ignores. So the backup is verified
+against them here, and one more chain lists every record by its new key.
+
+The result has the newest store format, whatever the backup has: it needs fields of format 3, and no
+older manager belongs to it. Source: docs/how-to/disasters.md#restore-after-a-theft.
+"""
+
+from collections.abc import Generator, Iterator
+from dataclasses import dataclass, field
+from hashlib import sha256
+from typing import Final, Self
+
+import msgspec
+from msgspec.structs import replace
+
+from strongroom.cluster.backup.file import ExportPiece
+from strongroom.cluster.backup.reading import OpenBackup, Verification
+from strongroom.cluster.control.callers import LOCAL_ROOT
+from strongroom.cluster.control.operations.exposed_values import exposed_value_record
+from strongroom.cluster.control.operations.keys import FIRST, unlock_key_entry
+from strongroom.cluster.control.rules.rights import waiting_rights_format2
+from strongroom.cluster.host.system import Clock, Entropy
+from strongroom.cluster.manager.storage.new_cluster import new_authority_records
+from strongroom.cluster.protocol.errors import IntegrityError, InvalidRequest
+from strongroom.cluster.protocol.ids import FORMER_MANAGER, ManagerId, SecretId
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.seal.envelope import seal_record
+from strongroom.cluster.seal.keyring import Keyring, new_keyring, root_key_id
+from strongroom.cluster.seal.unlock import UnlockKey
+from strongroom.cluster.store.audit_chain import AUDIT_KIND, ChainHead
+from strongroom.cluster.store.audit_trim import PAIRS_PER_PIECE
+from strongroom.cluster.store.migration import Sealed
+from strongroom.cluster.store.records import secrets
+from strongroom.cluster.store.records.audit import AuditCheckpointRecord, AuditRecord
+from strongroom.cluster.store.records.cluster import (
+    AuthorityRecord,
+    ClusterRecord,
+    FormerAuthorities,
+    ManagerRecord,
+    RootKeyRecord,
+)
+from strongroom.cluster.store.records.codec import decode, decode_audit, encode
+from strongroom.cluster.store.records.exposed_values import ExposedValueRecord
+from strongroom.cluster.store.records.kinds import Kind, Record
+from strongroom.cluster.store.records.members import NameRecord, NodeRecord
+
+_LEFT_OUT: Final = frozenset(
+    {Kind.CLUSTER, Kind.AUTHORITY, Kind.RECOVERY_KEY, Kind.JOIN_TOKEN, Kind.REQUEST}
+)
+"""Kinds whose records are not copied."""
+
+
+@dataclass(slots=True)
+class _Survey:
+    """What has to be known of the whole backup before its first record is replaced."""
+
+    control: list[bytes] = field(default_factory=list)
+    root_key_ids: list[str] = field(default_factory=list)
+    checkpoint: AuditCheckpointRecord | None = None
+    last_links: dict[str, int] = field(default_factory=dict)
+    manager_id: str = ""
+    """Any of the old managers."""
+    digests: dict[str, bytes] = field(default_factory=dict)
+    """Of each stored value under the new index key, by its record's id."""
+    recorded: set[str] = field(default_factory=set)
+    """The ids of the values that have a record as exposed values already."""
+    parked: waiting_rights_format2.ParkedKeys = field(
+        default_factory=waiting_rights_format2.ParkedKeys
+    )
+    count: int = 0
+    """Records and links, for the progress."""
+
+    def read(self, backup: OpenBackup, keyring: Keyring) -> None:
+        """Read the whole backup; `keyring` is the new one."""
+        for sealed in backup.entries():
+            plaintext = backup.open_entry(sealed).plaintext
+            self.count += 1
+            if sealed.kind == AUDIT_KIND:
+                link = decode_audit(plaintext)
+                self.last_links[link.stream] = link.sequence
+            else:
+                self._take(decode(Kind(sealed.kind), plaintext), keyring)
+
+    def _take(self, record: Record, keyring: Keyring) -> None:
+        match record:
+            case AuthorityRecord(role="control"):
+                self.control.append(record.certificate)
+            case RootKeyRecord():
+                self.root_key_ids.append(record.id)
+            case AuditCheckpointRecord():
+                self.checkpoint = record
+                self.last_links |= {head.stream: head.sequence for head in record.heads}
+            case ManagerRecord():
+                self.manager_id = record.id
+            case secrets.SecretValueRecord():
+                self.digests[record.id] = keyring.value_digest(record.value)
+            case ExposedValueRecord():
+                self.recorded.add(record.id)
+            case NameRecord() if record.id == waiting_rights_format2.PARKED_KEYS_ID:
+                self.parked = waiting_rights_format2.decode_parked(
+                    record, waiting_rights_format2.ParkedKeys
+                )
+            case _:
+                pass
+
+
+@dataclass(frozen=True, slots=True)
+class RekeyedBackup(OpenBackup):
+    """A verified backup as it is with new keys: `keyring` is the new one.
+
+    `root_key` is still the old one, which the restore retains for the audit exports.
+    """
+
+    original: OpenBackup
+    cluster: ClusterRecord
+    authorities: tuple[AuthorityRecord, ...]
+    survey: _Survey
+    now_s: float
+    entropy: Entropy
+
+    @classmethod
+    def create(
+        cls, backup: OpenBackup, unlock_key: UnlockKey, clock: Clock, entropy: Entropy
+    ) -> Self:
+        """Verify a backup, and generate its new keys; `unlock_key` is the new one. Blocking.
+
+        Raises InvalidRequest if the backup knows that key, and the errors of `Verification.run`.
+        """
+        for _ in Verification(backup).run():
+            pass
+        old, _ = backup.founding_records()
+        half, now_s = unlock_key.half, clock.now_s()
+        keyring, survey = new_keyring(entropy), _Survey()
+        survey.read(backup, keyring)
+        known = (*old.unlock_keys, *old.waiting_unlock_keys, *survey.parked.unlock_keys)
+        verifiers = (old.unlock_verifier, *(key.verifier for key in known))
+        if half.verifier in verifiers:
+            raise InvalidRequest("new authorities need a new unlock key, not one of the backup")
+        cluster = replace(
+            old,
+            unlock_verifier=half.verifier,
+            unlock_keys=(unlock_key_entry(FIRST, half, now_s, LOCAL_ROOT.name),),
+            waiting_unlock_keys=(),
+            root_rotation=None,
+            root_key_at=now_s,
+            former_authorities=(*old.former_authorities, _former(backup, old, survey, now_s)),
+        )
+        authorities = new_authority_records(old.trust_domain, clock, entropy)
+        kinds = {keyring.kind_prefix(kind.value): kind.value for kind in Kind}
+        return cls(
+            backup.paths, backup.covers, backup.root_key, keyring, kinds,
+            backup, cluster, authorities, survey, now_s, entropy,
+        )  # fmt: skip
+
+    def check(self) -> int:
+        """Return about how many records and links there are; `create` has checked them."""
+        return self.survey.count + len(self.survey.digests)
+
+    def founding_records(self) -> tuple[ClusterRecord, AuthorityRecord]:
+        """Return the cluster, and the new control authority."""
+        return self.cluster, next(one for one in self.authorities if one.role == "control")
+
+    def entries(self) -> Generator[Sealed, None, None]:
+        """Yield every record, then the audit links in commit order. Raises IntegrityError."""
+        if not self.survey.manager_id:
+            raise IntegrityError("the backup has no manager in it; use an earlier one")
+        # An old manager's chain counts as finished, so that a later trim removes it.
+        head = ChainHead(ManagerId(self.survey.manager_id), self.entropy.id(), 0)
+        written: list[tuple[bytes, int]] = []
+        for record in (self.cluster, *self.authorities, head.registration(self.now_s)):
+            yield self._seal_record(record, 1, written)
+        for sealed in self.original.entries():
+            opened = self.original.open_entry(sealed)
+            if sealed.kind == AUDIT_KIND:
+                yield self._seal_link(decode_audit(opened.plaintext))
+            elif sealed.kind not in _LEFT_OUT:
+                for record in self._replace_record(decode(Kind(sealed.kind), opened.plaintext)):
+                    is_same = record.kind == sealed.kind
+                    yield self._seal_record(record, opened.generation if is_same else 1, written)
+        for start in range(0, len(written), PAIRS_PER_PIECE):
+            link = head.link((), tuple(written[start : start + PAIRS_PER_PIECE]))
+            head = head.after(link)
+            yield self._seal_link(link)
+
+    def export_pieces(self) -> Iterator[ExportPiece]:
+        """Yield the audit exports as they are; the old root keys open them."""
+        return self.original.export_pieces()
+
+    def _replace_record(self, record: Record) -> Iterator[Record]:
+        """Yield the records that take the place of one record of the backup."""
+        match record:
+            case secrets.SecretRecord():
+                secret = replace(record, versions=tuple(map(self._mark_version, record.versions)))
+                yield secret
+                yield from self._record_digests(secret)
+            case secrets.RotationRecord(finished_at=None) if record.version is not None:
+                # Its value is stored already, but may not be among the secret's versions yet.
+                yield replace(record, exposed_at=self.now_s)
+            case ExposedValueRecord():
+                yield replace(record, digest=self.survey.digests.get(record.id, record.digest))
+            case NodeRecord(revoked_at=None):
+                yield replace(record, serials=(), public_keys=(), not_after=0.0, join=None)
+            case ManagerRecord():
+                yield replace(
+                    record, pending=None, root_key_share=None, unlock_keys={}, source_key_id=""
+                )
+            case _:
+                yield record
+
+    def _mark_version(self, version: secrets.SecretVersion) -> secrets.SecretVersion:
+        if version.exposed_at is not None:
+            return version
+        return replace(version, exposed_at=self.now_s, exposed_by=FORMER_MANAGER)
+
+    def _record_digests(self, secret: secrets.SecretRecord) -> Iterator[ExposedValueRecord]:
+        """Yield the records by which the secret's values are recognised if they are set again."""
+        for version in secret.versions:
+            record_id = secrets.value_id(SecretId(secret.id), version.number)
+            digest = self.survey.digests.get(record_id)
+            if digest is not None and record_id not in self.survey.recorded:
+                yield exposed_value_record(secret, version, digest, inherited=False)
+
+    def _seal_record(
+        self, record: Record, generation: int, written: list[tuple[bytes, int]]
+    ) -> Sealed:
+        key = self.keyring.engine_key(record.kind.value, record.id)
+        written.append((key, generation))
+        return self._seal(record.kind.value, key, generation, encode(record))
+
+    def _seal_link(self, link: AuditRecord) -> Sealed:
+        key = self.keyring.stream_key(link.stream, link.sequence)
+        return self._seal(AUDIT_KIND, key, link.sequence, encode(link))
+
+    def _seal(self, kind: str, key: bytes, generation: int, plaintext: bytes) -> Sealed:
+        value = seal_record(
+            self.keyring,
+            kind=kind,
+            engine_key=key,
+            generation=generation,
+            plaintext=plaintext,
+            entropy=self.entropy,
+        )
+        return Sealed(kind, key, value)
+
+
+def _former(
+    backup: OpenBackup, cluster: ClusterRecord, survey: _Survey, now_s: float
+) -> FormerAuthorities:
+    """Return what is needed to check the past of a cluster after its keys were replaced."""
+    checkpoint = survey.checkpoint
+    has_destroyed_values = bool(survey.recorded - survey.digests.keys())
+    return FormerAuthorities(
+        replaced_at=now_s,
+        as_of=backup.cover.head.at,
+        incarnation_counter=cluster.incarnation_counter,
+        incarnation_unique=cluster.incarnation_unique,
+        control=tuple(survey.control),
+        last_links=survey.last_links,
+        root_key_ids=(*survey.root_key_ids, root_key_id(backup.root_key)),
+        checkpoint_number=0 if checkpoint is None else checkpoint.number,
+        checkpoint_digest=b"" if checkpoint is None else digest_checkpoint(checkpoint),
+        index_key=backup.keyring.index_key if has_destroyed_values else SecretBytes(b""),
+    )
+
+
+def digest_checkpoint(checkpoint: AuditCheckpointRecord) -> bytes:
+    """Return the SHA-256 of a checkpoint without its revision, which changes in a restore."""
+    return sha256(encode(msgspec.structs.replace(checkpoint, revision=0))).digest()

@@ -1,0 +1,460 @@
+"""`strongroom store recover-quorum`: one surviving manager continues alone, as a new cluster.
+
+For a majority that is lost for good. Data that only the lost managers had are lost, so an operator
+has to agree. The survivor's engine does not serve again: its data are copied, the copy is opened
+without the other members, and its records are written into a new engine.
+
+    step                                     a crash afterwards leaves
+    1 engine stopped, its data copied        the old state, still without a quorum
+    2 records copied from there, compared    the same; the next start deletes the copies
+    3 new incarnation in the new engine      the same
+    4 one rename (`RecoveryDirectory`)       the new state, with one manager
+
+The engine's directory meanwhile:
+
+    subdirectories                    state
+    member                            no recovery, or a finished one
+    member, survivor, recovered       in progress: the next start deletes the last two
+    given-up, recovered               committed: the next start renames `recovered` to `member`
+    given-up, member                  committed: only the old data remain to be deleted
+
+`survivor` is a copy of the member's data, from which the records are read; `recovered` holds the
+new engine's data. Renaming `member` to `given-up` commits the recovery. `settle` does the rest, in
+the same process or at the next start; it blocks, so run it in a thread.
+
+The new cluster has a higher incarnation and a new key epoch, without the other managers and without
+join tokens. The survivor may lack a removal, so rights are suspended as in a restore; the
+certificates of operators and nodes only on request. That is part of step 3, so the new state never
+serves without it. The etcd cluster id is new, so old members do not connect to it
+(`require_not_superseded`). Source: ADR 0015, etcd's disaster recovery.
+"""
+
+import asyncio
+import os
+import shutil
+from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import structlog
+
+from strongroom.cluster.config import Config
+from strongroom.cluster.control.callers import LOCAL_ROOT
+from strongroom.cluster.control.policy import Action, Resource, authorize
+from strongroom.cluster.control.rules.rights.waiting_rights import suspend_members
+from strongroom.cluster.host.durable import flush_directory
+from strongroom.cluster.host.system import Clock, Entropy
+from strongroom.cluster.host.tracebacks import describe_failure
+from strongroom.cluster.manager.recovery.suspending import (
+    commit_in_batches,
+    suspend_and_list_rights,
+)
+from strongroom.cluster.manager.storage import engine_start
+from strongroom.cluster.manager.storage.migration import NewIncarnation
+from strongroom.cluster.manager.storage.space_estimates import require_free_space
+from strongroom.cluster.protocol import errors
+from strongroom.cluster.protocol.api.admin import Review
+from strongroom.cluster.seal.keyring import Keyring
+from strongroom.cluster.seal.unlock import SealFileContents, UnlockKeyHalf
+from strongroom.cluster.store.key_epochs import load_wrapped_keyring
+from strongroom.cluster.store.migration import StoreCopy, engine_source, keyring_for_copy
+from strongroom.cluster.store.records.cluster import ManagerState
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import name_id
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Remove, Replace, Step, Write
+from strongroom.cluster.store.view import View
+
+log = structlog.get_logger(__name__)
+
+_BLOCK: Final = 512
+SPARE_BYTES: Final = 80 * 1024**2
+"""For the next file of a log, which etcd allocates ahead, and for the member's own restart."""
+COPIES: Final = 2
+"""Besides the data themselves: `survivor` and `recovered`."""
+
+QUORUM_POLL_S: Final = 1.5
+"""Twice as long as a majority needs to elect a leader."""
+START_S: Final = 15.0
+OPEN_S: Final = 120.0
+"""For an engine that has to read a large log first."""
+POLL_S: Final = 0.1
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryDirectory:
+    """The engine's directory of one manager, and the steps of a recovery in it."""
+
+    config: Config
+
+    @property
+    def member(self) -> Path:
+        """The data that the manager's engine runs on."""
+        return self.config.engine_dir / engine_start.MEMBER_DIR
+
+    @property
+    def survivor(self) -> Path:
+        """A copy of `member`, from which the records are read."""
+        return self.config.engine_dir / "survivor"
+
+    @property
+    def recovered(self) -> Path:
+        """The new engine's data, which will replace `member`."""
+        return self.config.engine_dir / "recovered"
+
+    @property
+    def given_up(self) -> Path:
+        """The old data, after the recovery was committed."""
+        return self.config.engine_dir / "given-up"
+
+    def require_space(self, what: str = "the recovery", copies: int = COPIES) -> None:
+        """Raise Conflict if the disk is too small for copies of the member's data."""
+        member_bytes = 0
+        for path in self.member.rglob("*"):
+            with suppress(FileNotFoundError):  # a running member deletes old logs
+                member_bytes += path.lstat().st_blocks * _BLOCK
+        require_free_space(what, copies * member_bytes + SPARE_BYTES, self.config.engine_dir)
+
+    def begin(self) -> None:
+        """Copy the member's data. The caller has stopped the member."""
+        self.settle()
+        shutil.copytree(self.member, self.survivor)
+
+    def decide(self) -> None:
+        """Commit the recovery: the recovered data replace the member's. Durable on return.
+
+        After a crash, either the old or the recovered data are used. The caller has stopped both
+        engines.
+        """
+        _flush_tree(self.recovered)
+        flush_directory(self.config.engine_dir)
+        self.member.rename(self.given_up)
+        flush_directory(self.config.engine_dir)
+
+    def settle(self) -> None:
+        """Finish a committed recovery, or delete the copies of an interrupted one; may be repeated.
+
+        Raises Unavailable if leftovers cannot be deleted: they would block the next step, and they
+        hold sealed records.
+        """
+        if not self.config.engine_dir.is_dir():
+            return
+        _remove(self.survivor)
+        if self.member.exists() and self.recovered.exists():
+            log.warning("quorum.recovery_wiped")
+            _remove(self.recovered)
+        elif self.given_up.exists() and self.recovered.exists():
+            self.recovered.rename(self.member)
+            flush_directory(self.config.engine_dir)
+        if self.member.exists() and self.given_up.exists():
+            self._remove_old_data()
+
+    def _remove_old_data(self) -> None:
+        """Remove the data that the recovery replaced; `given-up`, which marks the state, goes last.
+
+        An SQLite file that a migration left is removed too: its tombstone names the old etcd
+        cluster, so a start would refuse the recovered one.
+        """
+        for path in self.config.engine_dir.glob(f"{engine_start.SQLITE_FILE}*"):
+            path.unlink()
+        flush_directory(self.config.engine_dir)
+        # Renamed first, because a partly deleted `given-up` would still mark a state.
+        leftover = self.survivor
+        self.given_up.rename(leftover)
+        _remove(leftover)
+
+
+def _remove(top: Path) -> None:
+    if not top.exists():
+        return
+    try:
+        shutil.rmtree(top)
+    except OSError as error:
+        raise errors.Unavailable(
+            f"{top} is left over from a recovery and cannot be removed: {error.strerror}; "
+            "remove it, then try again"
+        ) from None
+
+
+def _flush_tree(top: Path) -> None:
+    """Make every file and every name under `top` durable."""
+    for directory, _subdirectories, files in os.walk(top):
+        for name in files:
+            descriptor = os.open(Path(directory) / name, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
+            try:
+                os.fsync(descriptor)
+            finally:
+                os.close(descriptor)
+        flush_directory(Path(directory))
+
+
+@dataclass(frozen=True, slots=True)
+class Loss:
+    """The state of a lost quorum, as a surviving manager sees it."""
+
+    own: str
+    """host:port of the survivor's member."""
+    voters: tuple[str, ...]
+    unreachable: tuple[str, ...]
+    """host:port of the voters that do not answer: destroyed, down, locked or disconnected."""
+    revision: int
+    """The newest revision in this member's data; 0 if unknown. Without a quorum, only a member that
+    has run since before the loss can report it."""
+
+
+async def inspect_loss(config: Config, started: engine_start.StartedEngine) -> Loss:
+    """Return which voters do not answer.
+
+    Raises Conflict if a majority answers, PermissionDenied if another survivor was recovered
+    already, WrongEngine on SQLite.
+    """
+    if started.member is None:
+        raise errors.WrongEngine("this cluster runs on SQLite: its one manager needs no quorum")
+    # The quorum is checked first, because a newly started engine has not read all members yet.
+    has_quorum = await _has_quorum(started)
+    voters = await _voters(started)
+    await engine_start.require_not_superseded(started)
+    if config.peer_address not in voters:
+        raise errors.Conflict(
+            f"this manager's member does not vote at {config.peer_address}; recover on one that "
+            "does, or if this one moved, start it with the --advertise that it had"
+        )
+    up = await engine_start.answering(voters)
+    unreachable = tuple(address for address in voters if address not in up)
+    if has_quorum or len(voters) - len(unreachable) > len(voters) // 2:
+        raise errors.Conflict(
+            "a majority of the managers answers: the quorum is not lost; wait for it, and remove "
+            "managers that will not come back with `strongroom manager rm`"
+        )
+    return Loss(config.peer_address, voters, unreachable, await _revision(started))
+
+
+async def _voters(started: engine_start.StartedEngine) -> tuple[str, ...]:
+    """Return the voters; waits for an engine that was just started."""
+    try:
+        async with asyncio.timeout(START_S):
+            while True:
+                try:
+                    return await started.voters()
+                except errors.Unavailable:
+                    await asyncio.sleep(POLL_S)
+    except TimeoutError:
+        raise errors.Unavailable("etcd does not answer; see its log in the run directory") from None
+
+
+async def _revision(started: engine_start.StartedEngine) -> int:
+    try:
+        return (await started.engine.status()).revision
+    except errors.ClusterError:
+        return 0
+
+
+async def _has_quorum(started: engine_start.StartedEngine) -> bool:
+    try:
+        async with asyncio.timeout(QUORUM_POLL_S):
+            await started.engine.barrier()
+    except (errors.ClusterError, TimeoutError):
+        return False
+    return True
+
+
+@dataclass(slots=True)
+class Recovery:
+    """The recovery of one survivor, whose engine was stopped; `run` may be called once."""
+
+    config: Config
+    contents: SealFileContents
+    clock: Clock
+    entropy: Entropy
+    voters: tuple[str, ...]
+    """host:port of the old cluster's voters, including this one."""
+    unlock_key: UnlockKeyHalf | None = None
+    """The key that this manager was unlocked with, which alone stays valid."""
+    awaits_admission: bool = False
+    """Whether operators and nodes have to be admitted too."""
+    review: Review | None = field(default=None, init=False)
+    """What the operator has to decide, after `run`."""
+    place: RecoveryDirectory = field(init=False)
+    _running: list[engine_start.StartedEngine] = field(default_factory=list)
+
+    def __post_init__(self) -> None:
+        self.place = RecoveryDirectory(self.config)
+
+    async def run(self) -> AsyncIterator[str]:
+        """Recover and yield the steps. The survivor's old data stay in use until the last one.
+
+        Raises the engines' errors; Conflict if this manager was being
+        removed or the others came back; IntegrityError if the copy differs or does not match its
+        audit.
+        """
+        yield "copying the engine's data"
+        await _uninterrupted(self.place.begin)
+        yield "opening the copy without the other managers"
+        source = await self._start(self.place.survivor.name, alone=True)
+        keyring = await self._keyring(source)
+        fresh = keyring_for_copy(keyring, self.entropy)
+        yield "starting a new engine"
+        target = await self._start(self.place.recovered.name)
+        copy = StoreCopy(
+            engine_source(source.engine, keyring), target.engine, keyring, fresh, self.entropy
+        )
+        async for step in copy.steps(self.contents.root_key):
+            yield step
+        new = NewIncarnation(
+            self.contents,
+            self.config.peer_address,
+            self.clock,
+            self.entropy,
+            is_complete=False,
+        )
+        store = await new.open(target.engine, fresh)
+        try:
+            self.review = await self._suspend_rights(store)
+            incarnation = await new.begin_in(store, self._incarnation_write)
+        finally:
+            await store.close()
+        await self.stop()
+        yield "switching to the new engine"
+        await self._commit()
+        log.warning("quorum.recovered", incarnation=f"{incarnation.counter}.{incarnation.unique}")
+
+    async def _suspend_rights(self, store: SealedStore) -> Review:
+        await commit_in_batches(store, map(Remove, store.view.join_tokens.values()))
+        if self.awaits_admission:
+            await commit_in_batches(store, suspend_members(store.view, retains_serials=True))
+        # If that key was removed meanwhile, nothing shows which of the others the operator has.
+        opened_with = None if self.unlock_key is None else self.unlock_key.public_key
+        valid = next((k for k in store.cluster.unlock_keys if k.public_key == opened_with), None)
+        rights = await suspend_and_list_rights(store, self.clock.now_s(), valid)
+        operators = (stored.record for stored in store.view.operators.values())
+        nodes = (stored.record for stored in store.view.nodes.values())
+        return Review(
+            rights=list(rights),
+            operators=sorted(one.id for one in operators if one.removed_at is None),
+            unlock_keys=[key.name for key in store.cluster.unlock_keys],
+            waiting_nodes=sorted(node.name for node in nodes if node.waits),
+        )
+
+    async def _commit(self) -> None:
+        """Switch to the new engine, unless a majority has come back during the copy.
+
+        Otherwise two clusters would continue from the same data.
+        """
+        others = [address for address in self.voters if address != self.config.peer_address]
+        if len(await engine_start.answering(others)) > len(self.voters) // 2:
+            raise errors.Conflict(
+                "a majority of the managers answers again: the quorum is not lost, and nothing "
+                "was changed"
+            )
+        await _uninterrupted(self.place.decide)
+
+    async def stop(self) -> None:
+        """Stop the engines that the recovery started."""
+        while self._running:
+            await self._running.pop().stop()
+
+    async def _start(self, name: str, *, alone: bool = False) -> engine_start.StartedEngine:
+        started = await engine_start.start_private(
+            self.config,
+            name,
+            self.clock,
+            self.entropy,
+            # etcd derives its cluster id from the first member's address and this token. With the
+            # old token, the first manager of a cluster would get the old id again.
+            cluster_token=f"{self.contents.cluster_id}.{self.entropy.id()}",
+            alone=alone,
+        )
+        self._running.append(started)
+        await engine_start.engine_answers(started, OPEN_S)
+        return started
+
+    async def _keyring(self, source: engine_start.StartedEngine) -> Keyring:
+        wrapped = await load_wrapped_keyring(source.engine)
+        if wrapped is None:
+            raise errors.IntegrityError("the survivor's store is empty; recover on another manager")
+        keyring, self.contents = engine_start.open_keyring(self.contents, wrapped)
+        return keyring
+
+    def _incarnation_write(self, view: View, steps: list[Step]) -> Write:
+        _require_not_removed(view, self.contents.manager_id)
+        detail = f"{self.config.name} alone; writes that only others held are lost"
+        if self.awaits_admission:
+            detail += "; operators and nodes wait for admission"
+        cluster, now = Resource("cluster"), self.clock.now()
+        entry = authorize(LOCAL_ROOT, Action.QUORUM_RECOVER, cluster, now, detail)
+        steps = [*steps, *_without_others(view, self.contents.manager_id)]
+        return Write(tuple(steps), (entry,))
+
+
+def _require_not_removed(view: View, manager_id: str) -> None:
+    """Raise Conflict if the survivor was being removed: its cluster would remove its only
+    manager."""
+    state = view.managers.rows[manager_id].record.state
+    if state in {ManagerState.REMOVING, ManagerState.REMOVED}:
+        raise errors.Conflict(
+            "this manager was being removed from the cluster, and nothing was changed; recover on "
+            "another one that survived, or bring one back"
+        )
+
+
+def _without_others(view: View, manager_id: str) -> list[Step]:
+    """Return the steps that remove the other managers and reject their certificates."""
+    steps: list[Step] = []
+    for stored in view.managers.values():
+        record = stored.record
+        if record.id == manager_id or record.state is ManagerState.REMOVED:
+            continue
+        removed = msgspec.structs.replace(
+            record, state=ManagerState.REMOVED, serials=(), pending=None
+        )
+        steps.append(Replace(stored, removed))
+        name_entry = view.names.get(name_id(Kind.MANAGER, record.name))
+        if name_entry is not None and name_entry.record.owner == record.id:
+            steps.append(Remove(name_entry))
+    return steps
+
+
+async def _uninterrupted(work: Callable[[], None]) -> None:
+    """Run blocking work in a thread, and wait for its end even if cancelled.
+
+    A thread cannot be cancelled, and the caller's next step works on the same files.
+    """
+    thread = asyncio.create_task(asyncio.to_thread(work))
+    try:
+        await asyncio.shield(thread)
+    except asyncio.CancelledError:
+        await asyncio.wait({thread})
+        raise
+
+
+async def run_recovery(
+    recovery: Recovery, old: engine_start.StartedEngine, report: Callable[[str], None]
+) -> tuple[engine_start.StartedEngine, Exception | None]:
+    """Run a recovery; return the engine to serve from, and the error if the recovery failed.
+
+    After a failure, the data on the disk determine the engine, as after a crash. If cancelled, all
+    engines are stopped.
+    """
+    await old.stop()
+    failure: Exception | None = None
+    try:
+        async for step in recovery.run():
+            report(step)
+    except Exception as error:  # noqa: BLE001  # after any error the manager waits for a quorum
+        log.warning(
+            "quorum.recovery_failed", error=type(error).__name__, trace=describe_failure(error)
+        )
+        known = isinstance(error, errors.ClusterError)
+        failure = (
+            error if known else errors.Unavailable("the recovery failed; see the manager's log")
+        )
+    finally:
+        await recovery.stop()
+    await asyncio.to_thread(recovery.place.settle)
+    following = await engine_start.start_engine(
+        recovery.config, "etcd", recovery.contents, recovery.clock, recovery.entropy
+    )
+    return following, failure

@@ -1,0 +1,156 @@
+"""The files of a restore in the data directory, and the disk space that it needs there.
+
+    restoring.backup, restoring.backup.1 ...   the whole backup and its increments, as received
+    restoring.audit/                           the audit exports in them
+
+The seal file commits a restore. Whenever a restore ends or the manager starts, the backups are
+deleted; the exports move to `audit/` if there is a seal file, and are deleted if there is none.
+"""
+
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from itertools import count, takewhile
+from pathlib import Path
+
+from strongroom.cluster.backup.audit_exports import write_pieces
+from strongroom.cluster.backup.keys import OpeningKey
+from strongroom.cluster.backup.reading import OpenBackup
+from strongroom.cluster.config import Config
+from strongroom.cluster.host.disk_space import describe_shortage, free_bytes, is_disk_full
+from strongroom.cluster.host.durable import flush_directory
+from strongroom.cluster.manager.storage.new_cluster import DataDirectory
+from strongroom.cluster.manager.storage.space_estimates import estimate_engine_bytes
+from strongroom.cluster.protocol.errors import ClusterError, Conflict, StorageFull, Unavailable
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreSize:
+    """What determines the disk space of a restore."""
+
+    engine: str
+    file_bytes: int
+    """Of the whole backup and its increments."""
+    export_bytes: int = 0
+    """The part of that which is audit exports."""
+
+    @property
+    def needed_bytes(self) -> int:
+        """The space for the files, the exports and the engine together."""
+        content_bytes = max(0, self.file_bytes - self.export_bytes)
+        engine_bytes = estimate_engine_bytes(self.engine, content_bytes)
+        return self.file_bytes + self.export_bytes + engine_bytes
+
+
+@dataclass(frozen=True, slots=True)
+class ReceivedBackup:
+    """The files that a client sends in parts: the admin socket limits the size of a request.
+
+    Blocking: run it in a thread.
+    """
+
+    config: Config
+
+    def path(self, number: int) -> Path:
+        """Where a file lies until the restore ends; 0 is the whole backup, then increments."""
+        return self.config.data_dir / f"restoring.backup{f'.{number}' if number else ''}"
+
+    @property
+    def _exports(self) -> Path:
+        return self.config.data_dir / "restoring.audit"
+
+    def add(self, at: int, content: bytes, number: int = 0, size: RestoreSize | None = None) -> int:
+        """Write a part that begins at byte `at` of a file, and return the file's size.
+
+        The first part of the first file begins again. `size`: what the client is going to send.
+        Raises Conflict for a part in the wrong place, StorageFull, Unavailable.
+        """
+        if not (number or at):
+            self.remove()
+            if size is not None and free_bytes(self.config.data_dir) < size.needed_bytes:
+                raise self._refuse(size)
+        flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_APPEND
+        with self._explain_failure(size):
+            descriptor = os.open(self.path(number), flags | (0 if at else os.O_TRUNC), 0o600)
+            with os.fdopen(descriptor, "ab") as file:
+                if file.tell() != at:
+                    raise Conflict("another restore sends a backup to this manager; try again")
+                file.write(content)
+                return file.tell()
+
+    def open(self, key: OpeningKey) -> OpenBackup:
+        """Open the backup. Raises Conflict if there is none, and as `OpenBackup.open`."""
+        paths = list(takewhile(Path.exists, map(self.path, count())))
+        if not paths:
+            raise Conflict("no backup was sent to this manager; run `strongroom backup restore`")
+        return OpenBackup.open(paths[0], key, *paths[1:])
+
+    def unpack(self, backup: OpenBackup, engine: str) -> RestoreSize:
+        """Check that the rest of the restore fits on the disk, and write out the audit exports.
+
+        Raises StorageFull, Unavailable, and IntegrityError for a file that was changed.
+        """
+        file_bytes = sum(path.stat().st_size for path in backup.paths)
+        size = RestoreSize(engine, file_bytes, sum(c.head.export_bytes for c in backup.covers))
+        if free_bytes(self.config.data_dir) + file_bytes < size.needed_bytes:
+            raise self._refuse(size)
+        with self._explain_failure(size):
+            write_pieces(self._exports, backup.export_pieces())
+        return size
+
+    def explain(self, error: ClusterError | OSError, size: RestoreSize | None) -> ClusterError:
+        """Remove what a failed restore has left, and return the error to report.
+
+        Each engine fails in its own way if something else has filled the disk meanwhile.
+        """
+        self.remove()
+        directory = DataDirectory(self.config)
+        if not directory.has_seal_file:
+            directory.remove_unfounded()  # an engine that did not start leaves files too
+        is_short = size is not None and free_bytes(self.config.data_dir) < size.needed_bytes
+        if is_short or is_disk_full(error) or isinstance(error, StorageFull):
+            return self._refuse(size)
+        if isinstance(error, OSError):
+            return Unavailable(
+                f"{self.config.data_dir} cannot be used ({error.strerror}); nothing was restored"
+            )
+        return error
+
+    def remove(self) -> None:
+        """Delete the files; after a complete restore, the audit exports move to their place."""
+        for path in self.config.data_dir.glob(f"{self.path(0).name}*"):
+            path.unlink(missing_ok=True)
+        if not self._exports.exists():
+            return
+        if self.config.seal_file.exists():
+            audit = self.config.data_dir / "audit"
+            audit.mkdir(mode=0o700, exist_ok=True)
+            for path in self._exports.iterdir():
+                path.rename(audit / path.name)
+            flush_directory(audit)
+        shutil.rmtree(self._exports)
+
+    @contextmanager
+    def _explain_failure(self, size: RestoreSize | None) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise self.explain(error, size) from None
+
+    def _refuse(self, size: RestoreSize | None) -> StorageFull:
+        """Remove the files, so that the free space is what the next attempt will find."""
+        self.remove()
+        directory = self.config.data_dir
+        if size is None:
+            shortage = f"the backup does not fit into {directory}"
+        else:
+            shortage = describe_shortage(
+                f"the restore onto {size.engine}", size.needed_bytes, directory
+            )
+            if free_bytes(directory) >= size.needed_bytes:
+                shortage += ", but the disk or the engine's quota was full during the restore"
+        return StorageFull(
+            f"{shortage}; nothing was restored: free space, then run the same command again"
+        )

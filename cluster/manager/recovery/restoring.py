@@ -1,0 +1,263 @@
+"""`strongroom backup restore`: a backup becomes the store of an empty manager.
+
+    step                                     a crash afterwards leaves
+    1 backup received, digest checked        an empty manager; its start deletes the file
+    2 mark set, engine started               the same; the next `init`, `join` or restore deletes
+    3 records opened, copied and compared    the engine's data
+    4 audit verified, members shut out,      the same
+      new incarnation
+    5 seal file written                      the restored cluster, locked
+
+The store begins a new incarnation, by the code of migrations and recoveries. It admits nobody from
+the backup: certificates may be newer than it, and members may have been evicted since. Managers,
+operators and join tokens are removed. Nodes lose their serials, so their agents are refused but not
+told to wipe, and keep their files until an operator admits them (`control.operations.enrolment`).
+Other rights are suspended (`control.rules.rights.waiting_rights`). The root key is new, because a
+key that opens the backup may have been removed since.
+"""
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
+from dataclasses import dataclass
+
+import msgspec
+import structlog
+
+from strongroom.cluster.backup.authorities import load_signing_authority
+from strongroom.cluster.backup.reading import OpenBackup
+from strongroom.cluster.config import Config
+from strongroom.cluster.control.callers import LOCAL_ROOT
+from strongroom.cluster.control.issuing import Issuer, Request, enrolment_reply
+from strongroom.cluster.control.operations.authority_renewal import renew_authorities
+from strongroom.cluster.control.operations.keys import FIRST, unlock_key_entry
+from strongroom.cluster.control.policy import Action, Resource, authorize
+from strongroom.cluster.control.rules.rights import waiting_rights
+from strongroom.cluster.engine.interface import Engine
+from strongroom.cluster.host.system import Clock, Entropy
+from strongroom.cluster.manager.recovery.suspending import (
+    commit_in_batches,
+    suspend_and_list_rights,
+)
+from strongroom.cluster.manager.storage import engine_start
+from strongroom.cluster.manager.storage.migration import NewIncarnation
+from strongroom.cluster.manager.storage.new_cluster import DataDirectory, Founder
+from strongroom.cluster.protocol.api.admin import (
+    FirstOperator,
+    Restored,
+    RestoredNode,
+    RestoredOperator,
+)
+from strongroom.cluster.protocol.api.rights import Right
+from strongroom.cluster.protocol.ids import check_name
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.seal.keyring import FORMAT_2, root_key_id
+from strongroom.cluster.seal.unlock import SealFileContents, SealKey, UnlockKey, create_seal_file
+from strongroom.cluster.store.migration import Sealed, StoreCopy, keyring_for_copy
+from strongroom.cluster.store.records.cluster import (
+    CLUSTER_ID,
+    ManagerRecord,
+    ManagerState,
+    RootKeyRecord,
+    UnlockKeyEntry,
+)
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import (
+    NameRecord,
+    OperatorRecord,
+    OperatorRole,
+    name_id,
+)
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Create, Remove, Replace, Step, Write
+from strongroom.cluster.store.view import View
+
+log = structlog.get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class RestoredStore:
+    """A restored cluster, its running engine and its open store: opening it again takes long."""
+
+    contents: SealFileContents
+    seal_key: SealKey
+    started: engine_start.StartedEngine
+    store: SealedStore
+    answer: Restored
+
+
+@dataclass(frozen=True, slots=True)
+class Restorer:
+    """Restores a backup into one empty manager."""
+
+    config: Config
+    clock: Clock
+    entropy: Entropy
+    unlock_key: UnlockKey
+    """Unlocks the restored cluster."""
+    operator: str
+    csr: bytes
+    measured: Callable[[Engine], Engine]
+    """Returns the engine that the open store uses."""
+
+    async def run(
+        self, backup: OpenBackup, engine: engine_start.EngineKind
+    ) -> AsyncGenerator[str | RestoredStore, None]:
+        """Restore, and yield the steps and the result. After an error the manager is empty.
+
+        Raises IntegrityError for a backup that is not intact, and the engine's errors.
+        """
+        check_name(self.operator)
+        request = Request.of(self.csr)
+        yield "checking the file"
+        total = await asyncio.to_thread(backup.check)
+        cluster, control = await asyncio.to_thread(backup.founding_records)
+        authority = await asyncio.to_thread(
+            load_signing_authority, backup, control, self.clock, self.entropy
+        )
+        founder = Founder(self.config, self.clock, self.entropy)
+        manager, contents = founder.manager(cluster, authority, self.clock.now_s())
+        directory = DataDirectory(self.config)
+        await asyncio.to_thread(directory.begin_founding)
+        yield "starting the engine"
+        # As in a recovery, with another token, so that old members are no members of this cluster.
+        token = f"{contents.cluster_id}.{self.entropy.id()}"
+        started = await engine_start.start_engine(
+            self.config, engine, contents, self.clock, self.entropy, cluster_token=token
+        )
+        try:
+            await engine_start.engine_answers(started)
+            fresh = keyring_for_copy(backup.keyring, self.entropy)
+            source = _source_of(backup)
+            copy = StoreCopy(source, started.engine, backup.keyring, fresh, self.entropy)
+            async for step in copy.steps(contents.root_key, total):
+                yield step
+            yield "removing the members of the backup"
+            new = NewIncarnation(
+                contents,
+                self.config.peer_address,
+                self.clock,
+                self.entropy,
+                is_complete=False,
+                pauses_rotations=True,
+            )
+            store = await new.open(self.measured(started.engine), fresh)
+            try:
+                nodes, operators = _members(store.view)
+                await self._retain_root_key(store, backup.root_key)
+                reply, rights = await self._begin(store, new, manager, request)
+                seal_key = await asyncio.to_thread(
+                    create_seal_file, self.config.seal_file, self.unlock_key, contents, self.entropy
+                )
+            except BaseException:
+                await store.close()
+                raise
+        except BaseException:
+            await started.stop()
+            await asyncio.to_thread(directory.remove_unfounded)
+            raise
+        directory.end_founding()
+        log.warning("backup.restored", revision=backup.cover.head.revision)
+        answer = Restored(
+            reply=reply, as_of=backup.cover.head.at, nodes=nodes, operators=operators, rights=rights
+        )
+        yield RestoredStore(contents, seal_key, started, store, answer)
+
+    async def _begin(
+        self, store: SealedStore, new: NewIncarnation, manager: ManagerRecord, request: Request
+    ) -> tuple[FirstOperator, list[Right]]:
+        """Admit this manager and one operator alone, and begin the new incarnation.
+
+        Returns the operator's certificate, and the rights that wait for admission.
+        """
+        await commit_in_batches(store, removals(store.view))
+        await renew_authorities(store, LOCAL_ROOT, self.clock, self.entropy)
+        issued = Issuer(self.clock, self.entropy).operator(store.view, self.operator, request)
+        admin = OperatorRecord(
+            id=self.operator,
+            role=OperatorRole.ADMIN,
+            created_at=self.clock.now_s(),
+            serials=(issued.serial,),
+            not_after=issued.not_after_s,
+        )
+        before = store.view.operators.get(admin.id)
+        cluster = store.view.cluster.rows[CLUSTER_ID]
+        verifier = self.unlock_key.half.verifier
+        members: tuple[Step, ...] = (
+            Create(manager),
+            Create(NameRecord(id=name_id(Kind.MANAGER, manager.name), owner=manager.id)),
+            Create(admin) if before is None else Replace(before, admin),
+            Create(NameRecord(id=name_id(Kind.OPERATOR, admin.id), owner=admin.id)),
+            Replace(cluster, msgspec.structs.replace(cluster.record, unlock_verifier=verifier)),
+        )
+        await store.commit(Write(members))
+        unlock_key = self._choose_unlock_key_entry(store.view)
+        rights = await suspend_and_list_rights(store, self.clock.now_s(), unlock_key)
+        await new.begin_in(store, self._incarnation_write)
+        reply: FirstOperator = {
+            "name": admin.id,
+            "role": admin.role.value,
+            "cluster_id": cluster.record.cluster_id,
+            **enrolment_reply(store.view, issued.chain),
+        }
+        return reply, rights
+
+    async def _retain_root_key(self, store: SealedStore, key: SecretBytes) -> None:
+        """Store the backup's root key, which opens the audit archives of its time."""
+        if store.view.format >= FORMAT_2:
+            now_s = self.clock.now_s()
+            former = RootKeyRecord(id=root_key_id(key), key=key, replaced_at=now_s)
+            await store.commit(Write((Create(former),)))
+
+    def _choose_unlock_key_entry(self, view: View) -> UnlockKeyEntry | None:
+        """Return the entry of the restored cluster's key; None if the store has no list of keys."""
+        if view.format < FORMAT_2:
+            return None
+        half = self.unlock_key.half
+        for entry in view.cluster[CLUSTER_ID].record.unlock_keys:
+            if entry.public_key == half.public_key:
+                return entry
+        name = waiting_rights.choose_unlock_key_name(view, FIRST)
+        return unlock_key_entry(name, half, self.clock.now_s(), LOCAL_ROOT.name)
+
+    def _incarnation_write(self, _view: View, steps: list[Step]) -> Write:
+        detail = f"operator {self.operator} alone; what was written after the backup is lost"
+        store, now = Resource("store"), self.clock.now()
+        entry = authorize(LOCAL_ROOT, Action.BACKUP_RESTORE, store, now, detail)
+        return Write(tuple(steps), (entry,))
+
+
+def _source_of(backup: OpenBackup) -> Callable[[], AsyncIterator[Sealed]]:
+    async def entries() -> AsyncIterator[Sealed]:
+        for sealed in backup.entries():
+            yield sealed
+
+    return entries
+
+
+def _members(view: View) -> tuple[list[RestoredNode], list[RestoredOperator]]:
+    """Return the nodes and operators that the backup admits, for people."""
+    nodes = (stored.record for stored in view.nodes.values())
+    operators = (stored.record for stored in view.operators.values())
+    return (
+        [{"name": n.name, "labels": n.labels} for n in nodes if n.revoked_at is None],
+        [
+            {"name": one.id, "role": one.role.value, "labels": one.labels}
+            for one in operators
+            if one.removed_at is None
+        ],
+    )
+
+
+def removals(view: View) -> Iterator[Step]:
+    """Yield the steps after which no certificate and no join token of the backup is accepted."""
+    replaced = msgspec.structs.replace
+    for token in view.join_tokens.values():
+        yield Remove(token)
+    for manager in view.managers.values():
+        if manager.record.state is not ManagerState.REMOVED:
+            gone = replaced(manager.record, state=ManagerState.REMOVED, serials=(), pending=None)
+            yield Replace(manager, gone)
+    yield from waiting_rights.suspend_members(view, retains_serials=False)
+    for name_entry in view.names.values():
+        if name_entry.record.id.startswith(name_id(Kind.MANAGER, "")):
+            yield Remove(name_entry)

@@ -1,0 +1,1 @@
+"""What `strongroom status` reports: the cluster's state, its problems, and advice for each."""

@@ -1,0 +1,458 @@
+"""What `strongroom status` reports about services, secrets, rollouts and nodes. Pure.
+
+Each problem is a *finding*: a code, a sentence, the objects that it is about, and often *fixes*,
+which are commands that can be copied. Two things limit what it may say. Teams share a cluster, so
+an object is named only to a caller who may see it, and its fixes go only to one who may change it.
+And one failure can affect thousands of objects, so only the first `MAX_NAMED` are named.
+
+Whatever is not named is still counted (`_count_rest`), so that the cluster never looks healthier
+than it is. Each public function covers one kind of problem, and `manager.status` calls them all.
+"""
+
+from collections.abc import Callable, Iterator, Mapping
+from datetime import datetime
+from typing import Final
+
+from strongroom.cluster.control.operations.rollouts import rollout_resource
+from strongroom.cluster.control.policy import Principal, Role, in_reach, sees_all
+from strongroom.cluster.control.rules import findings, responses
+from strongroom.cluster.control.rules.delivery.receipts import must_rotate
+from strongroom.cluster.control.rules.exposure import exposed_parts
+from strongroom.cluster.control.rules.recovery.admission import is_within_grace, trust_advice
+from strongroom.cluster.control.rules.recovery.nodes_ahead import get_open_report
+from strongroom.cluster.control.rules.recovery.restored import has_former_certificate
+from strongroom.cluster.control.rules.rollouts import rollouts
+from strongroom.cluster.control.rules.rollouts.progress import can_go_back
+from strongroom.cluster.control.rules.rotations import rotation as rotation_rules
+from strongroom.cluster.control.rules.rotations.schedules import is_due_soon_after
+from strongroom.cluster.control.rules.secrets.ownership import is_exposed
+from strongroom.cluster.control.rules.secrets.versions import pinned_by
+from strongroom.cluster.host.system import iso_time
+from strongroom.cluster.manager.reporting import undo_advice
+from strongroom.cluster.protocol.api.status import ExposedSecrets, Exposure, Finding, Fix
+from strongroom.cluster.protocol.finding_codes import Code
+from strongroom.cluster.protocol.ids import SecretId, ServiceId
+from strongroom.cluster.protocol.lifetimes import RESTART_AT_RENEWAL, SERVICE_TTL_S
+from strongroom.cluster.protocol.name_lists import join_first
+from strongroom.cluster.protocol.notices import start_failure_in
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
+from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutState
+from strongroom.cluster.store.records.members import Level, NodeRecord, NodeState
+from strongroom.cluster.store.records.secrets import SecretRecord, VersionState
+from strongroom.cluster.store.records.services import ServiceRecord, TaskStatusRecord, task_id
+from strongroom.cluster.store.view import View
+
+MAX_NAMED: Final = 10
+"""Objects that are named for each kind of finding."""
+MAX_NODES: Final = 3
+"""Nodes that are named for each service."""
+MAX_EXPOSED: Final = 1000
+"""Exposed secrets that are named beside the findings. A theft can expose every secret."""
+_ADMIT: Final = "read docs/how-to/backup.md#restore, then run `strongroom node admit NAME`"
+_TRUST: Final = (
+    "read docs/how-to/disasters.md#restore-after-a-theft, then run "
+    "`strongroom node trust NAME --output FILE`"
+)
+_FIND_MANAGER: Final = (
+    "see `strongroom node ls`; if the managers have new addresses, run `sudo strongroom setup "
+    "--manager HOST` on the node"
+)
+_CHECK_AGENT: Final[list[Fix]] = [
+    {
+        "when": "If the agent is not running, start it on the node",
+        "command": "systemctl start strongroom-agent",
+    },
+    findings.read_agent_log("If it is running, read its log there"),
+]
+
+
+def failing_services(view: View, principal: Principal) -> Iterator[Finding]:
+    """Yield the services with tasks that lack their files or fail their health check."""
+    counted = "tasks whose files or health check failed"
+    return _list_task_findings(
+        view, principal, Code.SERVICE_FAILING, responses.failure_of, "fails", counted
+    )
+
+
+def services_not_notified(view: View, principal: Principal) -> Iterator[Finding]:
+    """Yield the services whose programs were not notified of new files, or not restarted."""
+    counted = "tasks that run on with old files because on-change failed"
+    code, named = Code.NOTIFICATION_FAILED, "lacks current files"
+    yield from _list_task_findings(view, principal, code, _on_change_failure_of, named, counted)
+    counted = "tasks with a program that does not run with the current values"
+    code, named = Code.PROGRAM_OUTDATED, "does not run with its current values"
+    yield from _list_task_findings(view, principal, code, _start_failure_of, named, counted)
+
+
+def _start_failure_of(status: TaskStatusRecord) -> str:
+    return start_failure_in(status.on_change_error)
+
+
+def _on_change_failure_of(status: TaskStatusRecord) -> str:
+    return "" if _start_failure_of(status) else responses.notification_failure_of(status)
+
+
+def restarts_at_renewal(view: View, principal: Principal) -> Iterator[Finding]:
+    """Warn that renewals restart the caller's containers, until the lifetime has been raised."""
+    service_ids = frozenset(
+        task.record.service_id
+        for status in view.task_statuses.intact()
+        if any(volume.restarts_at_renewal for volume in status.record.volumes)
+        if (task := view.tasks.get_intact(status.record.id))
+    )
+    services = (stored.record for stored in view.services.intact(service_ids))
+    names = sorted(service.name for service in services if in_reach(principal, service.spec.labels))
+    if names and view.cluster[CLUSTER_ID].record.service_ttl_s <= SERVICE_TTL_S:
+        effect, _, step = RESTART_AT_RENEWAL.partition("; ")
+        yield findings.weak(
+            Code.CONTAINER_RESTARTS_AT_RENEWAL,
+            f"a volume of {join_first(names, MAX_NAMED)} has on-change-restart, so {effect}",
+            *(findings.about("service", name) for name in names[:MAX_NAMED]),
+            step=step,
+        )
+
+
+def services_without_room(view: View, principal: Principal) -> Iterator[Finding]:
+    """Yield the services whose next versions will not fit beside the present ones."""
+    counted = "tasks whose tmpfs is too small for the next versions"
+    code, named = Code.TMPFS_TOO_SMALL, "has no room for its next versions"
+    return _list_task_findings(view, principal, code, lambda status: status.warning, named, counted)
+
+
+def exposed_secrets(view: View, principal: Principal) -> Iterator[Finding]:
+    """Yield the secrets with a version in use that is exposed."""
+    visible, total = _list_exposed(view, principal)
+    named = visible[:MAX_NAMED]
+    yield from (_describe_exposure(view, principal, secret) for secret in named)
+    why = "a node that held them was evicted"
+    if view.cluster[CLUSTER_ID].record.former_authorities:
+        why = f"the cluster's old keys can decrypt them, or {why}"
+    yield from _count_rest(
+        Code.SECRET_EXPOSED,
+        f"secrets to rotate because {why}",
+        (total, len(visible), len(named)),
+        "secret",
+    )
+
+
+def group_exposed_secrets(view: View, principal: Principal) -> Exposure | None:
+    """Return the secrets of `exposed_secrets`, grouped by their reason and remedy.
+
+    After a theft there are too many for a finding each. None: the caller may see none of them.
+    """
+    visible, total = _list_exposed(view, principal)
+    groups: dict[tuple[str, ...], ExposedSecrets] = {}
+    for secret in visible[:MAX_EXPOSED]:
+        reason = must_rotate(secret)
+        fixes = _describe_exposure(view, principal, secret).get("fixes", [])
+        fixes = fixes or [findings.fix("See what still uses it", "secret", "versions", secret.name)]
+        first: ExposedSecrets = {"reason": reason, "secrets": [], "fixes": fixes}
+        groups.setdefault((reason, fixes[0]["when"]), first)["secrets"].append(secret.name)
+    if not groups:
+        return None
+    more = len(visible[MAX_EXPOSED:])
+    return {"groups": list(groups.values()), "more": more, "hidden": total - len(visible)}
+
+
+def _list_exposed(view: View, principal: Principal) -> tuple[list[SecretRecord], int]:
+    """Return the exposed secrets that the caller may see, by name, and the number of all."""
+    exposed = [stored.record for stored in view.secrets_exposed() if must_rotate(stored.record)]
+    visible = (secret for secret in exposed if in_reach(principal, secret.labels))
+    return sorted(visible, key=lambda secret: secret.name), len(exposed)
+
+
+def revoked_pins(view: View, principal: Principal) -> Iterator[Finding]:
+    """Yield the services that pin a version whose credential a hook has revoked."""
+    pins = list(_find_revoked_pins(view))
+    visible = sorted(
+        (service.name, secret, number)
+        for service, secret, number in pins
+        if in_reach(principal, service.spec.labels)
+    )
+    named = visible[:MAX_NAMED]
+    for name, secret, number in named:
+        yield findings.unhealthy(
+            Code.PINNED_VERSION_REVOKED,
+            f"service {name} pins version {number} of secret {secret}, which was revoked",
+            findings.about("service", name),
+            step=f"update the service without that pin, see `strongroom service inspect {name}`",
+        )
+    counts = len(pins), len(visible), len(named)
+    yield from _count_rest(
+        Code.PINNED_VERSION_REVOKED, "pins of versions that were revoked", counts, "service"
+    )
+
+
+def _find_revoked_pins(view: View) -> Iterator[tuple[ServiceRecord, str, int]]:
+    """Yield service, secret's name and version. A revoked primary has a finding of its own."""
+    for secret in (stored.record for stored in view.secrets_with_deadlines()):
+        active = (version for version in secret.versions if version.state is VersionState.ACTIVE)
+        if revoked := {version.number for version in active if version.revoked is not None}:
+            for service in view.services.intact(view.service_ids_with_secret(secret.id)):
+                for number in pinned_by(secret.id, [service.record.spec]) & revoked:
+                    yield service.record, secret.name, number
+
+
+def failed_rotations(view: View, principal: Principal) -> Iterator[Finding]:
+    """Yield one finding for the secrets whose latest rotation failed or is refused."""
+    failing = responses.secrets_failing_rotation(view)
+    if not failing:
+        return
+    secrets = (stored.record for stored in view.secrets.intact(failing))
+    visible = {secret.name: secret for secret in secrets if in_reach(principal, secret.labels)}
+    names = sorted(visible)
+    which = f" ({join_first(names, MAX_NAMED)})" if names else ""
+    finding = findings.unhealthy(
+        Code.ROTATION_FAILED,
+        f"secrets whose rotation failed or is refused: {len(failing)}{which}; their old versions "
+        "stay",
+        *(findings.about("secret", name) for name in names[:MAX_NAMED]),
+        see="secret ls",
+    )
+    if names:
+        first = visible[names[0]]
+        finding = _with_fixes(finding, principal, first.labels, _list_rotation_fixes(view, first))
+    yield finding
+
+
+def _list_rotation_fixes(view: View, secret: SecretRecord) -> list[Fix]:
+    """Return the commands that end the finding of a failed rotation; a value by hand does not."""
+    rotation = rotation_rules.get_latest(view, SecretId(secret.id))
+    fixes = [findings.fix("Find the cause", "secret", "rotation", secret.name)]
+    rotate = "secret", "rotate", secret.name
+    if rotation is None or rotation.finished_at is None:
+        return [
+            *fixes,
+            findings.fix("It is retried by itself. To cancel it instead", *rotate, "--give-up"),
+        ]
+    # Without a schedule, the secret does not know how to generate a value: repeat the last way.
+    recipe = [] if secret.schedule is not None else [rotation.generator]
+    if recipe and rotation.length:
+        recipe += ["--length", str(rotation.length)]
+    when = "When the cause is fixed, rotate again, which clears this"
+    if is_due_soon_after(secret, rotation.finished_at):
+        when = "The schedule tries again within an hour. If the cause is fixed, you can rotate now"
+    return [*fixes, findings.fix(when, *rotate, "--generate", *recipe)]
+
+
+def paused_rollouts(view: View, principal: Principal) -> Iterator[Finding]:
+    """Yield the rollouts that wait for an operator's decision."""
+    paused = [
+        (stored.record, rollout_resource(view, stored.record))
+        for stored in view.rollouts.values()
+        if stored.record.state is RolloutState.PAUSED
+    ]
+    visible = [pair for pair in paused if in_reach(principal, pair[1].labels)]
+    named = sorted(visible, key=lambda pair: (pair[0].name, pair[0].id))[:MAX_NAMED]
+    for rollout, changed in named:
+        # Without its reason, which may name a service of another team.
+        finding = findings.unhealthy(
+            Code.ROLLOUT_PAUSED,
+            f"the rollout of {changed.kind} {changed.name} is paused and waits for a decision",
+            findings.about("rollout", rollout.id),
+            findings.about(changed.kind, changed.name),
+            see=f"rollout inspect {rollout.id}",
+        )
+        yield _with_fixes(finding, principal, changed.labels, _list_rollout_fixes(view, rollout))
+    counts = len(paused), len(visible), len(named)
+    yield from _count_rest(
+        Code.ROLLOUT_PAUSED, "rollouts that wait for a decision", counts, "rollout"
+    )
+
+
+def _list_rollout_fixes(view: View, rollout: RolloutRecord) -> list[Fix]:
+    """Return the ways out of a pause. After a failure, resuming alone would only pause again."""
+    if rollout.policy is None:  # it continues by itself once its programs run
+        version = rollouts.find_rollback_version(view, rollout)
+        back = ("secret", "rollback", rollout.name, "--to", str(version))
+        return [findings.fix("If the value is wrong, go back", *back)] if version else []
+    resume = findings.fix("When the cause is fixed, resume it", "rollout", "resume", rollout.id)
+    if not can_go_back(rollout) or rollouts.is_before_revoked(view, rollout):
+        return [resume]
+    undo = findings.fix("If the change is wrong, undo it", "rollout", "rollback", rollout.id)
+    secret = view.secrets.get(rollout.secret_id or "")
+    if secret is not None and is_exposed(secret.record, rollout.before_version):
+        undo["when"] = (
+            f"Only as a last resort, go back to version {rollout.before_version}, whose "
+            "value an evicted node or a former manager had"
+        )
+    elif undo_advice.would_hide_failure(view, rollout):
+        undo["when"] = "Only if the new health check or notification is itself wrong, remove it"
+    elif undo_advice.list_failed_services(rollout):
+        return [undo, resume]
+    return [resume, undo]
+
+
+def nodes_down(view: View, principal: Principal, now: datetime) -> Iterator[Finding]:
+    """Yield one finding for the nodes that are down, and one for those that are not admitted."""
+    nodes = (stored.record for stored in view.nodes.values() if stored.record.revoked_at is None)
+    # A node that waits because it is ahead of the store has its own finding, in `backup.lost`.
+    down = [node for node in nodes if _is_absent(view, node) and not get_open_report(view, node)]
+    needs_token = any(node.waits and has_former_certificate(view, node) for node in down)
+    for waits, what, step in (
+        (False, "nodes down", _advise_on_expired(view, down, now) or _FIND_MANAGER),
+        (
+            True,
+            "nodes that wait for admission after a restore or recovery",
+            _TRUST if needs_token else _ADMIT,
+        ),
+    ):
+        names = sorted(node.name for node in down if node.waits is waits)
+        code = Code.NODE_AWAITS_ADMISSION if waits else Code.NODE_DOWN
+        if names and (sees_all(principal) or principal.role is Role.LOCAL_ROOT):
+            finding = findings.unhealthy(
+                code,
+                f"{what}: {len(names)} ({join_first(names, MAX_NAMED)})",
+                *(findings.about("node", name) for name in names[:MAX_NAMED]),
+                step=step,
+            )
+            yield finding if waits else {**finding, "fixes": _CHECK_AGENT}
+        elif names:
+            yield findings.unhealthy(code, f"{what}: {len(names)}", step=findings.ASK_AN_ADMIN)
+
+
+def _advise_on_expired(view: View, down: list[NodeRecord], now: datetime) -> str:
+    """Return the step for the nodes that cannot return by themselves any more, or ""."""
+    expired = {
+        node.name: node.not_after
+        for node in down
+        if not (node.waits or is_within_grace(view.cluster[CLUSTER_ID].record, node.not_after, now))
+    }
+    if not expired:
+        return ""
+    named = [f"{name} at {iso_time(expired[name])}" for name in sorted(expired)]
+    return (
+        f"these cannot return by themselves, because their certificates expired: "
+        f"{join_first(named, MAX_NAMED)} (this manager's time is {iso_time(now.timestamp())}); "
+        f"for each, {trust_advice(min(expired))}"
+    )
+
+
+def _is_absent(view: View, node: NodeRecord) -> bool:
+    """Return whether a node is down, or waits for admission and is not ready."""
+    status = view.node_statuses.get(node.id)
+    states = {NodeState.DOWN, NodeState.UNKNOWN} if node.waits else {NodeState.DOWN}
+    return status is not None and status.record.state in states
+
+
+def _list_task_findings(
+    view: View,
+    principal: Principal,
+    code: Code,
+    problem_of: Callable[[TaskStatusRecord], str],
+    named_as: str,
+    counted_as: str,
+) -> Iterator[Finding]:
+    """Yield a finding for each service that has tasks with a problem, then the count of the rest.
+
+    `problem_of` returns a task's problem, or "". `named_as`: the words after a service's name, such
+    as "fails". `counted_as`: the words before the count.
+    """
+    total = 0
+    visible: dict[str, dict[str, str]] = {}  # service -> node -> problem
+    services: dict[str, ServiceRecord] = {}
+    for status in view.task_statuses.values():
+        problem = problem_of(status.record)
+        task = view.tasks.get(status.record.id) if problem else None
+        if task is None:
+            continue
+        total += 1
+        service = view.services.get(task.record.service_id)
+        if service is not None and in_reach(principal, service.record.spec.labels):
+            node = view.nodes.get(task.record.node_id)
+            node_name = task.record.node_id if node is None else node.record.name
+            visible.setdefault(service.record.name, {})[node_name] = problem
+            services[service.record.name] = service.record
+    named = sorted(visible)[:MAX_NAMED]
+    for name in named:
+        nodes = sorted(visible[name])
+        # A node wrote this text, and the web page offers whatever is in backquotes as a command.
+        problem = visible[name][nodes[0]].replace("`", "'")
+        where = f"node {nodes[0]}"
+        if len(nodes) > 1:
+            where = f"nodes {join_first(nodes, MAX_NODES)}; on {nodes[0]}"
+        finding = findings.unhealthy(
+            code,
+            f"service {name} {named_as} on {where}: {problem}",
+            findings.about("service", name),
+            *(findings.about("node", node) for node in nodes[:MAX_NODES] if sees_all(principal)),
+            see=f"service ps {name}",
+        )
+        yield _with_undo(view, finding, principal, services[name])
+    counts = total, sum(map(len, visible.values())), sum(len(visible[name]) for name in named)
+    yield from _count_rest(code, counted_as, counts, "service")
+
+
+def _with_undo(
+    view: View, finding: Finding, principal: Principal, service: ServiceRecord
+) -> Finding:
+    """Return a service's finding with the rollback of the change that may have caused it."""
+    if finding["code"] == Code.NOTIFICATION_FAILED and service.spec.on_change is None:
+        return finding  # it is a volume's notification, which no setting of the service affects
+    suspect = undo_advice.find_suspect(view, service)
+    if suspect is None or (undo := undo_advice.propose_undo(view, suspect)) is None:
+        return finding
+    # A finished change has put its files in place. A later error, such as an expired certificate,
+    # has another cause.
+    statuses = view.task_statuses.intact(
+        frozenset(task_id(ServiceId(service.id), target.node_id) for target in suspect.targets)
+    )
+    if suspect.state is RolloutState.FINISHED and any(status.record.error for status in statuses):
+        return finding
+    # An older value neither repairs a notification nor enlarges a tmpfs.
+    may_be_value = finding["code"] in {Code.SERVICE_FAILING, Code.PROGRAM_OUTDATED}
+    if suspect.secret_id is not None and not may_be_value:
+        return finding
+    return _with_fixes(finding, principal, rollout_resource(view, suspect).labels, [undo])
+
+
+def _describe_exposure(view: View, principal: Principal, secret: SecretRecord) -> Finding:
+    """Return the finding of an exposed secret. It has a fix only if the primary is exposed."""
+    is_primary_exposed = any(
+        version.state is VersionState.PRIMARY and version.exposed_at is not None
+        for version in secret.versions
+    )
+    separator = " " if is_primary_exposed else ": "
+    entries = exposed_parts.find_entries(view, secret) if is_primary_exposed else []
+    finding = findings.unhealthy(
+        Code.SECRET_EXPOSED,
+        f"secret {secret.name}{separator}{must_rotate(secret)}",
+        findings.about("secret", secret.name),
+        step=exposed_parts.PART_ADVICE if entries else "",
+        see=f"secret versions {secret.name}",
+    )
+    if entries:
+        fixes = exposed_parts.list_part_fixes(principal, secret, entries)
+        return _with_fixes(finding, principal, secret.labels, fixes)
+    # A generated value for a secret without a schedule would be one that no third party knows.
+    when, source = "Replace the credential where it is checked, then store the new value", "FILE"
+    if secret.schedule is not None:
+        when, source = "Rotate it as its schedule would", "--generate"
+    fixes = (
+        [findings.fix(when, "secret", "rotate", secret.name, source)] if is_primary_exposed else []
+    )
+    return _with_fixes(finding, principal, secret.labels, fixes)
+
+
+def _with_fixes(
+    finding: Finding, principal: Principal, labels: Mapping[str, str], fixes: list[Fix]
+) -> Finding:
+    """Return the finding with its fixes, if the caller may change an object with these labels."""
+    may_fix = fixes and in_reach(principal, labels, Level.CONTROL)
+    return {**finding, "fixes": fixes} if may_fix else finding
+
+
+def _count_rest(
+    code: Code, what: str, counts: tuple[int, int, int], kind: str
+) -> Iterator[Finding]:
+    """Yield a finding with the number of objects that were not named, if there are any.
+
+    `counts`: of all objects, of those that the caller may see, and of those that were named.
+    """
+    total, visible, named = counts
+    if total > named:
+        counted = f"{what}: {total - named}{' more' if named else ''}"
+        if visible > named:
+            yield findings.unhealthy(code, counted, findings.about(kind), see=f"{kind} ls")
+        else:
+            yield findings.unhealthy(code, counted, step=findings.ASK_AN_ADMIN)

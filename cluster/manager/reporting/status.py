@@ -1,0 +1,506 @@
+"""The content of `strongroom status`: managers, engine, nodes, and findings with their reason.
+
+Read-only.
+"""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final, TypeVar
+
+from strongroom.cluster.backup import due, lost, old_passwords
+from strongroom.cluster.config import Config
+from strongroom.cluster.control import policy
+from strongroom.cluster.control.callers import LOCAL_ROOT
+from strongroom.cluster.control.issuing import authority_ends
+from strongroom.cluster.control.operations import upgrade
+from strongroom.cluster.control.operations.keys import managers_without_new_key, rotation_of
+from strongroom.cluster.control.requests import Requests
+from strongroom.cluster.control.rules.findings import about, fix, unhealthy, weak
+from strongroom.cluster.control.rules.identity.authorities import CONTROL, WORKLOAD, find_rotation
+from strongroom.cluster.control.rules.placement import returned_nodes
+from strongroom.cluster.control.rules.placement.placement import short_of_tasks, shortages
+from strongroom.cluster.control.rules.rights.reserved_labels import advise_on_shared_nodes
+from strongroom.cluster.control.rules.rotations import lockouts, reports
+from strongroom.cluster.control.rules.rotations.retention import expiring as expiring_of
+from strongroom.cluster.control.rules.rotations.retention import expiring_shown, findings
+from strongroom.cluster.control.rules.services import blocked_containers, user_ids
+from strongroom.cluster.dispatcher import unacknowledged
+from strongroom.cluster.dispatcher.presence import Presence
+from strongroom.cluster.engine.etcd_version import Minor
+from strongroom.cluster.engine.interface import EngineStatus
+from strongroom.cluster.host.system import iso_time
+from strongroom.cluster.manager.keys.unlocking import KeySource, key_source, protection
+from strongroom.cluster.manager.reporting import object_findings, rights_findings, signing_findings
+from strongroom.cluster.manager.reporting.damage import damage_findings
+from strongroom.cluster.manager.reporting.etcd_findings import version_findings
+from strongroom.cluster.manager.storage.engine_start import StartedEngine, answering
+from strongroom.cluster.pki.ca import INTERMEDIATE_RENEWAL
+from strongroom.cluster.protocol.api.managers import Manager
+from strongroom.cluster.protocol.api.status import ClusterSummary, ExpiringVersion, Finding, Status
+from strongroom.cluster.protocol.errors import OLDER_STORE_ADVICE, ClusterError, IntegrityError
+from strongroom.cluster.protocol.fallback_addresses import MOVED_MAJORITY_ADVICE
+from strongroom.cluster.protocol.finding_codes import Code
+from strongroom.cluster.protocol.root_key_advice import advise_on_root_key
+from strongroom.cluster.seal.keyring import FORMAT_2, NEWEST_FORMAT
+from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
+from strongroom.cluster.store.records.members import NodeState
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.view import View
+
+T = TypeVar("T")
+FindingSource = Callable[[View, policy.Principal], Iterable[Finding]]
+"""A generator function."""
+
+QUOTA_WARNING: Final = 0.75
+UNLOCKING_PAGE: Final = "docs/how-to/managers.md#unlock-without-a-person"
+SECOND_LIFE_PAGE: Final = "docs/how-to/disasters.md#the-lost-cluster-comes-back"
+TWO: Final = 2
+"""Two managers have no quorum if either fails."""
+_CLUSTER: Final = about("cluster")
+_CHECK_MANAGERS: Final = fix("As root, check each manager's machine", "status", "--admin-socket")
+_CHECK_MACHINE: Final = fix(
+    "As root on its machine, find the cause, such as a full disk", "status", "--admin-socket"
+)
+
+
+@dataclass(slots=True)
+class ClusterStatus:
+    """The status as one manager sees it, from its view and its engine."""
+
+    config: Config
+    store: SealedStore
+    started: StartedEngine
+    requests: Requests
+    presence: Presence
+    why_unwritable: Callable[[], str] = str
+    """Returns why no record can be written, "" while one can."""
+    why_slow: Callable[[], str] = str
+    """Returns why writes are slow, "" while they are not."""
+    feature_findings: Sequence[FindingSource] = ()
+    lacks_key_file: Callable[[], bool] = bool
+    clock_findings: Callable[[], Iterable[Finding]] = tuple
+    _has_reached_itself: bool = False
+
+    def check(self, principal: policy.Principal) -> None:
+        """Raise PermissionDenied unless the caller may read the status."""
+        self.requests.check(principal, policy.Action.STATUS_READ, policy.Resource("cluster"))
+
+    async def read(self, principal: policy.Principal) -> Status:
+        """Return the whole status, for an operator."""
+        self.check(principal)
+        if self._withholds_records(principal):
+            return {**await self.summary(principal), "expiring": [], "advice": []}  # type: ignore[typeddict-item]  # `exposed` is optional
+        expiring = _unless_damaged(lambda: self._expiring(principal)) or []
+        summary = await self.summary(principal, list(findings(self.store.view, expiring)))
+        advice = _unless_damaged(lambda: advise_on_shared_nodes(self.store.view, principal)) or []
+        status: Status = {**summary, "expiring": expiring, "advice": advice}  # type: ignore[typeddict-item]  # `exposed` is optional
+        with suppress(IntegrityError):
+            if exposed := object_findings.group_exposed_secrets(self.store.view, principal):
+                status["exposed"] = exposed
+        return status
+
+    async def summary(
+        self, principal: policy.Principal = LOCAL_ROOT, more: Iterable[Finding] = ()
+    ) -> ClusterSummary:
+        """Return the status without a check of permissions: the caller has made it, or is local
+        root.
+
+        `more`: further findings. A field that depends on a damaged record is None.
+        """
+        engine = await self.started.engine.status()
+        holders = await self._holders()
+        alive = upgrade.live_managers(holders)
+        etcd_version = await self.started.load_cluster_version()
+        more = [*await self._find_outdated_address(), *more]
+        view = self.store.view
+        cluster = _unless_damaged(lambda: self.store.cluster)
+        return {
+            "cluster_id": None if cluster is None else cluster.cluster_id,
+            "trust_domain": None if cluster is None else cluster.trust_domain,
+            "incarnation": None if cluster is None else str(cluster.incarnation),
+            "previous_incarnation": None if cluster is None else cluster.previous_incarnation,
+            "manager": self.config.name,
+            "lock": "unlocked",
+            "leader": engine.leader,
+            "managers": [self._manager(record, engine, alive) for record in self._records()],
+            "engine": {
+                "kind": engine.kind,
+                "version": engine.version,
+                "size_bytes": engine.size_bytes,
+                "quota_bytes": engine.quota_bytes,
+                "alarms": list(engine.alarms),
+            },
+            "key_epoch": self.store.key_epoch,
+            "format": self.store.view.format,
+            "nodes": _unless_damaged(self._nodes),
+            "secrets": _unless_damaged(lambda: len(view.secrets)),
+            "services": _unless_damaged(lambda: len(view.services)),
+            "sessions_here": self.presence.connected(),
+            "findings": [*self._findings(principal, engine, holders, etcd_version), *more],
+        }
+
+    async def _find_outdated_address(self) -> list[Finding]:
+        """Report a manager on etcd that has not reached its advertised address since its start."""
+        if self.started.member is None or self._has_reached_itself:
+            return []
+        address = self.started.member.settings.peer_advertise
+        if await answering([address]):
+            self._has_reached_itself = True
+            return []
+        problem = f"manager {self.config.name} does not reach itself at {address}"
+        step = "if it has a new address, run `sudo strongroom setup --advertise NEW` on it"
+        return [unhealthy(Code.MANAGER_MOVED, problem, _CLUSTER, step=step)]
+
+    def _withholds_records(self, principal: policy.Principal) -> bool:
+        """Return whether the caller gets only this manager's own state: they may be removed."""
+        return self.store.majority.is_lost and principal.role is not policy.Role.LOCAL_ROOT
+
+    def _expiring(self, principal: policy.Principal) -> list[ExpiringVersion]:
+        # Only the secrets that the caller may see are read, so that one team with many secrets does
+        # not slow the status for all others; for who sees all, those that may expire.
+        view = self.store.view
+        stored = (
+            view.secrets_with_deadlines()
+            if policy.sees_all(principal)
+            else view.secrets.by_name(scopes=policy.scopes_of(principal))
+        )
+        visible = (one.record for one in stored if policy.in_reach(principal, one.record.labels))
+        return expiring_shown(expiring_of(visible, self.requests.clock.now_s()))
+
+    async def managers(self, principal: policy.Principal) -> list[Manager]:
+        """Return every manager."""
+        self.requests.check(principal, policy.Action.MANAGER_LIST, policy.Resource("manager"))
+        self.store.view.managers.check()
+        engine = await self.started.engine.status()
+        alive = upgrade.live_managers(await self._holders())
+        return [self._manager(record, engine, alive) for record in self._records()]
+
+    def _records(self) -> list[ManagerRecord]:
+        records = [stored.record for stored in self.store.view.managers.intact()]
+        return sorted(
+            (r for r in records if r.state is not ManagerState.REMOVED),
+            key=lambda record: record.name,
+        )
+
+    async def _holders(self) -> Mapping[str, str]:
+        try:
+            self.store.majority.check()
+            holders = await self.started.engine.holders()
+        except ClusterError:
+            own = self.presence.manager_id
+            return {f"{upgrade.ALIVE_PREFIX}{own}": upgrade.liveness_value(own)}
+        active = {record.id for record in self._records() if record.state is ManagerState.ACTIVE}
+        if not upgrade.live_managers(holders) <= active:
+            with suppress(ClusterError):  # a manager has just joined, and the view may be behind
+                await self.store.barrier()
+        return holders
+
+    def _manager(
+        self, record: ManagerRecord, engine: EngineStatus, alive: frozenset[str]
+    ) -> Manager:
+        if record.state is ManagerState.PENDING:
+            state = "joining"
+        elif record.state is ManagerState.REMOVING:
+            state = "removing"
+        else:
+            state = "ready" if record.id in alive else "down or locked"
+        return {
+            "id": record.id,
+            "name": record.name,
+            "state": state,
+            "leader": engine.leader == record.name or engine.kind == "sqlite",
+            "api_address": record.api_address,
+            "join_address": record.join_address,
+            "joined_at": iso_time(record.joined_at),
+            "unlocking": protection(self._key_source(record)),
+            "backup": None
+            if record.backup is None
+            else {"good_at": iso_time(record.backup.good_at or None), "error": record.backup.error},
+        }
+
+    def _key_source(self, record: ManagerRecord) -> str:
+        """Return what gives a manager its unlock key; others' is unknown before
+        `strongroom upgrade finish`."""
+        if record.id == self.presence.manager_id:
+            return key_source(self.config, lacks_file=self.lacks_key_file()).value
+        if self.store.view.format < FORMAT_2:
+            return ""
+        return record.unlocked_by or KeySource.OPERATOR.value
+
+    def _nodes(self) -> dict[str, int]:
+        counts = dict.fromkeys((state.value for state in NodeState), 0)
+        for stored in self.store.view.nodes.values():
+            if stored.record.revoked_at is None:
+                status = self.store.view.node_statuses.get(stored.record.id)
+                counts[(status.record.state if status else NodeState.UNKNOWN).value] += 1
+        return dict(counts)
+
+    def _findings(
+        self,
+        principal: policy.Principal,
+        engine: EngineStatus,
+        holders: Mapping[str, str],
+        etcd_version: Minor | None,
+    ) -> Iterable[Finding]:
+        """Yield the findings: what is unhealthy or weak, and why."""
+        view = self.store.view
+        if reason := self.why_unwritable():
+            problem = f"nothing can be changed or issued: {reason}"
+            yield unhealthy(Code.STORE_UNWRITABLE, problem, _CLUSTER) | {"fixes": [_CHECK_MANAGERS]}
+        if reason := self.why_slow():
+            yield weak(Code.WRITES_SLOW, reason, _CLUSTER)
+        if self._withholds_records(principal):
+            yield unhealthy(
+                Code.NO_MAJORITY,
+                f"manager {self.config.name} reaches no majority, so it shows only its own state",
+                _CLUSTER,
+                step="if the other managers run, check the network between them; "
+                f"{MOVED_MAJORITY_ADVICE}",
+            )
+            with suppress(IntegrityError):
+                yield from self._managers_found(upgrade.live_managers(holders), engine.kind)
+            yield from self._engine_found(engine, etcd_version)
+            return
+        engines = self.presence.engine_states()
+        # Each source is a generator, so it reads the view only in the loop below.
+        sources: tuple[Iterable[Finding], ...] = (
+            damage_findings(view, principal, holders, self.presence.manager_id),
+            self._managers_found(upgrade.live_managers(holders), engine.kind),
+            self.clock_findings(),
+            self._backups(),
+            due.findings(self.store),
+            self._engine_found(engine, etcd_version),
+            self._unlocked_from_disk(),
+            rights_findings.managers_that_would_stay_locked(view, principal),
+            rights_findings.lost_policies(principal, self.presence.lost),
+            rights_findings.rights_that_wait(view, principal),
+            rights_findings.leftovers(view, principal, self.requests.clock.now_s()),
+            *(find(view, principal) for find in self.feature_findings),
+            self._continued_elsewhere(),
+            lost.revert_findings(view, principal),
+            object_findings.exposed_secrets(view, principal),
+            object_findings.revoked_pins(view, principal),
+            object_findings.failed_rotations(view, principal),
+            reports.findings(view, principal, self.requests.clock.now_s()),
+            self._root_ending(),
+            self._replacing_authority(),
+            self._replacing_root_key(upgrade.live_managers(holders)),
+            object_findings.nodes_down(view, principal, self.requests.clock.now()),
+            unacknowledged.findings(view, self.presence.acks),
+            object_findings.failing_services(view, principal),
+            blocked_containers.findings(view, principal, engines),
+            blocked_containers.without_files_findings(view, principal, engines),
+            returned_nodes.findings(view, principal),
+            blocked_containers.manual_start_findings(view, principal, engines),
+            object_findings.services_not_notified(view, principal),
+            object_findings.restarts_at_renewal(view, principal),
+            lockouts.findings(view, principal),
+            object_findings.services_without_room(view, principal),
+            self._nodes_found(),
+            object_findings.paused_rollouts(view, principal),
+            self._upgrading(holders),
+            self._short(principal),
+            user_ids.findings(view, principal),
+            lost.findings(view, principal, self.presence.lost),
+            lost.pause_findings(view),
+            old_passwords.findings(view, principal, self.presence.lost),
+            signing_findings.signers_who_left(view, principal),
+            signing_findings.policies_to_review(view, principal),
+        )
+        for source in sources:
+            # A damaged record is a finding of its own, and must not hide the other sources.
+            with suppress(IntegrityError):
+                yield from source
+
+    def _engine_found(self, engine: EngineStatus, etcd_version: Minor | None) -> Iterable[Finding]:
+        for alarm in engine.alarms:
+            yield unhealthy(
+                Code.ENGINE_ALARM,
+                f"the engine raised {alarm}",
+                _CLUSTER,
+                step="run `strongroom store recover-space` on a manager, and see "
+                "docs/how-to/managers.md#the-engine-is-full",
+            )
+        if engine.kind == "etcd":
+            yield from version_findings(self.config.name, engine.version, etcd_version)
+        if engine.quota_bytes and engine.size_bytes > QUOTA_WARNING * engine.quota_bytes:
+            yield weak(
+                Code.ENGINE_NEARLY_FULL,
+                "the engine's data take more than three quarters of its quota",
+                _CLUSTER,
+                step="run `strongroom store recover-space` as root on one manager after the other",
+            )
+
+    def _managers_found(self, alive: frozenset[str], engine_kind: str) -> Iterable[Finding]:
+        self.store.view.managers.check()  # the advice depends on their number
+        active = [r for r in self._records() if r.state is ManagerState.ACTIVE]
+        for record in active:
+            own = self.config.api_address
+            if record.id == self.presence.manager_id and record.api_address != own:
+                yield unhealthy(
+                    Code.MANAGER_MOVED,
+                    f"manager {record.name} is at {own}, but the others look for it at "
+                    f"{record.api_address}",
+                    _CLUSTER,
+                    step="its log says why this is not recorded yet",
+                )
+            if record.id not in alive:
+                yield unhealthy(
+                    Code.MANAGER_DOWN,
+                    f"manager {record.name} is down or locked",
+                    _CLUSTER,
+                    step="start it, then run `strongroom unlock` on it; if it runs and is "
+                    "unlocked, check its network",
+                ) | {"fixes": [_CHECK_MACHINE]}
+        for record in self._records():
+            if record.state is ManagerState.REMOVING:
+                yield weak(
+                    Code.MANAGER_BEING_REMOVED,
+                    f"manager {record.name} is being removed, and its engine member still votes",
+                    _CLUSTER,
+                    step="the removal finishes as soon as the other managers are connected",
+                )
+        if len(active) == TWO:
+            yield weak(
+                Code.TOO_FEW_MANAGERS,
+                "two managers tolerate no failure",
+                _CLUSTER,
+                step="add a third with `strongroom token create --role manager`, or remove one",
+            )
+        elif len(active) == 1:
+            first = "`strongroom token create --role manager`"
+            if engine_kind == "sqlite":
+                first = "`strongroom store migrate --to etcd` on its machine"
+            yield weak(
+                Code.TOO_FEW_MANAGERS,
+                "one manager tolerates no failure, and a cluster for production has three or five",
+                _CLUSTER,
+                step=f"start with {first}",
+            )
+
+    def _backups(self) -> Iterable[Finding]:
+        for record in self._records():
+            if record.state is not ManagerState.ACTIVE or record.backup is None:
+                continue
+            backup = record.backup
+            last = f"the last good one is of {iso_time(backup.good_at)}"
+            last = last if backup.good_at else "there is no good one yet"
+            if backup.error:
+                problem = f"manager {record.name} created no backup: {backup.error}; {last}"
+                step = f"fix that cause, and the manager tries again; until then, {due.CREATE_ONE}"
+                yield unhealthy(Code.BACKUP_FAILED, problem, _CLUSTER, step=step)
+            elif backup.is_overdue(self.requests.clock.now_s()):
+                problem = f"the scheduled backups of manager {record.name} are overdue; {last}"
+                step = f"check that it runs and is unlocked; until then, {due.CREATE_ONE}"
+                yield unhealthy(Code.BACKUP_OVERDUE, problem, _CLUSTER, step=step)
+
+    def _unlocked_from_disk(self) -> Iterable[Finding]:
+        for record in self._records():
+            source = self._key_source(record)
+            if source == KeySource.FILE:
+                yield weak(
+                    Code.UNLOCK_KEY_ON_DISK,
+                    f"{record.name} unlocks by itself with a provider file",
+                    _CLUSTER,
+                    step=f"whoever reads that file opens its seal file: see {UNLOCKING_PAGE}",
+                )
+            elif source == KeySource.HOST_KEY:
+                yield weak(
+                    Code.UNLOCK_KEY_ON_DISK,
+                    f"{record.name} unlocks by itself, and its disk holds all that this takes",
+                    _CLUSTER,
+                    step=f"a TPM or a command keeps the key elsewhere: see {UNLOCKING_PAGE}",
+                )
+
+    def _continued_elsewhere(self) -> Iterable[Finding]:
+        # Nodes say this, and any of them may lie: it is shown, and nothing else depends on it.
+        for incarnation, nodes in self.presence.later_incarnations():
+            yield unhealthy(
+                Code.LATER_INCARNATION,
+                f"{', '.join(nodes)} obeyed a later incarnation of this cluster, {incarnation}",
+                _CLUSTER,
+                step=f"if it was restored elsewhere, switch this one off: see {SECOND_LIFE_PAGE}; "
+                f"{OLDER_STORE_ADVICE}",
+            )
+
+    def _upgrading(self, holders: Mapping[str, str]) -> Iterable[Finding]:
+        if self.store.view.format == NEWEST_FORMAT:
+            return
+        outdated = upgrade.outdated_managers(self.store.view, holders)
+        then = "run `strongroom upgrade finish`"
+        if outdated:
+            then = f"{', '.join(outdated)} do not run this release yet; afterwards {then}"
+        problem = f"an upgrade is not finished, so its new features are off: {then}"
+        yield weak(Code.UPGRADE_UNFINISHED, problem, _CLUSTER)
+
+    def _root_ending(self) -> Iterable[Finding]:
+        # The other authorities are renewed at this time, but only an admin replaces the root.
+        for role, end in authority_ends(self.store.view):
+            if role == "root" and end - self.requests.clock.now() <= INTERMEDIATE_RENEWAL:
+                yield weak(
+                    Code.ROOT_AUTHORITY_ENDING,
+                    f"the root authority expires on {end:%Y-%m-%d}, and all certificates with it",
+                    _CLUSTER,
+                    step="replace it before then with `strongroom ca rotate root`",
+                )
+
+    def _replacing_authority(self) -> Iterable[Finding]:
+        for role in (CONTROL, WORKLOAD):
+            if find_rotation(self.store.view, role) is not None:
+                yield weak(
+                    Code.AUTHORITY_BEING_REPLACED,
+                    f"the {role} authority is being replaced, and the old one may still be trusted",
+                    _CLUSTER,
+                    see="ca ls",
+                )
+
+    def _replacing_root_key(self, alive: frozenset[str]) -> Iterable[Finding]:
+        if rotation_of(self.store.view) is not None:
+            waiting = managers_without_new_key(self.store.view)
+            then = "`strongroom key rotate --root` shows how far it is"
+            if waiting:
+                running = {record.name for record in self._records() if record.id in alive}
+                then = f"it waits for {advise_on_root_key(waiting, running)}"
+            problem = "the root key is being replaced"
+            yield weak(Code.ROOT_KEY_BEING_REPLACED, problem, _CLUSTER, step=then)
+
+    def _short(self, principal: policy.Principal) -> Iterable[Finding]:
+        view = self.store.view
+        if principal.role is not policy.Role.LOCAL_ROOT:
+            stored = view.services.by_name(scopes=policy.scopes_of(principal))
+            visible = (
+                one.record for one in stored if policy.in_reach(principal, one.record.spec.labels)
+            )
+            yield from shortages(view, visible)
+        elif short := sum(short_of_tasks(view, one.record) for one in view.services.values()):
+            problem = f"services that lack tasks: {short}"
+            yield unhealthy(Code.SERVICE_LACKS_TASKS, problem, about("service"), see="service ls")
+
+    def _nodes_found(self) -> Iterable[Finding]:
+        for stored in self.store.view.node_statuses.values():
+            node = self.store.view.nodes.get(stored.record.id)
+            if node is None or node.record.revoked_at is not None:
+                continue
+            if stored.record.rival:
+                yield unhealthy(
+                    Code.NODE_CLONED,
+                    f"two agents run as node {node.record.name}, as after cloning a machine, so "
+                    "deliveries to it stay unconfirmed",
+                    about("node", node.record.name),
+                    see="node ls",
+                )
+            if stored.record.strength == "weak":
+                yield weak(
+                    Code.NODE_MOUNTS_WEAK,
+                    f"the tmpfs mounts of node {node.record.name} are weakly protected",
+                    about("node", node.record.name),
+                    step="run `strongroom-agent doctor` there",
+                )
+
+
+def _unless_damaged(read: Callable[[], T]) -> T | None:
+    """Return what `read` returns, or None if it needs a damaged record."""
+    with suppress(IntegrityError):
+        return read()
+    return None

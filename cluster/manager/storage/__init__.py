@@ -1,0 +1,1 @@
+"""A manager's storage engine: creating, starting, pausing, compacting and copying it."""

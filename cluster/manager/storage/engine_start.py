@@ -1,0 +1,474 @@
+"""Starts the manager's storage engine, SQLite or etcd, and checks that the manager may serve from
+it.
+
+etcd cannot read an encrypted key. Its certificate and key are therefore issued at every start into
+a memfd that only etcd inherits, and never written to a disk. They are signed by the engine CA,
+which issues no certificates to agents or services.
+
+The checks: is there a quorum, and was the cluster recovered without it? After a recovery from a
+lost quorum, the survivor's engine has the same address but another cluster id. A manager of the old
+cluster that returns with its disk sees that id and does not serve. Otherwise two clusters would
+continue from the same data and issue the same secrets under different rules. Only members with a
+certificate of the engine CA are trusted. Other members may fail to answer, but this manager's own
+must. Source: ADR 0015.
+"""
+
+import asyncio
+import os
+import ssl
+from collections.abc import Awaitable, Callable, Collection
+from dataclasses import dataclass, replace
+from functools import cache
+from pathlib import Path
+from typing import Final, Literal
+
+import structlog
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from strongroom.cluster.config import Config
+from strongroom.cluster.engine import etcd_member
+from strongroom.cluster.engine.etcd_data import load_stored_cluster
+from strongroom.cluster.engine.etcd_peer import PeerView, fetch_view
+from strongroom.cluster.engine.etcd_relay import PeerRelay, member_host
+from strongroom.cluster.engine.etcd_version import Minor
+from strongroom.cluster.engine.interface import Engine, ReplicatedEngine
+from strongroom.cluster.engine.sqlite import SqliteEngine
+from strongroom.cluster.engine.sqlite_file import tombstone_of
+from strongroom.cluster.host.system import Clock, Entropy
+from strongroom.cluster.host.system_calls import create_memory_file
+from strongroom.cluster.manager.storage.space_estimates import is_nearly_full
+from strongroom.cluster.pki.ca import Authority, issue_engine_certificate
+from strongroom.cluster.pki.tls import server_context
+from strongroom.cluster.protocol import errors
+from strongroom.cluster.protocol.addresses import Address
+from strongroom.cluster.protocol.api.status import EngineSpace
+from strongroom.cluster.seal.keyring import Keyring, unwrap_with_either
+from strongroom.cluster.seal.unlock import SealFileContents
+from strongroom.cluster.store.key_epochs import load_wrapped_keyring
+
+EngineKind = Literal["sqlite", "etcd"]
+SQLITE_FILE: Final = "store.db"
+MEMBER_DIR: Final = "member"
+PROBE_S: Final = 1.0
+ANSWER_S: Final = 30.0
+ANSWER_POLL_S: Final = 0.1
+log = structlog.get_logger(__name__)
+
+UNREADABLE_KEYRING: Final = (
+    "the store does not open with the root key of this manager's seal file; if that file is a copy "
+    "from before a rotation of the root key, remove this manager and join it again; otherwise "
+    "stored data of kind keyring failed its integrity check: see docs/how-to/audit.md#integrity"
+)
+KEYRING_POLL_S: Final = 0.2
+OWN_VIEW_S: Final = 30.0
+"""Time limit for this manager's own member, which answers at once unless the machine is
+overloaded."""
+POLL_S: Final = 0.2
+UNKNOWN: Final = frozenset({"", "0"})
+"""The cluster ids of a member that does not answer, or does not know its cluster yet."""
+
+
+@dataclass(frozen=True, slots=True)
+class StartedEngine:
+    """A running engine, and its etcd process if it has one."""
+
+    engine: Engine
+    etcd: ReplicatedEngine | None = None
+    member: etcd_member.EtcdMember | None = None
+    fds: tuple[int, ...] = ()
+    relay: PeerRelay | None = None
+
+    async def recover_space(self) -> EngineSpace:
+        """Free space after the quota was reached, and return the engine's size afterwards."""
+        await self.engine.recover_space()
+        status = await self.engine.status()
+        return {
+            "size_bytes": status.size_bytes,
+            "quota_bytes": status.quota_bytes,
+            "alarms": list(status.alarms),
+        }
+
+    def require_starting(self) -> None:
+        """Raise Unavailable if etcd ends at every start."""
+        if self.member is not None and self.member.keeps_failing:
+            raise errors.Unavailable(
+                f"etcd ends at every start; correct what {self.member.settings.log_path} names, "
+                "then run the command again"
+            )
+
+    async def reachable(self) -> tuple[int, int]:
+        """Return the number of voters whose peer listener answers, and the number of voters."""
+        voters = await self.voters()
+        return len(await answering(voters)), len(voters)
+
+    async def voters(self) -> tuple[str, ...]:
+        """Return host:port of every voter. Raises Unavailable.
+
+        Reads them from this member's peer listener, which also answers without a quorum.
+        """
+        if self.member is None:
+            return ()
+        return (await self.view_of(self.member.settings.own_peer_address)).voters
+
+    async def view_of(self, peer_address: str) -> PeerView:
+        """Return the cluster as the member at host:port sees it. Raises Unavailable."""
+        if self.member is None:
+            raise errors.Unavailable("SQLite has no members")
+        settings = self.member.settings
+        authority = await asyncio.to_thread(settings.peer_ca_pem.read_bytes)
+        return await asyncio.to_thread(fetch_view, peer_address, settings.peer_pem, authority)
+
+    async def load_cluster_version(self) -> Minor | None:
+        """Return the minor version of etcd that the data are of; None on SQLite or if unknown."""
+        if self.member is None:
+            return None
+        return (await asyncio.to_thread(load_stored_cluster, self.member.settings.data_dir)).version
+
+    async def stop(self) -> None:
+        """Close the engine and stop its etcd process."""
+        await self.engine.close()
+        if self.member is not None:
+            await self.member.stop()
+        if self.relay is not None:
+            await self.relay.stop()
+        for fd in self.fds:
+            os.close(fd)
+
+
+async def answering(peer_addresses: Collection[str]) -> frozenset[str]:
+    """Return the peer addresses (host:port) that accept a TCP connection."""
+    answers = await asyncio.gather(*(_answers(address) for address in peer_addresses))
+    return frozenset(one for one, up in zip(peer_addresses, answers, strict=True) if up)
+
+
+async def _answers(peer_address: str) -> bool:
+    address = Address.parse(peer_address, 0)
+    try:
+        async with asyncio.timeout(PROBE_S):
+            _, writer = await asyncio.open_connection(address.host, address.port)
+    except (OSError, TimeoutError):
+        return False
+    writer.close()
+    return True
+
+
+def has_engine_data(config: Config) -> bool:
+    """Return whether the engine's directory contains anything."""
+    return config.engine_dir.exists() and any(config.engine_dir.iterdir())
+
+
+def has_engine_log(config: Config) -> bool:
+    """Return whether an engine has written data here.
+
+    An etcd member that was killed before it wrote its log does not belong to a cluster yet. If it
+    were started, it would create a new one.
+    """
+    return engine_kind(config) == "sqlite" or has_member_log(config)
+
+
+def has_member_log(config: Config) -> bool:
+    """Return whether an etcd member has written its log here."""
+    log_dir = config.engine_dir / MEMBER_DIR / "member" / "wal"
+    return any(log_dir.glob("*.wal"))
+
+
+def engine_kind(config: Config) -> EngineKind:
+    """Return the kind of engine that this manager runs on.
+
+    A complete migration leaves the SQLite file with a tombstone; the engine is then etcd.
+    """
+    path = config.engine_dir / SQLITE_FILE
+    return "sqlite" if path.exists() and tombstone_of(path) is None else "etcd"
+
+
+async def check_etcd(config: Config) -> str:
+    """Return the version of this manager's etcd. Raises Unavailable if it is missing or refused."""
+    return await etcd_member.check_version(
+        etcd_member.find_etcd(config.etcd), config.allow_untested_etcd or ""
+    )
+
+
+async def start_engine(
+    config: Config,
+    kind: EngineKind,
+    contents: SealFileContents,
+    clock: Clock,
+    entropy: Entropy,
+    *,
+    initial_cluster: dict[str, str] | None = None,
+    state: etcd_member.ClusterState = "new",
+    cluster_token: str = "",
+) -> StartedEngine:
+    """Start the engine and return it; it may not have a quorum yet.
+
+    For a first start, ignored if there are data: `initial_cluster`: member name -> host:port;
+    `cluster_token`: determines etcd's cluster id (default: the cluster's id).
+    """
+    config.engine_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if kind == "sqlite":
+        return StartedEngine(await SqliteEngine.open(config.engine_dir / SQLITE_FILE, clock))
+    program = etcd_member.find_etcd(config.etcd)
+    authority = Authority.from_der(contents.engine_ca_certificate, contents.engine_ca_key)
+    hosts = [config.advertise, member_host(config.name)]
+    certificate, key = issue_engine_certificate(authority, contents.manager_id, hosts)
+    identity_fd = _in_memory("engine-identity", certificate + key)
+    authority_fd = _in_memory("engine-ca", authority.certificate.public_bytes(Encoding.PEM))
+    settings = etcd_member.MemberSettings(
+        name=config.name,
+        program=program.resolve(),
+        data_dir=config.engine_dir.resolve() / MEMBER_DIR,
+        run_dir=config.run_dir.resolve() / "engine",
+        peer_listen=str(config.peer_listen),
+        peer_advertise=config.peer_address,
+        cluster_token=cluster_token or contents.cluster_id,
+        peer_pem=_path_of(identity_fd),
+        peer_ca_pem=_path_of(authority_fd),
+        inherit=(identity_fd, authority_fd),
+        allowed_untested=config.allow_untested_etcd or "",
+    )
+    relay = _build_relay(config, settings, authority) if config.peers else None
+    if relay is not None:
+        settings = replace(settings, proxy_variables=await relay.start())
+    member = etcd_member.EtcdMember(settings)
+    try:
+        await member.start(initial_cluster or {config.name: config.peer_address}, state)
+    except errors.Unavailable:
+        if relay is not None:
+            await relay.stop()
+        os.close(identity_fd)
+        os.close(authority_fd)
+        raise
+    etcd = await _connect(member, clock, entropy)
+    return StartedEngine(etcd, etcd, member, (identity_fd, authority_fd), relay)
+
+
+def _build_relay(
+    config: Config, settings: etcd_member.MemberSettings, authority: Authority
+) -> PeerRelay:
+    @cache
+    def build_server_context(host: str) -> ssl.SSLContext:
+        certificate, key = issue_engine_certificate(authority, "relay", [host])
+        trusted = [authority.certificate.public_bytes(Encoding.DER)]
+        context = server_context(certificate, key, trusted)
+        context.minimum_version = ssl.TLSVersion.TLSv1_2  # for etcd's older releases
+        return context
+
+    addresses = [str(Address.parse(peer, config.peer_listen.port)) for peer in config.peers]
+    return PeerRelay(settings, addresses, build_server_context)
+
+
+@dataclass(frozen=True, slots=True)
+class Engines:
+    """How `init`, `join` and `unlock` get their engine; a simulation passes its own."""
+
+    start: Callable[..., Awaitable[StartedEngine]] = start_engine
+    check_etcd: Callable[[Config], Awaitable[str]] = check_etcd
+
+
+async def start_private(
+    config: Config,
+    name: str,
+    clock: Clock,
+    entropy: Entropy,
+    *,
+    cluster_token: str = "",
+    alone: bool = False,
+) -> StartedEngine:
+    """Start an etcd member that other members cannot reach.
+
+    `name`: the name of its data and run directories, next to those of the manager's own member.
+    `cluster_token`: for a member without data; etcd derives the id of a new cluster from this and
+    the first member's address. `alone`: removes all other members from its data.
+    """
+    program = etcd_member.find_etcd(config.etcd)
+    nowhere = Path(os.devnull)
+    member = etcd_member.EtcdMember(
+        etcd_member.MemberSettings(
+            name=config.name,
+            program=program.resolve(),
+            data_dir=config.engine_dir.resolve() / name,
+            run_dir=config.run_dir.resolve() / name,
+            peer_listen="",
+            peer_advertise=config.peer_address,
+            cluster_token=cluster_token,
+            peer_pem=nowhere,
+            peer_ca_pem=nowhere,
+            private=True,
+            alone=alone,
+            allowed_untested=config.allow_untested_etcd or "",
+        )
+    )
+    await member.start({config.name: config.peer_address}, "new")
+    etcd = await _connect(member, clock, entropy)
+    return StartedEngine(etcd, etcd, member)
+
+
+async def _connect(
+    member: etcd_member.EtcdMember, clock: Clock, entropy: Entropy
+) -> ReplicatedEngine:
+    # gRPC would be a tenth of the memory of a manager on SQLite.
+    from strongroom.cluster.engine.etcd import EtcdEngine  # noqa: PLC0415
+
+    return await EtcdEngine.connect(member.settings.socket_path, clock, entropy)
+
+
+async def engine_answers(started: StartedEngine, patience_s: float = ANSWER_S) -> None:
+    """Wait until a new engine answers. Raises Unavailable, soon if etcd ends at every start."""
+    answered = asyncio.create_task(_answered(started.engine), name="engine-answers")
+    try:
+        async with asyncio.timeout(patience_s):
+            while not answered.done():
+                started.require_starting()
+                await asyncio.wait([answered], timeout=ANSWER_POLL_S)
+        answered.result()
+    except TimeoutError:
+        raise errors.Unavailable("etcd does not start; see its log in the run directory") from None
+    finally:
+        answered.cancel()
+        await asyncio.wait([answered])
+
+
+async def _answered(engine: Engine) -> None:
+    while True:
+        try:
+            await engine.barrier()
+        except errors.ClusterError:
+            await asyncio.sleep(ANSWER_POLL_S)
+        else:
+            return
+
+
+def _in_memory(name: str, content: bytes) -> int:
+    fd = create_memory_file(name)
+    with os.fdopen(os.dup(fd), "wb") as file:
+        file.write(content)
+    return fd
+
+
+def _path_of(fd: int) -> Path:
+    """Return the path by which a child process opens an inherited file, from its beginning."""
+    return Path(f"/proc/self/fd/{fd}")
+
+
+async def wait_for_keyring(
+    started: StartedEngine, contents: SealFileContents, report: Callable[[str], None]
+) -> tuple[Keyring, SealFileContents]:
+    """Wait for a quorum, and return what `open_keyring` does. `report` receives progress messages.
+
+    Raises IntegrityError if the keyring is missing or cannot be opened, and PermissionDenied if the
+    cluster was recovered without this manager.
+    """
+    reporting = asyncio.create_task(_report_waiting(started, report), name="waiting")
+    try:
+        while True:
+            try:
+                wrapped = await load_wrapped_keyring(started.engine)
+                break
+            except (errors.NoQuorum, errors.Unavailable):
+                await look_for_successor(started)
+                await asyncio.sleep(KEYRING_POLL_S)
+    finally:
+        reporting.cancel()
+    if wrapped is None:
+        raise errors.IntegrityError("the store is empty although this manager has a seal file")
+    return open_keyring(contents, wrapped)
+
+
+def open_keyring(contents: SealFileContents, wrapped: bytes) -> tuple[Keyring, SealFileContents]:
+    """Return the keyring of a store, and the seal file's contents with the root key that opens it.
+
+    They change if the manager was killed during a rotation of the root key. Raises OpenFailed.
+    """
+    try:
+        root_key, keyring = unwrap_with_either(contents.root_key, contents.next_root_key, wrapped)
+    except errors.OpenFailed as error:
+        if error.message != errors.OpenFailed.default_message:
+            raise
+        raise errors.OpenFailed(UNREADABLE_KEYRING) from None
+    return keyring, contents.with_root_key(root_key)
+
+
+async def _report_waiting(started: StartedEngine, report: Callable[[str], None]) -> None:
+    """Report repeatedly how many managers answer, because a read blocks until there is a quorum."""
+    while True:
+        await asyncio.sleep(KEYRING_POLL_S)
+        report(await _waiting(started))
+
+
+async def _waiting(started: StartedEngine) -> str:
+    try:
+        up, voters = await started.reachable()
+    except errors.ClusterError:
+        member = started.member
+        if member is None or not member.keeps_failing:
+            return "waiting for the engine"
+        if await asyncio.to_thread(is_nearly_full, directory := member.settings.data_dir):
+            return f"waiting for the engine; this manager's disk is full: free space in {directory}"
+        return (
+            "waiting for the engine, which ends at every start; see "
+            f"{member.settings.log_path} and docs/how-to/managers.md#a-manager-is-lost"
+        )
+    if voters <= 1:  # it needs no other, or has not read its whole log yet
+        return "waiting for the engine"
+    majority = voters // 2 + 1
+    return f"waiting for quorum, {min(up, majority)} of {majority}"
+
+
+async def require_not_superseded(started: StartedEngine, patience_s: float = OWN_VIEW_S) -> None:
+    """Raise PermissionDenied if the cluster was recovered without this manager.
+
+    That is so if a voter known to this manager's engine reports another cluster id. Takes a few
+    seconds if a voter's machine does not answer. Raises Unavailable if this manager's own member
+    does not name the voters within `patience_s`, because the question is then open.
+    """
+    if started.member is None:
+        return
+    own_address = started.member.settings.own_peer_address
+    try:
+        async with asyncio.timeout(patience_s):
+            while True:
+                own = await _view_of(started, own_address)
+                if own is not None:
+                    break
+                await asyncio.sleep(POLL_S)
+    except TimeoutError:
+        raise errors.Unavailable(
+            f"this manager's own member does not answer at {own_address}, so it is unknown "
+            "whether the cluster was recovered without it; check whether this machine reaches that "
+            "address, and etcd's log in the run directory"
+        ) from None
+    await _require_same_cluster(started, started.member.settings.peer_advertise, own)
+
+
+async def look_for_successor(started: StartedEngine) -> None:
+    """Raise PermissionDenied as `require_not_superseded` does, for callers that ask repeatedly.
+
+    Does not wait for this manager's own member: if it does not answer, nothing is checked.
+    """
+    if started.member is None:
+        return
+    own_address = started.member.settings.own_peer_address
+    own = await _view_of(started, own_address)
+    if own is not None:
+        await _require_same_cluster(started, started.member.settings.peer_advertise, own)
+
+
+async def _require_same_cluster(started: StartedEngine, own_address: str, own: PeerView) -> None:
+    others = [address for address in own.voters if address != own_address]
+    views = await asyncio.gather(*(_view_of(started, address) for address in others))
+    for address, view in zip(others, views, strict=True):
+        cluster_id = view.cluster_id if view is not None else ""
+        if UNKNOWN.isdisjoint({cluster_id, own.cluster_id}) and cluster_id != own.cluster_id:
+            log.error("engine.succeeded", address=address)
+            raise errors.PermissionDenied(
+                f"the cluster was recovered without this manager: {address} belongs to the new "
+                "one; wipe this manager's data directory and join it again (if that recovery was "
+                "a mistake, stop and wipe the other manager)"
+            )
+
+
+async def _view_of(started: StartedEngine, address: str) -> PeerView | None:
+    try:
+        return await started.view_of(address)
+    except errors.Unavailable:
+        return None

@@ -1,0 +1,205 @@
+"""A copied store: its new incarnation, and the checks at each start of what a migration left.
+
+`NewIncarnation` serves migration, recovery and restore. Revisions start again in a copy, so the
+incarnation is raised: agents and commands follow the higher one and never return to a lower one
+(ADR 0006). It first checks that the copy matches its audit; the caller adds its own changes.
+"""
+
+import asyncio
+import shutil
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final
+
+import msgspec
+import structlog
+
+from strongroom.cluster.config import Config
+from strongroom.cluster.control.rules.recovery.restored import PAUSE_ID, after_lost
+from strongroom.cluster.engine.interface import Engine
+from strongroom.cluster.engine.sqlite_file import tombstone_of
+from strongroom.cluster.host.system import Clock, Entropy
+from strongroom.cluster.manager.storage import engine_start
+from strongroom.cluster.protocol.errors import Conflict, IntegrityError
+from strongroom.cluster.protocol.ids import Incarnation, ManagerId
+from strongroom.cluster.protocol.undecodable import UNDECODABLE
+from strongroom.cluster.seal.keyring import FORMAT_2, Keyring
+from strongroom.cluster.seal.unlock import SealFileContents
+from strongroom.cluster.store.records.audit import CHECKPOINT_ID
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
+from strongroom.cluster.store.records.members import NameRecord, NodeState
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.start_check import summarize_chains
+from strongroom.cluster.store.steps import Create, Replace, Step, Write
+from strongroom.cluster.store.view import View
+
+log = structlog.get_logger(__name__)
+
+IMPORT_MARK: Final = "importing"
+STEPS_PER_WRITE: Final = 40
+
+
+@dataclass(frozen=True, slots=True)
+class NewIncarnation:
+    """A new incarnation of one manager's store."""
+
+    contents: SealFileContents
+    peer_address: str
+    """host:port of this manager's engine member in the new incarnation."""
+    clock: Clock
+    entropy: Entropy
+    is_complete: bool = True
+    """Whether the copy has every write. If not, nodes may have versions that it does not know."""
+    pauses_rotations: bool = False
+    """Whether the cluster that was copied may still run; see `control.rules.recovery.restored`."""
+
+    async def begin(
+        self, engine: Engine, keyring: Keyring, write: Callable[[View, list[Step]], Write]
+    ) -> Incarnation:
+        """Write the new incarnation into a copy and return it.
+
+        `write` receives the steps that every new incarnation needs, and returns the whole write.
+        Raises IntegrityError if the copy does not match its audit.
+        """
+        store = await self.open(engine, keyring)
+        try:
+            return await self.begin_in(store, write)
+        finally:
+            await store.close()
+
+    async def begin_in(
+        self, store: SealedStore, write: Callable[[View, list[Step]], Write]
+    ) -> Incarnation:
+        """Do the same in a store that `open` returned; it has this manager's record."""
+        if not self.is_complete:
+            resets = self._reset_outdated(store.view)
+            while steps := tuple(islice(resets, STEPS_PER_WRITE)):
+                await store.commit(Write(steps))
+        skips = not self.is_complete and store.view.format >= FORMAT_2
+        await store.update(lambda view: write(view, self._steps(view, skips=skips)))
+        await store.barrier()
+        return store.incarnation
+
+    async def open(self, engine: Engine, keyring: Keyring) -> SealedStore:
+        """Open a copy for this manager's changes; the caller closes it. Raises IntegrityError if it
+        does not match its audit."""
+        store = await SealedStore.open(
+            engine,
+            keyring,
+            root_key=self.contents.root_key,
+            manager_id=ManagerId(self.contents.manager_id),
+            boot=self.entropy.id(),
+            clock=self.clock,
+            entropy=self.entropy,
+        )
+        try:
+            await _require_intact(store)
+        except BaseException:
+            await store.close()
+            raise
+        return store
+
+    def _reset_outdated(self, view: View) -> Iterator[Step]:
+        """Yield the steps that forget the nodes' states, and that skip the numbers of lost versions
+        in format 1, whose cluster record cannot do so."""
+        now_s, replaced = self.clock.now_s(), msgspec.structs.replace
+        for status in list(view.node_statuses.values()):
+            yield Replace(status, replaced(status.record, state=NodeState.UNKNOWN, since=now_s))
+        if view.format < FORMAT_2:
+            first = after_lost(view, now_s)
+            for secret in list(view.secrets.values()):
+                yield Replace(secret, replaced(secret.record, next_number=first))
+        if self.pauses_rotations and view.names.get(PAUSE_ID) is None:
+            yield Create(NameRecord(id=PAUSE_ID, owner=str(now_s)))
+
+    def _steps(self, view: View, *, skips: bool) -> list[Step]:
+        now = self.clock.now()
+        cluster = view.cluster.rows[CLUSTER_ID]
+        manager = view.managers.rows[self.contents.manager_id]
+        renewed = msgspec.structs.replace(
+            cluster.record,
+            incarnation_counter=max(cluster.record.incarnation_counter + 1, int(now.timestamp())),
+            incarnation_unique=self.entropy.id(),
+            root_key_since=0,
+            first_version=after_lost(view, now.timestamp())
+            if skips
+            else cluster.record.first_version,
+            previous_incarnation=(
+                str(cluster.record.incarnation) if view.format >= FORMAT_2 else ""
+            ),
+        )
+        moved = msgspec.structs.replace(manager.record, peer_address=self.peer_address)
+        steps: list[Step] = [Replace(cluster, renewed), Replace(manager, moved)]
+        checkpoint = view.audit_checkpoints.get(CHECKPOINT_ID)
+        if checkpoint is not None:
+            # Revisions start again, so every copied link counts as later than the checkpoint.
+            steps.append(
+                Replace(checkpoint, msgspec.structs.replace(checkpoint.record, revision=0))
+            )
+        return steps
+
+
+async def _require_intact(store: SealedStore) -> None:
+    faults = [*store.view.faults, *(await summarize_chains(store)).wrong]
+    if faults:
+        raise IntegrityError(
+            f"stored data of kind {faults[0][0]} failed their integrity check; "
+            "see docs/how-to/audit.md#integrity"
+        )
+
+
+class Tombstone(msgspec.Struct, frozen=True):
+    """The note in SQLite that its store has moved, and to which etcd cluster."""
+
+    engine_cluster: str
+    """etcd's cluster id, in hex."""
+    incarnation: str
+    count: int
+    digest: str
+    at: float
+
+
+def settle_import(config: Config) -> None:
+    """Clean the engine's directory up after the last migration. Blocking.
+
+    Raises Conflict if there are data of both engines that no migration left.
+    """
+    mark = config.engine_dir / IMPORT_MARK
+    sqlite = config.engine_dir / engine_start.SQLITE_FILE
+    if not sqlite.exists():
+        return
+    if tombstone_of(sqlite) is not None:
+        mark.unlink(missing_ok=True)
+    elif mark.exists():
+        log.warning("store.import_wiped")
+        shutil.rmtree(config.engine_dir / engine_start.MEMBER_DIR, ignore_errors=True)
+        mark.unlink()
+    elif engine_start.has_member_log(config):
+        raise Conflict(
+            "the engine's directory holds data of both SQLite and etcd, and no migration is in "
+            "progress; keep those of the engine in use and move the others away"
+        )
+
+
+def parse_tombstone(text: str) -> Tombstone:
+    """Parse a tombstone. Raises IntegrityError."""
+    try:
+        return msgspec.json.decode(text, type=Tombstone)
+    except UNDECODABLE:
+        raise IntegrityError(
+            "the store was migrated to etcd, but the record of it in store.db is damaged; restore "
+            "that file"
+        ) from None
+
+
+async def check_migrated_to(config: Config, started: engine_start.StartedEngine) -> None:
+    """Raise IntegrityError if this is not the etcd cluster that the store was migrated to."""
+    text = await asyncio.to_thread(tombstone_of, config.engine_dir / engine_start.SQLITE_FILE)
+    if text is None or started.etcd is None:
+        return
+    if (await started.engine.status()).cluster_id != parse_tombstone(text).engine_cluster:
+        raise IntegrityError(
+            "the engine's data are not those that the store was migrated to; restore those, or "
+            "remove this manager and join a new one"
+        )

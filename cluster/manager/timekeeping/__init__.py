@@ -1,0 +1,1 @@
+"""Compares the managers' clocks, so that one wrong clock does no harm."""

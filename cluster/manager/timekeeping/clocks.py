@@ -1,0 +1,232 @@
+"""Gives a manager the majority's time if its machine's clock is wrong.
+
+Any manager dates certificates, tokens and overlaps, and another one reads those dates. So a single
+wrong clock would issue expired certificates, or end an overlap at once. Therefore each manager asks
+the others for their machines' time, and all its code reads the time from a `ClusterClock`:
+
+    the machine's clock                     the manager uses
+    agrees with a majority                  the machine's clock
+    differs from a majority that agrees     the majority's time
+    has jumped since the last comparison    the time from before the jump, until the next one
+    no majority agrees                      the machine's clock
+
+Clocks are compared by their *origin*: what they would have shown when this machine booted. Unlike
+the time itself, the origin stays the same until somebody sets the clock. Source: ADR 0035.
+"""
+
+import asyncio
+import math
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+import structlog
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+from strongroom.cluster.control.rules.findings import about, weak
+from strongroom.cluster.host.system import Clock
+from strongroom.cluster.manager.timekeeping import time_requests
+from strongroom.cluster.protocol.api.status import Finding
+from strongroom.cluster.protocol.finding_codes import Code
+from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
+from strongroom.cluster.store.view import View
+
+log = structlog.get_logger(__name__)
+
+TOLERANCE_S: Final = 10.0
+"""Clocks agree if they differ by no more."""
+TIMEOUT_S: Final = 2.0
+"""Of a request for the time, and so the largest error of a reading."""
+COMPARE_S: Final = 10.0
+RETRY_S: Final = 1.0
+"""Replaces `COMPARE_S` while no majority confirms this machine's clock."""
+REMEMBER_S: Final = 900.0
+"""How long a manager that does not respond still counts, so that its restart changes nothing."""
+START_S: Final = 15.0
+"""How long the duties wait for a majority of clocks, because managers never start all at once."""
+FEWEST_TO_OUTVOTE: Final = 3
+
+
+def agree(first_s: float, second_s: float) -> bool:
+    """Return whether two times, or two origins, count as equal."""
+    return abs(first_s - second_s) <= TOLERANCE_S
+
+
+def find_majority(origins_s: Sequence[float], managers: int) -> float | None:
+    """Return the first origin with which more than half of the managers agree, or None."""
+    for origin_s in origins_s:
+        if 2 * sum(agree(origin_s, other_s) for other_s in origins_s) > managers:
+            return origin_s
+    return None
+
+
+@dataclass
+class ClusterClock(Clock):
+    """The machine's clocks, with a wall clock that cannot jump away from `origin_s`."""
+
+    machine: Clock
+    origin_s: float | None = None
+    """Set by `ClockWatch`; None while the machine's clock alone counts."""
+
+    def now_s(self) -> float:
+        """Return the cluster's time in Unix seconds."""
+        machine_s = self.machine.now_s()
+        return machine_s - self._compute_skew_s(machine_s)
+
+    def skew_s(self) -> float:
+        """See `Clock.skew_s`."""
+        return self._compute_skew_s(self.machine.now_s())
+
+    def monotonic_s(self) -> float:
+        """See `Clock.monotonic_s`."""
+        return self.machine.monotonic_s()
+
+    def boottime_s(self) -> float:
+        """See `Clock.boottime_s`."""
+        return self.machine.boottime_s()
+
+    def _compute_skew_s(self, machine_s: float) -> float:
+        if self.origin_s is None:
+            return 0.0
+        expected_s = self.origin_s + self.machine.boottime_s()
+        return 0.0 if agree(machine_s, expected_s) else machine_s - expected_s
+
+
+class _Reading(NamedTuple):
+    origin_s: float
+    at_s: float
+    """Since this machine's boot."""
+
+
+@dataclass(slots=True)
+class ClockWatch:
+    """Compares the managers' clocks, and sets this manager's `ClusterClock`."""
+
+    clock: ClusterClock
+    view: View
+    manager_id: str
+    is_outvoted: bool = False
+    """Whether a majority agrees on another time than this machine's."""
+    _readings: dict[str, _Reading] = field(default_factory=dict)
+    """By manager id, with this manager's own."""
+    _has_majority: bool = False
+    _starts_until_s: float = math.inf
+    _compared_at_s: float = -math.inf
+    _compared_managers: int = 0
+    _comparing: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    async def run(self, on_change: Callable[[], None]) -> None:
+        """Compare until cancelled. Calls `on_change` when this machine's skew has changed."""
+        reported_s = 0.0
+        while True:
+            is_confirmed = self._has_majority and not (self.is_outvoted or self._is_in_doubt())
+            is_recent = self.clock.boottime_s() - self._compared_at_s < COMPARE_S
+            if not (is_confirmed and is_recent and self._compared_managers == len(self._managers)):
+                await self.compare()
+            if not agree(self.clock.skew_s(), reported_s):
+                reported_s = self.clock.skew_s()
+                log.warning("clock.skew_changed", ahead_s=round(reported_s))
+                on_change()
+            await asyncio.sleep(RETRY_S)
+
+    async def compare(self) -> None:
+        """Read all clocks, and decide which time this manager uses."""
+        called_at_s = self.clock.boottime_s()
+        async with self._comparing:
+            if self._compared_at_s > called_at_s:
+                return  # many requests can wait for the same comparison
+            self._compared_at_s, managers = self.clock.boottime_s(), self._managers
+            others = [manager for manager in managers if manager.id != self.manager_id]
+            readings = await asyncio.gather(*map(self._read, others))
+            # The own clock comes first, so that it is chosen whenever a majority agrees with it.
+            self._readings = {self.manager_id: self._reading_of(self.clock.machine.now_s())} | {
+                manager.id: reading
+                for manager, reading in zip(others, readings, strict=True)
+                if reading is not None
+            }
+            self._compared_managers = len(managers)
+            self._choose_time()
+
+    def allows_duties(self) -> bool:
+        """Return whether this manager should hold the duties.
+
+        Hooks, and TLS to directories and databases, would use the machine's clock.
+        """
+        return not self.is_outvoted and self.clock.boottime_s() >= self._starts_until_s
+
+    def wrap(self, app: ASGIApp) -> ASGIApp:
+        """Return `app`, which also tells the time, and dates no request by a doubtful clock."""
+
+        async def serve(scope: Scope, receive: Receive, send: Send) -> None:
+            if scope.get("path") == time_requests.PATH:
+                send = time_requests.add_time(send, self.clock.machine)
+            elif self._is_in_doubt():
+                await self.compare()
+            await app(scope, receive, send)
+
+        return serve
+
+    def findings(self) -> Iterator[Finding]:
+        """Yield a finding for each manager whose clock differs."""
+        names = {manager.id: manager.name for manager in self._managers}
+        used_s = self._reading_of(self.clock.now_s()).origin_s
+        reference = "the majority's"
+        if not self._has_majority:
+            reference = f"that of {names.get(self.manager_id)}, and no majority agrees on the time"
+        for manager_id, (origin_s, _) in self._readings.items():
+            if manager_id in names and not agree(origin_s, used_s):
+                difference_s = abs(origin_s - used_s)
+                yield weak(
+                    Code.CLOCK_DIFFERS,
+                    f"the clock of manager {names[manager_id]} is {difference_s:.0f} s "
+                    f"({difference_s / 3_600:.1f} hours) "
+                    f"{'ahead of' if origin_s > used_s else 'behind'} {reference}",
+                    about("cluster"),
+                    step="correct the time, and run chrony or timesyncd on every manager",
+                )
+
+    @property
+    def _managers(self) -> list[ManagerRecord]:
+        records = (stored.record for stored in self.view.managers.intact())
+        return [record for record in records if record.state is ManagerState.ACTIVE]
+
+    def _is_in_doubt(self) -> bool:
+        """Return whether the machine's clock has jumped, or has not been confirmed yet."""
+        if self.clock.boottime_s() < self._starts_until_s:
+            return True
+        current = self._reading_of(self.clock.machine.now_s())
+        return not agree(current.origin_s, self._readings[self.manager_id].origin_s)
+
+    def _reading_of(self, time_s: float) -> _Reading:
+        at_s = self.clock.boottime_s()
+        return _Reading(time_s - at_s, at_s)
+
+    async def _read(self, manager: ManagerRecord) -> _Reading | None:
+        """Return a new reading of a manager's clock; failing that, a recent one that was right."""
+        asked_at_s = self.clock.boottime_s()
+        with suppress(*time_requests.FAILURES):
+            async with asyncio.timeout(TIMEOUT_S):
+                reading = self._reading_of(await time_requests.fetch_time_s(self.view, manager))
+            if reading.at_s - asked_at_s <= TIMEOUT_S:  # this process may have been paused
+                return reading
+        last, used_s = self._readings.get(manager.id), self.clock.origin_s
+        if last is None or used_s is None or asked_at_s - last.at_s > REMEMBER_S:
+            return None
+        return last if agree(last.origin_s, used_s) else None
+
+    def _choose_time(self) -> None:
+        own, before_s = self._readings[self.manager_id], self.clock.origin_s
+        origins_s = [reading.origin_s for reading in self._readings.values()]
+        majority_s = find_majority(origins_s, self._compared_managers)
+        self._has_majority = majority_s is not None
+        self.is_outvoted = majority_s not in {None, own.origin_s}
+        wait_s = 0.0
+        if self._compared_managers < FEWEST_TO_OUTVOTE:
+            self.clock.origin_s = None
+        elif majority_s is None:
+            self.clock.origin_s, wait_s = own.origin_s, START_S
+        elif before_s is None or abs(majority_s - before_s) > TIMEOUT_S:
+            # A smaller change may be an error of the reading, and would make the time go back.
+            self.clock.origin_s = majority_s
+        self._starts_until_s = min(self._starts_until_s, own.at_s + wait_s)

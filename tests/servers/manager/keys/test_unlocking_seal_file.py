@@ -1,0 +1,154 @@
+"""A manager's seal file follows the cluster's list of unlock keys, whenever it is killed."""
+
+import asyncio
+import os
+import shutil
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import partial
+from itertools import count
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from strongroom.cluster.control.operations.keys import described, unlock_key_entry
+from strongroom.cluster.engine.sqlite import SqliteEngine
+from strongroom.cluster.manager.keys.unlocking import SealFile, UnlockKeyFollower
+from strongroom.cluster.protocol.errors import PermissionDenied
+from strongroom.cluster.protocol.ids import ManagerId
+from strongroom.cluster.seal.keyring import Keyring
+from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
+from strongroom.cluster.store.key_epochs import load_wrapped_keyring
+from strongroom.cluster.store.records.cluster import CLUSTER_ID, UnlockKeyEntry
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Replace, Write
+from tests.harness.clock import ManualClock
+from tests.harness.entropy import SeededEntropy
+from tests.harness.killed import killed_before
+from tests.servers.manager.founded import Founded, founded_cluster
+
+BOB = UnlockKey.generate(SeededEntropy(16))
+
+
+@pytest.fixture
+async def founded(tmp_path: Path, seed: int) -> AsyncIterator[Founded]:
+    async with founded_cluster(tmp_path, ManualClock(), seed) as founded:
+        yield founded
+
+
+async def change_list(store: SealedStore, *keys: UnlockKeyEntry) -> None:
+    stored = store.view.cluster.rows[CLUSTER_ID]
+    changed = msgspec.structs.replace(stored.record, unlock_keys=keys)
+    await store.commit(Write((Replace(stored, changed),)))
+
+
+def follower(founded: Founded) -> UnlockKeyFollower:
+    file = SealFile(
+        founded.config.seal_file, founded.founding.contents, founded.seal_key, founded.entropy
+    )
+    return UnlockKeyFollower(file, founded.store, founded.cases.manager_id)
+
+
+def opens(path: Path, key: UnlockKey) -> bool:
+    try:
+        open_seal_file(path, key)
+    except PermissionDenied:
+        return False
+    return True
+
+
+async def test_seal_file_follows_the_list(founded: Founded) -> None:
+    path, following = founded.config.seal_file, follower(founded)
+    (first,) = founded.store.cluster.unlock_keys
+    before = path.read_bytes()
+    await following.look()
+    assert path.read_bytes() == before
+    assert described(founded.store.view)["waiting"] == []
+    await change_list(founded.store, first, unlock_key_entry("bob", BOB.half, 0.0, "ada"))
+    assert described(founded.store.view)["waiting"] == ["m1"]
+    await following.look()
+    assert opens(path, BOB)
+    assert opens(path, founded.unlock_key)
+    await change_list(founded.store, unlock_key_entry("bob", BOB.half, 0.0, "ada"))
+    await following.look()
+    assert opens(path, BOB)
+    assert not opens(path, founded.unlock_key)
+    assert open_seal_file(path, BOB)[0] == founded.founding.contents
+
+
+async def test_key_of_an_upgraded_cluster_begins_the_list(founded: Founded) -> None:
+    """Release 0.1.0 stored only a verifier; the manager was unlocked with the key itself."""
+    (first,) = founded.store.cluster.unlock_keys
+    await change_list(founded.store)
+    await follower(founded).look()
+    (found,) = founded.store.cluster.unlock_keys
+    assert (found.name, found.public_key, found.verifier) == (
+        "first",
+        first.public_key,
+        first.verifier,
+    )
+
+
+# --- killed between writes ---
+
+
+@asynccontextmanager
+async def reopened(directory: Path, key: UnlockKey) -> AsyncIterator[UnlockKeyFollower]:
+    """Open a manager's data again, as a start does."""
+    clock, entropy = ManualClock(), SeededEntropy(1)
+    contents, seal_key = open_seal_file(directory / "data" / "seal", key)
+    engine = await SqliteEngine.open(directory / "store.db", clock)
+    wrapped = await load_wrapped_keyring(engine)
+    assert wrapped is not None
+    store = await SealedStore.open(
+        engine,
+        Keyring.unwrap(contents.root_key, wrapped),
+        root_key=contents.root_key,
+        manager_id=ManagerId(contents.manager_id),
+        boot=os.urandom(8).hex(),
+        clock=clock,
+        entropy=entropy,
+    )
+    try:
+        file = SealFile(directory / "data" / "seal", contents, seal_key, entropy)
+        yield UnlockKeyFollower(file, store, ManagerId(contents.manager_id))
+    finally:
+        await store.close()
+        await engine.close()
+
+
+async def look(directory: Path, key: UnlockKey) -> list[str]:
+    async with reopened(directory, key) as following:
+        await following.look()
+        waiting: list[str] = described(following._store.view)["waiting"]  # type: ignore[assignment]
+        return waiting
+
+
+def test_kill_between_any_two_writes_leaves_a_file_that_opens(tmp_path: Path, seed: int) -> None:
+    """With the old keys or the new ones, never with neither; the next start finishes the change."""
+    origin = tmp_path / "origin"
+    origin.mkdir()
+
+    async def prepare() -> UnlockKey:
+        async with founded_cluster(origin, ManualClock(), seed) as founded:
+            await change_list(founded.store, unlock_key_entry("bob", BOB.half, 0.0, "ada"))
+            return founded.unlock_key
+
+    old = asyncio.run(prepare())
+    seen = set()
+    for write in count(1):
+        directory = tmp_path / f"write-{write}"
+        shutil.copytree(origin, directory)
+        killed = killed_before(write, partial(look, directory, old))
+        seal = directory / "data" / "seal"
+        valid = [key for key in (old, BOB) if opens(seal, key)]
+        assert len(valid) == 1
+        seen.add(valid[0] is BOB)
+        assert asyncio.run(look(directory, valid[0])) == []
+        assert opens(seal, BOB)
+        assert not opens(seal, old)
+        if not killed:
+            break
+    assert write > 3
+    assert seen == {False, True}

@@ -1,0 +1,119 @@
+"""Removing managers from a real engine with three members."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from strongroom.cluster.control.operations.managers import ManagerRemoval
+from strongroom.cluster.control.operations.upgrade import ALIVE_PREFIX
+from strongroom.cluster.control.policy import Principal, Role
+from strongroom.cluster.control.requests import Refusals, Requests
+from strongroom.cluster.manager.membership.admission import MemberRemoval
+from strongroom.cluster.protocol.identity import Kind, SpiffeId
+from strongroom.cluster.protocol.ids import ManagerId
+from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Create, Replace, Write
+from tests.harness.clock import ManualClock
+from tests.harness.etcd_cluster import RunningMember, etcd_cluster
+from tests.harness.stores import StoreLab, initialised
+
+PATIENCE_S = 60.0
+ELSEWHERE = "127.0.0.9:1"
+
+
+@dataclass
+class Three:
+    """Three engine members, two of them with an open store."""
+
+    members: list[RunningMember]
+    stores: list[SealedStore]
+
+    def removal(self, number: int) -> MemberRemoval:
+        """Return the removal as manager `number` (1 or 2) runs it."""
+        store, member = self.stores[number - 1], self.members[number - 1]
+        identity = SpiffeId("lab.example", Kind.MANAGER, f"m{number}")
+        clock = ManualClock()
+        return MemberRemoval(
+            store,
+            member.engine,
+            member.engine.membership,
+            ManagerRemoval(Requests(store, clock, Refusals(clock))),
+            Principal(identity, str(identity), Role.MANAGER),
+            ManagerId(f"m{number}"),
+        )
+
+    def address(self, number: int) -> str:
+        return self.members[number - 1].member.settings.peer_advertise
+
+    async def record(self, manager_id: str, state: ManagerState, address: str) -> None:
+        """Write a manager's record."""
+        record = ManagerRecord(
+            id=manager_id, name=manager_id, state=state, api_address="h:1", join_address="h:2",
+            peer_address=address, joined_at=0.0,
+        )  # fmt: skip
+        before = self.stores[0].view.managers.get(manager_id)
+        step = Create(record) if before is None else Replace(before, record)
+        await self.stores[0].commit(Write((step,)))
+
+    async def addresses(self) -> set[str]:
+        """Return the peer addresses of the engine's members."""
+        members = await self.members[0].engine.membership.members()
+        return {member.peer_address for member in members}
+
+    async def gone(self, manager_id: str) -> None:
+        """Wait until a manager's record says that it is removed."""
+        async with asyncio.timeout(PATIENCE_S):
+            while True:
+                stored = self.stores[0].view.managers.get(manager_id)
+                assert stored is not None
+                if stored.record.state is ManagerState.REMOVED:
+                    return
+                await asyncio.sleep(0.05)
+
+
+@pytest.fixture
+async def three(tmp_path: Path, seed: int) -> AsyncIterator[Three]:
+    async with etcd_cluster(tmp_path, 3) as members:
+        lab: StoreLab = await initialised(members[0].engine, seed)
+        stores = [await lab.open(f"m{n + 1}", engine=members[n].engine) for n in range(2)]
+        three = Three(members, stores)
+        for number in (1, 2, 3):
+            await three.record(f"m{number}", ManagerState.ACTIVE, three.address(number))
+        yield three
+        for store in stores:
+            await store.close()
+
+
+async def test_dead_and_running_members_are_removed(three: Three) -> None:
+    """A manager does not remove itself; another one does. An interrupted removal is finished."""
+    await three.members[2].kill()
+    # The manager that removed this one's member crashed before it updated the record.
+    await three.members[1].engine.campaign(f"{ALIVE_PREFIX}m2", "m2", 10.0)
+    await three.record("forgotten", ManagerState.REMOVING, ELSEWHERE)
+    await three.record("m2", ManagerState.REMOVING, three.address(2))
+    await three.record("m3", ManagerState.REMOVING, three.address(3))
+    async with asyncio.timeout(PATIENCE_S):
+        leaves = asyncio.create_task(three.removal(2).run())
+        stays = asyncio.create_task(three.removal(1).run())
+        for manager_id in ("forgotten", "m3", "m2"):
+            await three.gone(manager_id)
+        for task in (leaves, stays):
+            task.cancel()
+        await asyncio.gather(leaves, stays, return_exceptions=True)
+        assert await three.addresses() == {three.address(1)}
+        await three.members[1].member.removed.wait()
+        await three.stores[0].barrier()
+
+
+async def test_member_of_a_successor_stays(three: Three) -> None:
+    """An abandoned join has the same address as a completed one."""
+    await three.record("given-up", ManagerState.REMOVING, three.address(3))
+    running = asyncio.create_task(three.removal(1).run())
+    await three.gone("given-up")
+    running.cancel()
+    await asyncio.gather(running, return_exceptions=True)
+    assert three.address(3) in await three.addresses()

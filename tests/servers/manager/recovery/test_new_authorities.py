@@ -1,0 +1,363 @@
+"""After `backup restore --new-authorities` the old keys open nothing, and vouch only for the past.
+
+The thief's keys are those of the old manager's store and seal file, which the tests create.
+"""
+
+import json
+import shutil
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, cast
+
+import msgspec
+import pytest
+
+from strongroom.cluster.backup.keys import RecoveryKey
+from strongroom.cluster.backup.reading import OpenBackup
+from strongroom.cluster.config import Config
+from strongroom.cluster.control.operations.exposed_values import exposed_value_record
+from strongroom.cluster.control.policy import Role
+from strongroom.cluster.control.requests import RequestContext
+from strongroom.cluster.control.rules.delivery.receipts import must_rotate
+from strongroom.cluster.control.rules.rotations.rotation import with_new_version
+from strongroom.cluster.engine.interface import REQUEST_ID_SIZE, Delete
+from strongroom.cluster.features.audit_reports import former_authorities
+from strongroom.cluster.features.audit_reports.operations import (
+    AuditArchives,
+    AuditQuery,
+    AuditStatements,
+)
+from strongroom.cluster.host.system import Clock, Entropy
+from strongroom.cluster.manager.lifecycle import Lifecycle
+from strongroom.cluster.manager.use_cases import UseCases
+from strongroom.cluster.pki import audit_statement
+from strongroom.cluster.pki.audit_statement import AuditStatement
+from strongroom.cluster.protocol.addresses import Address
+from strongroom.cluster.protocol.api.admin import RestoreRequest, UnlockRequest
+from strongroom.cluster.protocol.errors import (
+    AuditChainBroken,
+    InvalidRequest,
+    OpenFailed,
+    PermissionDenied,
+)
+from strongroom.cluster.protocol.ids import FORMER_MANAGER, SecretId, VersionNumber
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.seal.envelope import open_record
+from strongroom.cluster.seal.keyring import NEWEST_FORMAT, Keyring
+from strongroom.cluster.seal.unlock import UnlockKey
+from strongroom.cluster.store.audit_trim import AuditTrim
+from strongroom.cluster.store.key_epochs import load_wrapped_keyring
+from strongroom.cluster.store.migration import engine_source
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.secrets import (
+    RotationRecord,
+    RotationStep,
+    SecretRecord,
+    SecretValueRecord,
+    value_id,
+)
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.start_check import summarize_chains
+from strongroom.cluster.store.steps import Create, Write
+from tests.harness.clock import ManualClock
+from tests.harness.ports import free_ports
+from tests.servers.manager.founded import TRUST_DOMAIN, config_in, founded_cluster
+from tests.servers.manager.restoring import CONTENT, VECTORS, lifecycle, request, restore, values_in
+from tests.unit.backup.lab import ADA, BackupLab, operator, verified
+
+
+@dataclass
+class OldCluster:
+    """The cluster whose manager is stolen, and its backup from before that."""
+
+    lab: BackupLab
+    recovery_key: RecoveryKey
+    checkpoint: bytes
+    backup: Path
+
+    @property
+    def unlock_key(self) -> str:
+        return self.lab.founded.unlock_key.text().reveal().decode()
+
+
+def _sign(lab: BackupLab, statement: AuditStatement) -> bytes:
+    contents = lab.founded.founding.contents
+    key, chain = contents.tls_key.reveal(), contents.tls_certificate_chain
+    return audit_statement.sign(statement, key, chain, b"")
+
+
+def _statements(cases: UseCases, signer: BackupLab) -> AuditStatements:
+    """Return the checkpoints of a cluster, signed with the key of the old manager."""
+    requests, old_id = cases.requests, signer.founded.cases.manager_id
+    return AuditStatements(
+        AuditQuery(cases.requests),
+        requests.store,
+        requests.clock,
+        old_id,
+        lambda one: _sign(signer, one),
+    )
+
+
+async def _trim(cases: UseCases, directory: Path) -> str:
+    """Export the audit, and return the name of the file."""
+    store, clock = cases.requests.store, cases.requests.clock
+    entry = AuditEntry(at=clock.now_s(), caller="test", action="trim", resource="", allowed=True)
+    trim = AuditTrim(store, clock, Entropy(), directory, cases.manager_id)
+    return (await trim.trim((), lambda _detail: entry)).export
+
+
+def _secret(store: SealedStore, name: str) -> SecretRecord:
+    return next(one.record for one in store.view.secrets.values() if one.record.name == name)
+
+
+@pytest.fixture
+async def old(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterator[OldCluster]:
+    async with founded_cluster(tmp_path, clock, seed) as founded:
+        lab, store = BackupLab(founded, tmp_path), founded.store
+        await lab.add_secret("db", b"stolen")
+        await _trim(founded.cases, tmp_path / "audit")
+        await lab.add_secret("api", b"also stolen")
+        await _trim(founded.cases, tmp_path / "audit")
+        # As of a version that an evicted node had, and whose value is destroyed.
+        destroyed = msgspec.structs.replace(
+            _secret(store, "db").primary, number=VersionNumber(9), exposed_at=1.0, exposed_by="n9"
+        )
+        digest = store.keyring.value_digest(SecretBytes(b"on n9"))
+        record = exposed_value_record(_secret(store, "db"), destroyed, digest, inherited=False)
+        await store.commit(Write((Create(record),)))
+        recovery_key = await lab.add_recovery_key()
+        checkpoint = await _statements(founded.cases, lab).make(ADA)
+        yield OldCluster(lab, recovery_key, checkpoint, await lab.create())
+
+
+@pytest.fixture
+def config(tmp_path: Path) -> Config:
+    (tmp_path / "new").mkdir()
+    api, join, peer = (Address("127.0.0.1", port) for port in free_ports(3))
+    empty = config_in(tmp_path / "new")
+    return Config("m2", "127.0.0.1", empty.data_dir, empty.run_dir, api, join, peer)
+
+
+@dataclass
+class NewCluster:
+    """The restored cluster."""
+
+    life: Lifecycle
+    unlock_key: str
+
+    @property
+    def store(self) -> SealedStore:
+        return self.life.serving().store
+
+    @property
+    def cases(self) -> UseCases:
+        manager_id = next(
+            one.record.id for one in self.store.view.managers.values() if one.record.serials
+        )
+        return UseCases.build(
+            self.store, TRUST_DOMAIN, manager_id, Clock(), Entropy(), admits_managers=False
+        )
+
+
+@asynccontextmanager
+async def restored(
+    config: Config, old_key: str, *files: bytes, new_authorities: bool = True
+) -> AsyncIterator[NewCluster]:
+    async with lifecycle(config) as life:
+        for number, content in enumerate(files):
+            await life.receive_backup(0, content, number)
+        unlock_key = life.new_unlock_key()
+        fields = vars(request(unlock_key=unlock_key))
+        asked = RestoreRequest(**fields, new_authorities=new_authorities, old_unlock_key=old_key)
+        await restore(life, asked)
+        yield NewCluster(life, unlock_key)
+
+
+async def _plaintexts(store: SealedStore) -> bytes:
+    """Return the content of every record and audit link."""
+    opened = [
+        open_record(store.keyring, kind=one.kind, engine_key=one.key, sealed=one.value).plaintext
+        async for one in engine_source(store.engine, store.keyring)()
+        if one.kind != Kind.CLUSTER
+    ]
+    return b"".join(opened)
+
+
+@pytest.mark.threat("T-133")
+async def test_old_keys_open_nothing(old: OldCluster, config: Config, tmp_path: Path) -> None:
+    stolen = old.lab.founded.store
+    async with restored(config, old.unlock_key, old.backup.read_bytes()) as new:
+        store = new.store
+        assert values_in(new.life) == {"db": b"stolen", "api": b"also stolen"}
+        with pytest.raises(OpenFailed):
+            Keyring.unwrap(stolen.root_key, await load_wrapped_keyring(store.engine) or b"")
+        assert store.keyring.index_key != stolen.keyring.index_key
+        assert all(
+            key not in stolen.keyring.epochs.values() for key in store.keyring.epochs.values()
+        )
+        content = await _plaintexts(store)
+        assert len(store.view.authorities) == 3
+        assert not any(
+            one.record.private_key.reveal() in content for one in stolen.view.authorities.values()
+        )
+        assert old.recovery_key.proof_key.reveal() not in content
+        assert store.cluster.waiting_unlock_keys == ()
+
+        founded = replace(old.lab.founded, cases=new.cases)
+        later = await BackupLab(founded, tmp_path).create("later.backup")
+        for key in (old.lab.founded.unlock_key, old.recovery_key):
+            with pytest.raises(PermissionDenied):
+                OpenBackup.open(later, key)
+        with pytest.raises(OpenFailed):
+            OpenBackup.with_root_key((later,), stolen.root_key)
+        verified(later, UnlockKey.parse(SecretBytes(new.unlock_key.encode())))
+    async with lifecycle(config) as life:
+        with pytest.raises(PermissionDenied):
+            _ = [step async for step in life.unlock(UnlockRequest(unlock_key=old.unlock_key))]
+        assert [step async for step in life.unlock(UnlockRequest(unlock_key=new.unlock_key))]
+        assert (await summarize_chains(life.serving().store)).wrong == []
+
+
+@pytest.mark.control("T-133", without="cluster/manager/recovery/new_authorities.py::RekeyedBackup")
+async def test_plain_restore_retains_the_stolen_authorities(
+    old: OldCluster, config: Config
+) -> None:
+    stolen = [
+        one.record.private_key.reveal() for one in old.lab.founded.store.view.authorities.values()
+    ]
+
+    async def count_retained(*, new_authorities: bool) -> int:
+        shutil.rmtree(config.data_dir)
+        config.data_dir.mkdir(mode=0o700)
+        file = old.backup.read_bytes()
+        async with restored(config, old.unlock_key, file, new_authorities=new_authorities) as new:
+            found = await _plaintexts(new.store)
+        return sum(key in found for key in stolen)
+
+    assert await count_retained(new_authorities=True) == 0
+    assert await count_retained(new_authorities=False) == 3
+
+
+async def test_old_unlock_key_is_refused_as_the_new_one(config: Config) -> None:
+    async with lifecycle(config) as life:
+        await life.receive_backup(0, CONTENT)
+        with pytest.raises(InvalidRequest, match="need a new unlock key"):
+            await restore(life, RestoreRequest(**vars(request()) | {"new_authorities": True}))
+    assert not config.seal_file.exists()
+
+
+async def test_secret_stays_marked_until_it_has_a_new_value(
+    old: OldCluster, config: Config
+) -> None:
+    async with restored(config, old.unlock_key, old.backup.read_bytes()) as new:
+
+        async def rotate(value: bytes) -> str:
+            context = RequestContext(operator("root", Role.ADMIN), Entropy().id(), "digest")
+            await new.cases.secrets.rotate(context, "db", SecretBytes(value))
+            return _secret(new.store, "db").primary.exposed_by
+
+        marked = "must be rotated: the cluster's old keys can decrypt it"
+        assert [must_rotate(one.record) for one in new.store.view.secrets.values()] == [marked] * 2
+        assert await rotate(b"fresh") == ""
+        assert await rotate(b"also stolen\n") == FORMER_MANAGER
+        assert await rotate(b"on n9") == "n9"
+        assert await rotate(b"fresh again") == ""
+
+
+async def test_value_of_an_unfinished_rotation_is_marked_too(
+    old: OldCluster, config: Config
+) -> None:
+    store = old.lab.founded.store
+    secret_id, number = SecretId(_secret(store, "db").id), VersionNumber(2)
+    rotation = RotationRecord(
+        id="r1", secret_id=secret_id, name="db", generator="password", previous=VersionNumber(1),
+        version=number, step=RotationStep.PREPARE, hook="db", started_at=1.0, started_by="ada",
+    )  # fmt: skip
+    value = SecretValueRecord(id=value_id(secret_id, number), value=SecretBytes(b"generated"))
+    await store.commit(Write((Create(rotation), Create(value))))
+    backup = await old.lab.create("rotating.backup")
+    async with restored(config, old.unlock_key, backup.read_bytes()) as new:
+        pushed = with_new_version(
+            _secret(new.store, "db"), new.store.view.rotations["r1"].record, 2.0
+        )
+    assert [one.exposed_by for one in pushed.versions] == [FORMER_MANAGER] * 2
+
+
+async def test_missing_record_is_still_found_by_the_audit(old: OldCluster, config: Config) -> None:
+    """The old links name records by their old engine keys."""
+    async with restored(config, old.unlock_key, old.backup.read_bytes()) as new:
+        record_id = value_id(SecretId(_secret(new.store, "db").id), VersionNumber(1))
+        key = new.store.keyring.engine_key(Kind.SECRET_VALUE.value, record_id)
+        await new.store.engine.transact(Entropy().token(REQUEST_ID_SIZE), [], [Delete(key)])
+        await new.store.barrier()
+        ((kind, what),) = (await summarize_chains(new.store)).wrong
+        assert (kind, "is missing" in what) == (Kind.SECRET_VALUE, True)
+
+
+@pytest.mark.threat("T-134")
+async def test_old_keys_vouch_only_for_the_old_audit(
+    old: OldCluster, config: Config, tmp_path: Path
+) -> None:
+    async with restored(config, old.unlock_key, old.backup.read_bytes()) as new:
+        cases = new.cases
+        statements = _statements(cases, old.lab)
+        verdict = cast("dict[str, Any]", await statements.compare(ADA, old.checkpoint))
+        assert (verdict["whole"], verdict["compared"]["former_authority"]) == (True, True)
+        for forged in await _forge_checkpoints(old, statements):
+            with pytest.raises(PermissionDenied, match="newer than the backup"):
+                await statements.compare(ADA, forged)
+
+        directory = shutil.copytree(tmp_path / "audit", tmp_path / "copied")
+        archives = AuditArchives(cases.requests, directory, cases.manager_id)
+        await _trim(cases, directory)
+        verdict = cast("dict[str, Any]", await archives.verify())
+        assert [(one["verdict"], bool(one["follows"])) for one in verdict["archives"]] == [
+            ("whole", False), ("whole", True), ("whole", True),
+        ]  # fmt: skip
+        assert (await summarize_chains(new.store)).wrong == []
+        name = await _trim(old.lab.founded.cases, directory)
+        assert (await archives.verify())["whole"] is False
+        with pytest.raises(AuditChainBroken, match="replaced root key"):
+            _ = [entry async for entry in archives.entries(name)]
+
+
+async def _forge_checkpoints(old: OldCluster, statements: AuditStatements) -> list[bytes]:
+    """Return checkpoints that the thief signs and dates back: of the new cluster, and of theirs."""
+    then = old.lab.founded.clock.now_s()
+    backdated = replace(
+        statements, sign=lambda one: _sign(old.lab, msgspec.structs.replace(one, at=then))
+    )
+    await old.lab.add_secret("after-the-theft")
+    return [await backdated.make(ADA), await _statements(old.lab.founded.cases, old.lab).make(ADA)]
+
+
+@pytest.mark.control(
+    "T-134", without="cluster/features/audit_reports/former_authorities.py::_is_of_its_time"
+)
+async def test_thief_signs_for_the_new_cluster_without_the_limit(
+    old: OldCluster, config: Config, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with restored(config, old.unlock_key, old.backup.read_bytes()) as new:
+        statements = _statements(new.cases, old.lab)
+        forged, _ = await _forge_checkpoints(old, statements)
+        with pytest.raises(PermissionDenied):
+            await statements.compare(ADA, forged)
+        monkeypatch.setattr(former_authorities, "_is_of_its_time", lambda *_: True)
+        assert (await statements.compare(ADA, forged))["whole"] is True
+
+
+@pytest.mark.parametrize("names", [["v1"], ["v2_whole", "v2"]], ids=["whole", "increment"])
+async def test_older_store_gets_the_newest_format(config: Config, names: list[str]) -> None:
+    key = json.loads((VECTORS / f"backup_{names[-1]}.json").read_text())["unlock_key"]
+    files = [(VECTORS / f"backup_{name}.bin").read_bytes() for name in names]
+    async with restored(config, key, *files) as new:
+        store = new.store
+        assert store.view.format == NEWEST_FORMAT
+        secret = _secret(store, "db")
+        assert store.open_value(SecretId(secret.id), secret.primary.number).reveal() == b"second"
+        assert all(must_rotate(one.record) for one in store.view.secrets.values())
+        assert (list(store.view.join_tokens), list(store.view.recovery_keys)) == ([], [])
+        assert (await summarize_chains(store)).wrong == []

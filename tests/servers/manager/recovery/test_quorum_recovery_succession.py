@@ -1,0 +1,177 @@
+"""Detecting that the cluster was recovered without this manager."""
+
+import asyncio
+import ssl
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import pytest
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from strongroom.cluster.config import Config
+from strongroom.cluster.engine.etcd_member import EtcdMember, MemberSettings
+from strongroom.cluster.engine.etcd_peer import CLUSTER_HEADER
+from strongroom.cluster.manager.recovery.quorum_recovery import inspect_loss
+from strongroom.cluster.manager.storage.engine_start import (
+    StartedEngine,
+    look_for_successor,
+    require_not_superseded,
+)
+from strongroom.cluster.pki.ca import issue_engine_certificate, new_engine_authority
+from strongroom.cluster.protocol.addresses import Address
+from strongroom.cluster.protocol.errors import NoQuorum, PermissionDenied, Unavailable
+from tests.harness.clock import ManualClock
+from tests.harness.entropy import SeededEntropy
+from tests.harness.ports import free_ports
+
+OLD, NEW = "a1", "b2"
+
+
+class WithoutQuorum:
+    """An engine without a quorum."""
+
+    async def barrier(self) -> None:
+        """Raise NoQuorum."""
+        raise NoQuorum
+
+    async def status(self) -> None:
+        """Raise NoQuorum."""
+        raise NoQuorum
+
+
+@dataclass
+class Peers:
+    """Imitates the peer listeners of etcd members, on loopback."""
+
+    directory: Path
+    seed: int
+    addresses: list[str]
+    names: dict[str, str] = field(default_factory=dict)
+    """Address -> the cluster id that its member reports."""
+    silent: int = 0
+    """The number of next requests that get no answer."""
+    _servers: AsyncExitStack = field(default_factory=AsyncExitStack)
+
+    def __post_init__(self) -> None:
+        authority = new_engine_authority(ManualClock(), SeededEntropy(self.seed))
+        certificate, key = issue_engine_certificate(authority, "m", ["127.0.0.1"])
+        self.identity, self.authority = self.directory / "peer.pem", self.directory / "ca.pem"
+        self.identity.write_bytes(certificate + key)
+        self.authority.write_bytes(authority.certificate.public_bytes(Encoding.PEM))
+
+    async def listen(self, address: str, name: str) -> None:
+        """Listen at an address, as a member of the cluster `name`."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(self.identity)
+        self.names[address] = name
+
+        async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            await reader.readuntil(b"\r\n\r\n")
+            if self.silent:
+                self.silent -= 1
+            else:
+                writer.write(self._said(address))
+            writer.close()
+
+        host, _, port = address.rpartition(":")
+        server = await asyncio.start_server(answer, host, int(port), ssl=context)
+        self._servers.callback(server.close)
+
+    def _said(self, address: str) -> bytes:
+        members = ",".join(f'{{"peerURLs":["https://{one}"]}}' for one in self.addresses)
+        body = f"[{members}]".encode()
+        name = self.names[address]
+        head = f"HTTP/1.1 200 OK\r\n{CLUSTER_HEADER}: {name}\r\nContent-Length: {len(body)}\r\n\r\n"
+        return head.encode() + body
+
+    def started(self) -> StartedEngine:
+        """Return the first manager's engine; its etcd process does not run."""
+        settings = MemberSettings(
+            name="m1",
+            program=Path("/nonexistent"),
+            data_dir=self.directory,
+            run_dir=self.directory,
+            peer_listen=self.addresses[0],
+            peer_advertise=self.addresses[0],
+            cluster_token="t",  # part of etcd's cluster id
+            peer_pem=self.identity,
+            peer_ca_pem=self.authority,
+        )
+        return StartedEngine(WithoutQuorum(), member=EtcdMember(settings))  # type: ignore[arg-type]  # a port
+
+    def config(self) -> Config:
+        """Return the first manager's configuration."""
+        peer = Address.parse(self.addresses[0], 0)
+        return Config("m1", "127.0.0.1", self.directory, self.directory, peer, peer, peer)
+
+    async def close(self) -> None:
+        """Stop all listeners."""
+        await self._servers.aclose()
+
+
+@asynccontextmanager
+async def _peers(directory: Path, seed: int, count: int) -> AsyncIterator[Peers]:
+    peers = Peers(directory, seed, [f"127.0.0.1:{port}" for port in free_ports(count)])
+    try:
+        yield peers
+    finally:
+        await peers.close()
+
+
+@pytest.fixture
+async def five(tmp_path: Path, seed: int) -> AsyncIterator[Peers]:
+    """Five voters, of which only the first answers yet."""
+    async with _peers(tmp_path, seed, 5) as peers:
+        await peers.listen(peers.addresses[0], OLD)
+        yield peers
+
+
+@pytest.mark.threat("T-52")
+@pytest.mark.control(
+    "T-52", without="cluster/manager/storage/engine_start.py::require_not_superseded"
+)
+async def test_second_survivor_is_not_recovered_after_the_first(
+    five: Peers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Without the check, two clusters would continue from the same data."""
+    await five.listen(five.addresses[1], NEW)
+    with pytest.raises(PermissionDenied, match="recovered without this manager"):
+        await inspect_loss(five.config(), five.started())
+
+    async def no_check(_started: StartedEngine) -> None:
+        return
+
+    monkeypatch.setattr(
+        "strongroom.cluster.manager.storage.engine_start.require_not_superseded", no_check
+    )
+    loss = await inspect_loss(five.config(), five.started())
+    assert five.addresses[1] not in loss.unreachable
+
+
+async def test_survivor_may_recover_beside_another_of_the_same_cluster(five: Peers) -> None:
+    """The control."""
+    await five.listen(five.addresses[1], OLD)
+    loss = await inspect_loss(five.config(), five.started())
+    assert loss.own == five.addresses[0]
+    assert loss.voters == tuple(five.addresses)
+    assert loss.unreachable == tuple(five.addresses[2:])
+
+
+async def test_own_member_is_asked_until_it_answers(five: Peers) -> None:
+    """Until it answers, the manager does not serve: the cluster may have been recovered."""
+    await five.listen(five.addresses[1], NEW)
+    five.silent = 2
+    with pytest.raises(PermissionDenied):
+        await require_not_superseded(five.started())
+    five.names[five.addresses[1]] = OLD
+    await require_not_superseded(five.started())
+
+
+async def test_manager_does_not_serve_while_its_own_member_is_silent(five: Peers) -> None:
+    """While the manager waits for a quorum, the missing answer is no error."""
+    await five.close()
+    await look_for_successor(five.started())
+    with pytest.raises(Unavailable, match=five.addresses[0]):
+        await require_not_superseded(five.started(), 0.3)

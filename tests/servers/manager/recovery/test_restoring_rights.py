@@ -1,0 +1,124 @@
+"""No key of a backup opens what the restored cluster writes, whatever the store's format."""
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from strongroom.cluster.backup.keys import RecoveryKey, UnlockKey
+from strongroom.cluster.backup.reading import OpenBackup
+from strongroom.cluster.control.operations.keys import UnlockKeys
+from strongroom.cluster.control.policy import Principal, Role
+from strongroom.cluster.control.requests import RequestContext
+from strongroom.cluster.control.rules.rights.waiting_rights_format2 import PARKED_KEYS_ID
+from strongroom.cluster.host.system import Entropy
+from strongroom.cluster.manager.recovery import suspending
+from strongroom.cluster.protocol.api.admin import RestoreRequest, UnlockRequest
+from strongroom.cluster.protocol.errors import InvalidRequest, OpenFailed, PermissionDenied
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.seal.keyring import Keyring
+from strongroom.cluster.store.key_epochs import load_wrapped_keyring
+from strongroom.cluster.store.records.kinds import Kind
+from tests.servers.manager.restoring import (
+    KNOWN,
+    VECTORS,
+    config,
+    create_backup,
+    lifecycle,
+    request,
+    restore,
+    send,
+)
+from tests.vectors.data_dirs import unpack_data_dir
+
+__all__ = ["config"]
+
+GIVE_ACCESS = {
+    Kind.CLUSTER, Kind.MANAGER, Kind.NODE, Kind.OPERATOR, Kind.JOIN_TOKEN, Kind.RECOVERY_KEY,
+    Kind.TEAM, Kind.SIGN_ON, Kind.SIGNING_KEY, Kind.IMAGE_SIGNATURE,
+}  # fmt: skip
+GIVE_NONE_ALONE = {
+    Kind.AUTHORITY, Kind.NODE_STATUS, Kind.SECRET, Kind.SECRET_VALUE, Kind.CONFIG, Kind.SERVICE,
+    Kind.TASK, Kind.TASK_STATUS, Kind.TASK_HISTORY, Kind.RECEIPT, Kind.DELIVERY, Kind.ROLLOUT,
+    Kind.ROTATION, Kind.REQUEST, Kind.NAME, Kind.AUDIT_STREAM, Kind.AUDIT_CHECKPOINT,
+    Kind.AUDIT_SUMMARY, Kind.ROOT_KEY, Kind.PROJECT, Kind.EXPOSED_VALUE, Kind.SIGNING_POLICY,
+    Kind.DEPARTURE, Kind.FAILED_LOGINS, Kind.ROLLOUT_STEP,
+}  # fmt: skip
+
+
+def test_every_kind_of_record_was_considered():
+    """A new kind that gives access needs a place in `waiting_rights` and in `leftovers`."""
+    assert set(Kind) == GIVE_ACCESS | GIVE_NONE_ALONE
+
+
+@pytest.mark.threat("T-136")
+@pytest.mark.control(
+    "T-136", without="cluster/control/rules/rights/waiting_rights.py::suspend_rights"
+)
+async def test_recovery_key_of_a_backup_opens_no_new_one(config, tmp_path, monkeypatch):
+    key = RecoveryKey.parse(SecretBytes(KNOWN["recovery_key"].encode()))
+    async with lifecycle(config) as life:
+        await send(life)
+        rights = (await restore(life, request()))["rights"]
+        assert life.serving().store.view.format == 2
+        assert [one["command"][:3] for one in rights] == [
+            ["operator", "add", "ada"], ["operator", "add", "eve"], ["backup", "rights", "admit"],
+        ]  # fmt: skip
+        with pytest.raises(PermissionDenied):
+            OpenBackup.open(await create_backup(life, tmp_path / "new"), key)
+    monkeypatch.setattr(
+        "strongroom.cluster.control.rules.rights.waiting_rights.suspend_rights", lambda *_: []
+    )
+    (tmp_path / "other").mkdir(mode=0o700)
+    async with lifecycle(replace(config, data_dir=tmp_path / "other")) as life:
+        await send(life)
+        await restore(life, request())
+        assert OpenBackup.open(await create_backup(life, tmp_path / "open"), key)
+
+
+@pytest.mark.threat("T-136")
+async def test_root_key_of_a_backup_opens_no_restored_store_of_format_1(config, tmp_path):
+    text = json.loads((VECTORS / "data_dir_v0_1_0.json").read_text())["unlock_key"]
+    key = UnlockKey.parse(SecretBytes(text.encode()))
+    unpack_data_dir("data_dir_v0_1_0", tmp_path / "old")
+    async with lifecycle(replace(config, data_dir=tmp_path / "old")) as life:
+        assert [step async for step in life.unlock(UnlockRequest(unlock_key=text))]
+        backup = await create_backup(life, tmp_path / "backup")
+    async with lifecycle(config) as life:
+        await send(life, backup.read_bytes())
+        await restore(life, request(unlock_key=text))
+        store = life.serving().store
+        assert store.view.format == 1
+        with pytest.raises(OpenFailed):
+            Keyring.unwrap(
+                OpenBackup.open(backup, key).root_key, await load_wrapped_keyring(store.engine)
+            )
+        assert OpenBackup.open(await create_backup(life, tmp_path / "new"), key)
+
+
+async def test_new_authorities_end_the_keys_that_wait_in_format_2(config, tmp_path):
+    def with_new_authorities(unlock_key):
+        fields = vars(request(unlock_key=unlock_key))
+        return RestoreRequest(
+            **fields | {"new_authorities": True, "old_unlock_key": KNOWN["unlock_key"]}
+        )
+
+    async with lifecycle(config) as life:
+        parked = life.new_unlock_key()
+        await send(life)
+        await restore(life, request())
+        context = RequestContext(Principal(None, "root", Role.ADMIN), Entropy().id(), "")
+        key = UnlockKey.parse(SecretBytes(parked.encode()))
+        await UnlockKeys(life.serving().cases.requests).add(context, "bob", key.for_cluster())
+        store = life.serving().store
+        await suspending.suspend_and_list_rights(store, 1.0, store.cluster.unlock_keys[0])
+        backup = await create_backup(life, tmp_path / "backup")
+    (tmp_path / "other").mkdir(mode=0o700)
+    async with lifecycle(replace(config, data_dir=tmp_path / "other")) as life:
+        await send(life, backup.read_bytes())
+        with pytest.raises(InvalidRequest, match="need a new unlock key"):
+            await restore(life, with_new_authorities(parked))
+        await send(life, backup.read_bytes())
+        restored = await restore(life, with_new_authorities(life.new_unlock_key()))
+        assert {right["kind"] for right in restored["rights"]} == {"operator"}
+        assert PARKED_KEYS_ID not in life.serving().store.view.names

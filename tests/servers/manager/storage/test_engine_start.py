@@ -1,0 +1,71 @@
+"""The progress messages while a manager waits for its keyring, also if its engine cannot start."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from strongroom.cluster.engine.etcd_member import EtcdMember
+from strongroom.cluster.manager.storage.engine_start import StartedEngine, wait_for_keyring
+from tests.harness.etcd_cluster import RunningMember, etcd_cluster
+from tests.unit.seal.contents import CONTENTS
+
+
+@pytest.fixture
+async def member(tmp_path: Path) -> AsyncIterator[RunningMember]:
+    async with etcd_cluster(tmp_path) as members:
+        yield members[0]
+
+
+async def told(member: RunningMember, ends: str) -> list[str]:
+    """Return the progress messages, up to the first that ends with `ends`."""
+    steps: list[str] = []
+    started = StartedEngine(member.engine, member.engine, member.member)
+    waiting = asyncio.create_task(wait_for_keyring(started, CONTENTS, steps.append))
+    try:
+        async with asyncio.timeout(60):
+            while not (steps and steps[-1].endswith(ends)):  # noqa: ASYNC110  # filled by a callback
+                await asyncio.sleep(0.05)
+    finally:
+        waiting.cancel()
+        await asyncio.gather(waiting, return_exceptions=True)
+    return steps
+
+
+async def test_damaged_engine_data_are_reported(member: RunningMember) -> None:
+    """The message names its log and the manual, but only after the engine has ended repeatedly."""
+    await member.member.stop()
+    settings = member.member.settings
+    (wal,) = (settings.data_dir / "member" / "wal").glob("*.wal")
+    content = bytearray(wal.read_bytes())
+    content[48] ^= 1
+    wal.write_bytes(content)
+    member.member = EtcdMember(settings)
+    assert not member.member.keeps_failing
+    await member.member.start(member.initial, "existing")
+    steps = await told(member, "docs/how-to/managers.md#a-manager-is-lost")
+    assert set(steps[:-1]) <= {"waiting for the engine"}
+    assert steps[-1] == (
+        f"waiting for the engine, which ends at every start; see {settings.log_path} and "
+        "docs/how-to/managers.md#a-manager-is-lost"
+    )
+    assert "crc mismatch" in settings.log_path.read_text()
+
+
+async def test_engine_that_stopped_once_is_waited_for(member: RunningMember) -> None:
+    """The control: an engine that ended once is not reported as damaged."""
+    await member.kill()
+    assert set(await told(member, "engine")) == {"waiting for the engine"}
+    assert not member.member.keeps_failing
+
+
+async def test_count_of_managers_does_not_exceed_the_majority(
+    member: RunningMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def all_three(_started: StartedEngine) -> tuple[int, int]:
+        return 3, 3
+
+    await member.kill()
+    monkeypatch.setattr(StartedEngine, "reachable", all_three)
+    assert set(await told(member, "of 2")) == {"waiting for quorum, 2 of 2"}
