@@ -166,7 +166,7 @@ test-package: ## Check the wheel, the fuzzer's view of the code, and a client ge
 
 ON_NEWEST_PYTHON := tests/main_job/test_chain.py tests/unit/cli/test_main*.py tests/unit/agent/cli/test_main.py
 ON_NEWEST_PYTHON += tests/rules/test_private_names.py tests/unit/api/test_listener_bounded_requests.py
-ON_NEWEST_PYTHON += tests/unit/cli/test_help_pages.py tests/unit/lab/test_tasks_decoding.py
+ON_NEWEST_PYTHON += tests/unit/cli/shared/test_help_pages.py tests/unit/lab/test_tasks_decoding.py
 ON_NEWEST_PYTHON += tests/unit/pki/test_ca_files.py tests/unit/protocol/test_ids.py
 
 .PHONY: test-newest-python

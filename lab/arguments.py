@@ -3,7 +3,7 @@
 from argparse import SUPPRESS, BooleanOptionalAction
 from pathlib import Path
 
-from strongroom.cluster.cli.arguments import Parser, Verbs
+from strongroom.cluster.cli.shared.arguments import Parser, Verbs
 from strongroom.lab.layout import DEFAULT_PORT, HOST
 
 BOARD_PORT = 8000

@@ -11,13 +11,13 @@ from collections.abc import Iterator
 
 from strongroom.agent.cli.verbs import VERBS, load_verb
 from strongroom.agent.output import FAILED, NOT_FOUND_OR_NOT_PERMITTED, OK, TIMED_OUT, USAGE
-from strongroom.cluster.cli.arguments import (
+from strongroom.cluster.cli.main import COMMANDS, command_module
+from strongroom.cluster.cli.shared.arguments import (
     Parser,
     add_connection,
     add_connection_or_admin_socket,
     add_waiting,
 )
-from strongroom.cluster.cli.main import COMMANDS, command_module
 from strongroom.cluster.client.output import ExitCode
 
 EXIT_CODES = {

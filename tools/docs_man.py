@@ -6,8 +6,8 @@ Source: man-pages(7), groff_man(7).
 import argparse
 from collections.abc import Callable, Iterator
 
-from strongroom.cluster.cli.arguments import Parser
 from strongroom.cluster.cli.main import COMMANDS, command_module
+from strongroom.cluster.cli.shared.arguments import Parser
 from tools.docs_commands import (
     AGENT_EXIT_CODES,
     EXIT_CODES,

@@ -1,7 +1,8 @@
 """Entry point of `strongroom`: selects the command and turns every failure into an exit code.
 
-Each command of the core is implemented in the module of the same name; `features.py` lists the
-others. Only the module of the given command is imported, which keeps the start fast.
+Each command of the core is implemented in the module of the same name, in its subject's folder;
+`shared/features.py` lists the others. Only the module of the given command is imported, which keeps
+the start fast.
 """
 
 import atexit
@@ -14,8 +15,8 @@ from importlib import import_module
 from typing import Final, Protocol, cast
 
 from strongroom import __version__
-from strongroom.cluster.cli.arguments import Parser
-from strongroom.cluster.cli.features import FEATURE_MODULES, feature_commands
+from strongroom.cluster.cli.shared.arguments import Parser
+from strongroom.cluster.cli.shared.features import FEATURE_MODULES, feature_commands
 from strongroom.cluster.client.output import ExitCode, complain, open_streams
 
 _CORE_COMMANDS: Final[dict[str, dict[str, str]]] = {
@@ -48,6 +49,32 @@ _CORE_COMMANDS: Final[dict[str, dict[str, str]]] = {
         "ca": "list, rotate and update the certificate authorities",
         "backup": "create, verify and restore backups of the whole cluster",
     },
+}
+
+_COMMANDS_BY_FOLDER: Final = {
+    "secrets": ("secret", "config"),
+    "services": ("service",),
+    "delivery": ("rollout",),
+    "machines": (
+        "status",
+        "init",
+        "join",
+        "manager",
+        "node",
+        "token",
+        "upgrade",
+        "unlock",
+        "key",
+        "ca",
+    ),
+    "people": ("context", "operator", "team", "project"),
+    "backups": ("backup", "store"),
+}
+
+_MODULES: Final = FEATURE_MODULES | {
+    name: f"strongroom.cluster.cli.{folder}.{name}"
+    for folder, names in _COMMANDS_BY_FOLDER.items()
+    for name in names
 }
 
 _BY_HEADING: Final = {
@@ -94,8 +121,7 @@ class _CommandModule(Protocol):
 
 def command_module(name: str) -> _CommandModule:
     """Import the module of one of `COMMANDS`."""
-    module = FEATURE_MODULES.get(name, f"strongroom.cluster.cli.{name}")
-    return cast("_CommandModule", import_module(module))
+    return cast("_CommandModule", import_module(_MODULES[name]))
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -128,7 +154,7 @@ def _dispatch(words: list[str]) -> int:
     given = Namespace(context=None)
     stream = sys.stdout if words else sys.stderr
     if words in ([], ["-h"], ["--help"]) and stream.isatty():
-        from strongroom.cluster.cli.help_pages import FIRST_SCREEN
+        from strongroom.cluster.cli.shared.help_pages import FIRST_SCREEN
 
         stream.write(FIRST_SCREEN)
         return ExitCode.DONE if words else ExitCode.USAGE

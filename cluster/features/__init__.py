@@ -1,4 +1,4 @@
 """What the manager and its command offer beyond the core: one folder each, which can be deleted.
 
-Only `cluster/manager/features.py` and `cluster/cli/features.py` name a feature.
+Only `cluster/manager/features.py` and `cluster/cli/shared/features.py` name a feature.
 """

@@ -16,7 +16,7 @@ from starlette.requests import Request
 from starlette.responses import FileResponse, RedirectResponse, Response
 from starlette.routing import Route
 
-from strongroom.cluster.cli.arguments import Parser
+from strongroom.cluster.cli.shared.arguments import Parser
 from strongroom.cluster.features.ui import command as ui
 from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.features.ui.commands import Commands

@@ -53,7 +53,7 @@ WITHOUT: Final = {
     "cluster/backup/export_copies.py::_Peer.list_exports": MANAGER,
     "cluster/features/audit_reports/command.py::_prove": "what `context` took",
     "cluster/features/image_signing/programs.py::resolve_image": "the signer's own `docker`",
-    "cluster/cli/config.py::_content": MANAGER,
+    "cluster/cli/secrets/config.py::_content": MANAGER,
     "cluster/client/connection.py::Connection._tls": "what `context` took",
     "cluster/client/expiry.py::read_beginning_s": "a chain that `received-leaf` took",
     "cluster/client/enrolment.py::_chain": MANAGER,

@@ -15,10 +15,10 @@ FALLS_BACK = {
     "agent/linux.py: _socket": "`socket` is imported",
     "agent/programs/notify_relay.py: _socket": "`socket` is imported",
     "agent/workload/call.py: _socket": "`socket` is imported",
-    "cluster/cli/arguments.py: _actions": "no flag is suggested, and no name completed",
-    "cluster/cli/arguments.py: _check_value": "argparse refuses the word; `error` leaves it out",
-    "cluster/cli/help_pages.py: _action_groups": "the flags stay in argparse's order",
-    "cluster/cli/help_pages.py: _group_actions": "the flags stay in argparse's order",
+    "cluster/cli/shared/arguments.py: _actions": "no flag is suggested, and no name completed",
+    "cluster/cli/shared/arguments.py: _check_value": "argparse refuses it; `error` omits the word",
+    "cluster/cli/shared/help_pages.py: _action_groups": "the flags stay in argparse's order",
+    "cluster/cli/shared/help_pages.py: _group_actions": "the flags stay in argparse's order",
 }
 
 

@@ -454,7 +454,7 @@ class _Run:
 
         A service without a container is left out. Raises ClusterError if any bytes differ.
         """
-        from strongroom.cluster.cli.backup import opening_key
+        from strongroom.cluster.cli.backups.backup import opening_key
         from strongroom.cluster.features.adopt import evidence
 
         key = opening_key(self._args) if self._args.backup else None

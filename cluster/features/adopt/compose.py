@@ -22,9 +22,15 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import redirect_stderr, redirect_stdout
 from typing import Final, TextIO
 
-from strongroom.cluster.cli.arguments import DEFAULT_TIMEOUT_S, Parser, Verbs, duration, label
-from strongroom.cluster.cli.service_spec import config_reference, reference
-from strongroom.cluster.cli.service_volume import require_sources
+from strongroom.cluster.cli.services.service_spec import config_reference, reference
+from strongroom.cluster.cli.services.service_volume import require_sources
+from strongroom.cluster.cli.shared.arguments import (
+    DEFAULT_TIMEOUT_S,
+    Parser,
+    Verbs,
+    duration,
+    label,
+)
 from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
 from strongroom.cluster.client.output import ExitCode, cell, complain, say
 from strongroom.cluster.client.service_changes import update_request

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from strongroom.cluster.backup.keys import OpeningKey
 from strongroom.cluster.backup.secret_values import read_verified_values
-from strongroom.cluster.cli.backup_create import create_backup
+from strongroom.cluster.cli.backups.backup_create import create_backup
 from strongroom.cluster.client.output import warn
 from strongroom.cluster.features.adopt import engine
 from strongroom.cluster.features.adopt.moves import Move, fill

@@ -2,7 +2,7 @@
 
 from argparse import SUPPRESS, ArgumentTypeError, Namespace
 
-from strongroom.cluster.cli import arguments
+from strongroom.cluster.cli.shared import arguments
 
 
 def add_adopt(verbs: arguments.Verbs) -> None:

@@ -2,8 +2,8 @@
 
 from argparse import Namespace
 
-from strongroom.cluster.cli.arguments import Verbs
-from strongroom.cluster.cli.backup import add_files, add_opening_key, opening_key
+from strongroom.cluster.cli.backups.backup import add_files, add_opening_key, opening_key
+from strongroom.cluster.cli.shared.arguments import Verbs
 
 
 def add_verbs(verbs: Verbs) -> None:

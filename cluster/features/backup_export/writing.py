@@ -15,7 +15,7 @@ from typing import Final
 
 from strongroom.cluster.backup.keys import OpeningKey
 from strongroom.cluster.backup.reading import OpenBackup
-from strongroom.cluster.cli.backup_input import backup_files, check_standard_input
+from strongroom.cluster.cli.backups.backup_input import backup_files, check_standard_input
 from strongroom.cluster.client.output import ExitCode, complain, waiting_for, warn
 from strongroom.cluster.features.backup_export import export_format
 from strongroom.cluster.features.backup_export.reading import SecretExport

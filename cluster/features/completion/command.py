@@ -8,7 +8,7 @@ from argparse import SUPPRESS, Namespace
 from importlib.resources import files
 from typing import Final
 
-from strongroom.cluster.cli.arguments import Parser
+from strongroom.cluster.cli.shared.arguments import Parser
 
 _SCRIPTS: Final = {"bash": "strongroom.bash", "zsh": "_strongroom", "fish": "strongroom.fish"}
 _EPILOG: Final = """\

@@ -9,8 +9,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from strongroom.cluster.cli.arguments import Parser, add_connection
 from strongroom.cluster.cli.main import command_module
+from strongroom.cluster.cli.shared.arguments import Parser, add_connection
 from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.client.context_files import ContextFiles, Seen, read_settings
 from strongroom.cluster.client.output import say

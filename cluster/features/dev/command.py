@@ -7,7 +7,7 @@ from argparse import Namespace
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from strongroom.cluster.cli.arguments import Parser
+from strongroom.cluster.cli.shared.arguments import Parser
 from strongroom.cluster.client.output import ExitCode, complain
 from strongroom.cluster.protocol import dev_paths
 from strongroom.cluster.protocol.ids import check_service_name

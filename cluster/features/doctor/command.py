@@ -11,7 +11,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from strongroom.cluster.cli.arguments import Parser, add_admin_socket, add_format
+from strongroom.cluster.cli.shared.arguments import Parser, add_admin_socket, add_format
 from strongroom.cluster.client.context_files import read_settings
 from strongroom.cluster.client.output import ExitCode, cell, is_for_people, print_json, say
 from strongroom.cluster.host.checks import Check, Strength, weakest

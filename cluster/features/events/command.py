@@ -13,7 +13,7 @@ from argparse import Namespace
 from collections.abc import Iterator
 from typing import Final
 
-from strongroom.cluster.cli.arguments import Parser, set_api_handler
+from strongroom.cluster.cli.shared.arguments import Parser, set_api_handler
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import cell, is_for_people, say, warn
 from strongroom.cluster.protocol.api.events import EventLine, follow_events

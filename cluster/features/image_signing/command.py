@@ -4,8 +4,8 @@ from argparse import Namespace
 from collections.abc import Sequence
 from typing import Final
 
-from strongroom.cluster.cli import signing_preview
-from strongroom.cluster.cli.arguments import Parser, Verbs, add_consent, set_api_handler
+from strongroom.cluster.cli.delivery import signing_preview
+from strongroom.cluster.cli.shared.arguments import Parser, Verbs, add_consent, set_api_handler
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import (
     Columns,

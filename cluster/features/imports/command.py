@@ -2,7 +2,7 @@
 
 from argparse import Namespace
 
-from strongroom.cluster.cli.arguments import Verbs, add_labels, add_waiting, set_api_handler
+from strongroom.cluster.cli.shared.arguments import Verbs, add_labels, add_waiting, set_api_handler
 
 
 def add_verbs(verbs: Verbs) -> None:

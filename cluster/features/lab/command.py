@@ -7,7 +7,7 @@ from argparse import REMAINDER, Namespace
 from importlib.util import find_spec
 from typing import Final
 
-from strongroom.cluster.cli.arguments import Parser
+from strongroom.cluster.cli.shared.arguments import Parser
 from strongroom.cluster.client.output import ExitCode, complain
 
 _NOT_INSTALLED: Final = (

@@ -12,7 +12,7 @@ from argparse import Namespace
 from collections.abc import Iterator
 from typing import Final
 
-from strongroom.cluster.cli.arguments import Verbs, count, set_api_handler
+from strongroom.cluster.cli.shared.arguments import Verbs, count, set_api_handler
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import cell, say, warn
 from strongroom.cluster.protocol import errors

@@ -7,7 +7,7 @@ from typing import Self
 
 from strongroom.cluster.backup.keys import RecoveryKey, UnlockKey
 from strongroom.cluster.backup.reading import OpenBackup
-from strongroom.cluster.cli.backup_sending import send_backup
+from strongroom.cluster.cli.backups.backup_sending import send_backup
 from strongroom.cluster.client import admin_socket
 from strongroom.cluster.client.credentials import credential_text, read_credential
 from strongroom.cluster.client.output import clear_progress, show_progress

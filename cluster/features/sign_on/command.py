@@ -5,7 +5,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Final
 
-from strongroom.cluster.cli.arguments import Parser, Verbs, count, duration, set_api_handler
+from strongroom.cluster.cli.shared.arguments import Parser, Verbs, count, duration, set_api_handler
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.credentials import credential_text, read_value
 from strongroom.cluster.client.output import print_object, print_result, say, warn

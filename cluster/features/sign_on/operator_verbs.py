@@ -4,9 +4,9 @@ from argparse import Namespace
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from strongroom.cluster.cli.arguments import Verbs, set_api_handler
-from strongroom.cluster.cli.bulk import for_each
-from strongroom.cluster.cli.operator import add_context_name
+from strongroom.cluster.cli.people.operator import add_context_name
+from strongroom.cluster.cli.shared.arguments import Verbs, set_api_handler
+from strongroom.cluster.cli.shared.bulk import for_each
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import print_result, say
 from strongroom.cluster.protocol.api.sign_on import admit_operator

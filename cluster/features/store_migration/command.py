@@ -2,7 +2,7 @@
 
 from argparse import Namespace
 
-from strongroom.cluster.cli.arguments import Verbs, add_admin_socket
+from strongroom.cluster.cli.shared.arguments import Verbs, add_admin_socket
 from strongroom.cluster.client import admin_socket
 from strongroom.cluster.client.output import say
 from strongroom.cluster.protocol.api import admin as api

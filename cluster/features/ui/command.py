@@ -6,7 +6,7 @@ from argparse import ArgumentTypeError, Namespace
 from collections.abc import Mapping
 from typing import Final
 
-from strongroom.cluster.cli.arguments import Parser, count, set_api_handler
+from strongroom.cluster.cli.shared.arguments import Parser, count, set_api_handler
 from strongroom.cluster.client.output import print_json, say, warn
 from strongroom.cluster.protocol.errors import InvalidRequest
 

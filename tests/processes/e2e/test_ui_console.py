@@ -9,8 +9,8 @@ from urllib.parse import urljoin
 
 import pytest
 
-from strongroom.cluster.cli.arguments import Parser
 from strongroom.cluster.cli.main import command_module
+from strongroom.cluster.cli.shared.arguments import Parser
 from strongroom.cluster.features.ui.pages import application
 from strongroom.cluster.host.system import Clock
 from tests.harness.command_line import CommandLine

@@ -22,7 +22,7 @@ from strongroom.agent.state_files import load_state
 from strongroom.cluster.backup.file import ExportPiece, Part, PartType, decode_export_piece
 from strongroom.cluster.backup.reading import OpenBackup, Verification
 from strongroom.cluster.cli import main as operator_command
-from strongroom.cluster.cli.arguments import Parser
+from strongroom.cluster.cli.shared.arguments import Parser
 from strongroom.cluster.client import context_files
 from strongroom.cluster.client.context_files import Settings
 from strongroom.cluster.client.output import ExitCode

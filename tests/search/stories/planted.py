@@ -31,7 +31,7 @@ BUGS: Final = {
         "false-success",
         (
             (
-                "cluster/cli/secret_rotation.py",
+                "cluster/cli/secrets/secret_rotation.py",
                 'requested = started.get("requested_operation")',
                 "requested = None",
             ),
@@ -51,7 +51,7 @@ BUGS: Final = {
                 " or (overlap_s is None and secret.primary.exposed_at is not None)",
                 "",
             ),
-            ("cluster/cli/exposure.py", 'if "secrets" in exposure:', "if False:"),
+            ("cluster/cli/delivery/exposure.py", 'if "secrets" in exposure:', "if False:"),
         ),
     ),
     # A pin or --give-up ends a rotation, and its revocation with it.

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from strongroom.cluster.cli.arguments import Parser
 from strongroom.cluster.cli.main import COMMANDS, command_module, main
+from strongroom.cluster.cli.shared.arguments import Parser
 from tests.harness.command_line import admin_shell
 from tests.harness.screen import on_screen
 from tests.harness.simulation.processes import InProcessCommandLine, simulated_cluster

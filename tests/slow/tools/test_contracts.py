@@ -15,9 +15,9 @@ VIOLATIONS = [
     # the start of the contract's name, the importing module, the imported one
     ("The manager's layers", "cluster.store.batch", "strongroom.cluster.control.policy"),
     ("The manager's layers", "cluster.backup.file", "strongroom.cluster.manager.duties"),
-    ("The manager's layers", "cluster.client.output", "strongroom.cluster.cli.backup"),
+    ("The manager's layers", "cluster.client.output", "strongroom.cluster.cli.backups.backup"),
     ("The agent's layers", "agent.config", "strongroom.agent.mounts.mounts"),
-    ("The core imports", "cluster.cli.node", "strongroom.cluster.features.ui.listing"),
+    ("The core imports", "cluster.cli.machines.node", "strongroom.cluster.features.ui.listing"),
     ("The core imports", "agent.trust", "strongroom.agent.features.doctor"),
     ("A feature", "cluster.features.ui.guard", "strongroom.cluster.features.dev.shell"),
     ("A feature", "agent.features.spiffe.server", "strongroom.agent.features.metrics"),

@@ -82,7 +82,7 @@ def find_compiled(image: str, modules: str) -> list[str]:
 @pytest.mark.usefixtures("images")
 def test_commands_in_the_images_start_from_bytecode() -> None:
     assert find_compiled(os.environ["BASE_IMAGE"], "json"), "the control: the base lacks some"
-    assert find_compiled("strongroom-manager", "json, strongroom.cluster.cli.secret") == []
+    assert find_compiled("strongroom-manager", "json, strongroom.cluster.cli.secrets.secret") == []
     assert find_compiled("strongroom-agent", "json, strongroom.agent.cli.forks") == []
     assert find_compiled("strongroom-app", "json") == []
 

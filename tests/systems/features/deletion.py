@@ -11,7 +11,11 @@ from pathlib import Path
 from typing import Final
 
 FOLDERS: Final = ("cluster/features", "agent/features")
-LISTS: Final = ("cluster/manager/features.py", "cluster/cli/features.py", "agent/cli/features.py")
+LISTS: Final = (
+    "cluster/manager/features.py",
+    "cluster/cli/shared/features.py",
+    "agent/cli/features.py",
+)
 _FEATURE: Final = re.compile(r"strongroom\.(?:(?:cluster|agent)\.features\.|(?=lab\b))(\w+)")
 
 

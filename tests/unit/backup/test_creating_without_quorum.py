@@ -4,7 +4,7 @@ import pytest
 
 from strongroom.cluster.backup import creating
 from strongroom.cluster.backup.reading import read_cover
-from strongroom.cluster.cli.backup_sending import send_backup
+from strongroom.cluster.cli.backups.backup_sending import send_backup
 from strongroom.cluster.cli.main import main
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.features.audit_reports.operations import AuditFilter, AuditQuery

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from strongroom.cluster.cli.features import FEATURE_MODULES
 from strongroom.cluster.cli.main import COMMANDS
+from strongroom.cluster.cli.shared.features import FEATURE_MODULES
 from tests.unit.cli.conftest import Run
 from tools.docs_commands import actions_of, agent_parsers, leaves, operator_parsers
 

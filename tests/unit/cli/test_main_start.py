@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.cluster.cli.arguments import Parser
 from strongroom.cluster.cli.main import COMMANDS, command_module
+from strongroom.cluster.cli.shared.arguments import Parser
 from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run
@@ -30,7 +30,7 @@ NEVER_FOR_LS = {
     "grpc",
     "h11",
     "http.client",
-    "strongroom.cluster.cli.secret_versions",
+    "strongroom.cluster.cli.secrets.secret_versions",
     "inspect",
     "logging",
     "msgspec",
@@ -38,7 +38,7 @@ NEVER_FOR_LS = {
     "random",
     "structlog",
     "uvicorn",
-    "strongroom.cluster.cli.service",
+    "strongroom.cluster.cli.services.service",
     "strongroom.cluster.client.enrolment",
     "strongroom.cluster.config",
     "strongroom.cluster.features",
@@ -57,7 +57,7 @@ def test_ls_loads_only_what_it_needs(home: Path, manager: Canned, context: Conte
     )
     code, modules = json.loads(done.stdout.splitlines()[-1])
     assert code == 0
-    assert "strongroom.cluster.cli.secret" in modules
+    assert "strongroom.cluster.cli.secrets.secret" in modules
     assert NEVER_FOR_LS & set(modules) == set()
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from strongroom.cluster.cli import ca, key
-from strongroom.cluster.cli import manager as manager_command
+from strongroom.cluster.cli.machines import ca, key
+from strongroom.cluster.cli.machines import manager as manager_command
 from strongroom.cluster.client import connection
 
 AWAY = 503, {"code": "no_quorum", "message": "no majority", "retryable": True}
@@ -41,7 +41,7 @@ WAITS = {
 def test_wait_reports_an_outage_once(run, manager, context, monkeypatch, command):
     monkeypatch.setattr(connection, "RETRY_FOR_S", 0)
     monkeypatch.setattr(connection, "PAUSE_S", 0)
-    monkeypatch.setattr("strongroom.cluster.cli.exposure.WIPE_S", 60)
+    monkeypatch.setattr("strongroom.cluster.cli.delivery.exposure.WIPE_S", 60)
     for module in (ca, key, manager_command):
         monkeypatch.setattr(module, "POLL_S", 0)
     (change, started), (poll, finished) = WAITS[command]

@@ -3,7 +3,7 @@
 from argparse import Namespace
 from typing import TYPE_CHECKING, Final
 
-from strongroom.cluster.cli.arguments import Parser, Verbs, count, set_api_handler
+from strongroom.cluster.cli.shared.arguments import Parser, Verbs, count, set_api_handler
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.credentials import read_password
 from strongroom.cluster.client.output import ExitCode, print_object, say

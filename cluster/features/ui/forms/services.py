@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final, cast
 
-from strongroom.cluster.cli.service_settings import list_settings, restored_spec
+from strongroom.cluster.cli.services.service_settings import list_settings, restored_spec
 from strongroom.cluster.client.service_changes import find_removed, references_of, update_request
 from strongroom.cluster.features.ui import lost_files
 from strongroom.cluster.features.ui.client import PageClient

@@ -8,8 +8,8 @@ from argparse import Namespace
 
 import pytest
 
-from strongroom.cluster.cli.arguments import Parser
 from strongroom.cluster.cli.main import _reordered, main
+from strongroom.cluster.cli.shared.arguments import Parser
 from strongroom.cluster.client import context_files
 from strongroom.cluster.client.context_files import read_settings
 from strongroom.cluster.features.dev.command import add_commands, describe_missing_isolation
@@ -109,7 +109,7 @@ from strongroom.agent import config as agent
 from strongroom.agent.cli import exec, join, workload
 from strongroom.agent.features.spiffe import command as spiffe
 from strongroom.cluster import config as manager
-from strongroom.cluster.cli import arguments
+from strongroom.cluster.cli.shared import arguments
 for module in (agent, exec, join, spiffe, workload, manager, arguments):
     print(*(value for name, value in vars(module).items() if name.startswith("DEFAULT_")))
 """

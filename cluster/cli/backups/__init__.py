@@ -1,0 +1,1 @@
+"""The commands `backup` and `store`: backups, restores and the storage engine."""

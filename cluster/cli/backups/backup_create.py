@@ -1,0 +1,244 @@
+"""`strongroom backup create`: receives a backup from a manager, checks it, and stores it."""
+
+import io
+import os
+import re
+import sys
+from argparse import Namespace
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from strongroom.cluster.backup.file import Head, Part, PartType, decode_head, read_parts
+from strongroom.cluster.backup.output import BackupOutput
+from strongroom.cluster.client import admin_socket
+from strongroom.cluster.client.connection import Connection, connect
+from strongroom.cluster.client.output import clear_progress, show_progress, warn
+from strongroom.cluster.host.disk_space import format_needed, is_disk_full
+from strongroom.cluster.host.system import Clock
+from strongroom.cluster.protocol import errors
+from strongroom.cluster.protocol.api import backup_files as api
+from strongroom.cluster.protocol.api.admin import read_local_status
+from strongroom.cluster.protocol.api.status import read_status
+
+TIMEOUT_S: Final = 60.0
+"""The longest time without any data from the manager."""
+COPY_TIMEOUT_S: Final = 600.0
+"""The same for a manager that has to copy and open its engine's data first."""
+SHOWN_EVERY: Final = 1_000
+_SCHEDULED_NAME: Final = re.compile(r"strongroom-.+-\d{4}-\d\d-\d\dT\d\d-\d\d-\d\dZ\.backup")
+
+Write = Callable[[bytes], object]
+
+
+class CreatedBackup(NamedTuple):
+    """A stored backup."""
+
+    head: Head
+    name: str
+    """Of the file; - is standard output."""
+    links: int
+
+
+def create_backup(args: Namespace) -> CreatedBackup:
+    """Store a backup, and warn of what it lacks."""
+    target = api.create_backup().target if args.since is None else _request_increment(args.since)
+    connection, timeout_s = connect(args), TIMEOUT_S
+    if args.since is None and _waits_for_quorum(args):
+        target, timeout_s = api.create_backup_while_waiting().target, COPY_TIMEOUT_S
+    if connection.endpoints[1:]:
+        # Selects a manager with a majority, if there is one: any other would send older data.
+        with suppress(errors.ClusterError):
+            connection.send(read_status())
+    with (
+        _new_file(args.file, args.since) as (write, name),
+        connection.stream(target, timeout_s=timeout_s) as response,
+    ):
+        head, links = _receive(response.chunks(), write)
+    if head.due:
+        _report_stored(connection, head)
+    if head.without_quorum:
+        warn(
+            "this manager has no quorum, or its storage engine is full. The backup has what the "
+            "manager knew last; other managers may have newer data"
+        )
+    if head.exported < head.trimmed:
+        warn(
+            "the backup lacks audit exports, because a manager is down or the upgrade is not "
+            "finished; see `strongroom status`, and copy audit/ from each manager's data directory"
+        )
+    if args.since is not None:
+        _warn_of_chain(Path(args.since), name)
+    return CreatedBackup(head, name, links)
+
+
+def _waits_for_quorum(args: Namespace) -> bool:
+    """Return whether the local manager is unlocked, but has not opened its store."""
+    if args.admin_socket is None:
+        return False
+    status = admin_socket.send(args.admin_socket, read_local_status())
+    return status.get("state") == "starting"
+
+
+def _request_increment(name: str) -> str:
+    """Return the request for an increment of a backup. Raises IntegrityError if it is damaged."""
+    from strongroom.cluster.backup.reading import check_file, digest_of, read_cover
+    from strongroom.cluster.cli.backups.backup_input import backup_files
+
+    with backup_files([name]) as (base,):
+        check_file(base)
+        head, digest = read_cover(base).head, digest_of(base)
+    return api.create_backup(since=head.revision, base=digest, exported=head.exported).target
+
+
+def _receive(chunks: Iterator[bytes], write: Write) -> tuple[Head, int]:
+    """Write a backup while checking it; return its head and the number of audit links."""
+    parts = _explain_damage(read_parts(io.BufferedReader(_Received(chunks, write)).read))
+    head = decode_head(next(parts).content)
+    records = links = 0
+    for part in parts:
+        records += part.type is PartType.RECORD
+        links += part.type is PartType.LINK
+        if (records + links) % SHOWN_EVERY == 0:
+            show_progress(f"{records} of {head.records} records, {links} audit links")
+    clear_progress()
+    return head, links
+
+
+def _explain_damage(parts: Iterator[Part]) -> Iterator[Part]:
+    """Yield the parts; the advice for a damaged file does not fit one that is being written."""
+    try:
+        yield from parts
+    except (errors.IntegrityError, errors.InvalidRequest):
+        raise errors.Unavailable(
+            "the backup was not received completely; see the manager's log, or run the command "
+            "again"
+        ) from None
+
+
+def _report_stored(connection: Connection, head: Head) -> None:
+    """Only this side knows that the file is on a disk."""
+    try:
+        due = connection.send(api.record_stored_backup(body=api.StoredBackup(keys=head.keys)))
+    except (errors.ClusterError, TimeoutError):
+        warn("the backup is complete, but `strongroom status` may still ask for one")
+        return
+    if due["changed"]:
+        warn("keys changed again while the backup was written; create another one")
+
+
+def _warn_of_chain(base: Path, name: str) -> None:
+    """Warn if the files that a new increment needs are missing, or are going to be deleted."""
+    from strongroom.cluster.backup.listing import list_backups
+
+    if not base.is_file():
+        return
+    with suppress(OSError):
+        for listed in list_backups(base.parent):
+            if listed.path.name == base.name and listed.problem:
+                warn(
+                    f"{base.name}: {listed.problem}. Unless you have that file elsewhere, the new "
+                    "increment cannot be restored: create a full backup"
+                )
+    if _SCHEDULED_NAME.fullmatch(base.name) and not _is_beside(base, name):
+        warn(
+            f"the schedule deletes {base.name} unless an increment in the same directory continues "
+            "it; store a copy of it with this increment"
+        )
+
+
+def _is_beside(base: Path, name: str) -> bool:
+    return name != "-" and base.is_file() and Path(name).parent.samefile(base.parent)
+
+
+class _Received(io.RawIOBase):
+    """Reads a response like a file, and writes everything on the way."""
+
+    def __init__(self, chunks: Iterator[bytes], write: Write) -> None:
+        self._chunks = (chunk for chunk in chunks if chunk)
+        self._write = write
+        self._rest = memoryview(b"")
+
+    def readable(self) -> bool:
+        """Return True."""
+        return True
+
+    def readinto(self, buffer: memoryview) -> int:  # type: ignore[override]  # BufferedReader passes one
+        """Fill the buffer with what has arrived; wait if that is nothing."""
+        if not self._rest:
+            chunk = next(self._chunks, b"")
+            self._write(chunk)
+            self._rest = memoryview(chunk)
+        size = min(len(buffer), len(self._rest))
+        buffer[:size] = self._rest[:size]
+        self._rest = self._rest[size:]
+        return size
+
+
+class _StandardOutput:
+    """Standard output, which may be a file on a disk that is too small."""
+
+    def __init__(self) -> None:
+        self._size = 0
+        self._is_full = False
+
+    def write(self, content: bytes) -> None:
+        """Write the next bytes; once the disk is full, only count them."""
+        self._size += len(content)
+        if self._is_full:
+            return
+        try:
+            sys.stdout.buffer.write(content)
+            sys.stdout.buffer.flush()
+        except OSError as error:
+            if not is_disk_full(error):
+                raise
+            self._is_full = True
+            # Otherwise Python fails once more with the rest of its buffer, when it exits.
+            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+    def finish(self) -> None:
+        """Raise Conflict if the backup did not fit."""
+        if self._is_full:
+            raise errors.Conflict(
+                f"the backup needs {format_needed(self._size)} of disk space, and standard output "
+                "has less; delete the incomplete file, and free space"
+            )
+
+
+@contextmanager
+def _new_file(name: str, base: str | None) -> Iterator[tuple[Write, str]]:
+    """Give the writer of a new file of mode 0600, and its name; - is standard output.
+
+    It has a temporary name until the end of the block, and is deleted after an error.
+    """
+    if name == "-":
+        if sys.stdout.isatty():
+            raise errors.InvalidRequest(
+                "a backup is binary data; name a file, or redirect standard output"
+            )
+        stdout = _StandardOutput()
+        yield stdout.write, name
+        stdout.finish()
+        return
+    path = Path(name)
+    if name.endswith("/") and not path.is_dir():
+        raise errors.InvalidRequest(f"there is no directory {name}; create or mount it first")
+    if path.is_dir():
+        path /= f"strongroom-{Clock().now():%Y-%m-%dT%H-%M-%SZ}.backup"
+    if path.exists():
+        raise errors.AlreadyExists(f"{path} exists already; name a new file")
+    try:
+        output = BackupOutput(path)
+    except FileExistsError as error:
+        raise errors.AlreadyExists(
+            f"{error.filename} exists; delete it, unless another backup is being written to it"
+        ) from None
+    with closing(output):
+        if base is not None and _is_beside(Path(base), str(path)):
+            # The schedule runs as the manager's user, and has to see which backup this continues.
+            with suppress(OSError):
+                output.give_to_owner_of(Path(base))
+        yield output.write, str(path)
+        output.finish()

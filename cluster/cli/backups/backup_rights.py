@@ -1,0 +1,96 @@
+"""The verbs that list, admit and discard the rights that a restore has suspended."""
+
+from argparse import Namespace
+from typing import TYPE_CHECKING
+
+from strongroom.cluster.cli.shared.arguments import Verbs, set_api_handler
+from strongroom.cluster.cli.shared.bulk import for_each
+from strongroom.cluster.client.connection import connect
+from strongroom.cluster.client.output import is_for_people, print_json, print_result, say, warn
+from strongroom.cluster.protocol.errors import NotFound
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from strongroom.cluster.protocol.api.rights import Right
+
+
+def add_rights_verbs(verbs: Verbs) -> None:
+    """Add the verb `rights`, and the verbs below it."""
+    rights = verbs.add_parser(
+        "rights", help="admit or discard the rights that wait after a restore or a quorum recovery"
+    )
+    verbs = Verbs(rights, "rights_verb")
+    ls = verbs.add_parser(
+        "ls",
+        help="list the rights that wait, with the commands that admit them",
+        description="Operators, sign-on, team memberships, recovery keys, unlock keys, signing "
+        "keys and image signatures may have been removed after the backup. They give "
+        "no access until you admit them.",
+    )
+    admit = verbs.add_parser("admit", help="put rights that wait in force again")
+    discard = verbs.add_parser(
+        "discard",
+        help="remove rights that wait, for good",
+        description="Discarding an operator also discards their memberships and signing keys. "
+        "Discarded signatures are withdrawn, so containers that rely on them lose "
+        "their files.",
+    )
+    for verb in (admit, discard):
+        verb.add_argument(
+            "ids",
+            metavar="ID",
+            nargs="+",
+            help="an id from `backup rights ls -q`, or its first parts: team/red is every member "
+            "and group of team red",
+        )
+    for verb, run in ((ls, _list), (admit, _decide), (discard, _decide)):
+        set_api_handler(verb, run, admin_socket=True)
+
+
+def print_rights(
+    args: Namespace, rights: "Sequence[Right]", admin_socket: str | None = None
+) -> None:
+    """Print rights in the requested format; for people, as commands below their descriptions."""
+    from strongroom.cluster.cli.shared.printed_commands import PrintedCommands
+
+    if args.format == "json" and not args.quiet:
+        print_json(rights)
+        return
+    commands = PrintedCommands(args.context, admin_socket, for_people=is_for_people(args))
+    for right in rights:
+        if args.quiet:
+            say(right["id"])
+        else:
+            commands.show(right["command"], f"{right['id']}: {right['description']}")
+
+
+def _list(args: Namespace) -> None:
+    from strongroom.cluster.protocol.api import rights as api
+
+    rights = connect(args).send(api.list_waiting_rights())["rights"]
+    print_rights(args, rights, args.admin_socket)
+    if not rights and not args.quiet:
+        warn("no right waits for admission")
+
+
+def _decide(args: Namespace) -> int:
+    from strongroom.cluster.protocol.api import rights as api
+
+    connection = connect(args)
+    admits = args.rights_verb == "admit"
+    operation = api.admit_right if admits else api.discard_right
+
+    def decide_matching(wanted: str) -> None:
+        waiting = [one["id"] for one in connection.send(api.list_waiting_rights())["rights"]]
+        below = [one for one in waiting if one.startswith(f"{wanted.rstrip('/')}/")]
+        if wanted not in waiting and not below:
+            raise NotFound(f"no right '{wanted}' waits; see `strongroom backup rights ls`")
+        for right_id in [wanted] if wanted in waiting else below:
+            choice = api.RightChoice(id=right_id)
+            while (response := connection.send(operation(body=choice)))["remaining"]:
+                pass
+            line = f"{right_id} {'admitted' if admits else 'discarded'}"
+            print_result(args, response, line, name=right_id)
+
+    return for_each(args.ids, decide_matching)

@@ -1,0 +1,248 @@
+"""`strongroom backup lost`: lists what a restored store lacks, and takes decisions about it."""
+
+from argparse import Namespace
+from collections.abc import Sequence
+from contextlib import suppress
+from operator import itemgetter
+from typing import Final
+
+from strongroom.cluster.cli.backups.restore_report import advise_on_old_passwords
+from strongroom.cluster.cli.shared.arguments import Parser, set_api_handler
+from strongroom.cluster.client.connection import Connection, connect
+from strongroom.cluster.client.output import (
+    Columns,
+    cell,
+    print_json,
+    print_result,
+    print_rows,
+    say,
+    warn,
+)
+from strongroom.cluster.protocol.api import lost as api
+from strongroom.cluster.protocol.errors import (
+    REVERTED_PAGE,
+    Conflict,
+    InvalidRequest,
+    NotFound,
+    PermissionDenied,
+)
+
+HELP: Final = "after a restore, list what nodes have that the backup lacks, and decide about it"
+DESCRIPTION: Final = (
+    "Nodes report their files when they call a manager, also before they are admitted. A node "
+    "retains a listed file until you replace the secret or discard the file. To store the value "
+    "again, pipe `strongroom-agent export` on the node into `strongroom secret rotate` or `secret "
+    "create`. A second table shows what each node would newly get at its admission. "
+    "See docs/how-to/backup.md#restore."
+)
+_MUST_ROTATE: Final = "must be rotated"
+"""The outcome of a secret of which the store has only older versions."""
+_ROTATING: Final = "rotating"
+_HEADINGS: Final = ("SECRET", "VERSIONS", "NODES", "SERVICES", "OUTCOME", "NEXT")
+_NAMES: Final[Columns[api.LostSecret]] = (("SECRET", lambda row: row.get("secret")),)
+_CREDENTIALS: Final[Columns[api.LostCredential]] = (
+    ("ROLE", lambda row: row.get("credential")),
+    ("SECRET", lambda row: row.get("secret")),
+    ("HOOK", lambda row: row.get("hook")),
+    ("NEXT", lambda row: row.get("detail")),
+)
+_NEW: Final[Columns[api.NewDelivery]] = (
+    ("NODE", lambda row: row["node"]),
+    ("SERVICE", lambda row: row["service"] + ("" if row["placed"] else " (if placed there)")),
+    (
+        "GETS AT ADMISSION",
+        lambda row: [
+            *row["secrets"],
+            *(f"{name} (config)" for name in row["configs"]),
+            *(["a certificate"] if row["certificate"] else []),
+        ],
+    ),
+    ("NEW", lambda row: "yes" if row["reported"] else "not known"),
+)
+
+
+def add_arguments(parser: Parser) -> None:
+    """Declare the flags of `backup lost`."""
+    action = parser.add_mutually_exclusive_group()
+    action.add_argument(
+        "--rotate",
+        action="store_true",
+        help="rotate the listed secrets that have a rotation schedule, if an admitted node reports "
+        "them; the others stay listed",
+    )
+    action.add_argument(
+        "--discard",
+        action="append",
+        default=[],
+        metavar="NAME[:VERSION]",
+        help="let the nodes drop the lost versions of this secret or config, and take what the "
+        "store assigns; this may destroy the last copy (repeatable)",
+    )
+    action.add_argument("--discard-all", action="store_true", help="discard all that is listed")
+    action.add_argument(
+        "--new",
+        action="store_true",
+        help="list only what the nodes that wait would newly get at their admission",
+    )
+    action.add_argument(
+        "--credentials",
+        action="store_true",
+        help="list only the PostgreSQL roles that hooks created for lost versions",
+    )
+    action.add_argument(
+        "--revoke",
+        metavar="ROLE",
+        help="revoke one of those roles; refused until every task has a newer version",
+    )
+    action.add_argument(
+        "--resume",
+        action="store_true",
+        help="end the pause of schedules and hooks without waiting for the nodes of the backup; "
+        "never in a drill, as hooks would change the running cluster's passwords",
+    )
+    parser.add_argument("--node", metavar="NAME", default="", help="discard only on this node")
+    set_api_handler(parser, _run, admin_socket=True)
+
+
+def _run(args: Namespace) -> None:
+    if args.node and not (args.discard or args.discard_all):
+        raise InvalidRequest("--node goes with --discard or --discard-all")
+    connection = connect(args)
+    if args.discard or args.discard_all:
+        _discard(args, connection)
+    elif args.new:
+        _list_new(args, connection)
+    elif args.credentials:
+        credentials = connection.send(api.list_lost_credentials())["credentials"]
+        print_rows(args, credentials, _CREDENTIALS, exact=True)
+    elif args.revoke is not None:
+        _revoke(args, connection)
+    elif args.resume:
+        resumed = connection.send(api.resume_rotations())
+        line = "schedules and hooks " + ("resume" if resumed["was_paused"] else "were not paused")
+        print_result(args, resumed, line, name="")
+    else:
+        _list(args, connection)
+
+
+def _list(args: Namespace, connection: Connection) -> None:
+    found = connection.send(api.rotate_lost_versions() if args.rotate else api.list_lost_versions())
+    _print_lost(args, found["lost"])
+    if (found.get("restored") or found.get("ahead")) and args.format != "json" and not args.quiet:
+        if found.get("new"):
+            say("")
+            print_rows(args, found["new"], _NEW, exact=True)
+        # Only admins may use hooks, and the route belongs to the built-in ones.
+        with suppress(PermissionDenied, NotFound):
+            if credentials := connection.send(api.list_lost_credentials())["credentials"]:
+                say("")
+                print_rows(args, credentials, _CREDENTIALS, exact=True)
+    if silent := found.get("not_reported"):
+        warn(
+            f"these nodes have not reported to this manager: {cell(silent)}; they too retain their "
+            "files when they return. If one should have, see docs/how-to/nodes.md#return-a-node"
+        )
+    elif not found["lost"]:
+        unknown = "; versions that no node reports are not known" if found.get("restored") else ""
+        warn(f"no node has reported a version that is missing from the store{unknown}")
+    if ahead := found.get("ahead"):
+        warn(
+            f"these nodes claim that the store went back in time: {cell(ahead)}; admit them before "
+            f"you store or rotate anything, or evict them: see {REVERTED_PAGE}"
+        )
+    _explain_new(found)
+    if incomplete := found.get("incomplete"):
+        warn(f"these nodes may retain more, which is listed after you decide: {cell(incomplete)}")
+    # The pause does not hold up the rotations that this command has started.
+    has_started = args.rotate and any(row["outcome"] == _ROTATING for row in found["lost"])
+    if found.get("paused") and not has_started:
+        _explain_pause(found)
+    advise_on_old_passwords(found.get("old_passwords", []), getattr(args, "context", None))
+
+
+def _explain_pause(found: api.LostList) -> None:
+    until = "a node of the backup is admitted, and the others are admitted or removed"
+    if waiting := found.get("waiting"):
+        until += f" (still waiting: {cell(waiting)})"
+    elif "waiting" in found:  # older managers lack the field
+        until = "the nodes of the backup have reconnected"
+    warn(
+        f"schedules and hooks are paused until {until}; if none of them returns and this is not a "
+        "drill, pass --resume"
+    )
+
+
+def _list_new(args: Namespace, connection: Connection) -> None:
+    found = connection.send(api.list_lost_versions())
+    if "new" not in found:
+        raise Conflict("this manager cannot show what nodes would newly get; upgrade it first")
+    print_rows(args, found["new"], _NEW, exact=True)
+    _explain_new(found)
+    if not found["waiting"]:
+        warn("no node waits for admission")
+
+
+def _explain_new(found: api.LostList) -> None:
+    receivers = {row["node"] for row in found.get("new", [])}
+    if unchanged := [name for name in found.get("waiting", []) if name not in receivers]:
+        warn(f"these nodes would get nothing new if admitted now: {cell(unchanged)}")
+    if receivers:
+        warn(
+            f"before you admit {cell(sorted(receivers))}, check what they would get: repeat any "
+            "--confine, --reserve, --signed-by or removal that this store lacks"
+        )
+
+
+def _print_lost(args: Namespace, rows: Sequence[api.LostSecret]) -> None:
+    """Print a line for each secret and node; JSON has one object for each secret."""
+    if args.quiet or args.format == "json":
+        print_rows(args, rows, _NAMES)
+        return
+    lines = []
+    for row in rows:
+        name = row["secret"] + (" (config)" if row.get("config") else "")
+        nodes = cell(row["nodes"]) + ("" if _is_held(row) else " (no longer held)")
+        places: list[tuple[object, object, object]] = [
+            (
+                one["version"],
+                one["node"] + ("" if one["admitted"] else " (not admitted)"),
+                one["services"],
+            )
+            for one in row.get("held", [])
+        ] or [(row["versions"], nodes, "")]
+        lines += [[name, *map(cell, one), row["outcome"], cell(row["detail"])] for one in places]
+    by_heading = [dict(zip(_HEADINGS, line, strict=True)) for line in lines]
+    print_rows(args, by_heading, [(one, itemgetter(one)) for one in _HEADINGS], exact=True)
+
+
+def _is_held(row: api.LostSecret) -> bool:
+    return row.get("held") != []  # older managers lack the field
+
+
+def _discard(args: Namespace, connection: Connection) -> None:
+    chosen = api.Discard(secrets=args.discard, all=args.discard_all, node=args.node)
+    result = connection.send(api.discard_lost_versions(body=chosen))
+    if args.format == "json":
+        print_json(result)
+        return
+    for row in result["discarded"]:
+        line = f"discarded {row['secret']} {cell(row['versions'])} on {cell(row['nodes'])}"
+        say(row["secret"] if args.quiet else line)
+    held = filter(_is_held, result["discarded"])
+    if older := [row["secret"] for row in held if row["outcome"] == _MUST_ROTATE]:
+        warn(
+            f"tasks go back to the store's value of {cell(older)}; if a database or another "
+            "third party no longer accepts it, logins fail until you run `strongroom secret rotate`"
+        )
+    if not result["discarded"]:
+        warn("nothing is listed, so nothing was discarded")
+
+
+def _revoke(args: Namespace, connection: Connection) -> None:
+    revoked = connection.send(
+        api.revoke_lost_credential(body=api.Revocation(credential=args.revoke))
+    )
+    role = revoked["credential"]
+    print_result(args, revoked, f"role {role} can no longer log in", name=role)
+    if sessions := revoked.get("open_sessions"):
+        warn(f"{sessions} sessions of this role are still open; end them with pg_terminate_backend")

@@ -1,0 +1,134 @@
+"""What `backup restore` and `store recover-quorum` print: the commands that give access back.
+
+Each line that begins with `strongroom` works as it is printed, in the order of printing.
+"""
+
+import shlex
+import sys
+from argparse import Namespace
+from collections.abc import Sequence
+
+from strongroom.cluster.cli.shared.printed_commands import PrintedCommands, choose_free_name
+from strongroom.cluster.client.context_files import ContextFiles, read_settings
+from strongroom.cluster.client.enrolment import DEFAULT_NAME, new_name
+from strongroom.cluster.client.output import cell, say, warn
+from strongroom.cluster.protocol.api import admin as api
+
+
+def choose_context_name(files: ContextFiles, wanted: str | None) -> str:
+    """Return the name of the new context. Raises AlreadyExists if `wanted` is taken.
+
+    An existing context is never replaced: in a drill it is the one of the real cluster.
+    """
+    if wanted is None and files.exists(DEFAULT_NAME):
+        return choose_free_name("restored", files.exists)
+    return new_name(files, wanted)
+
+
+def print_restore_report(args: Namespace, result: api.Restored, as_of: str, context: str) -> None:
+    """Print what was restored, and the commands that admit what the backup had admitted."""
+    say(f"the cluster of {as_of} is restored")
+    say(f"you are operator {args.operator} (admin), and the only one; context {context} is ready")
+    if args.new_unlock_key_file is not None:
+        say(f"the new unlock key is in {args.new_unlock_key_file}: move it off this machine")
+    say("the root key is new, and no other unlock keys or recovery keys are valid now")
+    warn(
+        "the commands below may include nodes, operators and keys that were removed after the "
+        "backup. Do not admit those, and evict compromised nodes again. Before you admit nodes, "
+        "repeat any later --reserve and --confine; see docs/how-to/backup.md#restore"
+    )
+    commands = _select_context(context)
+    commands.show_rights(result.get("rights", []))
+    if args.new_authorities:
+        _print_trust_steps(commands, result)
+    else:
+        _print_node_steps(commands, result)
+
+
+def print_recovery_report(review: api.Review, admin_socket: str) -> None:
+    """Print what a quorum recovery left in force, and the commands that admit what it suspended."""
+    rights, nodes = review.get("rights", []), review.get("waiting_nodes", [])
+    if operators := ", ".join(review["operators"]):
+        which = "the admitted" if nodes else "all"
+        say(f"these operators still have access, as do {which} nodes: {operators}")
+    else:
+        say("no operator has access until they are admitted")
+    if unlock_keys := ", ".join(review["unlock_keys"]):
+        say(f"only these unlock keys are valid: {unlock_keys}")
+    say("all join tokens are removed")
+    # Also without --await-admission, every admin may still wait from an earlier recovery.
+    as_root = not operators or any(right["kind"] == "operator" for right in rights)
+    commands = PrintedCommands(
+        None, admin_socket if as_root else None, for_people=sys.stdout.isatty()
+    )
+    if rights:
+        who = "root on this machine" if as_root else "an admin"
+        say(f"as {who}, admit the rights that were not removed on the lost managers:")
+        commands.show_rights(rights)
+    if nodes:
+        say("these nodes retain their files, and get nothing until they are admitted:")
+        commands.show(["backup", "lost"], "see what each node would newly get")
+        commands.show(
+            ["node", "admit", *map(cell, nodes)],
+            "first repeat lost restrictions as an admin, and leave out nodes that were removed",
+        )
+    if unlock_keys:
+        rotate = commands.format(["key", "rotate", "--root"])
+        warn(f"the lost managers' disks have the root key; run `{rotate}`")
+
+
+def advise_on_old_passwords(names: Sequence[str], context: str | None = None) -> None:
+    """Print on standard error how secrets with a hook get a password that works."""
+    if names:
+        warn(
+            "if a hook changed a password after the backup, logins with the restored one fail. "
+            "Install the hooks, and admit, replace or remove each node. If you remove all, end the "
+            "pause with `strongroom backup lost --resume`. Then run:"
+        )
+    for name in names:
+        words = ("secret", "rotate", cell(name), "--generate")
+        sys.stderr.write(f"  {PrintedCommands(context).format(words)}\n")
+
+
+def _select_context(context: str) -> PrintedCommands:
+    """Make sure that the commands that follow go to the restored cluster."""
+    settings, for_people = read_settings(), sys.stdout.isatty()
+    if settings.context not in {None, context}:
+        # The variable would override `context use`.
+        return PrintedCommands(context, for_people=for_people)
+    commands = PrintedCommands(for_people=for_people)
+    if not ContextFiles(settings).is_default(context):
+        commands.show(["context", "use", context])
+    return commands
+
+
+def _print_node_steps(commands: PrintedCommands, result: api.Restored) -> None:
+    nodes = [cell(node.get("name")) for node in result["nodes"]]
+    if not nodes:
+        return
+    warn(
+        "before you admit nodes, run `strongroom backup lost` and `strongroom status`: they list "
+        "what each node would newly get, and the values and signing policies that only the nodes "
+        "have. Nodes retain those until you replace or discard them; see "
+        "docs/how-to/backup.md#3-compare-the-nodes-with-the-backup"
+    )
+    commands.show(["node", "admit", *nodes])
+
+
+def _print_trust_steps(commands: PrintedCommands, result: api.Restored) -> None:
+    """Print how the nodes come over to new authorities, and what else remains to be done."""
+    addresses = result["reply"].get("join_addresses")
+    address = cell(addresses[0]) if addresses else "HOST:7444"
+    for name in (cell(node.get("name")) for node in result["nodes"]):
+        file = commands.reserve_file(f"{name}.trust.token")
+        on_node = shlex.join(("strongroom-agent", "trust", "--token-file", file))
+        comment = f"then, as root on node {name}: {on_node} --manager {address}"
+        commands.show(["node", "trust", name, f"--output={file}"], comment)
+    comment = "no old unlock key or recovery key opens new backups"
+    commands.show(["backup", "key", "create", "--output", "recovery.key"], comment)
+    warn(
+        "the root CA and all keys are new, but the old keys still decrypt the old values: change "
+        "the credentials of your hooks, and rotate every secret (`strongroom secret ls` lists "
+        "them). Each node trusts the old keys until `strongroom-agent trust` has run on it; see "
+        "docs/how-to/disasters.md#restore-after-a-theft"
+    )

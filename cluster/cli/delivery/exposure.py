@@ -1,0 +1,437 @@
+"""`secret where`, `node exposure` and `node evict`: which nodes may have received which secrets.
+
+When a node is stolen, the first question is what the thief has. A manager writes a *receipt* before
+it sends a value, so the receipts answer that without trusting the node: by secret in `secret
+where`, and by node in `node exposure`. That a node has dropped a file is only the node's own
+report.
+
+`node evict` acts on the answer. One request shuts the node out, and with `--rotate` starts the
+rotations of its secrets. The rest of the command only watches: it waits briefly for the node to
+report that it wiped its files, and then until the old versions no longer work.
+"""
+
+import time
+from argparse import Namespace
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+from strongroom.cluster.cli.shared.arguments import Verbs, add_waiting, positive, set_api_handler
+from strongroom.cluster.client import cautions
+from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
+from strongroom.cluster.client.output import (
+    Columns,
+    ExitCode,
+    Row,
+    cell,
+    clear_progress,
+    complain,
+    is_for_people,
+    print_json,
+    print_rows,
+    say,
+    show_progress,
+    tell,
+    waiting_for,
+    warn,
+)
+from strongroom.cluster.protocol.api import exposure as api
+from strongroom.cluster.protocol.api.services import Volume
+from strongroom.cluster.protocol.errors import IntegrityError, PayloadTooLarge, Unavailable
+
+WIPE_S: Final = 4.0
+"""How long to wait for the node's wipe. A manager waits 2 s for the report, then records it."""
+_ROTATING: Final = "rotating"
+_MUST_ROTATE: Final = "must be rotated"
+
+
+def _secret_cell(receipt: api.Receipt) -> str:
+    """Return the name, with configs marked: a config and a secret may share a name."""
+    name = cell(receipt.get("secret"))
+    return f"{name} (config)" if receipt.get("config") else name
+
+
+def _in_use_cell(receipt: api.Receipt) -> str:
+    """Return the cell IN USE; "no" only where nothing is left for the third party to revoke."""
+    if receipt.get("live"):
+        return "yes"
+    if receipt.get("revocation_owed"):
+        return "unrevoked"
+    is_lost = receipt.get("version_state") == "lost"
+    return "unknown" if is_lost or cautions.is_removed_secret(receipt) else "no"
+
+
+_VERSION: Final[Columns[api.Receipt]] = (
+    ("VERSION", lambda receipt: receipt.get("version")),
+    ("STATE", lambda receipt: receipt.get("version_state")),
+)
+_DELIVERY: Final[Columns[api.Receipt]] = (
+    ("SERVICE", lambda receipt: receipt.get("service")),
+    ("SINCE", lambda receipt: receipt.get("since")),
+    ("ACKNOWLEDGED", lambda receipt: receipt.get("acked_at")),
+    ("DROPPED", lambda receipt: receipt.get("dropped_at")),
+)
+_WHERE: Final[Columns[api.Receipt]] = (
+    *_VERSION,
+    ("NODE", lambda receipt: receipt.get("node")),
+    ("NODE STATE", lambda receipt: receipt.get("node_state")),
+    *_DELIVERY,
+)
+_EXPOSURE: Final[Columns[api.Receipt]] = (
+    ("SECRET", _secret_cell),
+    *_VERSION,
+    ("IN USE", _in_use_cell),
+    *_DELIVERY,
+)
+_REPORT: Final[Columns[api.SecretOutcome]] = (
+    ("SECRET", lambda row: row.get("secret")),
+    ("IN USE", lambda row: row.get("versions")),
+    ("OUTCOME", lambda row: row.get("outcome")),
+    ("NEXT", lambda row: row.get("detail")),
+)
+
+Place = tuple[str | None, Sequence[Volume] | None, str | None]
+"""A file's node, the volumes that hold it there, and the error that its row shows."""
+
+
+def add_where(verbs: Verbs) -> None:
+    """Add `secret where`."""
+    where = verbs.add_parser(
+        "where",
+        help="show which nodes may have received a secret, and when",
+        description="Shows every node that may have received the secret, even if the secret has "
+        "been removed. A delivery is recorded before the value is sent. The column "
+        "DROPPED is what the node itself reported.",
+    )
+    where.add_argument("name", metavar="NAME", help="the secret's name")
+    where.add_argument("--version", type=positive, metavar="N", help="show only this version")
+    set_api_handler(where, _where)
+
+
+def add_node_verbs(verbs: Verbs) -> None:
+    """Add `node exposure` and `node evict`."""
+    exposure = verbs.add_parser(
+        "exposure",
+        help="show the secrets that a node may have received",
+        description="Also shows which of these secrets are still in use. Works for evicted nodes "
+        "too.",
+    )
+    exposure.add_argument("name", metavar="NAME", help="the node's name or id")
+    set_api_handler(exposure, _exposure, admin_socket=True)
+
+    evict = verbs.add_parser(
+        "evict",
+        help="remove a node; with --rotate also rotate its secrets",
+        description="Removes the node, like `node rm`. --rotate also rotates the secrets that the "
+        "node may have received. Secrets with a rotation schedule are rotated "
+        "immediately, without an overlap, and the command waits until their hooks "
+        "have revoked the old versions. Other secrets and pinned versions are flagged "
+        "in `secret ls` and `status` until you replace them. You can run the command "
+        "again for a node that is already evicted.",
+    )
+    evict.add_argument("name", metavar="NAME", help="the node's name or id")
+    evict.add_switch(
+        "--rotate",
+        help="rotate the node's secrets that have a schedule, and flag the others for rotation",
+    )
+    add_waiting(evict)
+    set_api_handler(evict, _evict, admin_socket=True)
+
+
+def print_files(
+    args: Namespace,
+    rows: Sequence[Row],
+    columns: Columns[Row],
+    place_of: Callable[[Row], Place],
+    *,
+    for_people: Columns[Row] = (),
+    exact: bool = True,
+) -> None:
+    """Print a table of files on nodes, with the containers that read them if there are any."""
+    # A waiting task has no volumes, nor has a response of an older manager.
+    if any(place_of(row)[1] for row in rows):
+        columns = (*columns, ("CONTAINERS", lambda row: _containers_cell(place_of(row)[1] or ())))
+    print_rows(args, rows, columns, for_people=for_people, exact=exact)
+    for message in dict.fromkeys(
+        error for row in rows for error in _list_volume_errors(place_of(row))
+    ):
+        warn(message)
+
+
+def _describe_held(args: Namespace, node: api.NodeExposure) -> str:
+    """Return how many files a node still has, and how far that number can be trusted."""
+    basis = "or more" if node.get("incomplete") else "by its own report"
+    if not is_for_people(args):
+        return f"{cell(node.get('held'))} {basis}"
+    # Files, because several services may each have one with the same version.
+    files = _plural(node.get("held", 0), "file")
+    if not node.get("incomplete"):
+        return f"{files} {basis}"
+    return f"at least {files}" if node.get("held") else "unknown: records may have been lost"
+
+
+def _place_of(receipt: api.Receipt) -> Place:
+    return receipt.get("node"), receipt.get("volumes"), None
+
+
+def _list_volume_errors(place: Place) -> list[str]:
+    """Return the errors of a row's volumes that the row does not show itself."""
+    node, volumes, row_error = place
+    return [
+        f"volume {cell(volume.get('name'))} on node {cell(node)}: {volume['error']}"
+        for volume in volumes or ()
+        if volume.get("error") and volume["error"] not in (row_error or "")
+    ]
+
+
+def _containers_cell(volumes: Sequence[Volume]) -> str:
+    return ", ".join(f"{volume.get('name')} ({_describe_readers(volume)})" for volume in volumes)
+
+
+def _describe_readers(volume: Volume) -> str:
+    """Return a volume's containers. One with a stale or covered file is in its error instead."""
+    none = "none reads it" if volume.get("error") else "none runs"
+    return " ".join(volume["containers"]) or none
+
+
+def _where(args: Namespace) -> None:
+    connection = connect(args)
+    response = connection.send(
+        api.locate_secret(args.name, version=args.version, max_bytes=connection.max_bytes)
+    )
+    rows = response["receipts"]
+    if args.format == "json":
+        print_json(response)
+    elif args.quiet:
+        for node in dict.fromkeys(cell(row.get("node")) for row in rows):
+            say(node)
+    else:
+        print_files(args, rows, _WHERE, _place_of)
+        _warn_about_secret(response, args.version)
+    if left_out := response.get("left_out"):
+        warn(f"{left_out} older rows are not shown; select a version with --version N")
+
+
+def _warn_about_secret(response: api.SecretExposure, version: int | None) -> None:
+    name = cell(response.get("name"))
+    if not response["receipts"]:
+        what = f"secret {name}" if version is None else f"version {version} of secret {name}"
+        warn(f"no delivery of {what} is recorded")
+    if response.get("incomplete"):
+        warn(
+            "deliveries that a restore or recovery lost are not known; `strongroom backup lost` "
+            "shows what nodes report"
+        )
+    if response.get("removed") is True:
+        warn(f"secret {name} was removed; these rows are kept for a limited time")
+    if response.get("must_rotate"):
+        warn(f"secret {name} {response['must_rotate']}")
+
+
+def _exposure(args: Namespace) -> None:
+    connection = connect(args)
+    response = connection.send(api.show_node_exposure(args.name, max_bytes=connection.max_bytes))
+    rows, removed = response["receipts"], response.get("removed_left_out", [])
+    if args.format == "json":
+        print_json(response)
+    elif args.quiet:
+        shown = (cell(row.get("secret")) for row in rows if not row.get("config"))
+        for secret in dict.fromkeys((*shown, *removed)):
+            say(secret)
+        return
+    else:
+        say(f"node         {cell(response.get('name'))} ({cell(response.get('id'))})")
+        evicted_at = response.get("evicted_at")
+        if evicted_at and is_for_people(args):
+            from strongroom.cluster.client.readable import exact_time
+
+            evicted_at = f"{exact_time(evicted_at)} UTC"
+        say(f"state        {cell(response.get('state'))}{f', {evicted_at}' if evicted_at else ''}")
+        received = _plural(response.get("versions", 0), "version")
+        say(f"received     {received}, {cell(response.get('live'))} in use")
+        say(f"still holds  {_describe_held(args, response)}")
+        for namesake in response["same_name"]:
+            say(f"same name    {namesake}")
+        say("")
+        print_files(args, rows, _EXPOSURE, _place_of)
+        if removed:
+            warn(f"removed secrets without a row: {', '.join(removed)}")
+        for line in cautions.of_lost_records(response):
+            warn(line)
+    _warn_of_left_out(response)
+
+
+def _warn_of_left_out(exposure: api.NodeExposure) -> None:
+    if left_out := exposure.get("left_out"):
+        warn(
+            f"{left_out} older rows are not shown, but every secret and every version in use is; "
+            "`strongroom secret where NAME --version N` shows any version"
+        )
+
+
+def _evict(args: Namespace) -> int:
+    connection = connect(args)
+    response = connection.send(
+        api.evict_node(args.name, body=api.Eviction(rotate=bool(args.rotate)))
+    )
+    code, exposure = ExitCode.DONE, None
+    try:
+        exposure = None if args.detach else _wait_for_wipe(connection, response)
+        if args.format == "json" and exposure is not None and exposure.get("left_out"):
+            # The wait fetched the necessary receipts only; JSON gets as many as a response can
+            # have.
+            exposure = _fetch_exposure(connection, response, connection.max_bytes) or exposure
+            _warn_of_left_out(exposure)
+        if args.rotate and not args.detach:
+            code, response = _wait_for_rotations(args, connection, response)
+    except (IntegrityError, PayloadTooLarge) as error:  # managers before 0.5.0 do not shorten
+        code = complain(f"the eviction's progress is not known: {error.message}")
+    _print_eviction(args, response, exposure)
+    if exposure is not None:
+        for line in cautions.of_removed_secrets(exposure):
+            warn(line)
+    for line in cautions.of_lost_records(response):
+        warn(line)
+    for line in cautions.of_damage(response):
+        code = complain(line)
+    return code
+
+
+def _wait_for_wipe(connection: Connection, response: api.EvictionReport) -> api.NodeExposure | None:
+    """Return the node's exposure after its agent reported the wipe, or after `WIPE_S`."""
+    end_s = connection.clock.monotonic_s() + WIPE_S
+    while True:
+        exposure = _fetch_exposure(connection, response)
+        has_files = exposure is None or exposure.get("held", 0) > 0
+        if not has_files or connection.clock.monotonic_s() >= end_s:
+            return exposure
+        with waiting_for("the node to report that it wiped its files"):
+            time.sleep(PAUSE_S)
+
+
+def _fetch_exposure(
+    connection: Connection, response: api.EvictionReport, max_bytes: int = 0
+) -> api.NodeExposure | None:
+    """Return the evicted node's exposure, by default with the necessary receipts only."""
+    try:
+        return connection.send(api.show_node_exposure(response["id"], max_bytes=max_bytes))
+    except Unavailable:
+        # The node is evicted already, so a short outage of the managers is no failure.
+        connection.report_outage()
+        return None
+
+
+def _wait_for_rotations(
+    args: Namespace, connection: Connection, response: api.EvictionReport
+) -> tuple[ExitCode, api.EvictionReport]:
+    """Wait until no version that the node had works any more, or only an operator can end that.
+
+    Returns the eviction's report with what is known by then.
+    """
+    report = {cell(row.get("secret")): row for row in response["secrets"]}
+    started = {name for name, row in report.items() if row.get("outcome") == _ROTATING}
+    waiting = set(started)
+    end_s = connection.clock.monotonic_s() + args.timeout
+    while waiting:
+        asked_s = connection.clock.monotonic_s()
+        exposure = _fetch_exposure(connection, response)
+        if exposure is not None:
+            outcomes = _present_outcomes(exposure, report)
+            waiting = {
+                name
+                for name in started & outcomes.keys()
+                if outcomes[name].get("outcome") == _ROTATING
+            }
+            report |= {name: _update_row(report[name], outcomes.get(name)) for name in started}
+        if not waiting or connection.clock.monotonic_s() >= end_s:
+            break
+        show_progress(f"{len(started) - len(waiting)} of {len(started)} secrets rotated")
+        # Pause for as long as the request took: with a long history, polling would otherwise take
+        # the manager's time from the rotations.
+        time.sleep(max(PAUSE_S, connection.clock.monotonic_s() - asked_s))
+    clear_progress()
+    unrotated = {name for name in started if report[name].get("outcome") == _MUST_ROTATE}
+    response = {
+        **response,
+        "rotating": response.get("rotating", 0) - len(unrotated),
+        "must_rotate": response.get("must_rotate", 0) + len(unrotated),
+        "secrets": list(report.values()),
+    }
+    if failed := sorted(name for name in unrotated if report[name].get("is_primary")):
+        why = f"not rotated: {', '.join(failed)}; see `strongroom secret rotation {failed[0]}`"
+        return complain(why), response
+    if waiting:
+        why = (
+            f"still rotating after {args.timeout:g} s: {', '.join(sorted(waiting))}; the "
+            f"rotations continue, see `strongroom secret rotation {min(waiting)}`"
+        )
+        return complain(why, ExitCode.STILL_WAITING), response
+    return ExitCode.DONE, response
+
+
+def _present_outcomes(
+    exposure: api.NodeExposure, report: Mapping[str, api.SecretOutcome]
+) -> dict[str, api.SecretOutcome]:
+    """Return the outcome of each secret by its name."""
+    if "secrets" in exposure:
+        return {row["secret"]: row for row in exposure["secrets"]}
+    # An older manager tells only whether the node had the primary version.
+    return {
+        row["secret"]: {**report[row["secret"]], "outcome": _ROTATING}
+        for row in exposure["receipts"]
+        if row.get("version_state") == "primary"
+        and not row.get("config")
+        and row["secret"] in report
+    }
+
+
+def _update_row(row: api.SecretOutcome, present: api.SecretOutcome | None) -> api.SecretOutcome:
+    """Return the row of a secret that was rotating, with its present outcome.
+
+    If that is no longer "rotating" or "must be rotated", the rotation is done.
+    """
+    if present is not None and present.get("outcome") in {_ROTATING, _MUST_ROTATE}:
+        return {**row, **present}
+    detail = present.get("detail") if present is not None else ""
+    return {**row, "is_primary": False, "detail": f"done: {detail}" if detail else "done"}
+
+
+def _print_eviction(
+    args: Namespace, response: api.EvictionReport, exposure: api.NodeExposure | None
+) -> None:
+    name = cell(response.get("name"))
+    if args.format == "json":
+        print_json({**response, "exposure": exposure})
+        return
+    if args.quiet:
+        say(name)
+        return
+    tell(args, f"node {name} is evicted: it gets no more secrets and cannot reconnect")
+    if exposure is not None:
+        tell(args, cautions.describe_wipe(exposure))
+    if args.rotate:
+        _print_report(args, response)
+    elif exposure is not None and exposure.get("live", 0):
+        live = _plural(exposure["live"], "version")
+        tell(
+            args,
+            f"it may have received {live} still in use; see `strongroom "
+            f"node exposure {name}`, or rotate them with `strongroom node evict {name} --rotate`",
+        )
+
+
+def _print_report(args: Namespace, response: api.EvictionReport) -> None:
+    rows = response["secrets"]
+    unit = "secrets: " if is_for_people(args) else ""
+    tell(
+        args,
+        f"{unit}rotating {cell(response.get('rotating'))}, must be rotated "
+        f"{cell(response.get('must_rotate'))}, nothing to do {cell(response.get('settled'))} "
+        f"(operation {cell(response.get('operation'))})",
+    )
+    if rows:
+        say("")
+        print_rows(args, rows, _REPORT, exact=True)
+
+
+def _plural(number: int, what: str) -> str:
+    return f"{number} {what}" if number == 1 else f"{number} {what}s"

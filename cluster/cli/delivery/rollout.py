@@ -1,0 +1,534 @@
+"""`strongroom rollout`, and how a command waits for the rollout of its change.
+
+When a manager answers `secret rotate` or `service update`, the change is stored, but the nodes may
+not have it yet. A script that goes on at once would meet the old value. So these commands call
+`follow`, which polls the rollout, and turns its end into an exit code:
+
+    DONE            every task has the change, or `--detach` was given
+    STILL_WAITING   the time is up, or nodes that are down were left behind; they are named
+    STOPPED         the rollout is paused, was rolled back, or has failed
+    FAILED          a newer change replaced it
+
+Waiting changes nothing: after a timeout or Ctrl-C, the rollout continues. A rollout *in steps*,
+which is one with an update policy, is reported task by task.
+"""
+
+import math
+import shutil
+import time
+from argparse import Namespace
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from strongroom.cluster.cli.shared import arguments
+from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
+from strongroom.cluster.client.output import (
+    Columns,
+    ExitCode,
+    clear_progress,
+    complain,
+    is_for_people,
+    print_json,
+    print_object,
+    print_result,
+    print_rows,
+    say,
+    show_progress,
+    waiting_for,
+    warn,
+)
+from strongroom.cluster.client.rollout_report import (
+    HIDDEN_SERVICE,
+    describe_exposed_before,
+    describe_failed_program,
+    describe_left_behind,
+    describe_no_tasks,
+    describe_pause,
+    describe_reach,
+    describe_revoked,
+    is_rollback,
+    is_way_back_safe,
+    list_missing,
+    list_not_notified,
+)
+from strongroom.cluster.protocol.api import rollouts as api
+from strongroom.cluster.protocol.api.secrets import SecretRotated
+from strongroom.cluster.protocol.api.services import ServiceChanged, list_tasks
+from strongroom.cluster.protocol.errors import ClusterError, Unavailable
+from strongroom.cluster.protocol.name_lists import join_first
+from strongroom.cluster.protocol.notices import UNDER_WAY, parts_of
+
+
+def _describe_change(rollout: api.Rollout) -> str:
+    if rollout.get("what") == "rotate":
+        return f"version {rollout.get('version')}"
+    return f"spec {rollout.get('spec_number')}"
+
+
+def _kind_of(rollout: api.Rollout) -> str:
+    return "rollback" if is_rollback(rollout) else rollout["what"]
+
+
+_COLUMNS: Columns[api.Rollout] = (
+    ("ROLLOUT", lambda rollout: rollout.get("id")),
+    ("WHAT", lambda rollout: rollout.get("what")),
+    ("NAME", lambda rollout: rollout.get("name")),
+    ("TO", _describe_change),
+    ("STATE", lambda rollout: rollout.get("state")),
+    ("TASKS", lambda rollout: f"{rollout.get('reached')}/{rollout.get('total')}"),
+    ("STARTED", lambda rollout: rollout.get("started_at")),
+    ("REASON", lambda rollout: rollout.get("reason")),
+)
+
+
+def add_commands(parser: arguments.Parser) -> None:
+    """Add the verbs of `strongroom rollout`."""
+    verbs = arguments.Verbs(parser)
+
+    ls = verbs.add_parser("ls", help="list rollouts, the newest first")
+    arguments.set_api_handler(ls, _list)
+
+    for name, run, help_text, waits in (
+        ("inspect", _inspect, "show a rollout and its tasks", False),
+        ("wait", _wait, "wait until a rollout has finished or is paused", True),
+        ("pause", _pause, "pause a rollout: no further task gets the change", False),
+        ("resume", _resume, "continue a paused rollout, and retry failed tasks", True),
+        (
+            "rollback",
+            _roll_back,
+            "roll back a rollout: every task returns to its previous state",
+            True,
+        ),
+    ):
+        verb = verbs.add_parser(name, help=help_text)
+        verb.add_argument("rollout", metavar="ROLLOUT", help="the rollout's id, from `rollout ls`")
+        if waits:
+            arguments.add_waiting(verb)
+        arguments.set_api_handler(verb, run)
+
+
+def _list(args: Namespace) -> None:
+    rollouts = connect(args).send(api.list_rollouts())["rollouts"]
+    print_rows(args, rollouts, _COLUMNS, for_people=[("WHAT", _kind_of)])
+
+
+def _inspect(args: Namespace) -> None:
+    progress = connect(args).send(api.inspect_rollout(args.rollout))
+    if is_for_people(args):
+        from strongroom.cluster.cli.shared.inspect_views import show_rollout
+
+        show_rollout(progress)
+    else:
+        # Scripts read this output, so a pipe gets only the fields of the released layout.
+        newer = {"nodes_down", "retained", "rollback_version", "taking_up", "waiting"}
+        newer |= {"before_revoked", "repair"}
+        print_object(args, progress, name=progress.get("id"), newer=newer)
+
+
+def _wait(args: Namespace) -> int:
+    connection = connect(args)
+    progress = connection.send(api.inspect_rollout(args.rollout))
+    awaited: api.RolloutChanged = {"name": progress["name"], "rollout": args.rollout}
+    return follow(args, connection, change_of(awaited), _describe_change(progress))
+
+
+def _pause(args: Namespace) -> None:
+    response = connect(args).send(api.pause_rollout(args.rollout))
+    line = f"rollout paused; continue it with `strongroom rollout resume {args.rollout}`"
+    print_result(args, response, line, name=response.get("rollout"))
+
+
+def _resume(args: Namespace) -> int:
+    connection = connect(args)
+    response = connection.send(api.resume_rollout(args.rollout))
+    return follow(
+        args, connection, change_of(response), _fetch_description(connection, args.rollout)
+    )
+
+
+def _roll_back(args: Namespace) -> int:
+    connection = connect(args)
+    response = connection.send(api.roll_back_rollout(args.rollout))
+    progress = connection.send(api.inspect_rollout(args.rollout))
+    if exposed := describe_exposed_before(progress):
+        warn(exposed)
+    if repair := progress.get("repair"):
+        warn(describe_revoked(progress.get("before"), repair))
+    return follow(
+        args, connection, change_of(response), _describe_change(progress), wanted="rolled_back"
+    )
+
+
+def _fetch_description(connection: Connection, rollout: str) -> str:
+    return _describe_change(connection.send(api.inspect_rollout(rollout)))
+
+
+# Progress bars, one for each task, as `docker service` draws them.
+
+BAR: Final = 20
+_SHARE: Final = {"pending": 0.0, "released": 0.5}
+"""The filled part of the bar in each state; other states are final and fill it."""
+_FAILED: Final = frozenset({"failed", "unreachable"})
+
+
+def bars(progress: api.RolloutProgress, heading: str, width: int, height: int) -> list[str]:
+    """Return the heading and a line for each task, within the size of the screen.
+
+    Failed and unfinished tasks come first, because the screen may not have room for all.
+    """
+    targets = [target for target in progress["targets"] if target.get("state") != "gone"]
+    # The sort is stable: within a state the manager's order stays, so lines do not jump.
+    ordered = sorted(targets, key=lambda target: _rank(str(target.get("state"))))
+    room = max(height - 2, 1)
+    visible = ordered if len(ordered) <= room else ordered[: max(room - 1, 0)]
+    lines = [heading, *_task_lines(visible)]
+    if len(visible) < len(ordered):
+        lines.append(f"... and {len(ordered) - len(visible)} more")
+    # One column stays free: a full line would wrap, and `clear_progress` would miss a line.
+    return [line[: max(width - 1, 1)] for line in lines]
+
+
+def _task_lines(targets: Sequence[api.RolloutTarget]) -> list[str]:
+    names = [
+        f"{target.get('node')} ({target.get('service') or 'another team'})" for target in targets
+    ]
+    widest = max(map(len, names), default=0)
+    return [
+        f"{name.ljust(widest)}  {_draw_bar(target)}  {_describe_state(target)}"
+        for name, target in zip(names, targets, strict=True)
+    ]
+
+
+def _draw_bar(target: api.RolloutTarget) -> str:
+    state = str(target.get("state"))
+    if state in _FAILED:
+        return f"[{'!' * BAR}]"
+    filled = round(_SHARE.get(state, 1.0) * BAR)
+    tip = ">" if filled < BAR else ""
+    return f"[{('=' * filled + tip).ljust(BAR)}]"
+
+
+def _describe_state(target: api.RolloutTarget) -> str:
+    error = target.get("error")
+    return f"{target.get('state')}: {error}" if error else str(target.get("state"))
+
+
+def _rank(state: str) -> int:
+    """Return where tasks in a state are listed: the failed ones first, the finished ones last."""
+    if state in _FAILED:
+        return 0
+    return {"released": 1, "pending": 2}.get(state, 3)
+
+
+# Waiting for a rollout.
+
+POLL_S: Final = 10.0
+DRAWN_POLL_S: Final = 0.5
+"""The longest poll while progress bars are drawn."""
+EARLY_POLL_S: Final = 2.0
+"""After this time, a service whose tasks have no node is told why, while the wait continues."""
+POLL_MARGIN_S: Final = 10.0
+NOTIFICATION_WAIT_S: Final = 3.0
+"""How long a restart or an on-change command may take before it is reported as outstanding."""
+_NAMED: Final = 10
+_WAITING: Final = frozenset({"pending", "gone"})
+"""The states that are not printed when a task is first seen in them."""
+
+
+class Change(NamedTuple):
+    """A change that a rollout delivers."""
+
+    name: str
+    """Of its secret or service."""
+    rollout: str | None
+    output: Mapping[str, object]
+    """What `--format json` prints, beside the rollout's progress."""
+
+
+def change_of(response: api.RolloutChanged | SecretRotated | ServiceChanged) -> Change:
+    """Return the change in the response to a write."""
+    return Change(response.get("name", ""), response.get("rollout"), response)
+
+
+def follow(
+    args: Namespace,
+    connection: Connection,
+    change: Change,
+    what: str,
+    wanted: str = "finished",
+    service: str = "",
+) -> ExitCode:
+    """Wait for the rollout of a change, and print its result.
+
+    `what`: the change in messages, such as "version 3". `wanted`: the final state that counts as
+    success, for a rollout in steps. `service`: the changed service, whose tasks may wait for nodes.
+    """
+    if args.detach or change.rollout is None:
+        return _report(args, change, None, f"{what} is stored; not waiting for nodes")
+    watch = _Watch(args, connection, change.rollout, what, service)
+    try:
+        progress = watch.wait()
+    except KeyboardInterrupt:
+        return complain(f"interrupted; {_advise_inspect(change)}", ExitCode.INTERRUPTED)
+    clear_progress()
+    if progress is not None:
+        warn_of_old_values(args, connection, progress)
+    if progress is None or progress.get("done") is not True:
+        return _report_timeout(args, change, progress, what, watch.shortage())
+    if progress.get("superseded_by"):
+        _report(args, change, progress, None)
+        return complain(f"{what} was superseded by a newer change before it was on every node")
+    if progress.get("state", wanted) != wanted or progress.get("reason"):
+        return _report_stop(args, change, progress, what, wanted)
+    if progress.get("total", 0) == 0 and (shortage := watch.shortage()):
+        warn(shortage)
+    return _report(args, change, progress, _describe_success(progress, what))
+
+
+def warn_of_old_values(
+    args: Namespace, connection: Connection, progress: api.RolloutProgress
+) -> None:
+    """Name the programs that may not use a change yet, and update `not_notified` in `progress`.
+
+    A restart that is under way gets `NOTIFICATION_WAIT_S` first, so that a quick one causes no
+    warning.
+    """
+    end_s = connection.clock.monotonic_s() + min(NOTIFICATION_WAIT_S, args.timeout)
+    with suppress(ClusterError):  # the rollout's result is known
+        while _is_notifying(progress) and connection.clock.monotonic_s() < end_s:
+            with waiting_for("the programs to be restarted or notified"):
+                time.sleep(PAUSE_S)
+            latest = connection.send(api.inspect_rollout(progress["id"]))
+            del progress["not_notified"]
+            if "not_notified" in latest:
+                progress["not_notified"] = latest["not_notified"]
+    for line in filter(None, [describe_left_behind(progress), *list_not_notified(progress)]):
+        warn(line)
+
+
+def _is_notifying(progress: api.RolloutProgress) -> bool:
+    tasks = progress.get("not_notified", ())
+    return any(part in UNDER_WAY for task in tasks for part in parts_of(task["reason"]))
+
+
+class _Watch:
+    """Waits for one rollout and prints its progress."""
+
+    def __init__(
+        self, args: Namespace, connection: Connection, rollout: str, what: str, service: str
+    ) -> None:
+        self._connection = connection
+        self._service = service
+        self._has_explained = False
+        self._rollout = rollout
+        self._describe_change = what
+        self._timeout_s: float = args.timeout
+        self._has_default_timeout = not args.timeout_given
+        self._prints = args.format == "table" and not args.quiet
+        self._draws = self._prints and arguments.on_terminal()
+        self._printed: dict[tuple[str, str], str] = {}
+
+    def wait(self) -> api.RolloutProgress | None:
+        """Return the progress at the end of the rollout or of the time; None if never seen."""
+        clock = self._connection.clock
+        began_s = clock.monotonic_s()
+        progress: api.RolloutProgress | None = None
+        while True:
+            left_s = self._limit_s(progress) - (clock.monotonic_s() - began_s)
+            poll_s = DRAWN_POLL_S if self._draws else POLL_S
+            if self._service and not self._has_explained:
+                poll_s = min(poll_s, EARLY_POLL_S)
+            latest = self._poll(progress, min(max(left_s, 0.0), poll_s))
+            if latest is not None and latest.get("taking_up") and self._has_default_timeout:
+                began_s = clock.monotonic_s()  # the managers limit this wait
+            progress = latest or progress
+            if progress is not None:
+                self._print_tasks(progress)
+                if progress.get("done") is True:
+                    return progress
+            waited_s = clock.monotonic_s() - began_s
+            if waited_s >= EARLY_POLL_S and not self._has_explained:
+                self._has_explained = True
+                retained = progress.get("retained") if progress is not None else None
+                reason = self.shortage() or _describe_down(progress) or retained
+                if reason:
+                    warn(f"{reason}; still waiting")
+            if waited_s >= self._limit_s(progress):
+                return progress
+            if progress is not None and self._draws:
+                screen = shutil.get_terminal_size()
+                heading = f"{self._describe_change}: {describe_reach(progress)}"
+                heading += f"; {progress['waiting']}" if progress.get("waiting") else ""
+                show_progress(*bars(progress, heading, screen.columns, screen.lines))
+
+    def shortage(self) -> str:
+        """Return why tasks of the changed service have no node, or ""."""
+        if not self._service:
+            return ""
+        try:
+            tasks = self._connection.send(list_tasks(self._service))
+        except ClusterError:
+            return ""
+        return tasks.get("waiting") or ""
+
+    def _limit_s(self, progress: api.RolloutProgress | None) -> float:
+        """Return how long to wait. A rollout in steps always ends, so it has no default limit."""
+        stepwise = progress is not None and bool(progress.get("policy"))
+        return math.inf if stepwise and self._has_default_timeout else self._timeout_s
+
+    def _poll(self, seen: api.RolloutProgress | None, wait_s: float) -> api.RolloutProgress | None:
+        """Return the progress once it differs from `seen`, or after `wait_s`; None in an outage."""
+        step = 0 if seen is None else seen.get("step", 0)
+        wait_s = math.ceil(wait_s * 1000) / 1000  # upwards: 0 would poll without a pause
+        request = api.inspect_rollout(
+            self._rollout, wait=wait_s, after=step, changes=seen is not None
+        )
+        try:
+            return _merge_progress(
+                seen, self._connection.send(request, timeout_s=wait_s + POLL_MARGIN_S)
+            )
+        except Unavailable:
+            # The change is durable, so a short outage of the managers does not end the wait.
+            self._connection.report_outage()
+            time.sleep(PAUSE_S)
+            return None
+
+    def _print_tasks(self, progress: api.RolloutProgress) -> None:
+        """Print each task's new state, if the rollout goes in steps."""
+        if not self._prints or not progress.get("policy"):
+            return
+        for target in progress["targets"]:
+            key = str(target.get("node")), str(target.get("service"))
+            state = str(target.get("state"))
+            if self._printed.get(key, state if state in _WAITING else "") != state:
+                error = f": {target['error']}" if target.get("error") else ""
+                say(f"{key[0]} (service {key[1] or HIDDEN_SERVICE}): {state}{error}")
+            self._printed[key] = state
+
+
+def _merge_progress(
+    seen: api.RolloutProgress | None, progress: api.RolloutProgress
+) -> api.RolloutProgress:
+    """Return a response with all tasks.
+
+    A rollout may have thousands, so after the first poll the manager sends only those that changed,
+    with their `places` in the list.
+    """
+    places = progress.pop("places", None)
+    if seen is not None and places is not None:
+        targets = list(seen["targets"])
+        for place, target in zip(places, progress["targets"], strict=True):
+            targets[place : place + 1] = [target]
+        progress["targets"] = targets
+    return progress
+
+
+def _report(
+    args: Namespace, change: Change, progress: api.RolloutProgress | None, line: str | None
+) -> ExitCode:
+    if args.format == "json":
+        print_json(change.output if progress is None else {**change.output, "progress": progress})
+    elif args.quiet:
+        say(change.name)
+    elif line is not None:
+        say(line)
+    return ExitCode.DONE
+
+
+def _describe_success(progress: api.RolloutProgress, what: str) -> str:
+    if progress.get("total", 0) == 0:
+        return f"{what} is {describe_no_tasks(progress)}"
+    return f"{what} on {describe_reach(progress)} in {_describe_elapsed(progress)}"
+
+
+def _report_stop(
+    args: Namespace, change: Change, progress: api.RolloutProgress, what: str, wanted: str
+) -> ExitCode:
+    """Print how a rollout ended if not as `wanted`, and the next commands."""
+    reason, rollout = progress.get("reason"), change.rollout
+    if reason and is_for_people(args):
+        from strongroom.cluster.client.terminal_table import describe
+
+        reason = ", ".join(describe("", reason))
+    if progress.get("state") == "rolled_back" == wanted:
+        return _report(args, change, progress, f"{what} is rolled back; {reason}")
+    if args.format == "json":
+        print_json({**change.output, "progress": progress})
+    if failure := describe_failed_program(progress):
+        return complain(f"{what} is delivered, but failed: {failure}", ExitCode.STOPPED)
+    back = f", or roll it back with `strongroom rollout rollback {rollout}`"
+    match progress.get("state"):
+        case "paused":
+            first = progress.get("retained") or "if it failed, fix the cause"
+            return complain(
+                f"{what} is paused {describe_pause(progress, reason)}; {first}; then continue it "
+                f"with `strongroom rollout resume {rollout}`"
+                f"{back if is_way_back_safe(progress) else ''}",
+                ExitCode.STOPPED,
+            )
+        case "rolled_back":
+            return complain(
+                f"{what} was rolled back: {reason}; the nodes have what they had before, "
+                f"see `strongroom rollout inspect {rollout}`",
+                ExitCode.STOPPED,
+            )
+        case "finished":
+            return complain(
+                f"{what} on {describe_reach(progress)}; {reason}; these get it when they reconnect",
+                ExitCode.STILL_WAITING,
+            )
+        case state:
+            return complain(
+                f"{what} ended as {state} on {describe_reach(progress)}: {reason}; "
+                f"see `strongroom rollout inspect {rollout}`",
+                ExitCode.STOPPED,
+            )
+
+
+def _report_timeout(
+    args: Namespace, change: Change, progress: api.RolloutProgress | None, what: str, shortage: str
+) -> ExitCode:
+    """Print what the rollout still waits for, and the commands that show more."""
+    if args.format == "json":
+        print_json({**change.output, "progress": progress})
+    if progress is None:
+        return complain(
+            f"{what} is stored, but no manager reports its progress; {_advise_inspect(change)}",
+            ExitCode.STILL_WAITING,
+        )
+    missing = list_missing(progress)
+    names = f"; missing: {', '.join(missing)}" if missing else ""
+    if down := _describe_down(progress):
+        names += f"; {down}"
+    if retained := progress.get("retained"):
+        names += f"; {retained}"
+    if shortage or not missing:
+        names += f"; {shortage or progress.get('waiting') or 'no node fits yet'}"
+    elif progress.get("waiting") and not (down or retained):
+        names += f"; {progress['waiting']}"
+    # A shortage names the next command. Managers before 0.5.0 do not say which nodes are down.
+    are_nodes_ready = "waiting" in progress and not down
+    nodes = "" if shortage or are_nodes_ready else " and `strongroom node ls`"
+    return complain(
+        f"{what} on {describe_reach(progress)} after {args.timeout:g} s{names}; "
+        f"{_advise_inspect(change)}{nodes}",
+        ExitCode.STILL_WAITING,
+    )
+
+
+def _describe_down(progress: api.RolloutProgress | None) -> str:
+    """Return which nodes lack the change because they are down, or ""."""
+    nodes = progress.get("nodes_down") if progress is not None else None
+    return f"down: {join_first(nodes, _NAMED)}" if nodes else ""
+
+
+def _advise_inspect(change: Change) -> str:
+    return f"the change stays and continues, see `strongroom rollout inspect {change.rollout}`"
+
+
+def _describe_elapsed(progress: api.RolloutProgress) -> str:
+    elapsed_s = progress.get("elapsed_s")
+    if elapsed_s is None:
+        return "an unknown time"
+    return f"{elapsed_s * 1000:.0f} ms" if elapsed_s < 1 else f"{elapsed_s:.1f} s"

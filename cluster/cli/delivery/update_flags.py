@@ -1,0 +1,185 @@
+"""Flags for update policies and health checks, and their form in the API. Pure.
+
+A request contains only what the flags name. The manager sets defaults and validates it.
+"""
+
+import json
+import shlex
+from argparse import ArgumentTypeError, Namespace
+from collections.abc import Sequence
+from typing import Final
+
+from strongroom.cluster.cli.shared.arguments import Parser, count, duration, positive
+from strongroom.cluster.protocol.api.rollouts import UpdatePolicy
+from strongroom.cluster.protocol.api.service_specs import Health, HealthDraft, UpdateDraft
+from strongroom.cluster.protocol.errors import InvalidRequest
+
+_ACTIONS: Final = ("pause", "continue", "rollback")
+_POLICY: Final = {
+    "parallelism": (count, "N", "number of tasks that get the change at once; 0: all"),
+    "delay": (duration, "TIME", "pause between two groups of tasks"),
+    "canary": (count, "N", "number of tasks that get the change before all others"),
+    "monitor": (duration, "TIME", "how long a task must stay healthy after the change"),
+    "patience": (
+        duration,
+        "TIME",
+        "timeout for a task to apply the change; with an update policy, it has failed then",
+    ),
+}
+
+
+def add_policy_flags(parser: Parser, prefix: str = "", suffix: str = "") -> None:
+    """Add the flags of an update policy; `suffix` is appended to their help."""
+    for name, (read, metavar, help_text) in _POLICY.items():
+        parser.add_argument(
+            f"--{prefix}{name}", type=read, metavar=metavar, help=f"{help_text}{suffix}"
+        )
+    action = "failure-action" if prefix else "on-failure"
+    parser.add_argument(
+        f"--{prefix}{action}",
+        dest=f"{prefix.replace('-', '_')}on_failure",
+        choices=_ACTIONS,
+        help=f"what to do if a task fails: pause, continue or rollback{suffix}",
+    )
+
+
+def add_health_flags(parser: Parser, *, change: bool) -> None:
+    """Add the flags of a health check; `change`: also the one that removes it."""
+    kind = parser.add_mutually_exclusive_group()
+    kind.add_argument(
+        "--health-cmd",
+        type=command_word,
+        action="append",
+        metavar="WORD",
+        help="health check command, run with the service's uid: exit status 0 means healthy; "
+        'repeat the flag for each argument, or give one JSON list: \'["/bin/check", "-q"]\'',
+    )
+    kind.add_argument(
+        "--health-url",
+        metavar="URL",
+        help="health check URL (http, on the node's loopback): status 2xx or 3xx means healthy",
+    )
+    kind.add_argument(
+        "--health-process",
+        action="store_true",
+        help="health check: healthy while the process started by `strongroom-agent exec` is "
+        "running",
+    )
+    if change:
+        kind.add_argument("--health-none", action="store_true", help="remove the health check")
+    parser.add_argument(
+        "--health-interval", type=duration, metavar="TIME", help="time between two health checks"
+    )
+    parser.add_argument(
+        "--health-timeout", type=duration, metavar="TIME", help="timeout for one health check"
+    )
+    parser.add_argument(
+        "--health-retries",
+        type=positive,
+        metavar="N",
+        help="number of consecutive failed checks after which a task is unhealthy",
+    )
+    parser.add_argument(
+        "--health-replace",
+        type=duration,
+        metavar="TIME",
+        help="move a task to another node once it has been unhealthy for this long (default: 0, "
+        "never)",
+    )
+
+
+def command_of(given: Sequence[Sequence[str]]) -> list[str]:
+    """Return the words of all flags. Refuses a whole command line in place of the program.
+
+    A JSON list with one entry is taken as it is: a program's path may contain blanks.
+    """
+    words = [word for part in given for word in part]
+    if isinstance(given[0], _Typed) and len(words[0].split()) != 1:
+        listed = shlex.quote(json.dumps(_split_line(words[0], words[1:])))
+        raise InvalidRequest(
+            f"the program's name contains spaces; to give a command with arguments, write {listed}"
+        )
+    return words
+
+
+def _split_line(line: str, more: Sequence[str]) -> list[str]:
+    """Return the words that run a command line: by a shell, as in Docker, unless it needs none."""
+    if line.startswith("/") and shlex.join(line.split()) == line:
+        return [*line.split(), *more]
+    return ["/bin/sh", "-c", " ".join([line, *map(shlex.quote, more)])]
+
+
+class _Typed(tuple[str]):
+    """One word that is no JSON list."""
+
+    __slots__ = ()
+
+
+def command_word(text: str) -> tuple[str, ...]:
+    """Return the words in a JSON list, or the one word that `text` is."""
+    if not text.startswith("["):
+        return _Typed((text,))
+    try:
+        words = json.loads(text)
+    except (ValueError, RecursionError):
+        words = None
+    if not isinstance(words, list) or not all(isinstance(word, str) for word in words):
+        raise ArgumentTypeError(
+            """takes a word, or a JSON list of words, such as '["/bin/sh", "-c", "LINE"]'"""
+        )
+    return tuple(words)
+
+
+def has_step_flags(args: Namespace) -> bool:
+    """Return whether a policy's flag without a prefix, other than --on-failure, was given."""
+    return any(getattr(args, name) is not None for name in _POLICY)
+
+
+def given_update(args: Namespace, present: UpdatePolicy | None) -> UpdateDraft | None:
+    """Return the present policy with the changes from the flags, or None if there are none."""
+    given = UpdateDraft(
+        parallelism=args.update_parallelism,
+        delay_s=args.update_delay,
+        canary=args.update_canary,
+        monitor_s=args.update_monitor,
+        patience_s=args.update_patience,
+        on_failure=args.update_on_failure,
+    ).without_nulls()
+    return given.over(present) if given.to_json() else None
+
+
+def given_health(args: Namespace, present: Health | None) -> HealthDraft | None:
+    """Return the health check after the flags: a new kind, or the present one with new timing."""
+    timing = HealthDraft(
+        interval_s=args.health_interval,
+        timeout_s=args.health_timeout,
+        retries=args.health_retries,
+        replace_after_s=args.health_replace,
+    ).without_nulls()
+    if (kind := _health_kind(args)) is not None:
+        return timing.over(kind.over(_timing_of(present) if present is not None else None))
+    if not timing.to_json():
+        return None
+    if present is None:
+        raise InvalidRequest(
+            "--health-interval, -timeout, -retries and -replace need a health check; add "
+            "--health-cmd, --health-url or --health-process"
+        )
+    return timing.over(present)
+
+
+def _health_kind(args: Namespace) -> HealthDraft | None:
+    if args.health_cmd:
+        return HealthDraft(command=command_of(args.health_cmd))
+    if args.health_url:
+        return HealthDraft(url=args.health_url)
+    return HealthDraft(process=True) if args.health_process else None
+
+
+def _timing_of(health: Health) -> HealthDraft:
+    return HealthDraft(
+        interval_s=health["interval_s"],
+        timeout_s=health["timeout_s"],
+        retries=health["retries"],
+        replace_after_s=health["replace_after_s"],
+    )

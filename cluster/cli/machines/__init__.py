@@ -1,0 +1,1 @@
+"""The commands for managers and nodes: their membership, keys, certificates and status."""

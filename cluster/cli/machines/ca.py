@@ -1,0 +1,243 @@
+"""`strongroom ca`: lists and replaces the authorities, and sets how long certificates last."""
+
+import time
+from argparse import Namespace
+from typing import Final
+
+from strongroom.cluster.cli.delivery.signing_preview import confirm
+from strongroom.cluster.cli.shared.arguments import Parser, Verbs, duration, set_api_handler
+from strongroom.cluster.cli.shared.backup_advice import ask_for_backup
+from strongroom.cluster.client import output, readable
+from strongroom.cluster.client.connection import OLDER_MANAGER, Connection, connect
+from strongroom.cluster.protocol.api import authorities as api
+from strongroom.cluster.protocol.errors import InvalidRequest, NotFound, Unavailable
+from strongroom.cluster.protocol.lifetimes import list_lifetime_warnings
+
+_STEPS: Final = {
+    "workload": (
+        "services learn to trust the new authority",
+        "services get certificates of the new authority",
+        "services stop trusting the old authority",
+    ),
+    "control": (
+        "managers, nodes and operators learn to trust the new authority",
+        "managers, nodes and operators get certificates of the new authority",
+        "managers, nodes and operators stop trusting the old authority",
+    ),
+}
+_ROOT_WARNING: Final = (
+    "This replaces the root CA and both authorities below it. These stop working:",
+    "  - sign-on contexts: people need a new one, with the address from `strongroom sign-on show`",
+    "  - unused tokens of nodes, managers and operators: create new ones",
+    "  - exported Docker bundles: export them again afterwards",
+    "  - outside systems that trust the old root, or a copy of a service's ca.crt",
+    "After a theft this is not enough, and you still need the restore:",
+    "  docs/how-to/disasters.md#restore-after-a-theft",
+)
+POLL_S: Final = 1.0
+NAMED_AFTER_S: Final = 15.0
+"""After this time in one step, those that it waits for are named."""
+_NAMED: Final = 10
+
+
+def add_commands(parser: Parser) -> None:
+    """Add the verbs of `strongroom ca`."""
+    verbs = Verbs(parser)
+    ls = verbs.add_parser("ls", help="list the certificate authorities")
+    set_api_handler(ls, _list)
+    rotate = verbs.add_parser(
+        "rotate",
+        help="replace a certificate authority while the cluster runs",
+        description="Every certificate is reissued by the new authority, and then the old "
+        "authority is no longer trusted. No request fails during the rotation, if programs reload "
+        "their certificate files, including ca.crt. "
+        "Rotating the workload authority takes a few minutes, or up to three times "
+        "the lifetime of services' certificates if a node is down or runs an agent of "
+        "an earlier release. Rotating the control authority waits until every node "
+        "and operator has renewed its certificate. Operators renew by running any "
+        "command. Remove nodes and operators that will not return. If this command is "
+        "interrupted, the rotation continues; run the command again to watch its "
+        "progress.",
+    )
+    rotate.add_argument(
+        "authority",
+        choices=("control", "workload", "root"),
+        help="control signs the certificates of managers, nodes and operators; workload signs the "
+        "certificates of services; root signs these two, which are replaced with it",
+    )
+    rotate.add_switch("--yes", help="confirm a new root without a prompt")
+    rotate.add_switch("--detach", help="do not wait until the rotation has finished")
+    set_api_handler(rotate, _rotate)
+    update = verbs.add_parser(
+        "update",
+        help="change the lifetime of services' certificates",
+        description="Each certificate gets the new lifetime at its next renewal. A longer one "
+        "means fewer renewals, and outlasts a longer outage of the managers. But a removed "
+        "service's certificates stay valid that long. The lifetime of nodes' certificates cannot "
+        "be changed.",
+    )
+    update.add_argument(
+        "--service-ttl",
+        type=duration,
+        required=True,
+        metavar="DURATION",
+        help="lifetime of a service's certificate, from 20s to 7d",
+    )
+    set_api_handler(update, _update)
+
+
+def _list(args: Namespace) -> None:
+    rows = connect(args).send(api.list_authorities())["authorities"]
+    output.print_rows(args, rows, _COLUMNS, lambda row: row.get("id"))
+
+
+def _update(args: Namespace) -> None:
+    body = api.AuthorityUpdate(service_ttl_s=args.service_ttl)
+    response = connect(args).send(api.update_authorities(body=body))
+    lifetime = readable.duration(response["service_ttl_s"])
+    previous = readable.duration(response["previous_service_ttl_s"])
+    done = f"from their next renewal, services' certificates last {lifetime} (before: {previous})"
+    output.print_result(args, response, done, name=lifetime)
+    output.warn(f"a removed service's certificates stay valid for up to {lifetime}")
+    if ends_at := response["longer_certificates_end_at"]:
+        output.warn(
+            f"earlier certificates can be valid until {output.cell(ends_at)}; to end them now, "
+            "run `strongroom ca rotate workload`, unless you have done so since the last reduction"
+        )
+    for warning in list_lifetime_warnings(service_ttl_s=args.service_ttl):
+        output.warn(warning)
+
+
+def _rotate(args: Namespace) -> int:
+    connection = connect(args)
+    if args.authority == "root":
+        response = _start_root(args, connection)
+    else:
+        response = connection.send(api.rotate_authority(args.authority))
+    if args.detach:
+        output.print_result(
+            args,
+            response,
+            "the managers are replacing the authority; see `strongroom ca ls`",
+            name=response.get("id"),
+        )
+        ask_for_backup(args, connection, is_finished=False)
+        return output.ExitCode.DONE
+    tells = args.format == "table" and not args.quiet
+    if tells and not response.get("started"):
+        output.say("it is being replaced already")
+    try:
+        if args.authority == "root":
+            _follow_intermediates(connection, tells=tells)
+        else:
+            _follow(connection, args.authority, response["id"], tells=tells)
+    except KeyboardInterrupt:
+        return output.complain(
+            "interrupted; the managers continue, and `strongroom ca ls` shows their progress",
+            output.ExitCode.INTERRUPTED,
+        )
+    done = f"the new {args.authority} authority alone is trusted; the old one's key is deleted"
+    output.print_result(args, response, done, name=response.get("id"))
+    ask_for_backup(args, connection)
+    return output.ExitCode.DONE
+
+
+def _start_root(args: Namespace, connection: Connection) -> api.AuthorityRotation:
+    """Replace the root if the operator agrees, unless they only repeat an interrupted command."""
+    for row in connection.send(api.list_authorities())["authorities"]:
+        if row.get("waits_for_intermediates"):
+            return {"id": row["id"], "role": "root", "started": False}
+    confirm(args, _ROOT_WARNING, "Replace the root CA?")
+    try:
+        response = connection.send(api.rotate_authority("root"))
+    except InvalidRequest as error:
+        if error.message.startswith("only the control and the workload"):  # up to 0.6.0
+            raise NotFound(OLDER_MANAGER) from None
+        raise
+    if connection.context.sign_on is not None:
+        output.warn("before your own sign-on ends, get the new address: `strongroom sign-on show`")
+    return response
+
+
+def _follow_intermediates(connection: Connection, *, tells: bool) -> None:
+    """Wait for the two rotations that a new root has started. They run at the same time."""
+    for role in ("control", "workload"):
+        for row in _fetch_authorities(connection):
+            if row["role"] == role and row.get("step") is not None:
+                _follow(connection, role, row["id"], tells=tells)
+
+
+def _fetch_authorities(connection: Connection) -> list[api.AuthorityState]:
+    """Return the authorities as soon as a manager responds."""
+    while True:
+        try:
+            return connection.send(api.list_authorities())["authorities"]
+        except (Unavailable, TimeoutError):
+            connection.report_outage()
+            time.sleep(POLL_S)
+
+
+def _follow(connection: Connection, role: str, authority: str, *, tells: bool) -> None:
+    """Wait until the new authority has replaced the old one, and print the progress."""
+    clock, step, since_s, named = connection.clock, None, 0.0, False
+    while True:
+        rows = _fetch_authorities(connection)
+        row = next((one for one in rows if one.get("id") == authority), None)
+        if row is None:
+            raise NotFound("another rotation has replaced this authority; see `strongroom ca ls`")
+        if (current := row.get("step")) is None:
+            output.clear_progress()
+            return
+        if current != step:
+            step, since_s, named = current, clock.monotonic_s(), False
+            if tells:
+                output.say(f"step {_step(row)}: {_STEPS[role][current - 1]}")
+        waits_for = _waits_for(row)
+        if waits_for and not named and clock.monotonic_s() - since_s >= NAMED_AFTER_S:
+            named = True
+            output.warn(f"waiting for {waits_for}; {_way_on(row)}")
+        if tells:
+            output.show_progress(f"waiting for {waits_for or 'applications to load their files'}")
+        time.sleep(POLL_S)
+
+
+def _step(row: api.AuthorityState) -> str:
+    return "" if row.get("step") is None else f"{row['step']} of {row.get('steps')}"
+
+
+def _way_on(row: api.AuthorityState) -> str:
+    """Return how the rotation continues without those that it waits for."""
+    if row.get("waits_for_admission"):
+        return (
+            "nodes of the restored backup await admission; run `strongroom node admit NAME` or "
+            "`node trust NAME`, or remove them with `node rm NAME`"
+        )
+    if row.get("step_ends_at") is None:
+        return (
+            "start their agents, or have the operators run any command; the old authority stays "
+            "trusted until each of them has renewed or is removed with `strongroom node rm` or "
+            "`operator rm`; people who use sign-on renew only by signing on again"
+        )
+    ends_at = output.cell(row["step_ends_at"])
+    return f"their old certificates expire by {ends_at}, and then it continues without them"
+
+
+def _waits_for(row: api.AuthorityState) -> str:
+    """Return whom a step waits for, with the services of nodes."""
+    waiting = row["waiting"] if row.get("waiting") else []
+    named = [
+        f"{output.cell(one.get('kind'))} {output.cell(one.get('name'))}"
+        + (f" ({output.cell(one['services'])})" if one.get("services") else "")
+        for one in waiting
+    ]
+    more = [f"{len(named) - _NAMED} more"] if len(named) > _NAMED else []
+    return ", ".join([*named[:_NAMED], *more])
+
+
+_COLUMNS: output.Columns[api.AuthorityState] = (
+    ("ROLE", lambda row: row.get("role")),
+    ("SIGNS", lambda row: row.get("signs")),
+    ("EXPIRES", lambda row: row.get("expires_at")),
+    ("STEP", _step),
+    ("WAITS FOR", _waits_for),
+)

@@ -1,0 +1,166 @@
+"""`strongroom init`: creates a cluster with this machine's manager as its first.
+
+The operator has the unlock key, in a file or on the terminal, before the cluster is created: no
+cluster can exist whose key is lost.
+"""
+
+import sys
+from argparse import Namespace
+from collections.abc import Sequence
+from contextlib import nullcontext
+
+from strongroom.cluster.cli.shared.arguments import Parser, add_admin_socket, add_engine, duration
+from strongroom.cluster.client import admin_socket, credentials
+from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
+from strongroom.cluster.client.enrolment import keep, new_name
+from strongroom.cluster.client.output import say, waiting_for, warn
+from strongroom.cluster.protocol import lifetimes
+from strongroom.cluster.protocol.api import admin as api
+from strongroom.cluster.protocol.errors import ClusterError, Conflict, InvalidRequest
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
+_EPILOG = """\
+The unlock key unlocks every manager after a start. It is shown or written only once, and the
+cluster does not store it: keep it away from the managers' disks.
+"""
+
+
+def add_commands(parser: Parser) -> None:
+    """Add the flags of `strongroom init`."""
+    parser.epilog = _EPILOG
+    add_engine(parser)
+    parser.add_argument(
+        "--trust-domain",
+        default="strongroom.internal",
+        metavar="NAME",
+        help="the cluster's name in every certificate (default: strongroom.internal)",
+    )
+    parser.add_argument(
+        "--operator",
+        default="admin",
+        metavar="NAME",
+        help="your name as the first operator (default: admin)",
+    )
+    parser.add_argument(
+        "--node-ttl",
+        type=duration,
+        default=lifetimes.NODE_TTL_S,
+        metavar="TIME",
+        help="lifetime of a node's certificate; nodes renew it automatically (default: 24h)",
+    )
+    parser.add_argument(
+        "--service-ttl",
+        type=duration,
+        default=lifetimes.SERVICE_TTL_S,
+        metavar="TIME",
+        help="lifetime of a service's certificate; agents renew it automatically (default: 1h)",
+    )
+    parser.add_argument(
+        "--unlock-key-file",
+        metavar="FILE",
+        help="write the unlock key to this new file (0600) instead of the terminal; - is standard "
+        "output",
+    )
+    parser.add_argument(
+        "--service-ids",
+        metavar="FIRST-LAST",
+        help="range for the uids and gids of services (default: 20000-59999)",
+    )
+    parser.add_argument(
+        "--context",
+        metavar="NAME",
+        help="name of the context (saved address and credentials) to create",
+    )
+    add_admin_socket(parser)
+    parser.set_defaults(run=_init)
+
+
+def _init(args: Namespace) -> int:
+    printed = args.unlock_key_file == "-"
+    if printed:
+        args.unlock_key_file = None
+    if args.unlock_key_file is None and not printed and not sys.stdout.isatty():
+        raise InvalidRequest(
+            "standard output is not a terminal, so the unlock key will not be printed; write it "
+            "to a new file with --unlock-key-file FILE"
+        )
+    for warning in lifetimes.list_lifetime_warnings(args.node_ttl, args.service_ttl):
+        warn(warning)
+    files = ContextFiles(read_settings())
+    name = new_name(files, args.context)
+    place = (
+        credentials.ReservedFile(args.unlock_key_file) if args.unlock_key_file else nullcontext()
+    )
+    with place as file:
+        _require_empty(args.admin_socket)
+        unlock_key = _new_unlock_key(args.admin_socket, args.engine)
+        if file is not None:
+            file.write(unlock_key)
+        else:
+            if not printed:
+                say("Unlock key, shown only now (keep it away from the managers' disks):")
+            credentials.show_once(unlock_key)
+    key_pem = files.pending_key(name)
+    try:
+        reply = _create_cluster(args, unlock_key, key_pem)
+    except ClusterError:
+        if args.unlock_key_file:
+            warn(
+                f"if `strongroom status --admin-socket {args.admin_socket}` still shows the state "
+                f"empty, the key in {args.unlock_key_file} is not in use: delete the file before "
+                "you try again"
+            )
+        raise
+    context = keep(files, name, reply, key_pem)
+    say(f"cluster {reply['cluster_id']} ({context.trust_domain}) is up on {args.engine}")
+    say(f"you are operator {context.operator} ({context.role}); context {context.name} is ready")
+    if args.unlock_key_file:
+        say(f"the unlock key is in {args.unlock_key_file}: move it away from this machine")
+    _advise_to_move_the_key(context, reply["join_addresses"])
+    return 0
+
+
+def _advise_to_move_the_key(context: Context, managers: Sequence[str]) -> None:
+    """Warn that an admin's key is on a manager's disk, and print how to replace it by one
+    elsewhere."""
+    own = context.operator
+    enrol = f"strongroom operator enrol --manager {managers[0]} --token-file NAME.token"
+    say(
+        f"context {context.name} contains your admin key, and anyone who can read this disk can "
+        "use it. To replace it with a key on another machine:"
+    )
+    say("  here:       strongroom operator add NAME --role admin --output NAME.token")
+    say(f"  elsewhere:  {enrol} && strongroom operator rm {own}")
+
+
+def _require_empty(socket_path: str) -> None:
+    """Raise Conflict if the manager has a cluster, before an unused key is created."""
+    state = admin_socket.send(socket_path, api.read_local_status()).get("state")
+    if state != "empty":
+        raise Conflict(
+            f"this manager already belongs to a cluster (state: {state}); to create another one, "
+            "start the manager with an empty data directory"
+        )
+
+
+def _new_unlock_key(socket_path: str, engine: str) -> SecretBytes:
+    """Return a new key, or raise if the manager finds no program for the engine."""
+    response = admin_socket.send(socket_path, api.generate_unlock_key(engine=engine))
+    return SecretBytes(response["unlock_key"].encode())
+
+
+def _create_cluster(
+    args: Namespace, unlock_key: SecretBytes, key_pem: SecretBytes
+) -> api.NewCluster:
+    body = api.InitRequest(
+        unlock_key=credentials.credential_text(unlock_key, "unlock key"),
+        engine=args.engine,
+        trust_domain=args.trust_domain,
+        operator=args.operator,
+        csr=credentials.signing_request(key_pem),
+        node_ttl_s=args.node_ttl,
+        service_ttl_s=args.service_ttl,
+        service_ids=args.service_ids,
+    )
+    with waiting_for("the manager to create the store"):
+        return admin_socket.send(args.admin_socket, api.create_cluster(body=body.without_nulls()))

@@ -1,0 +1,190 @@
+"""`strongroom node`: lists, labels, reserves, drains and removes nodes."""
+
+import sys
+from argparse import Namespace
+
+from strongroom.cluster.cli.delivery.exposure import add_node_verbs
+from strongroom.cluster.cli.machines.node_admission import add_admission_verbs
+from strongroom.cluster.cli.shared import arguments
+from strongroom.cluster.cli.shared.bulk import add_filter, for_each, inspect_each, matches
+from strongroom.cluster.client.connection import connect
+from strongroom.cluster.client.output import Columns, print_result, print_rows, warn
+from strongroom.cluster.protocol.api import nodes as api
+from strongroom.cluster.protocol.errors import IntegrityError, InvalidRequest
+from strongroom.cluster.protocol.printable import printable
+
+_COLUMNS: Columns[api.Node] = (
+    ("NAME", lambda node: node.get("name")),
+    ("STATE", lambda node: node.get("state")),
+    ("AVAILABILITY", lambda node: node.get("availability")),
+    ("MEMORY", lambda node: node.get("strength")),
+    ("MOUNTS", lambda node: node.get("mounts")),
+    ("TASKS", lambda node: node.get("tasks")),
+    ("LABELS", lambda node: node.get("labels")),
+    ("SINCE", lambda node: node.get("state_since")),
+)
+_RESERVED: Columns[api.Node] = (("RESERVED FOR", lambda node: node.get("reserved_for")),)
+
+
+def add_commands(parser: arguments.Parser) -> None:
+    """Add the verbs of `strongroom node`."""
+    verbs = arguments.Verbs(parser)
+    ls = verbs.add_parser("ls", help="list nodes")
+    add_filter(ls, "nodes")
+    arguments.set_api_handler(ls, _list, admin_socket=True)
+
+    for name, run, help_text in (
+        ("inspect", _inspect, "show a node"),
+        ("drain", _drain, "move a node's tasks to other nodes and place no new ones on it"),
+        ("activate", _activate, "allow tasks on a drained node again"),
+    ):
+        verb = verbs.add_parser(name, help=help_text)
+        verb.add_argument("names", metavar="NAME", nargs="+", help="one or more node names")
+        arguments.set_api_handler(verb, run)
+
+    add_admission_verbs(verbs)
+
+    rm = verbs.add_parser(
+        "rm",
+        help="remove nodes: they wipe their files and cannot reconnect",
+        description="The node's agent wipes its secrets immediately, and the node must join again "
+        "to return. To move its tasks away first, run `node drain`. If the node is "
+        "ready and has tasks, the command asks for confirmation, but only on a "
+        "terminal.",
+    )
+    rm.add_argument("names", metavar="NAME", nargs="+", help="one or more node names")
+    rm.add_switch("-f", "--force", help="do not ask for confirmation")
+    arguments.set_api_handler(rm, _remove, admin_socket=True)
+
+    add_node_verbs(verbs)
+
+    for name, help_text in (
+        ("update", "change a node's labels, availability and reservation"),
+        ("label", "the same as `node update`"),
+    ):
+        verb = verbs.add_parser(name, help=help_text)
+        verb.add_argument("name", metavar="NAME", help="the node's name")
+        arguments.add_labels(verb, "--label-add")
+        verb.add_repeatable("--label-rm", metavar="KEY", help="remove a label")
+        verb.add_argument(
+            "--availability",
+            choices=("active", "drain"),
+            help="the same as `node activate` or `node drain`",
+        )
+        arguments.add_reservation(verb, "the node")
+        verb.add_repeatable(
+            "--reserve-rm",
+            metavar="KEY=VALUE",
+            help="remove this label from the reservation; without any, the node takes all services",
+        )
+        arguments.add_consent(verb, "the change")
+        arguments.set_api_handler(verb, _update)
+
+
+def _list(args: Namespace) -> None:
+    nodes = [
+        one
+        for page in connect(args).pages(api.list_nodes())
+        for one in page["nodes"]
+        if matches(args.filter, one.get("name"), one.get("labels"))
+    ]
+    has_reserved = any(node.get("reserved_for") for node in nodes)
+    print_rows(args, nodes, (*_COLUMNS, *_RESERVED) if has_reserved else _COLUMNS)
+    waiting = [str(node.get("name")) for node in nodes if node.get("waits_for_admission")]
+    if waiting:
+        warn(
+            f"nodes that get nothing after a restore or revert: {len(waiting)}; admit them with "
+            "`strongroom node admit NAME` (after --new-authorities: `node trust`), or remove them"
+        )
+    for node in nodes:
+        if node.get("rival_address"):
+            warn(
+                f"two agents run as node {node.get('name')}, at {node.get('address')} and "
+                f"{node.get('rival_address')}; join one of them again with an empty data directory"
+            )
+
+
+def _inspect(args: Namespace) -> int:
+    return inspect_each(args, args.names, api.inspect_node)
+
+
+def _update(args: Namespace) -> None:
+    from strongroom.cluster.cli.delivery import restrictions
+    from strongroom.cluster.protocol.api.previews import preview_node
+
+    reserves = bool(args.reserve or args.reserve_rm)
+    if reserves and not (args.label_add or args.label_rm or args.availability):
+        restrictions.update_reservation(args, has_other_changes=False)
+        return
+    body = api.NodeChange(
+        add_labels=dict(args.label_add), remove_labels=args.label_rm, availability=args.availability
+    )
+    connection, request = connect(args), preview_node(args.name, body=body)
+    if args.dry_run:
+        restrictions.print_node_preview(args, connection.send(request))
+        return
+    try:
+        preview = connection.preview(request)
+    except IntegrityError:  # a damaged task must not keep its node from being drained
+        preview = None
+    if reserves:
+        # First, so that no other service is placed on a node that the same command activates.
+        restrictions.update_reservation(args, has_other_changes=True)
+    response = connection.send(api.update_node(args.name, body=body))
+    for line in () if preview is None else restrictions.describe_impact(preview):
+        warn(line)
+    if absent := response.get("absent_labels"):
+        arguments.warn_of_absent(f"node {args.name}", absent, response["labels"])
+    print_result(args, response, f"node {args.name} updated", name=response.get("name"))
+
+
+def _drain(args: Namespace) -> int:
+    return _set_availability(args, "drain", "is drained; its tasks move to other nodes")
+
+
+def _activate(args: Namespace) -> int:
+    return _set_availability(args, "active", "is active")
+
+
+def _set_availability(args: Namespace, availability: api.AvailabilityName, line: str) -> int:
+    connection = connect(args)
+
+    def change(name: str) -> None:
+        response = connection.send(
+            api.update_node(name, body=api.NodeChange(availability=availability))
+        )
+        print_result(args, response, f"node {name} {line}", name=response.get("name"))
+
+    return for_each(args.names, change)
+
+
+def _remove(args: Namespace) -> int:
+    connection = connect(args)
+    asks = not args.force and sys.stdin.isatty() and arguments.on_terminal()
+
+    def remove(name: str) -> None:
+        if asks:
+            _confirm_removal(connection.send(api.inspect_node(name)))
+        response = connection.send(api.remove_node(name))
+        line = f"node {name} removed; its agent wipes its files once it is connected"
+        print_result(args, response, line, name=response.get("name"))
+
+    return for_each(args.names, remove)
+
+
+def _confirm_removal(node: api.Node) -> None:
+    """Ask on the terminal before a node in use is removed. Raises InvalidRequest for a no."""
+    tasks = node.get("tasks", 0)
+    if node.get("state") != "ready" or not tasks:
+        return
+    name = printable(node["name"])
+    sys.stderr.write(
+        f"node {name} is ready and has {tasks} {'task' if tasks == 1 else 'tasks'}. It will wipe "
+        "their secrets immediately, and must join again to return.\nRemove it? [y/N] "
+    )
+    sys.stderr.flush()
+    if sys.stdin.readline().strip().lower() not in {"y", "yes"}:
+        raise InvalidRequest(
+            f"node {name} was not removed; to move its tasks first, run `strongroom node drain "
+            f"{name}`"
+        )

@@ -1,0 +1,159 @@
+"""`strongroom status`: shows managers, leader, engine, nodes, and what is unhealthy or weak."""
+
+from argparse import Namespace
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from strongroom.cluster.cli.shared.arguments import Parser, set_api_handler
+from strongroom.cluster.client import output
+from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
+from strongroom.cluster.client.summaries import list_api_addresses
+from strongroom.cluster.protocol.api import status as api
+from strongroom.cluster.protocol.api.managers import Unlocking
+from strongroom.cluster.protocol.fallback_addresses import MOVED_MAJORITY_ADVICE
+
+if TYPE_CHECKING:
+    from strongroom.cluster.protocol.api.admin import LocalStatus
+
+_HEADINGS = ("NAME", "STATE", "LEADER", "API ADDRESS", "JOIN ADDRESS")
+
+
+def add_commands(parser: Parser) -> None:
+    """Add the flags of `strongroom status`."""
+    parser.add_argument(
+        "--admin-socket",
+        metavar="PATH",
+        nargs="?",
+        const=DEFAULT_ADMIN_SOCKET,
+        help="query this machine's manager through its admin socket; needs root, and works while "
+        f"the manager is locked (default PATH: {DEFAULT_ADMIN_SOCKET})",
+    )
+    set_api_handler(parser, _status)
+
+
+def _status(args: Namespace) -> int:
+    if args.admin_socket is not None:
+        return _show_local_status(args)
+    from strongroom.cluster.client.connection import connect
+
+    connection = connect(args)
+    status = connection.send(api.read_status())
+    connection.remember_managers(list_api_addresses(status))
+    if args.format == "json":
+        output.print_json(status)
+    elif args.quiet:
+        output.say(output.cell(status.get("lock")))
+    elif output.is_for_people(args):
+        from strongroom.cluster.cli.machines.status_terminal import print_status
+
+        print_status(status, getattr(args, "context", None))
+    else:
+        _print(status)
+        for advice in status.get("advice", ()):
+            output.say(f"advice: {output.cell(advice)}")
+    return output.ExitCode.DONE
+
+
+def _show_local_status(args: Namespace) -> int:
+    from strongroom.cluster.client import admin_socket
+    from strongroom.cluster.protocol.api.admin import read_local_status
+
+    status = admin_socket.send(args.admin_socket, read_local_status())
+    if args.format == "json":
+        output.print_json(status)
+    elif args.quiet:
+        output.say(output.cell(status.get("state")))
+    elif output.is_for_people(args):
+        from strongroom.cluster.cli.machines.status_terminal import print_local_status
+
+        print_local_status(status, args.admin_socket)
+    else:
+        _print_local(status)
+    return output.ExitCode.DONE
+
+
+def _print_local(status: "LocalStatus") -> None:
+    """Print the state of one manager, then that of the cluster if the manager serves."""
+    state, reason = output.cell(status.get("state")), status.get("reason")
+    output.say(f"manager      {output.cell(status.get('name'))}")
+    output.say(f"state        {state}{f' ({reason})' if reason else ''}")
+    if status.get("step"):
+        output.say(f"step         {status['step']}")
+    if status.get("not_unlocked_because"):
+        output.say(f"no key yet   {output.cell(status['not_unlocked_because'])}")
+    if state == "locked":
+        output.say("run `strongroom unlock` on this machine")
+    elif state == "starting":
+        output.say(f"if it waits for a quorum, unlock the other managers; {MOVED_MAJORITY_ADVICE}")
+    elif state == "empty":
+        output.say(
+            "run `strongroom init` to create a cluster, or `strongroom join` to add it to one"
+        )
+    if (cluster := status.get("cluster")) is not None:
+        _print(cluster)
+    elif state != "empty":
+        _print_unlocking([(status.get("name"), status.get("unlocking"))])
+
+
+def _print(status: api.ClusterSummary) -> None:
+    engine = status.get("engine")
+    kind = f"{engine.get('kind')} {engine.get('version')}" if engine is not None else "-"
+    nodes = status.get("nodes")
+    output.say(
+        f"cluster      {output.cell(status.get('cluster_id'))} "
+        f"({output.cell(status.get('trust_domain'))})"
+    )
+    if status.get("incarnation"):
+        output.say(f"incarnation  {output.cell(status.get('incarnation'))}")
+    if status.get("previous_incarnation"):
+        output.say(f"before it    {output.cell(status['previous_incarnation'])}")
+    output.say(f"engine       {kind}")
+    output.say(f"leader       {output.cell(status.get('leader'))}")
+    output.say(f"key epoch    {output.cell(status.get('key_epoch'))}")
+    output.say(f"nodes        {_counts(nodes)}")
+    output.say(f"secrets      {output.cell(status.get('secrets'))}")
+    output.say(f"services     {output.cell(status.get('services'))}")
+    output.say("")
+    managers = status["managers"]
+    rows = (
+        (
+            one.get("name"),
+            one.get("state"),
+            one.get("leader"),
+            one.get("api_address"),
+            one.get("join_address"),
+        )
+        for one in managers
+    )
+    output.print_table(_HEADINGS, [list(map(output.cell, row)) for row in rows])
+    _print_unlocking([(one.get("name"), one.get("unlocking")) for one in managers])
+    findings = status["findings"]
+    output.say("")
+    for finding in findings:
+        output.say(f"{output.cell(finding.get('level'))}: {output.cell(finding.get('why'))}")
+    if not findings:
+        output.say("nothing is unhealthy or weak")
+
+
+def _print_unlocking(managers: Sequence[tuple[str | None, Unlocking | None]]) -> None:
+    """Print what gives each manager its key, and what its data are to thieves and to root."""
+    rows = [
+        [
+            output.cell(name),
+            output.cell(one.get("by")),
+            output.cell(one.get("stolen_disk")),
+            output.cell(one.get("stolen_machine")),
+            output.cell(one.get("root")),
+        ]
+        for name, one in managers
+        if one is not None  # a manager of 0.1.0 does not send it
+    ]
+    if rows:
+        output.say("")
+        output.print_table(("NAME", "UNLOCKED BY", "STOLEN DISK", "STOLEN MACHINE", "ROOT"), rows)
+
+
+def _counts(nodes: object) -> str:
+    if not isinstance(nodes, dict):
+        return output.cell(nodes)
+    return ", ".join(f"{number} {state}" for state, number in nodes.items())

@@ -1,0 +1,1 @@
+"""The commands `secret` and `config`."""

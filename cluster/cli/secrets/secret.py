@@ -1,0 +1,158 @@
+"""`strongroom secret`: manages secrets. Values are read from files or standard input, and no
+command prints them."""
+
+from argparse import Namespace
+from collections import Counter
+from functools import partial
+
+from strongroom.cluster.cli.shared import bulk
+from strongroom.cluster.cli.shared.arguments import Parser, Verbs, add_label_change, set_api_handler
+from strongroom.cluster.cli.shared.features import add_feature_verbs
+from strongroom.cluster.client import cautions, output
+from strongroom.cluster.client.connection import connect
+from strongroom.cluster.protocol.api import secrets as api
+from strongroom.cluster.protocol.errors import NotFound
+
+
+def _primary(secret: api.Secret) -> api.Version | None:
+    for version in secret["versions"]:
+        if version.get("state") == "primary":
+            return version
+    return None
+
+
+def _state(secret: api.Secret) -> str:
+    if secret.get("must_rotate"):
+        return "must rotate"
+    rotation = secret.get("rotation")
+    return "failing" if rotation is not None and rotation.get("failing") else ""
+
+
+_COLUMNS: output.Columns[api.Secret] = (
+    ("NAME", lambda secret: secret.get("name")),
+    ("VERSION", lambda secret: (primary := _primary(secret)) and primary.get("number")),
+    ("SIZE", lambda secret: (primary := _primary(secret)) and primary.get("size")),
+    ("USED BY", bulk.usage_cell),
+    ("LABELS", lambda secret: secret.get("labels")),
+    ("EXPIRES", lambda secret: secret.get("expires_at")),
+    ("UPDATED", lambda secret: secret.get("updated_at")),
+)
+_CONFINED: output.Columns[api.Secret] = (("CONFINED TO", lambda secret: secret.get("confined_to")),)
+
+
+def add_commands(parser: Parser) -> None:
+    """Add the verbs of `strongroom secret`."""
+    verbs = Verbs(parser)
+    if parser.asked == "ls":  # the modules of the other verbs would take a tenth of its time
+        _add_list(verbs)
+    else:
+        _add_all(verbs)
+
+
+def _add_list(verbs: Verbs) -> None:
+    ls = verbs.add_parser("ls", help="list secrets")
+    bulk.add_filter(ls, "secrets")
+    set_api_handler(ls, _list)
+
+
+def _add_all(verbs: Verbs) -> None:
+    from strongroom.cluster.cli.delivery.exposure import add_where
+    from strongroom.cluster.cli.secrets.secret_values import add_create, add_rotation_verbs
+    from strongroom.cluster.cli.secrets.secret_versions import add_version_verbs
+
+    add_create(verbs)
+    add_feature_verbs("secret", verbs)
+    _add_list(verbs)
+
+    inspect = verbs.add_parser("inspect", help="show a secret's versions and what uses it")
+    inspect.add_argument("names", metavar="NAME", nargs="+", help="one or more secret names")
+    inspect.add_switch(
+        "--public-key", help="print only the public half of the current version of a generated key"
+    )
+    set_api_handler(inspect, _inspect)
+
+    add_where(verbs)
+    add_feature_verbs("secret: reports", verbs)
+    add_rotation_verbs(verbs)
+    add_version_verbs(verbs)
+
+    label = verbs.add_parser("label", help="set and remove labels")
+    label.add_argument("name", metavar="NAME", help="the secret's name")
+    add_label_change(label, "secret")
+    set_api_handler(label, _label)
+
+    rm = verbs.add_parser("rm", help="remove secrets that no service refers to")
+    bulk.add_removal(rm, "secret")
+    set_api_handler(rm, _remove)
+
+
+def _list(args: Namespace) -> None:
+    secrets = [
+        one
+        for page in connect(args).pages(api.list_secrets(label=bulk.label_filters(args.filter)))
+        for one in page["secrets"]
+        if bulk.matches(args.filter, one.get("name"), one.get("labels"))
+    ]
+    has_confined = any(secret.get("confined_to") for secret in secrets)
+    columns = (*_COLUMNS, *_CONFINED) if has_confined else _COLUMNS
+    output.print_rows(
+        args, secrets, columns, for_people=[("USED BY", bulk.list_users), ("STATE", _state)]
+    )
+    if is_summarised := output.is_for_people(args):
+        reasons = Counter(filter(None, (row.get("must_rotate") for row in secrets)))
+        for reason, count in reasons.items():
+            output.warn(f"{count} of these secrets {reason}")
+    for row in secrets if args.format == "table" and not args.quiet else ():
+        if row.get("must_rotate") and not is_summarised:
+            output.warn(f"secret {row.get('name')} {row['must_rotate']}")
+        rotation = row.get("rotation")
+        if rotation is not None and rotation.get("failing"):
+            name = row.get("name")
+            output.warn(
+                f"the rotation of secret {name} fails: {rotation.get('error')}; see "
+                f"`strongroom secret rotation {name}`"
+            )
+
+
+def _inspect(args: Namespace) -> int:
+    if args.public_key:
+        return _print_public_keys(args)
+    return bulk.inspect_each(args, args.names, api.inspect_secret)
+
+
+def _print_public_keys(args: Namespace) -> int:
+    connection = connect(args)
+    keys: list[dict[str, str]] = []
+
+    def fetch_public_key(name: str) -> None:
+        versions = connection.send(api.list_versions(name))["versions"]
+        found = next((one.get("public_key") for one in versions if one["state"] == "primary"), "")
+        if not found:
+            raise NotFound(
+                f"no public key of secret {name} is stored: only keys that a manager generated "
+                "after `strongroom upgrade finish` have one; for other keys, see "
+                "docs/how-to/imports.md#the-public-half-of-a-key"
+            )
+        keys.append({"name": name, "public_key": found})
+
+    code = bulk.for_each(args.names, fetch_public_key)
+    if args.format == "json":
+        output.print_json(keys if len(args.names) > 1 else keys[0])
+    else:
+        for line in (line for key in keys for line in key["public_key"].splitlines()):
+            output.say(line)
+    return code
+
+
+def _label(args: Namespace) -> int:
+    return bulk.change_labels(args, "secret", lambda body: api.label_secret(args.name, body=body))
+
+
+def _remove(args: Namespace) -> int:
+    request_for = partial(api.remove_secret, drop_rollback=args.drop_rollback)
+    return bulk.remove_each(args, "secret", request_for, _warn_of_unrevoked)
+
+
+def _warn_of_unrevoked(removed: api.SecretRemoved) -> None:
+    for caution in cautions.of_unrevoked(removed):
+        output.warn(caution)

@@ -1,0 +1,320 @@
+"""Starts a rotation to a generated value, waits for it, and reports what was observed.
+
+Holds `strongroom secret rotate --generate`, `--give-up` and `secret rotation`. A rotation is
+durable before the wait starts, so after a timeout it continues. A command reports only on the
+rotation that carries out its own request, never on the one that it is queued behind.
+"""
+
+import time
+from argparse import Namespace
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from strongroom.cluster.client import cautions, rollout_report, rotation_report
+from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
+from strongroom.cluster.client.output import (
+    ExitCode,
+    cell,
+    clear_progress,
+    complain,
+    print_json,
+    print_object,
+    print_result,
+    say,
+    show_progress,
+    warn,
+)
+from strongroom.cluster.protocol.api import rotations as api
+from strongroom.cluster.protocol.api.rollouts import RolloutProgress, inspect_rollout
+from strongroom.cluster.protocol.api.secrets import inspect_secret
+from strongroom.cluster.protocol.api.usage import is_in_use
+from strongroom.cluster.protocol.errors import ClusterError, Unavailable
+
+POLL_S: Final = 10.0
+POLL_MARGIN_S: Final = 10.0
+
+
+def start(
+    args: Namespace,
+    connection: Connection,
+    body: api.RotationDraft,
+    created: Mapping[str, object] | None = None,
+) -> ExitCode:
+    """Start a rotation and wait until its new version is in place.
+
+    `created`: the response to the creation by the same command, for its JSON output.
+    """
+    started = connection.send(api.start_rotation(args.name, body=body))
+    for caution in (*cautions.of_read_once(started), *cautions.of_lockouts(started)):
+        warn(caution)
+    output = {**(created or {}), **started}
+    is_queued = started.get("queued") is True
+    if is_queued:
+        queue = rotation_report.describe_queue(args.name, started)
+        warn(f"the rotation of {args.name} is queued {queue}")
+    if args.detach:
+        state = "is queued" if is_queued else "has started"
+        print_result(
+            args,
+            output,
+            f"the rotation of {args.name} {state}; {_see(args)}",
+            name=started.get("name"),
+        )
+        return ExitCode.DONE
+    try:
+        progress = _wait(args, connection, started)
+    except KeyboardInterrupt:
+        why = f"interrupted; the rotation continues, {_see(args)}"
+        return complain(why, ExitCode.INTERRUPTED)
+    clear_progress()
+    rotation = rotation_report.own_rotation(progress, started)
+    if rotation is not None and _waits_for_rollout(args, connection, rotation):
+        return _follow_rollout(args, connection, started, output, rotation)
+    if args.format == "json":
+        print_json({**output, **_revocation_fields(progress), "rotation": rotation})
+    if progress is None or rotation is None:
+        return _complain_of_absence(args, progress, started)
+    return _report(args, connection, started, progress, rotation)
+
+
+def give_up(args: Namespace) -> ExitCode:
+    """Cancel the rotation that is in progress."""
+    response = connect(args).send(api.cancel_rotation(args.name))
+    state = "is cancelled" if response.get("step") == "failed" else "is being taken back"
+    print_result(
+        args,
+        response,
+        f"the rotation of {args.name} {state}; {_see(args)}",
+        name=response.get("name"),
+    )
+    if response.get("step") == "failed":
+        warn_of_owed(args, response.get("revocations_owed"))
+    return ExitCode.DONE
+
+
+def show(args: Namespace) -> int:
+    """Show the schedule, the newest rotation and the revocations."""
+    print_object(args, connect(args).send(api.inspect_rotation(args.name)), name=None)
+    return ExitCode.DONE
+
+
+def warn_of_owed(
+    args: Namespace, owed: Sequence[int] | None, former_hooks: Sequence[str] | None = None
+) -> None:
+    """Warn if a change leaves revocations that a reader might think it had ended."""
+    if owed:
+        warn(f"version {cell(owed)} must still be revoked; {_see(args)}")
+    if former_hooks:
+        warn(
+            f"rotations no longer call hook {cell(former_hooks)}: its third party gets no new "
+            "value, and accepts the present one until it is revoked"
+        )
+
+
+def _see(args: Namespace) -> str:
+    return f"see `strongroom secret rotation {args.name}`"
+
+
+def _wait(
+    args: Namespace, connection: Connection, started: api.RotationStarted
+) -> api.RotationStatus | None:
+    """Return the last state seen of the rotation and the revocations; None if none was."""
+    clock = connection.clock
+    end_s = clock.monotonic_s() + args.timeout
+    requested = started.get("requested_operation") or ""
+    may_extend = not (args.timeout_given or started.get("urgent"))
+    progress: api.RotationStatus | None = None
+    show_progress(f"waiting for the rotation of {args.name}")
+    while True:
+        wait_s = min(max(end_s - clock.monotonic_s(), 0.0), POLL_S)
+        try:
+            request = api.inspect_rotation(args.name, wait=round(wait_s, 3), operation=requested)
+            progress = connection.send(request, timeout_s=wait_s + POLL_MARGIN_S)
+            if rotation_report.is_over(progress, started):
+                return progress
+            if may_extend and _is_waiting_for_tasks(connection, started, progress):
+                end_s = clock.monotonic_s() + args.timeout
+        except Unavailable:
+            connection.report_outage()
+        if clock.monotonic_s() >= end_s:
+            return progress
+        own = rotation_report.own_rotation(progress, started)
+        step, error = (
+            (rotation_report.QUEUED, "") if own is None else (own.get("step"), own.get("error", ""))
+        )
+        show_progress(f"{args.name}: {step} {error}")
+        time.sleep(PAUSE_S)
+
+
+def _is_waiting_for_tasks(
+    connection: Connection, started: api.RotationStarted, progress: api.RotationStatus
+) -> bool:
+    """Return whether the open rotation waits for programs or groups, which the managers limit."""
+    own = rotation = rotation_report.own_rotation(progress, started)
+    if own is None and started.get("step") != "retire":
+        rotation = connection.send(api.inspect_rotation(started["name"])).get("rotation")
+    if rotation is None or rotation.get("step") != "confirm":
+        return False
+    if (rollout := _fetch_rollout(connection, rotation)) is None:
+        return False
+    if rollout.get("policy") is None:
+        return bool(rollout.get("taking_up"))
+    # Without a hook, `_follow_rollout` goes on to wait for the groups.
+    is_staged = own is not None and bool(own.get("hook")) and rollout.get("state") == "running"
+    return is_staged and any(one["state"] in {"pending", "released"} for one in rollout["targets"])
+
+
+def _revocation_fields(progress: api.RotationStatus | None) -> api.RotationBacklog:
+    fields: api.RotationBacklog = {}
+    if progress is None:
+        return fields
+    if (owed := progress.get("revocations")) is not None:
+        fields["revocations"] = owed
+    if (revoked := progress.get("revoked")) is not None:
+        fields["revoked"] = revoked
+    if (others := progress.get("other_passwords")) is not None:
+        fields["other_passwords"] = others
+    return fields
+
+
+def _waits_for_rollout(args: Namespace, connection: Connection, rotation: api.Rotation) -> bool:
+    """Return whether the rotation's rollout goes out in groups or has stopped: the rollout tells
+    why, and what to do."""
+    is_settled = rotation.get("settled") is True and rotation.get("step") != "failed"
+    if is_settled or (found := _fetch_rollout(connection, rotation)) is None:
+        return False
+    if found.get("policy") is None or found.get("state") in {"finished", "superseded"}:
+        return False
+    return found.get("state") != "running" or not (args.timeout_given or rotation.get("hook"))
+
+
+def _follow_rollout(
+    args: Namespace,
+    connection: Connection,
+    started: api.RotationStarted,
+    output: Mapping[str, object],
+    rotation: api.Rotation,
+) -> ExitCode:
+    from strongroom.cluster.cli.delivery import rollout
+
+    output = {**output, "rollout": rotation["rollout"], "rotation": rotation}
+    change = rollout.Change(started.get("name", ""), rotation["rollout"], output)
+    return rollout.follow(args, connection, change, f"version {rotation.get('version')}")
+
+
+def _complain_of_absence(
+    args: Namespace, progress: api.RotationStatus | None, started: api.RotationStarted
+) -> ExitCode:
+    if progress is None:
+        why = f"no manager reports the state of the rotation; it continues, {_see(args)}"
+        return complain(why, ExitCode.STILL_WAITING)
+    if rotation_report.is_still_queued(progress, started):
+        why = (
+            f"the rotation of {args.name} is still queued after {args.timeout:g} s, and the value "
+            f"is not replaced; it starts after the one before it, {_see(args)}"
+        )
+        return complain(why, ExitCode.STILL_WAITING)
+    return complain(
+        f"the result of the rotation is not known, because a later one followed it; {_see(args)}"
+    )
+
+
+def _report(
+    args: Namespace,
+    connection: Connection,
+    started: api.RotationStarted,
+    progress: api.RotationStatus,
+    rotation: api.Rotation,
+) -> ExitCode:
+    error = rotation.get("error")
+    if rotation.get("step") == "failed":
+        is_unchanged = not rotation.get("rollout")
+        then = f"version {rotation.get('previous')} was not replaced, " if is_unchanged else ""
+        return complain(f"the rotation of {args.name} failed: {error}; {then}{_see(args)}")
+    rollout = _fetch_rollout(connection, rotation)
+    if rollout is not None:
+        from strongroom.cluster.cli.delivery.rollout import warn_of_old_values
+
+        warn_of_old_values(args, connection, rollout)
+    if rotation.get("settled") is not True:
+        if rollout is not None and rollout_report.describe_failed_program(rollout):
+            return _report_missing(rotation, rollout)
+        why = f"; last error: {error}" if error else ""
+        if rotation.get("step") == "confirm" and (missing := _describe_missing(rotation, rollout)):
+            why += f"; {missing}"
+        return complain(
+            f"the rotation of {args.name} is in step {rotation.get('step')} after "
+            f"{args.timeout:g} s{why}; it continues, {_see(args)}",
+            ExitCode.STILL_WAITING,
+        )
+    # Revocations can be done between the request and the start of its rotation.
+    since = str(started.get("requested_at") or rotation.get("started_at"))
+    revoked = rotation_report.revoked_since(progress, since)
+    if args.format != "json":
+        where = _describe_delivery(connection, args.name, rollout)
+        lines = rotation_report.describe_result(where, progress, rotation, revoked)
+        for line in [args.name] if args.quiet else lines:
+            say(line)
+    for line in rotation_report.describe_remains(progress, rotation, revoked):
+        warn(line)
+    code = ExitCode.DONE if rollout is None else _report_missing(rotation, rollout)
+    if started.get("urgent") and not rotation_report.is_over(progress, started):
+        why = f"an old version is not revoked after {args.timeout:g} s; the attempts continue"
+        return complain(f"{why}, {_see(args)}", ExitCode.STILL_WAITING)
+    return code
+
+
+def _fetch_rollout(connection: Connection, rotation: api.Rotation) -> RolloutProgress | None:
+    """Return the rotation's rollout; None if it has none yet, or no manager shows it."""
+    if (rollout := rotation.get("rollout")) is None:
+        return None
+    try:
+        return connection.send(inspect_rollout(rollout))
+    except ClusterError:
+        return None
+
+
+def _report_missing(rotation: api.Rotation, rollout: RolloutProgress) -> ExitCode:
+    """Name the tasks that lack the version of a settled rotation, and return the exit code."""
+    see = f"see `strongroom rollout inspect {rotation.get('rollout')}`"
+    if failure := rollout_report.describe_failed_program(rollout):
+        why = f"version {rotation.get('version')} is delivered, but failed"
+        return complain(f"{why}: {failure}", ExitCode.STOPPED)
+    if rollout.get("state") == "failed":
+        why = f"the rollout of version {rotation.get('version')} ended as failed"
+        return complain(f"{why}: {rollout.get('reason')}; {see}", ExitCode.STOPPED)
+    if missing := _describe_missing(rotation, rollout):
+        why = f"{missing}; these get it when they reconnect, {see}"
+        if not rollout["reached"]:
+            return complain(why, ExitCode.STILL_WAITING)
+        warn(why)
+    return ExitCode.DONE
+
+
+def _describe_missing(rotation: api.Rotation, rollout: RolloutProgress | None) -> str:
+    if rollout is None or rollout.get("reached") == rollout.get("total"):
+        return ""
+    missing = ", ".join(rollout_report.list_missing(rollout))
+    reach = rollout_report.describe_reach(rollout)
+    return f"version {rotation.get('version')} is on {reach}; missing: {missing}"
+
+
+def _describe_delivery(connection: Connection, name: str, rollout: RolloutProgress | None) -> str:
+    if not _is_used(connection, name):
+        return "stored; no service uses it yet"
+    if rollout is None or rollout.get("state") in {"failed", "paused"}:
+        return "primary"
+    if not rollout.get("total"):
+        return rollout_report.describe_no_tasks(rollout)
+    return (
+        f"in place on {rollout_report.describe_reach(rollout)}" if rollout["reached"] else "primary"
+    )
+
+
+def _is_used(connection: Connection, name: str) -> bool:
+    """Return whether a service gets the secret, as far as this operator may know."""
+    try:
+        secret = connection.send(inspect_secret(name))
+    except ClusterError:
+        return True
+    return is_in_use(secret)

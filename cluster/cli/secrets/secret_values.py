@@ -1,0 +1,147 @@
+"""`strongroom secret create`, `rotate` and `rotation`: how a secret gets its values."""
+
+from argparse import Namespace
+
+from strongroom.cluster.cli.delivery.update_flags import add_policy_flags
+from strongroom.cluster.cli.secrets import secret_rotation, secret_versions
+from strongroom.cluster.cli.secrets.secret_versions import (
+    SCHEDULE,
+    add_generation,
+    add_give_up,
+    add_schedule,
+    add_terms,
+    terms_of,
+)
+from strongroom.cluster.cli.shared import arguments
+from strongroom.cluster.client.connection import connect
+from strongroom.cluster.client.output import ExitCode, complain, print_result
+from strongroom.cluster.protocol.api import secrets as api
+from strongroom.cluster.protocol.api.declaration import ApiRequest
+
+_VALUE_HELP = "The value is read from FILE or from standard input, never from an argument."
+
+
+def add_create(verbs: arguments.Verbs) -> None:
+    """Add `secret create`."""
+    create = verbs.add_parser("create", help="store a new secret", description=_VALUE_HELP)
+    create.add_argument("name", metavar="NAME", help="a name for the new secret")
+    create.add_argument(
+        "file", metavar="FILE", nargs="?", help="file with the value; - or omitted: standard input"
+    )
+    arguments.add_labels(create)
+    add_terms(create, keep=True)
+    add_generation(create, "password")
+    add_schedule(create)
+    arguments.add_signing_policy(create, change=False)
+    arguments.add_confinement(create, change=False)
+    arguments.refuse_flag(
+        create,
+        "--template-driver",
+        "secrets cannot be templates; use `strongroom config create --template` to insert secrets "
+        "into a file",
+    )
+    arguments.add_waiting(create)
+    arguments.set_api_handler(create, _create)
+
+
+def add_rotation_verbs(verbs: arguments.Verbs) -> None:
+    """Add `secret rotate` and `secret rotation`."""
+    rotate = verbs.add_parser(
+        "rotate",
+        help="give a secret a new value on every node that uses it",
+        description="Stores the value as a new version, makes it primary, and waits until the "
+        f"nodes have it. {_VALUE_HELP}",
+    )
+    rotate.add_argument("name", metavar="NAME", help="the secret's name")
+    rotate.add_argument(
+        "file", metavar="FILE", nargs="?", help="file with the value; - or omitted: standard input"
+    )
+    add_terms(rotate, keep=False)
+    add_generation(rotate, SCHEDULE)
+    add_give_up(rotate)
+    add_policy_flags(rotate, suffix=" (default: the services' update policy)")
+    arguments.add_waiting(rotate)
+    arguments.set_api_handler(rotate, _rotate)
+
+    rotation = verbs.add_parser(
+        "rotation",
+        help="show a secret's rotation schedule, last rotation and pending revocations",
+    )
+    rotation.add_argument("name", metavar="NAME", help="the secret's name")
+    arguments.set_api_handler(rotation, secret_rotation.show)
+
+
+def _create(args: Namespace) -> int:
+    from strongroom.cluster.cli.delivery.signing_policy import policy_for_new
+
+    wrong = secret_versions.contradiction(args)
+    if wrong:
+        return complain(wrong, ExitCode.USAGE)
+    if args.confine:
+        from strongroom.cluster.cli.delivery.restrictions import require_confinement
+
+        require_confinement(connect(args))
+    is_generated = args.generate is not None and args.file is None
+    given = None if is_generated else _request_with_value(args)
+    preview = secret_versions.preview_creation(args)
+    if secret_versions.has_schedule(args) and not args.signed_by:
+        connect(args).preview(preview)
+    with policy_for_new(args, "secret", preview):
+        if given is None:
+            response = secret_versions.generate(args)
+        else:
+            response = connect(args).send(given)
+            secret_versions.warn_if_exposed(response)
+    if secret_versions.has_schedule(args):
+        return secret_versions.schedule_new(args, connect(args), response)
+    print_result(
+        args, response, f"secret {args.name} created, version 1", name=response.get("name")
+    )
+    return ExitCode.DONE
+
+
+def _request_with_value(args: Namespace) -> ApiRequest[api.SecretCreated]:
+    from strongroom.cluster.client.credentials import read_secret_value
+
+    value = read_secret_value(args.file, f"strongroom secret create {args.name} FILE")
+    terms = terms_of(args)
+    return api.create_secret(
+        body=value,
+        name=args.name,
+        label=[f"{key}={item}" for key, item in args.label],
+        expires_in_s=terms.expires_in_s,
+        expires_at=terms.expires_at,
+        overlap_s=terms.overlap_s,
+        keep=terms.keep,
+        confine=args.confine,
+    )
+
+
+def _rotate(args: Namespace) -> int:
+    from strongroom.cluster.cli.delivery.rollout import change_of, follow
+    from strongroom.cluster.client.credentials import read_secret_value
+
+    if args.give_up:
+        return secret_rotation.give_up(args)
+    if args.generate is not None:
+        return secret_versions.rotate(args)
+    value = read_secret_value(args.file, f"strongroom secret rotate {args.name} FILE")
+    connection = connect(args)
+    terms = terms_of(args)
+    request = api.rotate_secret(
+        args.name,
+        body=value,
+        expires_in_s=terms.expires_in_s,
+        expires_at=terms.expires_at,
+        overlap_s=terms.overlap_s,
+        parallelism=args.parallelism,
+        delay_s=args.delay,
+        canary=args.canary,
+        monitor_s=args.monitor,
+        patience_s=args.patience,
+        on_failure=args.on_failure,
+    )
+    response = connection.send(request)
+    secret_versions.warn_of_hook(response)
+    secret_versions.warn_if_exposed(response)
+    return follow(args, connection, change_of(response), f"version {response['version']}")

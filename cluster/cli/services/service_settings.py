@@ -1,0 +1,112 @@
+"""Lists the settings of a spec as the flags name them, so that two specs can be compared. Pure.
+
+A spec that is about to be sent lacks the defaults, and has values as they were typed. Here it gets
+the form in which a manager stores it, so that `--dry-run` works with managers of every release.
+"""
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from strongroom.cluster.cli.shared.changes import Entries, Value
+from strongroom.cluster.client.readable import duration
+from strongroom.cluster.protocol.api import service_specs
+from strongroom.cluster.protocol.api.declaration import Body
+
+_PARTS: Final[Mapping[str, type[Body]]] = {
+    "on_change": service_specs.OnChangeDraft,
+    "update": service_specs.UpdateDraft,
+    "health": service_specs.HealthDraft,
+}
+_FLAGS: Final = {
+    "update-on-failure": "update-failure-action",
+    "health-command": "health-cmd",
+    "health-replace-after": "health-replace",
+}
+"""The flags that are not named after their field."""
+
+
+def list_settings(spec: service_specs.ServiceSpec | service_specs.ServiceDraft) -> Entries:
+    """Return the secrets, configs, labels, constraints and other settings of a spec."""
+    fields: Mapping[str, Any] = spec.to_json() if isinstance(spec, Body) else spec
+    references = [service_specs.ReferenceDraft(**one) for one in fields["references"]]
+    return {
+        "secret": _list_sources([one for one in references if not one.config]),
+        "config": _list_sources([one for one in references if one.config]),
+        "label": fields["labels"],
+        "constraint": {"".join(text.split()): "" for text in fields["constraints"]},
+        "setting": dict(_list_others(fields)),
+    }
+
+
+def restored_spec(present: Entries, former: service_specs.ServiceSpec) -> service_specs.ServiceSpec:
+    """Return what a rollback makes of the previous spec, by the managers' rule of the same name.
+
+    A rollback gives no account back, and no further node to a service with an account.
+    """
+    if not former.get("account"):
+        return former
+    if former.get("account") != present["setting"].get("account"):
+        return {**former, "account": ""}
+    if set(present["constraint"]) <= set(former["constraints"]):
+        return former
+    return {**former, "constraints": list(present["constraint"])}
+
+
+def _list_sources(references: list[service_specs.ReferenceDraft]) -> dict[str, str]:
+    """Return each source with the options of its references; a source may have several files."""
+    options: dict[str, list[str]] = {}
+    for one in references:
+        options.setdefault(one.source, []).append(_format_options(one))
+    return {
+        source: " and ".join(sorted(text or "defaults" for text in texts)) if any(texts) else ""
+        for source, texts in options.items()
+    }
+
+
+def _format_options(one: service_specs.ReferenceDraft) -> str:
+    """Return the options of a reference that differ from the defaults, as `--secret` takes them."""
+    mode, version = str(one.mode).zfill(4), str(one.version).lstrip("0")
+    options = {
+        "target": None if one.target in {"", one.source} else one.target,
+        "uid": one.uid,
+        "gid": one.gid,
+        "mode": None if mode == service_specs.ReferenceDraft.mode else mode,
+        "version": None if version == service_specs.ReferenceDraft.version else version,
+        "on-lease-loss": None if one.on_lease_loss == "keep" else one.on_lease_loss,
+        "lease": one.lease_s and duration(one.lease_s),
+    }
+    given = [f"{name}={value}" for name, value in options.items() if value is not None]
+    return ",".join([*given, "previous"] if one.previous else given)
+
+
+def _list_others(fields: Mapping[str, Any]) -> Iterator[tuple[str, Value]]:
+    values = {
+        "replicas": "global" if fields.get("global") else fields["replicas"],
+        **{name: fields.get(name) for name in ("uid", "gid", "account", "certificate", "logs")},
+        "placement-pref": " then ".join(fields.get("placement_prefs", ())),
+    }
+    for part, body in _PARTS.items():
+        # Every service has an update policy, but managers of 0.1.0 may not show one.
+        if (given := fields.get(part)) is not None or body is service_specs.UpdateDraft:
+            complete = body(**given or {})
+            values |= {f"{part}_{name}": getattr(complete, name) for name in body.__annotations__}
+    for name, value in values.items():
+        if value is not None and value is not False and value not in ("", (), []):
+            flag = name.removesuffix("_s").replace("_", "-")
+            yield _FLAGS.get(flag, flag), _format_value(name, value)
+
+
+def _format_value(name: str, value: object) -> Value:
+    match value:
+        case True:
+            return ""
+        case list() | tuple():
+            return tuple(value)
+        case str() if name == "health_url":  # like a command, it may contain a password
+            return (value,)
+        case str() if name == "on_change_signal":
+            return value.upper().removeprefix("SIG")
+        case int() | float() if name.endswith("_s"):
+            return duration(value)
+        case _:
+            return str(value)

@@ -1,0 +1,445 @@
+"""Builds a service's spec from flags, and applies flags to an existing spec. Pure.
+
+A request body contains only what the flags name. The manager sets defaults and validates it, with
+its references to secrets and configs.
+"""
+
+from argparse import ArgumentTypeError, BooleanOptionalAction, Namespace
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+from strongroom.cluster.cli.delivery import update_flags
+from strongroom.cluster.cli.shared import arguments
+from strongroom.cluster.client.output import warn
+from strongroom.cluster.client.service_changes import find_removed, references_of
+from strongroom.cluster.protocol.api import service_specs
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.ids import strip_directory
+from strongroom.cluster.protocol.labels import without_labels
+
+
+def add_spec_flags(parser: arguments.Parser) -> None:
+    """Add the flags of `service create` and `service update`."""
+    add_reference_flags(parser)
+    parser.add_argument(
+        "--constraint",
+        action="append",
+        metavar="EXPR",
+        help="where tasks may run: node.labels.KEY==VALUE, node.name!=NAME; repeatable, all must "
+        "match",
+    )
+    parser.add_argument(
+        "--placement-pref",
+        action="append",
+        metavar="spread=node.labels.KEY",
+        help="spread new tasks evenly over the values of a node label; if repeated, each further "
+        "label spreads tasks within the groups of the previous one",
+    )
+    how_many = parser.add_mutually_exclusive_group()
+    how_many.add_argument(
+        "--replicas",
+        type=arguments.count,
+        metavar="N",
+        help="number of tasks, each on its own node",
+    )
+    how_many.add_argument(
+        "--global",
+        dest="is_global",
+        action="store_true",
+        help="one task on every node that matches the constraints",
+    )
+    parser.add_argument(
+        "--uid",
+        type=arguments.user_id,
+        metavar="N",
+        help="the service's uid on the nodes (default: an unused uid)",
+    )
+    parser.add_argument(
+        "--gid",
+        type=arguments.user_id,
+        metavar="N",
+        help="the service's gid (default: the same as its uid)",
+    )
+    parser.add_argument(
+        "--account",
+        metavar="NAME",
+        help="run as an existing account on the nodes, such as postgres, instead of a uid of its "
+        "own; admins only",
+    )
+    arguments.add_labels(parser, help_text="a label of the service; repeatable")
+    parser.add_argument(
+        "--certificate",
+        action=BooleanOptionalAction,
+        help="give the service its own certificate: the files tls.crt, tls.key and ca.crt, which "
+        "the agent renews",
+    )
+    parser.add_argument(
+        "--logs",
+        action=BooleanOptionalAction,
+        help="keep the last output lines of `strongroom-agent exec` in the node's memory, for "
+        "`service logs`",
+    )
+    on_change = parser.add_mutually_exclusive_group()
+    on_change.add_argument(
+        "--on-change-signal",
+        metavar="NAME",
+        help="signal to send to the service when its files change: HUP, USR1, ...",
+    )
+    on_change.add_argument(
+        "--on-change-command",
+        type=update_flags.command_word,
+        action="append",
+        metavar="WORD",
+        help="program to run when the service's files change, with the service's uid; repeat the "
+        'flag for each argument, or give one JSON list: \'["/usr/sbin/nginx", "-s", '
+        '"reload"]\'',
+    )
+    parser.add_argument(
+        "--on-change-timeout",
+        type=arguments.duration,
+        metavar="TIME",
+        help="timeout for the on-change signal or command",
+    )
+    update_flags.add_policy_flags(parser, "update-")
+
+
+def add_change_flags(parser: arguments.Parser) -> None:
+    """Add the flags that change single entries of the present spec."""
+    add_reference_changes(parser)
+    for noun, metavar in (("constraint", "EXPR"), ("placement-pref", "spread=node.labels.KEY")):
+        for ending, verb in (("add", "add"), ("rm", "remove")):
+            parser.add_repeatable(
+                f"--{noun}-{ending}",
+                metavar=metavar,
+                help=f"{verb} a {noun.replace('-pref', ' preference')}",
+            )
+    arguments.add_labels(parser, "--label-add")
+    parser.add_repeatable("--label-rm", metavar="KEY", help="remove a label")
+    parser.add_switch("--on-change-rm", help="remove the on-change signal or command")
+    parser.add_switch(
+        "--account-rm", help="stop using --account and return to the service's own uid"
+    )
+    update_flags.add_health_flags(parser, change=True)
+
+
+_REMOVED: Final[Mapping[str, Sequence[str]]] = {
+    "on-change-rm": ("on-change-signal", "on-change-command", "on-change-timeout"),
+    "account-rm": ("account",),
+    "health-none": ("health-interval", "health-timeout", "health-retries", "health-replace"),
+}
+"""Flags that remove a setting, each with those that set it and are not in a group with it."""
+
+
+def contradiction(args: Namespace) -> str:
+    """Return what is wrong with flags that both set and remove something; "" if nothing is."""
+    given = {name.replace("_", "-") for name, value in vars(args).items() if value is not None}
+    for removing, setting in _REMOVED.items():
+        if getattr(args, removing.replace("-", "_")):
+            for flag in setting:
+                if flag in given:
+                    return f"--{flag} does not go with --{removing}; give one of them"
+    return ""
+
+
+def new_service(args: Namespace) -> service_specs.ServiceDraft:
+    """Return the request body for a new service."""
+    return _given(args, None)
+
+
+def spec_changes(args: Namespace, spec: service_specs.ServiceSpec) -> service_specs.ServiceDraft:
+    """Return the fields of the present spec that the flags change.
+
+    Flags that replace a list apply first, then those that add or remove entries.
+    """
+    given, name = _given(args, spec), args.name
+    replaces_references = args.secret is not None or args.config is not None
+    references = changed_references(
+        given.references if replaces_references else references_of(spec), args
+    )
+    constraints = _without(
+        args.constraint or spec["constraints"], args.constraint_rm, name, "constraint"
+    )
+    changes = service_specs.ServiceDraft(
+        references=references, constraints=[*dict.fromkeys((*constraints, *args.constraint_add))]
+    ).over(given)
+    if args.placement_pref_add or args.placement_pref_rm:
+        present = args.placement_pref or spec.get("placement_prefs", [])
+        staying = _without(present, args.placement_pref_rm, name, "placement preference")
+        preferences = [*dict.fromkeys((*staying, *args.placement_pref_add))]
+        changes = service_specs.ServiceDraft(placement_prefs=preferences).over(changes)
+    labels, absent = without_labels(given.labels or spec["labels"], args.label_rm)
+    changes = service_specs.ServiceDraft(labels={**labels, **dict(args.label_add)}).over(changes)
+    arguments.warn_of_absent(f"service {name}", absent, labels)
+    if args.on_change_rm:
+        changes = service_specs.ServiceDraft(on_change=None).over(changes)
+    if args.health_none:
+        changes = service_specs.ServiceDraft(health=None).over(changes)
+    if args.account_rm:
+        changes = service_specs.ServiceDraft(account="").over(changes)
+    return changes
+
+
+def _without(present: Sequence[str], removed: Sequence[str], service: str, noun: str) -> list[str]:
+    """Return the expressions that stay; blanks do not matter. Warns of those that are not there."""
+    wanted = {"".join(text.split()): text for text in removed}
+    for bare, text in wanted.items():
+        if bare not in present:
+            warn(arguments.describe_absent(f"service {service}", noun, text, present))
+    return [text for text in present if text not in wanted]
+
+
+def changes_spec(args: Namespace) -> bool:
+    """Return whether a flag of `service update` concerns the spec."""
+    entries = (
+        *(args.secret_add, args.config_add, args.constraint_add, args.placement_pref_add),
+        *(args.secret_rm, args.config_rm, args.constraint_rm, args.placement_pref_rm),
+        *(args.label_add, args.label_rm),
+    )
+    if args.on_change_rm or args.health_none or args.account_rm or any(entries):
+        return True
+    try:
+        return _given(args, None).to_json() != service_specs.ServiceDraft(name=args.name).to_json()
+    except InvalidRequest:
+        return True
+
+
+def refuse_changes(args: Namespace) -> None:
+    """Raise InvalidRequest if a flag changes the spec: `--rollback` restores a whole spec."""
+    if changes_spec(args) or args.signed_by or args.signed_by_rm:
+        raise InvalidRequest(
+            "--rollback takes no other changes; run `strongroom service update` again for them"
+        )
+
+
+def _given(
+    args: Namespace, present: service_specs.ServiceSpec | None
+) -> service_specs.ServiceDraft:
+    """Return the service's name and the parts of a spec that flags name."""
+    given = service_specs.ServiceDraft(
+        name=args.name,
+        constraints=args.constraint,
+        placement_prefs=args.placement_pref,
+        replicas=args.replicas,
+        uid=args.uid,
+        gid=args.gid,
+        account=args.account,
+        certificate=args.certificate,
+        logs=args.logs,
+        on_change=_on_change(args, present.get("on_change") if present else None),
+        health=update_flags.given_health(args, present.get("health") if present else None),
+    ).without_nulls()
+    if args.secret is not None or args.config is not None:
+        given = service_specs.ServiceDraft(references=_given_references(args, present)).over(given)
+    if args.label:
+        given = service_specs.ServiceDraft(labels=dict(args.label)).over(given)
+    if (
+        update := update_flags.given_update(args, present.get("update") if present else None)
+    ) is not None:
+        given = service_specs.ServiceDraft(update=update).over(given)
+    if args.is_global or args.replicas is not None:
+        given = service_specs.ServiceDraft(global_=args.is_global).over(given)
+    return given
+
+
+def _on_change(
+    args: Namespace, present: service_specs.OnChange | None
+) -> service_specs.OnChangeDraft | None:
+    timeout = service_specs.OnChangeDraft(timeout_s=args.on_change_timeout).without_nulls()
+    if args.on_change_signal:
+        return timeout.over(service_specs.OnChangeDraft(signal=args.on_change_signal))
+    if args.on_change_command:
+        return timeout.over(
+            service_specs.OnChangeDraft(command=update_flags.command_of(args.on_change_command))
+        )
+    if args.on_change_timeout is None:
+        return None
+    if present is None:
+        raise InvalidRequest("--on-change-timeout needs --on-change-signal or --on-change-command")
+    return timeout.over(present)
+
+
+# References to secrets and configs. The flags of one kind do not affect references of the other.
+
+_REFERENCE_FIELDS: Final = (
+    "source", "target", "uid", "gid", "mode", "version", "on-lease-loss", "lease",
+)  # fmt: skip
+_READ: Final[Mapping[str, Callable[[str], object]]] = {
+    "target": strip_directory,
+    "uid": arguments.user_id,
+    "gid": arguments.user_id,
+    "lease": arguments.duration,
+}
+_ALSO_CALLED: Final = {"src": "source", "dst": "target", "destination": "target"}
+"""Names of fields that Docker takes too."""
+_FILE_SETTINGS: Final = {
+    "uid": "uid={}",
+    "gid": "gid={}",
+    "mode": "mode={}",
+    "on_lease_loss": "on-lease-loss={}",
+    "lease_s": "lease={:.0f}s",
+}
+
+
+def reference(text: str) -> service_specs.ReferenceDraft:
+    """Return the reference in `NAME` or `source=NAME,target=FILE,uid=,gid=,mode=,version=`.
+
+    A bare `previous` also mounts the version before.
+    """
+    return _reference_of(_parse_reference(text))
+
+
+def config_reference(text: str) -> service_specs.ReferenceDraft:
+    """Return the reference to a config in `NAME` or `source=NAME,target=FILE,uid=,gid=,mode=`."""
+    flags = _parse_reference(text)
+    if flags.version is not None or flags.previous:
+        raise ArgumentTypeError("takes no version or previous: a config has only one version")
+    return service_specs.ReferenceDraft(source=flags.source, config=True).over(_reference_of(flags))
+
+
+def _reference_of(flags: Namespace) -> service_specs.ReferenceDraft:
+    return service_specs.ReferenceDraft(
+        source=flags.source,
+        target=flags.target,
+        uid=flags.uid,
+        gid=flags.gid,
+        mode=flags.mode,
+        version=flags.version,
+        on_lease_loss=flags.on_lease_loss,
+        lease_s=flags.lease,
+        previous=flags.previous,
+    ).without_nulls()
+
+
+def _parse_reference(text: str) -> Namespace:
+    """Return the parts of a reference like flags: None for those that are not given."""
+    fields = {"source": text} if "=" not in text and "," not in text else _split_reference(text)
+    return Namespace(
+        **{key.replace("-", "_"): fields.get(key) for key in (*_REFERENCE_FIELDS, "previous")}
+    )
+
+
+def _split_reference(text: str) -> Mapping[str, object]:
+    fields: dict[str, object] = {}
+    for part in text.split(","):
+        if part == "previous" and part not in fields:
+            fields[part] = True
+            continue
+        key, equals, value = part.partition("=")
+        key = _ALSO_CALLED.get(key, key)
+        if key not in _REFERENCE_FIELDS or not equals or not value or key in fields:
+            raise ArgumentTypeError(
+                f"does not understand {key}: takes NAME, or source=NAME followed by any of "
+                f"{', '.join(_REFERENCE_FIELDS[1:])} and previous, each once; for several "
+                "secrets or configs, repeat the flag"
+            )
+        fields[key] = _READ.get(key, str)(value)
+    if "source" not in fields:
+        raise ArgumentTypeError("has no source; write source=NAME,target=FILE")
+    return fields
+
+
+def add_reference_flags(parser: arguments.Parser) -> None:
+    """Add the flags that set the whole list of secrets, or of configs, of a service."""
+    parser.add_argument(
+        "--secret",
+        type=reference,
+        action="append",
+        metavar="SECRET",
+        help="a secret's name, or source=NAME,target=FILE,uid=N,gid=N,mode=0440,"
+        "version=primary|N,on-lease-loss=keep|wipe,lease=5m,previous; repeatable",
+    )
+    parser.add_argument(
+        "--config",
+        type=config_reference,
+        action="append",
+        metavar="CONFIG",
+        help="a config's name, or source=NAME,target=FILE,uid=N,gid=N,mode=0440,"
+        "on-lease-loss=keep|wipe,lease=5m; repeatable",
+    )
+
+
+def add_reference_changes(parser: arguments.Parser) -> None:
+    """Add the flags that add and remove single references."""
+    for kind, read in (("secret", reference), ("config", config_reference)):
+        parser.add_repeatable(
+            f"--{kind}-add",
+            type=read,
+            metavar=kind.upper(),
+            help="add a reference, or replace the reference that has the same target (file name)",
+        )
+        parser.add_repeatable(
+            f"--{kind}-rm",
+            metavar="NAME",
+            help=f"remove all references to this {kind}; if there is none, the file with this "
+            "name. /run/secrets/NAME always means the file",
+        )
+
+
+def _given_references(
+    args: Namespace, present: service_specs.ServiceSpec | None
+) -> list[service_specs.ReferenceDraft]:
+    """Return the references from `--secret` and `--config`.
+
+    If only one of them is given, the references of the other kind come from the present spec.
+    """
+    existing = references_of(present) if present is not None else []
+    secrets = _of_kind(existing, config=False) if args.secret is None else args.secret
+    configs = _of_kind(existing, config=True) if args.config is None else args.config
+    return [*secrets, *configs]
+
+
+def changed_references(
+    references: Sequence[service_specs.ReferenceDraft], args: Namespace
+) -> list[service_specs.ReferenceDraft]:
+    """Return the references after the changes of the `-add` and `-rm` flags."""
+    return [
+        *_changed(_of_kind(references, config=False), args.secret_add, args.secret_rm, "secret"),
+        *_changed(_of_kind(references, config=True), args.config_add, args.config_rm, "config"),
+    ]
+
+
+def _of_kind(
+    references: Sequence[service_specs.ReferenceDraft], *, config: bool
+) -> list[service_specs.ReferenceDraft]:
+    return [one for one in references if one.config is config]
+
+
+def _changed(
+    references: Sequence[service_specs.ReferenceDraft],
+    added: Sequence[service_specs.ReferenceDraft],
+    removed: Sequence[str],
+    kind: str,
+) -> list[service_specs.ReferenceDraft]:
+    by_target = {_target(one): one for one in references}
+    for name in removed:
+        gone = find_removed(references, name)
+        if not gone:
+            present = dict.fromkeys(one.source for one in by_target.values())
+            absent = arguments.describe_absent("the service", f"reference to {kind}", name, present)
+            raise InvalidRequest(f"{absent}; see `strongroom service inspect NAME`")
+        for found in gone:
+            by_target.pop(_target(found), None)
+    return [*({**by_target, **{_target(one): one for one in added}}).values()]
+
+
+def warn_of_lost_settings(
+    spec: service_specs.ServiceSpec, changes: service_specs.ServiceDraft
+) -> None:
+    """Warn if a file's new reference omits the owner, mode or lease that the file had."""
+    replacements = {_target(new): new.to_json() for new in changes.references}
+    for old in references_of(spec):
+        settings = old.without_defaults().to_json()
+        lost = [
+            spelling.format(settings[field])
+            for field, spelling in _FILE_SETTINGS.items()
+            if field in settings and field not in replacements.get(old.target, settings)
+        ]
+        if lost:
+            warn(
+                f"the file {old.target} loses {','.join(lost)}; to retain that, add it to the new "
+                "reference"
+            )
+
+
+def _target(one: service_specs.ReferenceDraft) -> str:
+    return one.target or one.source

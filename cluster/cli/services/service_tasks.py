@@ -1,0 +1,174 @@
+"""`strongroom service ps`: the tasks of services, with their files and blocked containers."""
+
+from argparse import Namespace
+from collections.abc import Iterator, Sequence
+from typing import Final, NotRequired, TypedDict
+
+from strongroom.cluster.cli.delivery.exposure import print_files
+from strongroom.cluster.cli.shared.bulk import for_each
+from strongroom.cluster.client.connection import connect
+from strongroom.cluster.client.output import Columns, cell, print_json, say
+from strongroom.cluster.protocol.api import services as api
+
+
+class _TaskWithBlocked(api.Task):
+    """A task as the command prints it: with the containers that wait for its files."""
+
+    held: NotRequired[list[api.HeldContainer]]
+
+
+class _Row(TypedDict, total=False):
+    """A row of the table: a file of a task, a task without files, or the tasks without a node."""
+
+    service: str
+    node: str | None
+    node_state: str | None
+    desired_state: str | None
+    source: str | None
+    target: str | None
+    version_desired: int | None
+    version_mounted: int | None
+    since: str | None
+    health: str | None
+    error: str | None
+    reason: str | None
+    volumes: list[api.Volume]
+
+
+_COLUMNS: Final[Columns[_Row]] = (
+    ("SERVICE", lambda row: row.get("service")),
+    ("NODE", lambda row: row.get("node")),
+    ("NODE STATE", lambda row: row.get("node_state")),
+    ("DESIRED", lambda row: row.get("desired_state")),
+    ("SECRET", lambda row: row.get("source")),
+    ("TARGET", lambda row: row.get("target")),
+    ("VERSION", lambda row: row.get("version_desired")),
+    ("MOUNTED", lambda row: row.get("version_mounted")),
+    ("SINCE", lambda row: row.get("since")),
+    ("HEALTH", lambda row: row.get("health")),
+    ("ERROR", lambda row: row.get("error")),
+    ("REASON", lambda row: row.get("reason")),
+)
+
+
+def show_tasks(args: Namespace) -> int:
+    """Print the tasks of one or more services."""
+    connection = connect(args)
+    found: list[tuple[str, api.TaskList]] = []
+    code = for_each(
+        args.names, lambda name: found.append((name, connection.send(api.list_tasks(name))))
+    )
+    has_several = len(args.names) > 1
+    if args.quiet:
+        for task in (task for _, response in found for task in response["tasks"]):
+            say(cell(task.get("node")))
+    elif args.format == "json":
+        print_json(
+            [
+                {"service": name, **task} if has_several else task
+                for name, response in found
+                for task in _all_tasks(response)
+            ]
+        )
+    else:
+        rows = [row for name, response in found for row in _rows(name, response)]
+        print_files(
+            args,
+            rows,
+            _COLUMNS if has_several else _COLUMNS[1:],
+            lambda row: (row.get("node"), row.get("volumes"), row.get("error")),
+            for_people=(("NODE", _describe_node), ("NODE STATE", lambda _row: None)),
+            exact=False,
+        )
+    return code
+
+
+def _describe_node(row: _Row) -> str | None:
+    """Return the node with its state, unless it is ready: that saves a column on a terminal."""
+    node, state = row.get("node"), row.get("node_state")
+    return node if state in {None, "ready"} else f"{node} ({state})"
+
+
+def _all_tasks(response: api.TaskList) -> list[api.Task]:
+    """Return the tasks, an entry for each other node with blocked containers, and ended tasks."""
+    by_node: dict[str, list[api.HeldContainer]] = {}
+    for one in response.get("held") or ():
+        by_node.setdefault(one["node_id"], []).append(one)
+    placed = {task.get("node_id") for task in response["tasks"]}
+    others = [
+        _not_placed(blocked[0]) for node_id, blocked in by_node.items() if node_id not in placed
+    ]
+    tasks = [
+        _add_blocked(one, by_node.get(one.get("node_id", ""), []))
+        for one in (*response["tasks"], *others)
+    ]
+    return [*tasks, *response["ended"]]
+
+
+def _not_placed(blocked: api.HeldContainer) -> _TaskWithBlocked:
+    """Return the entry of a node that has blocked containers of a service, but no task."""
+    return {
+        "node": blocked["node"],
+        "node_id": blocked["node_id"],
+        "node_state": "ready",
+        "desired_state": "not placed",
+        "reason": "",
+        "since": None,
+        "spec_number": None,
+        "health": "",
+        "health_detail": "",
+        "health_since": None,
+        "references": [],
+        "held": [],
+        "error": "",
+    }
+
+
+def _add_blocked(task: api.Task, blocked: list[api.HeldContainer]) -> api.Task:
+    if not blocked:
+        return task
+    names = list(dict.fromkeys(one["container"] for one in blocked if one.get("container")))
+    if len(names) > 1:
+        subject = f"containers {', '.join(names)} are"
+    else:
+        subject = f"container {names[0]} is" if names else f"volume {blocked[0].get('volume')} is"
+    error = task.get("error")
+    then = f"{error}; {subject} held" if error else f"{subject} held: {blocked[0].get('reason')}"
+    with_blocked: _TaskWithBlocked = {**task, "held": blocked, "error": then}
+    return with_blocked
+
+
+def _rows(service: str, response: api.TaskList) -> Iterator[_Row]:
+    """Yield the rows of each task, then one for the tasks without a node, if there are any."""
+    for task in _all_tasks(response):
+        yield from _task_rows(service, task)
+    if reason := response.get("waiting"):
+        yield {"service": service, "desired_state": "waiting", "reason": reason}
+
+
+def _task_rows(service: str, task: api.Task) -> Sequence[_Row]:
+    detail = task.get("health_detail")
+    row: _Row = {
+        "service": service,
+        "node": task.get("node"),
+        "node_state": task.get("node_state"),
+        "desired_state": task.get("desired_state"),
+        "since": task.get("since"),
+        "health": f"{task.get('health')}: {detail}" if detail else task.get("health"),
+        "error": task.get("error"),
+        "reason": task.get("reason"),
+        "volumes": task.get("volumes", []),
+    }
+    return [_with_file(row, file) for file in task["references"]] or [row]
+
+
+def _with_file(row: _Row, file: api.TaskFile) -> _Row:
+    return {
+        **row,
+        # A config and a secret may share a name.
+        "source": f"{file.get('source')} (config)" if file.get("config") else file.get("source"),
+        "target": file.get("target"),
+        "version_desired": file.get("version_desired"),
+        "version_mounted": file.get("version_mounted"),
+        "since": file.get("since"),
+    }

@@ -1,0 +1,1 @@
+"""What the commands share: argument parsing, help, and the display of lists and changes."""

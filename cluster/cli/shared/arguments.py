@@ -1,0 +1,570 @@
+"""The argument parser of all commands, the flags they share, and the parsing of flag values.
+
+Error messages never repeat an unexpected argument: it may be a secret value that was typed in place
+of a file name.
+"""
+
+import argparse
+import re
+import sys
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, Final, NoReturn, cast
+
+from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
+from strongroom.cluster.client.output import ExitCode, complain, warn
+
+DEFAULT_TIMEOUT_S = 30.0
+
+_FORMAT_HELP: Final = (
+    "output format (default: a table, fitted to the screen on a terminal; `table` gives the "
+    "complete one)"
+)
+_NAMED: Final = 10
+_NUMBER = re.compile(r"[0-9]{1,10}")
+_ID = re.compile(r"-?[0-9]{1,18}")
+
+
+class _IdleFormatter:
+    """Stands for the formatter until help is printed: accepts every call and does nothing.
+
+    Argparse creates a formatter to check each flag that is added. A real one queries the terminal's
+    size, and in Python 3.14 imports 20 modules for its colours.
+    """
+
+    def __init__(self, prog: str) -> None:
+        self.prog = prog
+
+    def __getattr__(self, _name: str) -> Callable[..., str]:
+        return lambda *_words, **_how: ""
+
+
+class Parser(argparse.ArgumentParser):
+    """An `ArgumentParser` with this command's error lines and without abbreviated flags."""
+
+    def __init__(
+        self,
+        prog: str | None = None,
+        *,
+        description: str | None = None,
+        epilog: str | None = None,
+        add_help: bool = True,
+        **inherited: Any,  # noqa: ANN401  # what argparse passes on to subparsers: since 3.14, `color`
+    ) -> None:
+        super().__init__(
+            prog=prog,
+            description=description,
+            epilog=epilog,
+            add_help=add_help,
+            allow_abbrev=False,
+            formatter_class=cast("type[argparse.HelpFormatter]", _IdleFormatter),
+            **inherited,
+        )
+        self._again = False
+        self._words: Sequence[str] = ()
+        self.asked: str | None = None
+        """The verb on the command line, if known: only its parser gets flags."""
+        self.verbs: dict[str, Parser] = {}
+        self._verb_dest = ""
+
+    @property
+    def actions(self) -> Sequence[argparse.Action]:
+        """The flags and arguments. Only for hints: argparse has no public list of them."""
+        return getattr(self, "_actions", ())
+
+    def format_help(self) -> str:
+        """Return the help, as wide as the terminal."""
+        from strongroom.cluster.cli.shared.help_pages import arrange_page
+
+        return argparse.ArgumentParser.format_help(arrange_page(self))
+
+    def format_usage(self) -> str:
+        """Return the usage, as wide as the terminal."""
+        self.formatter_class = argparse.RawDescriptionHelpFormatter
+        return super().format_usage()
+
+    def add_argument(self, *words: str, **how: Any) -> argparse.Action:  # noqa: ANN401  # argparse's options
+        """Add a flag, or an argument, which refuses an empty text."""
+        if not words[0].startswith("-"):
+            how.setdefault("type", _not_empty)
+        return super().add_argument(*words, **how)
+
+    def add_subparsers(self, **how: Any) -> Any:  # noqa: ANN401  # argparse's options and class
+        """Add the argument that chooses one of `verbs`."""
+        # Without `prog`, argparse would format the usage.
+        added = super().add_subparsers(prog=self.prog, **how)
+        self.verbs, self._verb_dest = added.choices, added.dest
+        return added
+
+    def add_switch(self, *flags: str, **how: object) -> None:
+        """Add a flag without a value, which is False unless it is given."""
+        self.add_argument(*flags, action="store_true", **how)
+
+    def add_repeatable(self, *flags: str, **how: object) -> None:
+        """Add a flag whose values are collected in a list, which is empty unless it is given."""
+        self.add_argument(*flags, action="append", default=[], **how)
+
+    def parse_known_args(  # type: ignore[override]  # argparse's overloads say the same
+        self, args: Sequence[str] | None = None, namespace: argparse.Namespace | None = None
+    ) -> tuple[argparse.Namespace, list[str]]:
+        """Parse arguments before, between and after flags.
+
+        Argparse takes an optional argument as absent at the first flag, and the word after the flag
+        as one too many. Then the words are parsed again, flags first.
+        """
+        self._words = args or ()
+        before = None if namespace is None else argparse.Namespace(**vars(namespace))
+        found, extra = super().parse_known_args(args, namespace)
+        if self._again or self.verbs or all(map(_is_flag, extra)):
+            return found, extra
+        self._again = True
+        return self.parse_known_intermixed_args(args, before)
+
+    def error(self, message: str) -> NoReturn:
+        """Print the message and the help command, and exit with the usage code."""
+        if message.endswith("expected one argument"):
+            message += " (write --FLAG=VALUE for a value that starts with -)"
+        message = re.sub(r"ignored explicit argument .*", "takes no value", message)
+        # Only for an argparse that no longer calls `_check_value`.
+        message = re.sub(r"(?s)invalid choice: .*", "invalid choice", message)
+        see = " See" if message.endswith("?") else "; see"
+        raise SystemExit(complain(f"{message}{see} `{self.prog} --help`", ExitCode.USAGE))
+
+    def parse_strictly(self, words: Sequence[str], given: argparse.Namespace) -> argparse.Namespace:
+        """Return the parsed arguments, or exit if any is unknown."""
+        args, extra = self.parse_known_args(words, given)
+        if extra:
+            self._find_leaf(args).refuse_words(extra)
+        return args
+
+    def _find_leaf(self, args: argparse.Namespace) -> "Parser":
+        """Return the parser of the last verb on the command line."""
+        verb = self.verbs.get(getattr(args, self._verb_dest, ""))
+        return self if verb is None else verb._find_leaf(args)  # noqa: SLF001  # of this class
+
+    def refuse_words(self, extra: Sequence[str]) -> NoReturn:
+        """Exit because of words that this command does not take; name what it takes instead."""
+        from strongroom.cluster.cli.shared.habits import advise_on_habit
+        from strongroom.cluster.protocol import suggestions
+
+        flag = next((word.partition("=")[0] for word in extra if _is_flag(word)), None)
+        if flag is None:
+            self.error(f"too many arguments{advise_on_habit(self.prog, '...')}")
+        accepted = (action for action in self.actions if not isinstance(action, _Refused))
+        known = [name for action in accepted for name in action.option_strings]
+        advice = advise_on_habit(self.prog, flag) or suggestions.describe_suggestions(
+            suggestions.suggest_flags(flag, known)
+        )
+        self.error(f"{suggestions.name_unknown_flag(flag)}{advice}")
+
+    def _check_value(self, action: argparse.Action, value: object) -> None:
+        """Refuse an unknown command or choice. Does not repeat the word: see above."""
+        if action.choices is None or value in action.choices:
+            return
+        from strongroom.cluster.cli.shared.habits import advise_on_habit
+        from strongroom.cluster.protocol.suggestions import describe_suggestions, suggest_command
+
+        known = [str(choice) for choice in action.choices]
+        if action.choices is not self.verbs:
+            raise argparse.ArgumentError(action, f"invalid choice (choose from {', '.join(known)})")
+        word = str(value)
+        following = dict(zip(self._words, self._words[1:], strict=False)).get(word, "")
+        advice = advise_on_habit(self.prog, word, following) or describe_suggestions(
+            suggest_command(word, known)
+        )
+        self.error(f"unknown command{advice}")
+
+
+def _is_flag(word: str) -> bool:
+    return word.startswith("-") and word != "-"
+
+
+def _not_empty(text: str) -> str:
+    if not text:
+        from strongroom.cluster.protocol.errors import InvalidName
+
+        raise InvalidName("a name or file in this command is empty; is a variable not set?")
+    return text
+
+
+class _StoreAndMark(argparse.Action):
+    """Stores a flag's value, and sets `FLAG_given` to True."""
+
+    def __call__(
+        self,
+        _parser: argparse.ArgumentParser,
+        namespace: argparse.Namespace,
+        values: object,
+        _option: str | None = None,
+    ) -> None:
+        setattr(namespace, self.dest, values)
+        setattr(namespace, f"{self.dest}_given", True)
+
+
+class _Refused(argparse.Action):
+    """Exits with the reason in `const`: for flags that users know from other tools."""
+
+    def __call__(
+        self,
+        parser: argparse.ArgumentParser,
+        _namespace: argparse.Namespace,
+        _values: object,
+        _option: str | None = None,
+    ) -> None:
+        parser.error(str(self.const))
+
+
+class Verbs:
+    """Adds the verbs of a noun. Verbs that are not on the command line get no flags."""
+
+    def __init__(self, parser: Parser, dest: str = "verb", *, required: bool = True) -> None:
+        """`dest` differs for verbs below a verb."""
+        self._added = parser.add_subparsers(
+            title="commands", metavar="COMMAND", dest=dest, required=required
+        )
+        self._verbs, self._asked = parser.verbs, parser.asked
+
+    def add_parser(
+        self,
+        name: str,
+        *,
+        help: str,  # noqa: A002  # argparse's word
+        description: str | None = None,
+        epilog: str | None = None,
+    ) -> Parser:
+        """Return the parser of a verb."""
+        if self.is_needed(name):
+            self._added.add_parser(name, help=help, description=description, epilog=epilog)
+            return self._verbs[name]
+        return self.add_unused(name)
+
+    def is_needed(self, name: str) -> bool:
+        """Return whether the command line may ask for this verb."""
+        return self._asked in {None, name}
+
+    def add_unused(self, name: str) -> Parser:
+        """Add only the name of a verb, which is suggested for a misspelt one."""
+        return self._verbs.setdefault(name, _UNUSED_VERB)
+
+
+class _UnusedVerb(Parser):
+    """Stands for every verb that is not on the command line: accepts flags and ignores them."""
+
+    def add_argument(self, *_words: str, **_how: object) -> argparse.Action:
+        return _IGNORED
+
+    def add_mutually_exclusive_group(self, *, required: bool = False) -> Any:  # noqa: ANN401  # argparse's class
+        # From a new parser each time: the groups of two verbs may contain the same flags.
+        return Parser(add_help=False).add_mutually_exclusive_group(required=required)
+
+    def add_subparsers(self, **how: Any) -> Any:  # noqa: ANN401  # argparse's options and class
+        # From a new parser each time, as above.
+        return Parser(add_help=False).add_subparsers(**how)
+
+    def set_defaults(self, **_defaults: object) -> None:
+        return
+
+
+_IGNORED = argparse.Action([], "ignored")
+_UNUSED_VERB = _UnusedVerb(add_help=False)
+_UNUSED_VERB.asked = ""  # so the verbs below it are unused too
+
+
+def refuse_flag(parser: Parser, flag: str, reason: str) -> None:
+    """Add a flag that is always refused, with a reason instead of "unknown flag"."""
+    parser.add_argument(
+        flag, action=_Refused, const=reason, metavar="NAME", help=f"refused: {reason}"
+    )
+
+
+def add_connection(parser: Parser) -> None:
+    """Add the flags of every command that talks to the API."""
+    # SUPPRESS keeps the value given before the command (`strongroom --context X ...`).
+    parser.add_argument(
+        "--context",
+        metavar="NAME",
+        default=argparse.SUPPRESS,
+        help="the context (cluster) to use (default: $STRONGROOM_CONTEXT, else the one chosen by "
+        "`context use`)",
+    )
+    parser.add_argument(
+        "--format",
+        type=output_format,
+        choices=("table", "json"),
+        default="table",
+        action=_StoreAndMark,
+        help=_FORMAT_HELP,
+    )
+    parser.add_switch("-q", "--quiet", help="print names or ids only")
+    parser.add_switch("-v", "--verbose", help="print the id of every request")
+
+
+def add_format(parser: Parser) -> None:
+    """Add `--format` to a command that does not have the flags of `add_connection`."""
+    parser.add_argument(
+        "--format",
+        choices=("table", "json"),
+        default="table",
+        action=_StoreAndMark,
+        help=_FORMAT_HELP,
+    )
+
+
+def add_engine(parser: Parser) -> None:
+    """Add the flag that chooses the storage engine of a new or restored cluster."""
+    parser.add_argument(
+        "--engine",
+        choices=("sqlite", "etcd"),
+        required=True,
+        help="the storage engine: sqlite for a single manager, with nothing to install; etcd for "
+        "several managers",
+    )
+
+
+def add_admin_socket(parser: Parser) -> None:
+    """Add the flag that names the local manager's admin socket."""
+    parser.add_argument(
+        "--admin-socket",
+        metavar="PATH",
+        default=DEFAULT_ADMIN_SOCKET,
+        help=f"the local manager's admin socket (default: {DEFAULT_ADMIN_SOCKET})",
+    )
+
+
+def add_join_addresses(parser: Parser, *, required: bool = True) -> None:
+    """Add the flag for the managers that a newcomer asks."""
+    from strongroom.cluster.protocol.addresses import join_address
+    from strongroom.cluster.protocol.parsing import flag
+
+    parser.add_argument(
+        "--manager",
+        action="append",
+        required=required,
+        type=flag(join_address),
+        metavar="HOST:7444",
+        help="a manager's join address, by default on port 7444; repeatable",
+    )
+
+
+def add_connection_or_admin_socket(parser: Parser) -> None:
+    """Add the flags of a command that talks to the API or, as root, to a local admin socket."""
+    add_connection(parser)
+    parser.add_argument(
+        "--admin-socket",
+        metavar="PATH",
+        nargs="?",
+        const=DEFAULT_ADMIN_SOCKET,
+        help="use the admin socket of this machine's manager instead of a context; needs root, "
+        f"and works when no operator can connect (default PATH: {DEFAULT_ADMIN_SOCKET})",
+    )
+
+
+def set_api_handler(
+    parser: Parser, run: Callable[[argparse.Namespace], int | None], *, admin_socket: bool = False
+) -> None:
+    """Complete a verb that talks to the API with its function and the flags that `connect` reads.
+
+    `admin_socket`: root may use the local admin socket instead.
+    """
+    if admin_socket:
+        add_connection_or_admin_socket(parser)
+    else:
+        add_connection(parser)
+    parser.set_defaults(run=run)
+
+
+def add_waiting(parser: Parser) -> None:
+    """Add the flags of commands that wait until the nodes have applied a change."""
+    parser.add_argument(
+        "--timeout",
+        type=duration,
+        default=DEFAULT_TIMEOUT_S,
+        action=_StoreAndMark,
+        metavar="TIME",
+        help="how long to wait for the nodes; after the timeout the command exits with 4 and the "
+        "change continues (default: 30s, longer while a rotation waits for a restart or "
+        "notification, and no limit for a staged rollout)",
+    )
+    parser.set_defaults(timeout_given=False)
+    parser.add_switch("--detach", help="do not wait for the nodes")
+
+
+def add_consent(parser: Parser, change: str) -> None:
+    """Add the flags of a change that shows a preview and asks; `change` names it in the help."""
+    consent = parser.add_mutually_exclusive_group()
+    consent.add_argument(
+        "--dry-run",
+        action="store_true",
+        help=f"only show the effects of {change}, and change nothing",
+    )
+    consent.add_argument("--yes", action="store_true", help=f"confirm {change} without a prompt")
+
+
+def add_signing_policy(parser: Parser, *, change: bool) -> None:
+    """Add the flags that set the signing policy of a service or secret, or that `change` it."""
+    parser.add_repeatable(
+        "--signed-by",
+        metavar="TEAM",
+        help="mount the files only for images signed by a member of this team; teams that are "
+        "already required stay required; repeatable; admins only",
+    )
+    if change:
+        parser.add_repeatable(
+            "--signed-by-rm",
+            metavar="TEAM",
+            help="stop requiring this team's signature; repeatable; admins only",
+        )
+        add_consent(parser, "the change")
+
+
+def add_reservation(parser: Parser, subject: str) -> None:
+    """Add the flag that reserves nodes; `subject` names them in the help."""
+    parser.add_repeatable(
+        "--reserve",
+        metavar="KEY=VALUE",
+        help=f"reserve {subject} for services with this label, which only operators with `control` "
+        "of it can then give to a service; repeatable: a service needs one of the labels",
+    )
+
+
+def add_confinement(parser: Parser, *, change: bool) -> None:
+    """Add the flags that confine a secret to some nodes, or that `change` its confinement."""
+    parser.add_repeatable(
+        "--confine",
+        metavar="CONSTRAINT",
+        help="deliver the secret only to nodes that satisfy this, such as node.labels.env==prod, "
+        "whichever service refers to it; repeatable: all must hold",
+    )
+    if change:
+        parser.add_repeatable(
+            "--confine-rm",
+            metavar="CONSTRAINT",
+            help="remove this constraint of the secret; repeatable",
+        )
+
+
+class _EachKeyOnce(argparse.Action):
+    """Collects KEY=VALUE pairs; a second value of a key is an error, not silently the only one."""
+
+    def __call__(
+        self,
+        _parser: argparse.ArgumentParser,
+        namespace: argparse.Namespace,
+        values: object,
+        _option: str | None = None,
+    ) -> None:
+        """Add one pair."""
+        pairs: list[tuple[str, str]] = getattr(namespace, self.dest)
+        key, value = cast("tuple[str, str]", values)
+        if dict(pairs).get(key, value) != value:
+            raise argparse.ArgumentError(self, f"{key} has two values; a label has one")
+        setattr(namespace, self.dest, [*pairs, (key, value)])
+
+
+def add_labels(parser: Parser, *flags: str, help_text: str = "set a label") -> None:
+    """Add a repeatable KEY=VALUE flag; without `flags` it is -l and --label."""
+    parser.add_argument(
+        *(flags or ("-l", "--label")),
+        type=label,
+        action=_EachKeyOnce,
+        default=[],
+        metavar="KEY=VALUE",
+        help=help_text,
+    )
+
+
+def add_label_change(parser: Parser, noun: str) -> None:
+    """Add the flags that change the labels of a secret or config."""
+    parser.description = (
+        f"Labels decide which deployers may use a {noun}. They do not decide which services "
+        "receive it: each service's spec does. A change that removes a deployer's access is "
+        f"refused while a service in that deployer's scope uses the {noun}, unless you pass "
+        "--keep-services."
+    )
+    parser.add_argument(
+        "labels",
+        type=label,
+        nargs="*",
+        metavar="KEY=VALUE",
+        help="set a label, as --label-add does",
+    )
+    add_labels(parser, "--label-add", "--add")
+    parser.add_repeatable(
+        "--label-rm",
+        "--remove",
+        dest="remove",
+        metavar="KEY",
+        help="remove a label: KEY, or KEY=VALUE if it has this value",
+    )
+    parser.add_switch(
+        "--keep-services",
+        help=f"let services keep the {noun} even if their deployers may no longer use it",
+    )
+
+
+def label(text: str) -> tuple[str, str]:
+    """Return key and value of `KEY=VALUE`."""
+    key, equals, value = text.partition("=")
+    if not key or not equals:
+        raise argparse.ArgumentTypeError("a label has the form KEY=VALUE")
+    return key, value
+
+
+def output_format(text: str) -> str:
+    """Return the format; `{{json .}}`, as docker writes it, is JSON too."""
+    if "{{" not in text:
+        return text
+    if re.fullmatch(r"\{\{\s*json\s+\.\s*\}\}", text):
+        return "json"
+    raise argparse.ArgumentTypeError(
+        "takes table or json, no templates; for names use -q, for other fields `--format json` "
+        "and jq"
+    )
+
+
+def describe_absent(owner: str, noun: str, entry: str, present: Iterable[str]) -> str:
+    """Return that an entry to remove is not there, and which are; similar ones come first."""
+    from strongroom.cluster.protocol.name_lists import join_first
+
+    stem = re.split("[=:]", entry.lower())[0]
+    names = sorted(present, key=lambda name: not name.lower().startswith(stem))
+    return f"{owner} has no {noun} {entry}; it has {join_first(names, _NAMED) or 'none'}"
+
+
+def warn_of_absent(owner: str, absent: Iterable[str], labels: Mapping[str, str]) -> None:
+    """Warn of labels that were to be removed and are not among `labels`."""
+    for entry in absent:
+        warn(describe_absent(owner, "label", entry, map("=".join, labels.items())))
+
+
+def duration(text: str) -> float:
+    """Return the seconds in `30s`, `500ms`, `1h30m`, `7d` or `30`."""
+    from strongroom.cluster.protocol.parsing import duration_s, flag
+
+    return flag(duration_s)(text)
+
+
+def count(text: str) -> int:
+    """Return a whole number, zero included."""
+    if _NUMBER.fullmatch(text) is None:
+        raise argparse.ArgumentTypeError("takes a whole number")
+    return int(text)
+
+
+def positive(text: str) -> int:
+    """Return a whole number of at least 1."""
+    number = count(text)
+    if number == 0:
+        raise argparse.ArgumentTypeError("takes a whole number of at least 1")
+    return number
+
+
+def user_id(text: str) -> int:
+    """Return a numeric uid or gid; the manager knows which are valid."""
+    if _ID.fullmatch(text) is None:
+        raise argparse.ArgumentTypeError("takes a numeric id; names can differ between nodes")
+    return int(text)
+
+
+def on_terminal() -> bool:
+    """Return whether progress may be drawn: standard error is a terminal."""
+    return sys.stderr.isatty()

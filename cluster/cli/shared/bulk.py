@@ -1,0 +1,201 @@
+"""What commands on lists of objects share: filters, several names at once, labels and removal.
+
+Labels with a value are filtered by the manager where its route takes them. The rest is filtered
+here, so that managers of 0.1.0 need to know nothing of it.
+"""
+
+import argparse
+from argparse import Namespace
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, TypedDict, TypeVar
+
+from strongroom.cluster.cli.shared.arguments import Parser, warn_of_absent
+from strongroom.cluster.client import output
+from strongroom.cluster.client.connection import connect
+from strongroom.cluster.protocol import errors
+from strongroom.cluster.protocol.api.declaration import ApiRequest
+from strongroom.cluster.protocol.api.labels import LabelChange, LabelsChanged
+from strongroom.cluster.protocol.api.usage import Usage
+from strongroom.cluster.protocol.labels import carries
+
+Filter = tuple[str, str]
+"""`name` and a part of it, or `label` and `KEY=VALUE` or `KEY`."""
+
+
+class _Named(TypedDict):
+    name: str
+
+
+Named = TypeVar("Named", bound=_Named)
+
+_FORMS: Final = "a filter has the form name=PART, label=KEY=VALUE or label=KEY"
+
+
+def add_filter(parser: Parser, noun: str) -> None:
+    """Add the flag to a verb that lists objects, which `noun` names in the plural."""
+    parser.add_repeatable(
+        "-f",
+        "--filter",
+        type=_filter,
+        metavar="KEY=VALUE",
+        help=f"list only {noun} that match name=PART (part of the name) or label=KEY=VALUE; "
+        "repeatable: any one name and all labels must match",
+    )
+
+
+def label_filters(filters: Sequence[Filter]) -> list[str]:
+    """Return the part of the filters that the routes of secrets and configs apply."""
+    return [value for kind, value in filters if kind == "label" and "=" in value]
+
+
+def matches(filters: Sequence[Filter], name: str | None, labels: Mapping[str, str] | None) -> bool:
+    """Return whether an object has any one of the filters' names, and all their labels."""
+    if not filters:
+        return True
+    names = [value for kind, value in filters if kind == "name"]
+    wanted = [value for kind, value in filters if kind == "label"]
+    is_named = not names or any(part in (name or "") for part in names)
+    return is_named and carries(labels or {}, wanted)
+
+
+def _filter(text: str) -> Filter:
+    kind, _, value = text.partition("=")
+    if kind not in {"name", "label"} or not value.partition("=")[0]:
+        raise argparse.ArgumentTypeError(_FORMS)
+    return kind, value
+
+
+_ENDS_ALL = (errors.Unavailable, errors.Unauthenticated, errors.TooManyRequests)
+"""Errors that every further name would meet too."""
+
+
+def for_each(names: Sequence[str], act: Callable[[str], object]) -> int:
+    """Call `act` with each name; report what fails and continue. Return the first failure's code.
+
+    Raises the error of a single name.
+    """
+    if len(names) == 1:
+        act(names[0])
+        return output.ExitCode.DONE
+    from strongroom.cluster.client.failures import explanation
+
+    codes = []
+    for name in names:
+        try:
+            act(name)
+        except _ENDS_ALL:
+            raise
+        except errors.ClusterError as error:
+            message, code = explanation(error)
+            codes.append(
+                output.complain(message if f"'{name}'" in message else f"{name}: {message}", code)
+            )
+    return codes[0] if codes else output.ExitCode.DONE
+
+
+def inspect_each(
+    args: Namespace, names: Sequence[str], request_for: Callable[[str], ApiRequest[_Named]]
+) -> int:
+    """Print the object of each name. Several objects are one list in JSON."""
+    connection = connect(args)
+    found: list[_Named] = []
+    code = for_each(names, lambda name: found.append(connection.send(request_for(name))))
+    if args.format == "json" and len(names) > 1:
+        output.print_json(found)
+        return code
+    for number, content in enumerate(found):
+        if number and not args.quiet:
+            output.say("")
+        print_inspected(args, request_for, content)
+    return code
+
+
+def print_inspected(args: Namespace, operation: object, content: Mapping[str, object]) -> None:
+    """Print the response of an `inspect`; on a terminal, in the view of its operation."""
+    if output.is_for_people(args):
+        from strongroom.cluster.cli.shared.inspect_views import VIEWS
+
+        if operation in VIEWS:
+            VIEWS[operation](content)
+            return
+    output.print_object(args, content, name=content.get("name"), newer={"imported"})
+
+
+def change_labels(
+    args: Namespace, noun: str, request_for: Callable[[LabelChange], ApiRequest[LabelsChanged]]
+) -> int:
+    """Change the labels of a secret or config."""
+    change = LabelChange(add=dict([*args.labels, *args.label_add]), remove=args.remove)
+    if args.keep_services:  # sent only if given: a manager of 0.1.0 refuses the field
+        change = LabelChange(keep_services=True).over(change)
+    request = request_for(change)
+    response = connect(args).send(request)
+    if absent := response.get("absent_labels"):
+        warn_of_absent(f"{noun} {args.name}", absent, response["labels"])
+    output.print_result(args, response, f"{noun} {args.name} labelled", name=response.get("name"))
+    return output.ExitCode.DONE
+
+
+def add_removal(parser: Parser, noun: str) -> None:
+    """Add the arguments of `secret rm` or `config rm`."""
+    parser.add_argument("names", metavar="NAME", nargs="+", help=f"one or more {noun} names")
+    parser.add_switch(
+        "--drop-rollback",
+        help=f"also remove a {noun} that services need only for a rollback; their last update can "
+        "then no longer be rolled back",
+    )
+
+
+def remove_each(
+    args: Namespace,
+    noun: str,
+    request_for: Callable[[str], ApiRequest[Named]],
+    after_removal: Callable[[Named], None] = lambda _response: None,
+) -> int:
+    """Remove secrets or configs, one request each. Several responses are one JSON list."""
+    connection = connect(args)
+    removed: list[Named] = []
+
+    def remove(name: str) -> None:
+        response = connection.send(request_for(name))
+        if args.format == "json" and len(args.names) > 1:
+            removed.append(response)
+        else:
+            output.print_result(args, response, f"{noun} {name} removed", name=response.get("name"))
+        after_removal(response)
+
+    try:
+        return for_each(args.names, remove)
+    finally:
+        if removed:  # also after a failure: these objects are gone
+            output.print_json(removed)
+
+
+def usage_cell(usage: Usage) -> str:
+    """Return the services of a secret or config for a table; marks those that no longer get it."""
+    former, former_others = usage.get("rollback_only", []), usage.get("rollback_only_others", 0)
+    current = [name for name in usage.get("used_by", ()) if name not in former]
+    text = names_cell(current, usage.get("used_by_others", 0) - former_others)
+    if former or former_others:
+        text += f" (rollback only: {names_cell(former, former_others)})"
+    return text.lstrip()
+
+
+def list_users(usage: Usage) -> list[str]:
+    """Return the services of a secret or config for a terminal, which may shorten the list."""
+    former = usage.get("rollback_only", [])
+    names = [f"{one} (rollback only)" if one in former else one for one in usage.get("used_by", ())]
+    return with_others(names, usage.get("used_by_others"))
+
+
+def with_others(names: Sequence[str], others: int | None) -> list[str]:
+    """Return names after the number of those hidden from the caller, which is thus never cut."""
+    return [f"{others} of others", *names] if others else list(names)
+
+
+def names_cell(names: Sequence[str] | None, others: int | None) -> str:
+    """Return names for a table, with the number of names hidden from the caller."""
+    listed = ",".join(names or ())
+    if not others:
+        return listed
+    return f"{listed} and {others} more" if listed else f"{others} of others"

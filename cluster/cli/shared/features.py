@@ -1,0 +1,79 @@
+"""The commands and verbs of features: the only module of the command line that names them.
+
+Modules are named by text, below `cluster.features`, so that a command loads only what it runs.
+Each entry is one line, which is deleted together with its feature.
+"""
+
+from importlib import import_module
+from typing import Final
+
+from strongroom.cluster.cli.shared.arguments import Verbs
+
+_PACKAGE: Final = "strongroom.cluster.features"
+
+_COMMANDS: Final[dict[str, tuple[str, str]]] = {
+    # A module with `add_commands(parser)`: its command, and its heading in the help.
+    "ui.command": ("ui", "daily work"),
+    "adopt.compose": ("compose", "daily work"),
+    "image_signing.command": ("image", "daily work"),
+    "hook_checks.command": ("hook", "daily work"),
+    "dev.command": ("dev", "getting started"),
+    "setup.command": ("setup", "getting started"),
+    "lab.command": ("lab", "getting started"),
+    "completion.command": ("completion", "getting started"),
+    "doctor.command": ("doctor", "machines"),
+    "sign_on.command": ("sign-on", "people"),
+    "audit_reports.command": ("audit", "people"),
+    "events.command": ("events", "people"),
+}
+
+_HELP_LINES: Final[dict[str, str]] = {
+    # The same module: its line in the help.
+    "dev.command": "start a temporary cluster on this machine, and a shell that uses it",
+    "setup.command": "install a lasting cluster on this machine under systemd, or join one",
+    "ui.command": "open a web page that shows which node has which secret, and any problems",
+    "doctor.command": "check how well this machine's manager protects its secrets",
+    "image_signing.command": "sign container images; list, check and withdraw their signatures",
+    "events.command": "show who created, changed or removed which objects",
+    "sign_on.command": "set up single sign-on with OpenID Connect, LDAP or Active Directory",
+    "audit_reports.command": "show, search, verify and export the audit log",
+    "hook_checks.command": "list and test the hooks that change credentials in external systems",
+    "adopt.compose": "adopt a Docker Compose project: move its secrets into the cluster",
+    "lab.command": "learn on a cluster on this machine: a guided tour, scenarios and tasks",
+    "completion.command": "print the shell completion script for bash, zsh or fish",
+}
+
+_VERBS: Final[dict[str, tuple[str, list[str]]]] = {
+    # A module with `add_verbs(verbs)`: a command of the core, and the verbs that it adds there.
+    # A word after a colon names a second place in that command's help.
+    "backup_export.command": ("backup", ["export"]),
+    "docker_api.command": ("context", ["export"]),
+    "image_signing.key_verbs": ("operator: keys", ["signing-key"]),
+    "imports.command": ("secret", ["import"]),
+    "secret_access.command": ("secret: reports", ["access"]),
+    "service_logs.command": ("service", ["logs"]),
+    "sign_on.operator_verbs": ("operator", ["admit", "login"]),
+    "store_migration.command": ("store", ["migrate"]),
+}
+
+FEATURE_MODULES: Final = {name: f"{_PACKAGE}.{module}" for module, (name, _) in _COMMANDS.items()}
+"""Maps each command of a feature to its module."""
+
+
+def feature_commands(heading: str) -> dict[str, str]:
+    """Return the features' commands under a heading of the help, each with its line."""
+    return {
+        name: _HELP_LINES[module] for module, (name, place) in _COMMANDS.items() if place == heading
+    }
+
+
+def add_feature_verbs(command: str, verbs: Verbs) -> None:
+    """Add the verbs that features have for a command of the core."""
+    for module, (extended, names) in _VERBS.items():
+        if extended != command:
+            continue
+        if any(verbs.is_needed(name) for name in names):
+            import_module(f"{_PACKAGE}.{module}").add_verbs(verbs)
+        else:
+            for name in names:
+                verbs.add_unused(name)

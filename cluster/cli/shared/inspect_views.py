@@ -1,0 +1,186 @@
+"""What `inspect` shows on a terminal: a sentence with what matters, then the other fields."""
+
+import shlex
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from strongroom.cluster.cli.shared.bulk import list_users
+from strongroom.cluster.client import readable, rollout_report
+from strongroom.cluster.client.terminal import Span, Tone, tone_of, write_line, write_wrapped
+from strongroom.cluster.client.terminal_fields import print_fields
+from strongroom.cluster.client.terminal_table import SEE_ALL, describe
+from strongroom.cluster.protocol.api import nodes, rollouts, secrets, services, teams
+from strongroom.cluster.protocol.api.rotations import Schedule
+from strongroom.cluster.protocol.api.service_specs import Reference, UpdateDraft
+from strongroom.cluster.protocol.api.usage import Usage
+
+
+def _show_secret(secret: secrets.Secret) -> None:
+    name, users = secret["name"], ", ".join(list_users(secret))
+    primary = next((one for one in secret["versions"] if one["state"] == "primary"), None)
+    version = f"version {primary['number']}" if primary else "no primary version"
+    _lead(name, f"{version}, used by {users or 'no service'}")
+    if reason := secret.get("must_rotate"):
+        write_wrapped(Span(f"It {reason}.", Tone.BAD))
+    if schedule := secret.get("schedule"):
+        write_wrapped(_describe_schedule(schedule))
+    if rotation := secret.get("rotation"):
+        see = f"see `strongroom secret rotation {name}`"
+        if rotation.get("failing"):
+            write_wrapped(Span(f"Its last rotation fails: {rotation.get('error')};", Tone.BAD), see)
+        elif not rotation["done"]:
+            write_wrapped(Span(f"A rotation is in step {rotation['step']};", Tone.WARN), see)
+    versions = [
+        {"version": one["number"], **_without(one, "number", "value", "imported", "retire_at")}
+        | {"retires": one.get("retire_at"), "destroyed": one.get("value") == "destroyed"}
+        for one in reversed(secret["versions"])
+    ]
+    told = ("must_rotate", "schedule", "rotation", *Usage.__annotations__)
+    _print_rest({**secret, "versions": versions}, *told)
+
+
+def _describe_schedule(schedule: Schedule) -> str:
+    every_s, hook = schedule["every_s"], schedule["hook"]
+    when = f"every {readable.duration(every_s)}" if every_s else "on request"
+    length = f", length {schedule['length']}" if schedule["length"] else ""
+    text = f"Rotates {when} ({schedule['generator']}{length})"
+    text += f" by the hook {hook}" if hook else ""
+    return f"{text}, next {_said(schedule['next_at'])}." if schedule["next_at"] else f"{text}."
+
+
+def _show_service(service: services.Service) -> None:
+    spec, running, desired = service["spec"], service["tasks_running"], service["tasks_desired"]
+    failing = service.get("tasks_failing")
+    tasks = f"{running} of {readable.counted(desired, 'task')} running"
+    tone = Tone.BAD if failing else Tone.GOOD if running >= desired else Tone.WARN
+    _lead(service["name"], Span(f"{tasks}, {failing} failing" if failing else tasks, tone))
+    if reason := service.get("waiting"):
+        write_wrapped(Span(f"{reason}.", Tone.WARN))
+    default = UpdateDraft()
+    files = spec["references"]
+    fields = {
+        "spec": service["spec_number"],
+        **_without(spec, "references", "update"),
+        "health": _with_command_line(spec.get("health")),
+        "on_change": _with_command_line(spec.get("on_change")),
+        **_without(service, "spec"),
+        "update": {
+            key: value
+            for key, value in (spec.get("update") or {}).items()
+            if value != getattr(default, key, None)
+        },
+        "configs": [_file(one, "config") for one in files if one.get("config")],
+        "secrets": [_file(one, "secret") for one in files if not one.get("config")],
+    }
+    told = ("tasks_running", "tasks_desired", "tasks_failing", "waiting", "spec_number")
+    _print_rest(fields, "previous_spec", "owner_labels", *told)
+    if service.get("previous_spec"):
+        write_wrapped(Span(f"The previous spec is left out; {SEE_ALL}.", Tone.FAINT))
+
+
+def _with_command_line(action: Mapping[str, Any] | None) -> dict[str, object] | None:
+    if not action:
+        return None
+    return {**action, "command": action["command"] and f"`{shlex.join(action['command'])}`"}
+
+
+def _file(reference: Reference, noun: str) -> dict[str, object]:
+    """Return what a reference sets beyond the defaults."""
+    usual = {"target": reference["source"], "version": "primary", "on_lease_loss": "keep"}
+    rest = _without(reference, "source", "config")
+    chosen = {key: None if value == usual.get(key) else value for key, value in rest.items()}
+    return {noun: reference["source"], **chosen}
+
+
+def _show_node(node: nodes.NodeDetails) -> None:
+    state, availability = node["state"], node["availability"]
+    _lead(
+        node["name"],
+        Span(f"{state},", tone_of(state)),
+        Span(f"availability {availability},", tone_of(availability)),
+        readable.counted(node["tasks"], "task"),
+    )
+    if node.get("waits_for_admission"):
+        admit = f"`strongroom node admit {node['name']}`"
+        write_wrapped(Span("It gets nothing until it is admitted:", Tone.WARN), admit)
+    told = ("state", "availability", "tasks", "waits_for_admission", "strength")
+    _print_rest({"memory": node.get("strength"), **node}, *told)
+
+
+def show_rollout(rollout: rollouts.RolloutProgress) -> None:
+    """Print a rollout's state, the ways on, and its tasks."""
+    state, down = rollout["state"], rollout.get("nodes_down", ())
+    noun = "version" if rollout["what"] == "rotate" else "spec"
+    change = "rollback to" if rollout_report.is_rollback(rollout) else "rollout of"
+    _lead(
+        rollout["name"],
+        f"the {change} {noun} {rollout['version'] or rollout['spec_number']} is",
+        Span(f"{state.replace('_', ' ')},", tone_of(state)),
+        f"on {rollout_report.describe_reach(rollout)}",
+    )
+    if reason := rollout.get("reason"):
+        write_wrapped("Reason:", _said(reason))
+    if reason := rollout.get("waiting"):
+        write_wrapped("It waits:", Span(reason, Tone.WARN))
+    if reason := rollout.get("retained"):
+        write_wrapped("Cause:", Span(reason, Tone.WARN))
+    if state == "paused" and rollout.get("policy"):
+        write_wrapped(f"To continue: `strongroom rollout resume {rollout['id']}`")
+        if rollout_report.is_way_back_safe(rollout):
+            write_wrapped(f"To go back: `strongroom rollout rollback {rollout['id']}`")
+    is_over = state in {"finished", "superseded"}
+    if not is_over and (exposed := rollout_report.describe_exposed_before(rollout)):
+        write_wrapped(Span(f"Warning: {exposed}.", Tone.BAD))
+    tasks = [
+        {
+            "node": one["node"],
+            "service": one["service"] or rollout_report.HIDDEN_SERVICE,
+            "state": one["state"],
+            "node_state": "down" if one["node"] in down else "",
+            "since": one.get("at") or one.get("released_at"),
+            "error": one.get("error"),
+        }
+        for one in rollout["targets"]
+    ]
+    before = f"{noun} {rollout['before']}" if rollout.get("before") else ""
+    told = ("what", "version", "spec_number", "state", "reason", "before", "can_go_back", "targets")
+    counts = ("reached", "total", "nodes_reached", "nodes", "nodes_down", "retained", "waiting")
+    for_polling = ("step", "done", "elapsed_s")
+    fields = {"replaces": before, **rollout, "tasks": tasks}
+    _print_rest(fields, *told, "before_exposed", "before_revoked", *counts, *for_polling)
+
+
+def _show_team(team: teams.TeamDetails) -> None:
+    """Show members, groups and grants as the flags take them."""
+    levels = {"members": team["members"], "groups": team["groups"], "grants": team["grants"]}
+    as_flags = {
+        key: [f"{one}:{how}" for one, how in grants.items()] for key, grants in levels.items()
+    }
+    print_fields({**team, **as_flags})
+
+
+def _lead(name: str, *parts: str | Span) -> None:
+    write_wrapped(Span(f"{name}:", Tone.STRONG), *parts)
+
+
+def _print_rest(content: Mapping[str, object], *told: str) -> None:
+    """Print the fields that the sentences above have not told."""
+    write_line()
+    print_fields(_without(content, "name", *told))
+
+
+def _without(content: Mapping[str, object], *keys: str) -> dict[str, object]:
+    return {key: value for key, value in content.items() if key not in keys}
+
+
+def _said(value: object) -> str:
+    return ", ".join(describe("", value))
+
+
+VIEWS: Final[Mapping[object, Callable[[Any], None]]] = {
+    nodes.inspect_node: _show_node,
+    secrets.inspect_secret: _show_secret,
+    services.inspect_service: _show_service,
+    teams.inspect_team: _show_team,
+}
+"""By the operation whose response they show. Other objects get `print_fields`."""
