@@ -4,7 +4,7 @@ from argparse import SUPPRESS, BooleanOptionalAction
 from pathlib import Path
 
 from strongroom.cluster.cli.shared.arguments import Parser, Verbs
-from strongroom.lab.layout import DEFAULT_PORT, HOST
+from strongroom.lab.machine.layout import DEFAULT_PORT, HOST
 
 BOARD_PORT = 8000
 TASK_WORDS = {

@@ -13,7 +13,7 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-from strongroom.lab.shell import LabError
+from strongroom.lab.terminal.shell import LabError
 
 WHEELS = ".wheels"
 """Where tools/setup_venv.sh looks before it asks an index."""

@@ -5,15 +5,16 @@ import os
 import sys
 from pathlib import Path
 
-from strongroom.lab import bundle, conductor, leftovers, service_shell
-from strongroom.lab.installation import adapt_commands, find_checkout
-from strongroom.lab.layout import Layout, default_runtime, default_state
+from strongroom.lab import bundle, conductor
+from strongroom.lab.machine.installation import adapt_commands, find_checkout
+from strongroom.lab.machine.layout import Layout, default_runtime, default_state
+from strongroom.lab.runtime import leftovers, service_shell
+from strongroom.lab.runtime.storage import choose_storage
 from strongroom.lab.scenarios import SCENARIOS, scenario_named
-from strongroom.lab.shell import LabError
-from strongroom.lab.storage import choose_storage
 from strongroom.lab.tasks import desk, membership, trainer, verdict
 from strongroom.lab.tasks.registry import TASKS, task_named
 from strongroom.lab.tasks.results import Student
+from strongroom.lab.terminal.shell import LabError
 
 UNUSABLE = 2
 _NEEDS_ETCD = " (needs etcd)"

@@ -15,17 +15,18 @@ from dataclasses import dataclass
 from types import FrameType
 from typing import NoReturn
 
-from strongroom.lab import leftovers, page, ports, stage
-from strongroom.lab.capabilities import SWAP_WARNING, Means, probe
-from strongroom.lab.installation import find_manual_page, format_command, is_started_by_make
-from strongroom.lab.layout import Layout
-from strongroom.lab.narrator import Narrator
+from strongroom.lab.machine import ports
+from strongroom.lab.machine.capabilities import SWAP_WARNING, Means, probe
+from strongroom.lab.machine.installation import find_manual_page, format_command, is_started_by_make
+from strongroom.lab.machine.layout import Layout
+from strongroom.lab.machine.processes import Processes
 from strongroom.lab.predictions import Predictions
-from strongroom.lab.processes import Processes
+from strongroom.lab.runtime import leftovers, page, stage
+from strongroom.lab.runtime.stage import Lab, Step
+from strongroom.lab.runtime.storage import NEEDS_THREE_MANAGERS, Storage
 from strongroom.lab.scenarios import TOUR, Scenario
-from strongroom.lab.shell import LabError, Shell, environment_of
-from strongroom.lab.stage import Lab, Step
-from strongroom.lab.storage import NEEDS_THREE_MANAGERS, Storage
+from strongroom.lab.terminal.narrator import Narrator
+from strongroom.lab.terminal.shell import LabError, Shell, environment_of
 
 CONTEXT = "lab"
 NOT_SHOWN = 3

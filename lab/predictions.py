@@ -6,8 +6,8 @@ A prediction is no observation, so it never changes the exit code.
 from collections.abc import Sequence
 from string import ascii_lowercase
 
-from strongroom.lab.narrator import Narrator, Observation, Verdict
-from strongroom.lab.stage import Idea, Question
+from strongroom.lab.runtime.stage import Idea, Question
+from strongroom.lab.terminal.narrator import Narrator, Observation, Verdict
 
 
 class Predictions:

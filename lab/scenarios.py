@@ -2,9 +2,8 @@
 
 from dataclasses import dataclass
 
-from strongroom.lab.layout import MANAGERS
-from strongroom.lab.shell import LabError
-from strongroom.lab.stage import Step
+from strongroom.lab.machine.layout import MANAGERS
+from strongroom.lab.runtime.stage import Step
 from strongroom.lab.steps import (
     bad_rotation,
     by_itself,
@@ -31,6 +30,7 @@ from strongroom.lab.steps import (
     walls,
 )
 from strongroom.lab.tasks.registry import TASKS
+from strongroom.lab.terminal.shell import LabError
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, cast
 
-from strongroom.lab.layout import Layout
-from strongroom.lab.processes import Process, Processes, identity_of
-from strongroom.lab.shell import LabError
+from strongroom.lab.machine.layout import Layout
+from strongroom.lab.machine.processes import Process, Processes, identity_of
+from strongroom.lab.terminal.shell import LabError
 
 SERVICES = (
     *("m1", "m2", "m3", "bootstrap", "operator", "node1", "node2"),

@@ -12,10 +12,10 @@ from dataclasses import dataclass
 
 from strongroom.lab.compose.containers import SERVICES as CONTAINERS
 from strongroom.lab.compose.driver import EXEC, ContainerLab, save_unlock_key
-from strongroom.lab.layout import MANAGERS, NODES
-from strongroom.lab.shell import Done
-from strongroom.lab.stage import BLUE, RED, SERVICES, Service, Step
+from strongroom.lab.machine.layout import MANAGERS, NODES
+from strongroom.lab.runtime.stage import BLUE, RED, SERVICES, Service, Step
 from strongroom.lab.steps import disk, failover, placing, rotation, unlocking
+from strongroom.lab.terminal.shell import Done
 
 NOT_SHOWN = {"blue was sent a signal"}
 """Checks of the steps that containers cannot show."""

@@ -17,7 +17,7 @@ import time
 from collections import defaultdict
 from pathlib import Path
 
-from strongroom.lab.layout import Layout
+from strongroom.lab.machine.layout import Layout
 
 NOT_PERMITTED = 3
 _PATIENCE_S = 10.0

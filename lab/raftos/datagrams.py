@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping
 from functools import partial
 from typing import Self
 
-from strongroom.lab.layout import HOST
+from strongroom.lab.machine.layout import HOST
 
 Address = tuple[str, int]
 RECEIVE_BYTES = 1 << 20

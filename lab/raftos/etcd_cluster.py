@@ -20,7 +20,7 @@ from strongroom.cluster.engine.etcd_member import QUOTA_BYTES
 from strongroom.cluster.engine.interface import Committed, Put
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.errors import ClusterError
-from strongroom.lab.layout import HOST
+from strongroom.lab.machine.layout import HOST
 from strongroom.lab.raftos.streams import StreamRelay
 
 START_TIMEOUT_S = 120.0

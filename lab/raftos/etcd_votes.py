@@ -15,7 +15,7 @@ from typing import Any, ClassVar
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
-from strongroom.lab.layout import HOST
+from strongroom.lab.machine.layout import HOST
 from strongroom.lab.raftos.checks import LIMIT_S, Observed
 from strongroom.lab.raftos.etcd_cluster import Member, command_line, free_ports
 from strongroom.lab.raftos.votes import TERM, observed

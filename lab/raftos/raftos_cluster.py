@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from strongroom.lab.layout import HOST
+from strongroom.lab.machine.layout import HOST
 from strongroom.lab.raftos.datagrams import DatagramRelay
 
 START_TIMEOUT_S = 60.0

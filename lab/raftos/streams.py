@@ -12,7 +12,7 @@ from typing import Self
 
 import h11
 
-from strongroom.lab.layout import HOST
+from strongroom.lab.machine.layout import HOST
 
 Address = tuple[str, int]
 _CHUNK = 1 << 16

@@ -9,7 +9,7 @@ import json
 from pathlib import Path
 from typing import Any, cast
 
-from strongroom.lab.layout import HOST
+from strongroom.lab.machine.layout import HOST
 from strongroom.lab.raftos.checks import LIMIT_S, Observed
 from strongroom.lab.raftos.raftos_cluster import Node, command_line, free_ports
 

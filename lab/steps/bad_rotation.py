@@ -2,10 +2,10 @@
 
 import json
 
-from strongroom.lab.layout import NODES, PYTHON
-from strongroom.lab.shell import Done, LabError
-from strongroom.lab.stage import TWITTER, Lab, Step, on_node, output_of, start_copy
+from strongroom.lab.machine.layout import NODES, PYTHON
+from strongroom.lab.runtime.stage import TWITTER, Lab, Step, on_node, output_of, start_copy
 from strongroom.lab.steps.placing import make_value
+from strongroom.lab.terminal.shell import Done, LabError
 
 _INVOLVED = ("m1", *NODES, "twitter", "twitter-node1", "third-party")
 _COPIES = (on_node(TWITTER, NODES[0]), TWITTER)

@@ -1,7 +1,7 @@
 """Twitter's credential is made by the cluster and changed at the third party by a hook."""
 
-from strongroom.lab.layout import LAB_PYTHON, NODES, PYTHON
-from strongroom.lab.stage import TWITTER, Lab, Step
+from strongroom.lab.machine.layout import LAB_PYTHON, NODES, PYTHON
+from strongroom.lab.runtime.stage import TWITTER, Lab, Step
 
 _HOOK = "third-party"
 _INVOLVED = ("m1", *NODES, "twitter", "third-party")

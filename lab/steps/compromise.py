@@ -2,8 +2,8 @@
 
 import shutil
 
-from strongroom.lab.layout import LAB_PYTHON, MANAGERS, NODES
-from strongroom.lab.stage import BLUE, RED, TWITTER, Lab, Step, on_node, start_copy
+from strongroom.lab.machine.layout import LAB_PYTHON, MANAGERS, NODES
+from strongroom.lab.runtime.stage import BLUE, RED, TWITTER, Lab, Step, on_node, start_copy
 from strongroom.lab.steps import by_itself
 from strongroom.lab.steps.placing import make_value
 

@@ -4,8 +4,8 @@ import signal
 import time
 from pathlib import Path
 
-from strongroom.lab.layout import HOST, MANAGERS, NODES, PYTHON
-from strongroom.lab.stage import RED, TWITTER, Lab, Step, output_of
+from strongroom.lab.machine.layout import HOST, MANAGERS, NODES, PYTHON
+from strongroom.lab.runtime.stage import RED, TWITTER, Lab, Step, output_of
 from strongroom.lab.steps.placing import make_value
 
 _CABLE = "cable"

@@ -4,11 +4,11 @@ import time
 from pathlib import Path
 from typing import Any
 
-from strongroom.lab.layout import MANAGERS, NODES
-from strongroom.lab.shell import Done
-from strongroom.lab.stage import BLUE, RED, TWITTER, Lab, Step
+from strongroom.lab.machine.layout import MANAGERS, NODES
+from strongroom.lab.runtime.stage import BLUE, RED, TWITTER, Lab, Step
 from strongroom.lab.steps.placing import make_value
 from strongroom.lab.steps.unlocking import start_locked, unlock_words
+from strongroom.lab.terminal.shell import Done
 
 _FIRST, _SECOND = MANAGERS[:2]
 """The manager of each site."""

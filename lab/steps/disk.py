@@ -5,9 +5,9 @@ import secrets
 from collections.abc import Sequence
 from pathlib import Path
 
-from strongroom.lab.capabilities import Means
-from strongroom.lab.layout import LAB_PYTHON, MANAGERS
-from strongroom.lab.stage import RED, SERVICES, Idea, Lab, Question, Step
+from strongroom.lab.machine.capabilities import Means
+from strongroom.lab.machine.layout import LAB_PYTHON, MANAGERS
+from strongroom.lab.runtime.stage import RED, SERVICES, Idea, Lab, Question, Step
 from strongroom.lab.steps import keys
 
 _ONLY_PLANTED = "the search finds the planted value and no secret"

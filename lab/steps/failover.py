@@ -7,11 +7,11 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from strongroom.lab.layout import MANAGERS, NODES
-from strongroom.lab.processes import children_of, identity_of
-from strongroom.lab.stage import BLUE, RED, Idea, Lab, Question, Service, Step
+from strongroom.lab.machine.layout import MANAGERS, NODES
+from strongroom.lab.machine.processes import children_of, identity_of
+from strongroom.lab.runtime.stage import BLUE, RED, Idea, Lab, Question, Service, Step
+from strongroom.lab.runtime.storage import NEEDS_THREE_MANAGERS
 from strongroom.lab.steps.placing import make_value
-from strongroom.lab.storage import NEEDS_THREE_MANAGERS
 
 _PERIOD_S = 0.01
 STILL_READS = "red reads its secret as before"

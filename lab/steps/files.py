@@ -1,8 +1,8 @@
 """The files as the service sees them, and the mount they lie on."""
 
-from strongroom.lab.capabilities import Means
-from strongroom.lab.layout import MANAGERS, NODES, PYTHON
-from strongroom.lab.stage import RED, SERVICES, Idea, Lab, Question, Step
+from strongroom.lab.machine.capabilities import Means
+from strongroom.lab.machine.layout import MANAGERS, NODES, PYTHON
+from strongroom.lab.runtime.stage import RED, SERVICES, Idea, Lab, Question, Step
 
 
 def _run(lab: Lab) -> None:

@@ -1,8 +1,8 @@
 """Three managers found a cluster, two agents join it."""
 
-from strongroom.lab.layout import MANAGERS, NODES
-from strongroom.lab.stage import Idea, Lab, Question, Step
-from strongroom.lab.storage import NEEDS_THREE_MANAGERS
+from strongroom.lab.machine.layout import MANAGERS, NODES
+from strongroom.lab.runtime.stage import Idea, Lab, Question, Step
+from strongroom.lab.runtime.storage import NEEDS_THREE_MANAGERS
 
 _COPY_IS_REFUSED = "a manager token works only once: a second manager is refused"
 

@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
-from strongroom.lab.layout import LAB_PYTHON, MANAGERS, NODES, PYTHON
-from strongroom.lab.stage import BLUE, RED, TWITTER, Idea, Lab, Question, Service, Step
+from strongroom.lab.machine.layout import LAB_PYTHON, MANAGERS, NODES, PYTHON
+from strongroom.lab.runtime.stage import BLUE, RED, TWITTER, Idea, Lab, Question, Service, Step
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from strongroom.lab.layout import LAB_PYTHON, MANAGERS
-from strongroom.lab.shell import Done
-from strongroom.lab.stage import Lab, Step
+from strongroom.lab.machine.layout import LAB_PYTHON, MANAGERS
+from strongroom.lab.runtime.stage import Lab, Step
+from strongroom.lab.terminal.shell import Done
 
 
 def _run(lab: Lab) -> None:

@@ -3,12 +3,12 @@
 import re
 import time
 
-from strongroom.lab.layout import MANAGERS, NODES
-from strongroom.lab.processes import pause
-from strongroom.lab.shell import Running
-from strongroom.lab.stage import BLUE, RED, SERVICES, Lab, Step
+from strongroom.lab.machine.layout import MANAGERS, NODES
+from strongroom.lab.machine.processes import pause
+from strongroom.lab.runtime.stage import BLUE, RED, SERVICES, Lab, Step
 from strongroom.lab.steps.placing import make_value
 from strongroom.lab.steps.unlocking import missing, show_all_ready, start_locked, unlock_words
+from strongroom.lab.terminal.shell import Running
 
 _ROTATIONS = 8
 _KILL_AFTER = 2

@@ -1,11 +1,11 @@
 """A second manager is killed: the files stay, and a write is refused."""
 
-from strongroom.lab.layout import MANAGERS, NODES
-from strongroom.lab.shell import Done
-from strongroom.lab.stage import RED, Idea, Lab, Question, Step, output_of
+from strongroom.lab.machine.layout import MANAGERS, NODES
+from strongroom.lab.runtime.stage import RED, Idea, Lab, Question, Step, output_of
+from strongroom.lab.runtime.storage import NEEDS_THREE_MANAGERS
 from strongroom.lab.steps.failover import STILL_READS, kill_manager, show_red_reads
 from strongroom.lab.steps.placing import make_value
-from strongroom.lab.storage import NEEDS_THREE_MANAGERS
+from strongroom.lab.terminal.shell import Done
 
 _IS_REFUSED = "without a majority, a rotation is refused"
 

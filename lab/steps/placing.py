@@ -2,8 +2,18 @@
 
 import secrets
 
-from strongroom.lab.layout import MANAGERS, NODES
-from strongroom.lab.stage import BLUE, RED, SERVICES, TWITTER, Idea, Lab, Question, Service, Step
+from strongroom.lab.machine.layout import MANAGERS, NODES
+from strongroom.lab.runtime.stage import (
+    BLUE,
+    RED,
+    SERVICES,
+    TWITTER,
+    Idea,
+    Lab,
+    Question,
+    Service,
+    Step,
+)
 
 _SIDES = {NODES[0]: "left", NODES[1]: "right"}
 

@@ -3,13 +3,13 @@
 import shutil
 from pathlib import Path
 
-from strongroom.lab import ports
-from strongroom.lab.layout import HOST, LAB_PYTHON, MANAGERS, NODES
-from strongroom.lab.stage import BLUE, RED, SERVICES, TWITTER, Lab, Step
+from strongroom.lab.machine import ports
+from strongroom.lab.machine.layout import HOST, LAB_PYTHON, MANAGERS, NODES
+from strongroom.lab.runtime.stage import BLUE, RED, SERVICES, TWITTER, Lab, Step
+from strongroom.lab.runtime.storage import NEEDS_THREE_MANAGERS
 from strongroom.lab.steps.disk import search_disks
 from strongroom.lab.steps.placing import make_value
 from strongroom.lab.steps.unlocking import missing, show_all_ready, start_locked, unlock_words
-from strongroom.lab.storage import NEEDS_THREE_MANAGERS
 
 _NO_MANAGER_CAN_ANSWER = 5
 _THIEF = "thief"

@@ -3,11 +3,11 @@
 import re
 from pathlib import Path
 
-from strongroom.lab.layout import LAB_PYTHON
-from strongroom.lab.narrator import Narrator
+from strongroom.lab.machine.layout import LAB_PYTHON
 from strongroom.lab.raftos.library import Library
-from strongroom.lab.shell import LabError
-from strongroom.lab.stage import Lab, Step
+from strongroom.lab.runtime.stage import Lab, Step
+from strongroom.lab.terminal.narrator import Narrator
+from strongroom.lab.terminal.shell import LabError
 
 Table = dict[str, dict[str, str]]
 _NOT_SHOWN = "what raftos does"

@@ -4,10 +4,10 @@ import re
 import secrets
 from pathlib import Path
 
-from strongroom.lab.layout import LAB_PYTHON, MANAGERS, NODES
-from strongroom.lab.stage import SERVICES, TWITTER, Lab, Step
+from strongroom.lab.machine.layout import LAB_PYTHON, MANAGERS, NODES
+from strongroom.lab.runtime.stage import SERVICES, TWITTER, Lab, Step
+from strongroom.lab.runtime.storage import NEEDS_THREE_MANAGERS
 from strongroom.lab.steps.disk import search_disks
-from strongroom.lab.storage import NEEDS_THREE_MANAGERS
 
 _NAME, _LABEL = "atlantis-launch-code", "atlantis-landing"
 _SIZES = {_NAME: 32, "neptune-archive-key": 190, "triton-certificate": 4_000}

@@ -1,7 +1,16 @@
 """Two reds talk mutual TLS while their certificates are renewed; blue is refused by red."""
 
-from strongroom.lab.layout import NODES, PYTHON
-from strongroom.lab.stage import BLUE, RED, Lab, Service, Step, on_node, output_of, start_copy
+from strongroom.lab.machine.layout import NODES, PYTHON
+from strongroom.lab.runtime.stage import (
+    BLUE,
+    RED,
+    Lab,
+    Service,
+    Step,
+    on_node,
+    output_of,
+    start_copy,
+)
 from strongroom.lab.steps.placing import make_value
 
 _INVOLVED = ("m1", *NODES, "red-node1", "red-node2", "blue-node1")

@@ -1,7 +1,7 @@
 """Twitter's credential is rotated, and nothing on any node is touched for it."""
 
-from strongroom.lab.layout import LAB_PYTHON, MANAGERS, NODES
-from strongroom.lab.stage import SERVICES, TWITTER, Lab, Question, Step
+from strongroom.lab.machine.layout import LAB_PYTHON, MANAGERS, NODES
+from strongroom.lab.runtime.stage import SERVICES, TWITTER, Lab, Question, Step
 
 _NEVER_REFUSED = "twitter's own calls were never refused"
 _NOT_RESTARTED = "the same processes run on the nodes: same pids, same start times"

@@ -1,7 +1,7 @@
 """Sets the stage of a scenario: cluster, nodes, secrets, services; told in two commands."""
 
-from strongroom.lab.layout import NODES
-from strongroom.lab.stage import SERVICES, Lab, Step
+from strongroom.lab.machine.layout import NODES
+from strongroom.lab.runtime.stage import SERVICES, Lab, Step
 from strongroom.lab.steps import founding, placing
 
 

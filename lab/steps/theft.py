@@ -3,10 +3,10 @@
 import shutil
 from pathlib import Path
 
-from strongroom.lab.layout import LAB_PYTHON, MANAGERS, NODES
-from strongroom.lab.shell import LabError
-from strongroom.lab.stage import BLUE, RED, TWITTER, Lab, Step
+from strongroom.lab.machine.layout import LAB_PYTHON, MANAGERS, NODES
+from strongroom.lab.runtime.stage import BLUE, RED, TWITTER, Lab, Step
 from strongroom.lab.steps.disk import search_disks
+from strongroom.lab.terminal.shell import LabError
 
 _NODE = TWITTER.node
 _PROBE = (LAB_PYTHON, "-m", "strongroom.lab.probes.stolen_certificate")

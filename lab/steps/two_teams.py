@@ -8,12 +8,12 @@ import pwd
 from contextlib import nullcontext
 from pathlib import Path
 
-from strongroom.lab.layout import LAB_PYTHON, NODES
-from strongroom.lab.processes import pause
-from strongroom.lab.shell import Done
-from strongroom.lab.stage import Lab, Step
+from strongroom.lab.machine.layout import LAB_PYTHON, NODES
+from strongroom.lab.machine.processes import pause
+from strongroom.lab.runtime.stage import Lab, Step
 from strongroom.lab.steps import founding
 from strongroom.lab.steps.placing import make_value
+from strongroom.lab.terminal.shell import Done
 
 _INVOLVED = ("m1", *NODES)
 _HERE = ("--constraint", f"node.name=={NODES[0]}")

@@ -3,11 +3,11 @@
 from collections.abc import Sequence
 from pathlib import Path
 
-from strongroom.lab.layout import MANAGERS
-from strongroom.lab.shell import LabError
-from strongroom.lab.stage import Idea, Lab, Question, Step
+from strongroom.lab.machine.layout import MANAGERS
+from strongroom.lab.runtime.stage import Idea, Lab, Question, Step
 from strongroom.lab.steps.failover import kill_manager
 from strongroom.lab.steps.majority import rotate_red
+from strongroom.lab.terminal.shell import LabError
 
 
 def _run(lab: Lab) -> None:

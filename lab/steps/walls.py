@@ -1,7 +1,7 @@
 """Blue was taken over: it tries red, the walls of its own view, and who stands behind them."""
 
-from strongroom.lab.layout import MANAGERS, NODES, PYTHON
-from strongroom.lab.stage import BLUE, RED, Lab, Step
+from strongroom.lab.machine.layout import MANAGERS, NODES, PYTHON
+from strongroom.lab.runtime.stage import BLUE, RED, Lab, Step
 from strongroom.lab.steps.isolation import ROOT, Control, as_uid_of, attempt, try_neighbour
 
 _INVOLVED = (*NODES, "red", "blue")

@@ -14,7 +14,7 @@ from pathlib import Path
 from strongroom.agent.output import NOT_FOUND_OR_NOT_PERMITTED, fail
 from strongroom.agent.workload.call import Refused, call
 from strongroom.cluster.protocol import dev_paths
-from strongroom.lab.layout import NODES, Layout
+from strongroom.lab.machine.layout import NODES, Layout
 
 
 def main(runtime: str, program: str, *words: str) -> int:

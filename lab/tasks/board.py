@@ -29,12 +29,12 @@ from starlette.staticfiles import StaticFiles
 from strongroom.cluster.features import ui
 from strongroom.cluster.features.ui.commands import explained
 from strongroom.cluster.features.ui.guard import HEADERS
-from strongroom.lab.installation import format_command
-from strongroom.lab.shell import LabError
+from strongroom.lab.machine.installation import format_command
 from strongroom.lab.tasks import progress
 from strongroom.lab.tasks.progress import BODY_LIMIT
 from strongroom.lab.tasks.registry import TASKS
 from strongroom.lab.tasks.results import Class
+from strongroom.lab.terminal.shell import LabError
 
 _CONNECTIONS = 200
 _HERE = Path(__file__).parent

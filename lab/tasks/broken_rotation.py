@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from strongroom.lab.stage import TWITTER, Lab
+from strongroom.lab.runtime.stage import TWITTER, Lab
 from strongroom.lab.steps.placing import make_value
 from strongroom.lab.tasks import outcomes
 from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task

@@ -15,7 +15,7 @@ from pathlib import Path
 from strongroom.agent.cli.features import load_features
 from strongroom.agent.cli.run import add_arguments, run
 from strongroom.agent.feature_interfaces import AgentParts, VolumeDriver
-from strongroom.lab.layout import Layout
+from strongroom.lab.machine.layout import Layout
 from strongroom.lab.tasks import deliveries
 
 

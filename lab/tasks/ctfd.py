@@ -7,7 +7,7 @@ import csv
 import json
 from typing import TextIO
 
-from strongroom.lab.installation import adapt_commands
+from strongroom.lab.machine.installation import adapt_commands
 from strongroom.lab.tasks.registry import TASKS
 from strongroom.lab.tasks.results import Class
 from strongroom.lab.tasks.task import Difficulty, Task

@@ -3,7 +3,7 @@
 from contextlib import suppress
 from pathlib import Path
 
-from strongroom.lab.layout import Layout
+from strongroom.lab.machine.layout import Layout
 from strongroom.lab.tasks.recipient import Recipient, list_recipients
 
 _SERVICE = "the service "

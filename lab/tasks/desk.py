@@ -11,19 +11,19 @@ import sys
 from dataclasses import replace
 from pathlib import Path
 
-from strongroom.lab import page
-from strongroom.lab.capabilities import NOT_ISOLATED, SWAP_WARNING
 from strongroom.lab.conductor import INTERRUPTED, explain_exit_code, lab_up
-from strongroom.lab.installation import format_command
-from strongroom.lab.layout import PYTHON, Layout
-from strongroom.lab.narrator import Narrator, Verdict
-from strongroom.lab.shell import LabError
-from strongroom.lab.stage import Lab
+from strongroom.lab.machine.capabilities import NOT_ISOLATED, SWAP_WARNING
+from strongroom.lab.machine.installation import format_command
+from strongroom.lab.machine.layout import PYTHON, Layout
+from strongroom.lab.runtime import page
+from strongroom.lab.runtime.stage import Lab
+from strongroom.lab.runtime.storage import NEEDS_THREE_MANAGERS, Storage
 from strongroom.lab.steps import founding, placing
-from strongroom.lab.storage import NEEDS_THREE_MANAGERS, Storage
 from strongroom.lab.tasks import learner, shop, verdict
 from strongroom.lab.tasks.memory import Memory
 from strongroom.lab.tasks.task import Task
+from strongroom.lab.terminal.narrator import Narrator, Verdict
+from strongroom.lab.terminal.shell import LabError
 
 _STAGE = (
     ("Creating a cluster and joining two nodes ...", founding.STEP),

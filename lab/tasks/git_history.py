@@ -7,7 +7,7 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-from strongroom.lab.stage import Lab
+from strongroom.lab.runtime.stage import Lab
 from strongroom.lab.tasks import decoding, provider, shop
 from strongroom.lab.tasks.recipient import Recipient
 from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task

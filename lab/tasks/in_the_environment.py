@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from strongroom.lab.stage import Lab
+from strongroom.lab.runtime.stage import Lab
 from strongroom.lab.tasks import provider, shop
 from strongroom.lab.tasks.recipient import Recipient
 from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task

@@ -5,8 +5,8 @@ import subprocess
 import time
 from collections.abc import Iterator
 
-from strongroom.lab.layout import PYTHON
-from strongroom.lab.stage import Lab
+from strongroom.lab.machine.layout import PYTHON
+from strongroom.lab.runtime.stage import Lab
 from strongroom.lab.tasks import decoding, provider, shop, supervisor
 from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
-from strongroom.lab.stage import Lab
+from strongroom.lab.runtime.stage import Lab
 from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 
 _PLACES = ("a container's configuration", "a layer of the image", "the project's directory")

@@ -6,18 +6,18 @@ Each action is remembered, and reported to the trainer's board. Nothing here pri
 from collections.abc import Iterator
 from pathlib import Path
 
-from strongroom.lab.capabilities import probe
 from strongroom.lab.conductor import CONTEXT
-from strongroom.lab.layout import Layout
-from strongroom.lab.narrator import Narrator
-from strongroom.lab.processes import Processes
-from strongroom.lab.shell import LabError, Shell, environment_of
-from strongroom.lab.stage import Lab
+from strongroom.lab.machine.capabilities import probe
+from strongroom.lab.machine.layout import Layout
+from strongroom.lab.machine.processes import Processes
+from strongroom.lab.runtime.stage import Lab
 from strongroom.lab.tasks import membership
 from strongroom.lab.tasks.memory import Memory
 from strongroom.lab.tasks.progress import State
 from strongroom.lab.tasks.registry import task_named
 from strongroom.lab.tasks.task import Facts, Step
+from strongroom.lab.terminal.narrator import Narrator
+from strongroom.lab.terminal.shell import LabError, Shell, environment_of
 
 
 def check(layout: Layout) -> dict[int, list[str]]:

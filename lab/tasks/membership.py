@@ -14,10 +14,10 @@ import msgspec
 
 from strongroom.cluster.protocol.printable import printable
 from strongroom.lab.arguments import BOARD_PORT
-from strongroom.lab.shell import LabError
 from strongroom.lab.tasks import files
 from strongroom.lab.tasks.progress import BODY_LIMIT, Joining, Progress, Report, Response
 from strongroom.lab.tasks.results import Student, check_name, is_key
+from strongroom.lab.terminal.shell import LabError
 
 _TIMEOUT_S = 5.0
 

@@ -8,11 +8,11 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
-from strongroom.lab import leftovers
-from strongroom.lab.layout import Layout
-from strongroom.lab.shell import LabError
+from strongroom.lab.machine.layout import Layout
+from strongroom.lab.runtime import leftovers
 from strongroom.lab.tasks import files
 from strongroom.lab.tasks.progress import MISSING_LIMIT, Progress, State
+from strongroom.lab.terminal.shell import LabError
 
 
 @dataclass(slots=True)

@@ -3,8 +3,8 @@
 import secrets
 from collections.abc import Iterator
 
-from strongroom.lab.layout import NODES
-from strongroom.lab.stage import Lab, Service
+from strongroom.lab.machine.layout import NODES
+from strongroom.lab.runtime.stage import Lab, Service
 from strongroom.lab.tasks import decoding, deliveries, outcomes
 from strongroom.lab.tasks.recipient import DISTINCT_LENGTH
 from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task

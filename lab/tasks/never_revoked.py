@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
-from strongroom.lab.layout import PYTHON
-from strongroom.lab.stage import Lab
+from strongroom.lab.machine.layout import PYTHON
+from strongroom.lab.runtime.stage import Lab
 from strongroom.lab.tasks import provider, shop
 from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
-from strongroom.lab.processes import pause
-from strongroom.lab.stage import PERIOD_S, TWITTER, Lab
+from strongroom.lab.machine.processes import pause
+from strongroom.lab.runtime.stage import PERIOD_S, TWITTER, Lab
 from strongroom.lab.tasks import deliveries, provider
 
 _CALLS = 3

@@ -3,8 +3,8 @@
 import shutil
 from collections.abc import Iterator
 
-from strongroom.lab.layout import LAB_PYTHON
-from strongroom.lab.stage import Lab
+from strongroom.lab.machine.layout import LAB_PYTHON
+from strongroom.lab.runtime.stage import Lab
 from strongroom.lab.tasks import outcomes
 from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 

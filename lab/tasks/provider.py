@@ -5,8 +5,8 @@ from collections.abc import Collection
 from dataclasses import dataclass
 
 from strongroom.lab.apps import third_party_api, twitter
-from strongroom.lab.layout import Layout
-from strongroom.lab.stage import Lab
+from strongroom.lab.machine.layout import Layout
+from strongroom.lab.runtime.stage import Lab
 from strongroom.lab.tasks import decoding
 
 KEY = re.compile(r"[A-Za-z0-9_-]{40}")

@@ -9,8 +9,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from strongroom.lab.layout import Layout
-from strongroom.lab.stage import Lab
+from strongroom.lab.machine.layout import Layout
+from strongroom.lab.runtime.stage import Lab
 from strongroom.lab.tasks import decoding, provider
 
 _PREFIX = "received by "

@@ -1,6 +1,5 @@
 """Every task, in the order in which a class does them. A new one is a module and a line here."""
 
-from strongroom.lab.shell import LabError
 from strongroom.lab.tasks import (
     broken_rotation,
     git_history,
@@ -26,6 +25,7 @@ from strongroom.lab.tasks.leaks import (
     source_map,
 )
 from strongroom.lab.tasks.task import Task
+from strongroom.lab.terminal.shell import LabError
 
 TASKS = (
     leaked_password.TASK,

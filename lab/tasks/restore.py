@@ -3,7 +3,7 @@
 import shutil
 from collections.abc import Iterator
 
-from strongroom.lab.stage import Lab
+from strongroom.lab.runtime.stage import Lab
 from strongroom.lab.tasks import outcomes
 from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 

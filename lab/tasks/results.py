@@ -22,10 +22,10 @@ from pathlib import Path
 
 import msgspec
 
-from strongroom.lab.shell import LabError
 from strongroom.lab.tasks import files
 from strongroom.lab.tasks.progress import Heard, Joining, Report, Standing, judge_standing
 from strongroom.lab.tasks.registry import TASKS
+from strongroom.lab.terminal.shell import LabError
 
 NAME_LIMIT = 64
 JOIN_LIMIT = 200

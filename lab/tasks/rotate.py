@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from strongroom.lab.stage import TWITTER, Lab
+from strongroom.lab.runtime.stage import TWITTER, Lab
 from strongroom.lab.tasks import outcomes, provider
 from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 

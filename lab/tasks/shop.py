@@ -10,8 +10,8 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from strongroom.lab.layout import PYTHON, Layout
-from strongroom.lab.stage import Lab
+from strongroom.lab.machine.layout import PYTHON, Layout
+from strongroom.lab.runtime.stage import Lab
 from strongroom.lab.steps.placing import start_third_party
 from strongroom.lab.tasks import provider, supervisor
 from strongroom.lab.tasks.recipient import Recipient

@@ -2,11 +2,11 @@
 
 from collections.abc import Iterator
 
-from strongroom.lab.layout import NODES
-from strongroom.lab.shell import LabError
-from strongroom.lab.stage import BLUE, RED, TWITTER, Lab, on_node
+from strongroom.lab.machine.layout import NODES
+from strongroom.lab.runtime.stage import BLUE, RED, TWITTER, Lab, on_node
 from strongroom.lab.tasks import deliveries, outcomes, provider
 from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
+from strongroom.lab.terminal.shell import LabError
 
 _NODE = TWITTER.node
 _THIEF = deliveries.to_node(_NODE)

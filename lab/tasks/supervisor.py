@@ -19,7 +19,7 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
 from strongroom.agent import linux
-from strongroom.lab.layout import HOST
+from strongroom.lab.machine.layout import HOST
 
 LOG = "shop.log"
 _START_TIMEOUT_S = 20.0

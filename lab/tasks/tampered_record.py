@@ -9,7 +9,7 @@ from pathlib import Path
 
 from strongroom.cluster.engine import etcd_pb2 as pb
 from strongroom.cluster.engine.etcd_channel import DATA, RANGE, TXN, EtcdChannel
-from strongroom.lab.stage import Lab
+from strongroom.lab.runtime.stage import Lab
 from strongroom.lab.steps.unlocking import unlock_words
 from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 

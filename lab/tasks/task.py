@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any
 
-from strongroom.lab.stage import Lab
+from strongroom.lab.runtime.stage import Lab
 
 Facts = dict[str, Any]
 """What a set-up leaves for the verdict; JSON."""

@@ -24,8 +24,8 @@ from strongroom.cluster.features.ui.pages import Pages, Query, Shown
 from strongroom.cluster.features.ui.picture import picture
 from strongroom.cluster.features.ui.server import Addition, Server
 from strongroom.cluster.protocol.errors import ClusterError
-from strongroom.lab.installation import adapt_commands
-from strongroom.lab.layout import Layout
+from strongroom.lab.machine.installation import adapt_commands
+from strongroom.lab.machine.layout import Layout
 from strongroom.lab.tasks import learner, provider
 from strongroom.lab.tasks.debrief import load_debrief
 from strongroom.lab.tasks.memory import Memory

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from strongroom.lab.stage import BLUE, RED, Lab
+from strongroom.lab.runtime.stage import BLUE, RED, Lab
 from strongroom.lab.tasks import deliveries
 from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 

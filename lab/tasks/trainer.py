@@ -7,9 +7,9 @@ import sys
 from pathlib import Path
 
 from strongroom.cluster.protocol.printable import printable
-from strongroom.lab.shell import LabError
 from strongroom.lab.tasks import board, ctfd
 from strongroom.lab.tasks.results import Class
+from strongroom.lab.terminal.shell import LabError
 
 
 def run(arguments: argparse.Namespace, default: Path) -> int:

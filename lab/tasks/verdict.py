@@ -8,15 +8,15 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TextIO
 
-from strongroom.lab.layout import Layout
-from strongroom.lab.narrator import Narrator
-from strongroom.lab.shell import LabError
+from strongroom.lab.machine.layout import Layout
 from strongroom.lab.tasks import learner
 from strongroom.lab.tasks.debrief import Debrief, load_debrief
 from strongroom.lab.tasks.memory import Memory
 from strongroom.lab.tasks.registry import task_named
 from strongroom.lab.tasks.results import Student
 from strongroom.lab.tasks.task import Task
+from strongroom.lab.terminal.narrator import Narrator
+from strongroom.lab.terminal.shell import LabError
 
 SOLVED, UNSOLVED = 0, 1
 

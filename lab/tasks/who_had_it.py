@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from strongroom.lab.stage import Lab
+from strongroom.lab.runtime.stage import Lab
 from strongroom.lab.steps.placing import make_value
 from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 

@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from strongroom.lab.layout import Layout
+from strongroom.lab.machine.layout import Layout
 from tests.harness.etcd_cluster import need_etcd
 from tests.harness.ports import lab_ports
 

@@ -336,7 +336,7 @@ class UnisolatedAgent(AgentProcess):
     def __init__(self, name: str, base: Path, env: Mapping[str, str]) -> None:
         super().__init__(name, base, env)
         self.secrets = Path(tempfile.mkdtemp(prefix="sr-", dir="/dev/shm"))
-        self.argv[:2] = [sys.executable, "-m", "strongroom.lab.unisolated_agent"]
+        self.argv[:2] = [sys.executable, "-m", "strongroom.lab.runtime.unisolated_agent"]
         self.argv += ["--mounts", "given", "--given-root", str(self.secrets)]
 
     def remove_files(self) -> None:

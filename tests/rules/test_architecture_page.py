@@ -5,8 +5,8 @@ import tomllib
 from collections import defaultdict
 from pathlib import Path
 
+from strongroom.lab.runtime.stage import Idea
 from strongroom.lab.scenarios import TOUR
-from strongroom.lab.stage import Idea
 from tests.harness.pages import anchor, section
 from tests.rules.controls import controls
 from tests.rules.threat_rows import list_places

@@ -7,7 +7,7 @@ from itertools import pairwise
 import pytest
 
 from strongroom.cluster.cli.main import main
-from strongroom.lab.stage import Idea
+from strongroom.lab.runtime.stage import Idea
 from strongroom.lab.tasks.registry import TASKS
 from tests.harness.lessons import FIVE_IDEAS, HANDOUT, HOW_TO, LEAKS, list_exercises, read_plan
 from tests.harness.pages import section

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from strongroom.lab.apps import third_party_api
-from strongroom.lab.stage import Lab
+from strongroom.lab.runtime.stage import Lab
 from strongroom.lab.tasks import files, provider
 from strongroom.lab.tasks.leaks import leak
 from strongroom.lab.tasks.leaks.deployment import Deployment

@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from string import Template
 
-from strongroom.lab.layout import PYTHON, Layout
-from strongroom.lab.shell import Done, environment_of
-from strongroom.lab.stage import Lab
+from strongroom.lab.machine.layout import PYTHON, Layout
+from strongroom.lab.runtime.stage import Lab
 from strongroom.lab.tasks import provider
+from strongroom.lab.terminal.shell import Done, environment_of
 
 _TIMEOUT_S = 20
 _OUTPUT_LIMIT = 1 << 16

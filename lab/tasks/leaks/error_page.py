@@ -3,7 +3,7 @@
 import re
 import socket
 
-from strongroom.lab.layout import HOST
+from strongroom.lab.machine.layout import HOST
 from strongroom.lab.tasks.leaks import leak
 from strongroom.lab.tasks.leaks.deployment import Deployment
 from strongroom.lab.tasks.task import Difficulty, Task

@@ -10,11 +10,11 @@ from collections.abc import Iterator
 from importlib.util import find_spec
 from pathlib import Path
 
-from strongroom.lab.shell import LabError
-from strongroom.lab.stage import Lab
+from strongroom.lab.runtime.stage import Lab
 from strongroom.lab.tasks.leaks import leak, manifests
 from strongroom.lab.tasks.leaks.deployment import Deployment
 from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
+from strongroom.lab.terminal.shell import LabError
 
 _SCAN = "detect-secrets scan --all-files leaked"
 # Without --no-verify, a scan sends some kinds of keys to their issuers.

@@ -20,8 +20,8 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from strongroom.lab.layout import Layout
-from strongroom.lab.stage import Lab
+from strongroom.lab.machine.layout import Layout
+from strongroom.lab.runtime.stage import Lab
 from strongroom.lab.steps.placing import start_third_party
 from strongroom.lab.tasks import files, provider
 from strongroom.lab.tasks.decoding import find_keys, shows_part

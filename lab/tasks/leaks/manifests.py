@@ -14,8 +14,8 @@ from typing import Any, NotRequired, TypedDict
 import msgspec
 import yaml
 
-from strongroom.lab.shell import Done
 from strongroom.lab.tasks.leaks.deployment import Deployment
+from strongroom.lab.terminal.shell import Done
 
 Manifest = dict[str, Any]
 Secrets = dict[str, dict[str, str]]

@@ -7,14 +7,14 @@ from http.client import HTTPConnection
 from importlib import import_module
 from pathlib import Path
 
-from strongroom.lab.layout import HOST, Layout
-from strongroom.lab.shell import LabError
-from strongroom.lab.stage import Lab
+from strongroom.lab.machine.layout import HOST, Layout
+from strongroom.lab.runtime.stage import Lab
 from strongroom.lab.tasks import files, learner, provider
 from strongroom.lab.tasks.leaks import decoy_key, leak
 from strongroom.lab.tasks.leaks.deployment import stored_key
 from strongroom.lab.tasks.memory import Memory
 from strongroom.lab.tasks.task import Facts
+from strongroom.lab.terminal.shell import LabError
 
 _ARGUMENTS = {"refund": " FILE", "set-key": " FILE", "decoy": " new LABEL | alerts"}
 

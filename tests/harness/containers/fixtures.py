@@ -11,7 +11,7 @@ import pytest
 from strongroom.lab.compose.containers import Engine
 from strongroom.lab.compose.driver import ContainerLab, make_lab
 from strongroom.lab.compose.story import play
-from strongroom.lab.narrator import Narrator
+from strongroom.lab.terminal.narrator import Narrator
 from tests.harness.containers.machine import Machine
 
 REPOSITORY = Path(__file__).resolve().parents[3]

@@ -16,13 +16,13 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.lab.installation import STARTED_BY
-from strongroom.lab.layout import HOST, MARKER
-from strongroom.lab.narrator import Narrator
+from strongroom.lab.machine.installation import STARTED_BY
+from strongroom.lab.machine.layout import HOST, MARKER
+from strongroom.lab.machine.processes import identity_of
 from strongroom.lab.probes.disk_search import needles, search
-from strongroom.lab.processes import identity_of
+from strongroom.lab.runtime.stage import SERVICES, Idea
 from strongroom.lab.scenarios import SCENARIOS, TOUR
-from strongroom.lab.stage import SERVICES, Idea
+from strongroom.lab.terminal.narrator import Narrator
 from tests.harness.lab_place import PATIENCE_S, REPOSITORY, Place, finished, lab_place
 from tests.harness.other_systems import without_noswap
 from tests.harness.pages import section

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.lab.installation import STARTED_BY
+from strongroom.lab.machine.installation import STARTED_BY
 from strongroom.lab.scenarios import SCENARIOS, TOUR
 from strongroom.lab.tasks.registry import TASKS, task_named
 from tests.harness.lab_account import ORDINARY, ROOT, Account, installed_lab, lab_account

@@ -40,7 +40,7 @@ VIOLATIONS = [
     ("The agent shares", "agent.linux", "strongroom.cluster.features.metrics.counters"),
     ("Decisions are pure", "cluster.control.policy", "time"),
     ("The manager never", "cluster.manager.duties", "strongroom.agent.linux"),
-    ("Only `strongroom lab`", "agent.main", "strongroom.lab.layout"),
+    ("Only `strongroom lab`", "agent.main", "strongroom.lab.machine.layout"),
     ("The protocol", "cluster.protocol.ids", "cryptography"),
 ]
 

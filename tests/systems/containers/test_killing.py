@@ -4,7 +4,7 @@ import pytest
 
 from strongroom.lab.compose.driver import ContainerLab
 from strongroom.lab.compose.story import wait_for_secret
-from strongroom.lab.stage import BLUE, RED, SERVICES, TWITTER, Service
+from strongroom.lab.runtime.stage import BLUE, RED, SERVICES, TWITTER, Service
 from strongroom.lab.steps import unlocking
 from strongroom.lab.steps.placing import make_value
 

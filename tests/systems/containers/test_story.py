@@ -2,7 +2,7 @@
 
 from strongroom.lab.compose.driver import ContainerLab
 from strongroom.lab.compose.story import NOT_SHOWN, STORY
-from strongroom.lab.narrator import Verdict
+from strongroom.lab.terminal.narrator import Verdict
 
 
 def test_everything_is_as_told(lab: ContainerLab) -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.lab.stage import Idea
+from strongroom.lab.runtime.stage import Idea
 from strongroom.lab.tasks.registry import task_named
 from tests.harness.chromium import chromium_tab
 from tests.harness.etcd_cluster import need_etcd

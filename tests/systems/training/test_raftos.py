@@ -12,13 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.lab.layout import HOST
-from strongroom.lab.narrator import Narrator
+from strongroom.lab.machine.layout import HOST
 from strongroom.lab.raftos.datagrams import DatagramRelay
 from strongroom.lab.raftos.library import Library
 from strongroom.lab.raftos.streams import StreamRelay
 from strongroom.lab.raftos.votes import raftos_votes
 from strongroom.lab.steps.raftos import Table, judge_split, judge_votes
+from strongroom.lab.terminal.narrator import Narrator
 from tests.harness.etcd_cluster import need_etcd
 from tests.harness.lab_place import PATIENCE_S, REPOSITORY
 

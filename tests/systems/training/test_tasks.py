@@ -11,15 +11,15 @@ from importlib import import_module
 import pytest
 
 from strongroom.lab.conductor import lab_up
-from strongroom.lab.narrator import Narrator
-from strongroom.lab.stage import Lab
-from strongroom.lab.storage import choose_storage
+from strongroom.lab.runtime.stage import Lab
+from strongroom.lab.runtime.storage import choose_storage
 from strongroom.lab.tasks import desk, tampered_record
 from strongroom.lab.tasks.leaks import leak
 from strongroom.lab.tasks.memory import Memory
 from strongroom.lab.tasks.registry import TASKS, task_named
 from strongroom.lab.tasks.results import Class
 from strongroom.lab.tasks.task import Task
+from strongroom.lab.terminal.narrator import Narrator
 from tests.harness.lab_place import PATIENCE_S, REPOSITORY, Place, finished, lab_place
 from tests.systems.training import leak_answers
 

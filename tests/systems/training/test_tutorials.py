@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from strongroom.lab.layout import MARKER
+from strongroom.lab.machine.layout import MARKER
 from strongroom.lab.scenarios import SCENARIOS, TOUR, Scenario
 from tests.harness.lab_place import PATIENCE_S, REPOSITORY, Place, lab_place
 from tests.harness.pages import section

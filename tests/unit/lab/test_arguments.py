@@ -6,8 +6,8 @@ import subprocess
 import pytest
 
 from strongroom.cluster.cli.main import main
-from strongroom.lab import leftovers, stage
-from strongroom.lab.layout import Layout
+from strongroom.lab.machine.layout import Layout
+from strongroom.lab.runtime import leftovers, stage
 from strongroom.lab.tasks import verdict
 from strongroom.lab.tasks.memory import Memory
 

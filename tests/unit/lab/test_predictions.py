@@ -4,10 +4,10 @@ import io
 
 import pytest
 
-from strongroom.lab.narrator import Narrator
 from strongroom.lab.predictions import Predictions
+from strongroom.lab.runtime.stage import Question
 from strongroom.lab.scenarios import TOUR
-from strongroom.lab.stage import Question
+from strongroom.lab.terminal.narrator import Narrator
 
 QUESTION = Question("Can blue read it?", ("yes", "no"), "no", ("kept out",), "It is isolated.")
 

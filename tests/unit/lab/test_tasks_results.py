@@ -9,10 +9,10 @@ from urllib.parse import urlencode
 
 import pytest
 
-from strongroom.lab.shell import LabError
 from strongroom.lab.tasks import board, ctfd
 from strongroom.lab.tasks.registry import TASKS
 from strongroom.lab.tasks.results import Class, Student
+from strongroom.lab.terminal.shell import LabError
 from tests.unit.features.ui.browser import Browser, Seen
 
 HOSTILE = '<script>alert(1)</script> & "co"'

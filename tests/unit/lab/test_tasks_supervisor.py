@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from strongroom.lab.processes import identity_of, pause
+from strongroom.lab.machine.processes import identity_of, pause
 from strongroom.lab.tasks import supervisor
 from tests.harness.other_systems import OLD_QEMU
 from tests.harness.running import wait_until

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from strongroom.cluster.host.system_calls import open_pidfd, send_pidfd_signal
-from strongroom.lab.layout import Layout
+from strongroom.lab.machine.layout import Layout
 
 STOP_TIMEOUT_S = 20.0
 _START_TIME = 19

@@ -10,11 +10,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from strongroom.lab import page
-from strongroom.lab.layout import Layout
-from strongroom.lab.narrator import Narrator
-from strongroom.lab.processes import Processes
-from strongroom.lab.stage import Lab
+from strongroom.lab.machine.layout import Layout
+from strongroom.lab.machine.processes import Processes
+from strongroom.lab.runtime import page
+from strongroom.lab.runtime.stage import Lab
+from strongroom.lab.terminal.narrator import Narrator
 
 ADDRESS = "http://name.localhost:8000/enter/1"
 

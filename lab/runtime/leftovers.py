@@ -16,10 +16,10 @@ from itertools import chain
 from pathlib import Path
 
 from strongroom.cluster.features.dev.directory import find_memory_directories
-from strongroom.lab.capabilities import Means
-from strongroom.lab.layout import MARKER, NODES, Layout
-from strongroom.lab.processes import end_leftovers
-from strongroom.lab.shell import LabError
+from strongroom.lab.machine.capabilities import Means
+from strongroom.lab.machine.layout import MARKER, NODES, Layout
+from strongroom.lab.machine.processes import end_leftovers
+from strongroom.lab.terminal.shell import LabError
 
 _FRESH = ("managers", "nodes", "config", "logs", "scratch")
 _MEMORY_PREFIX = "strongroom-lab-secrets-"

@@ -18,7 +18,7 @@ _COMMAND = re.compile(r"`strongroom lab(?: ([^`]+))?`")
 
 def find_checkout() -> Path | None:
     """Return the checkout that this code is in; None for an installed package."""
-    root = Path(__file__).resolve().parents[1]
+    root = Path(__file__).resolve().parents[2]
     return root if (root / "pyproject.toml").is_file() else None
 
 

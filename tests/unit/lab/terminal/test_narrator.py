@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.lab.narrator import WIDTH, Narrator
+from strongroom.lab.terminal.narrator import WIDTH, Narrator
 from tests.harness.tour import find_screen_faults
 
 WORDS = [f"word{number}" for number in range(60)]

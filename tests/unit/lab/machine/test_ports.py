@@ -4,8 +4,8 @@ import os
 
 from strongroom.cluster.api.listener import reserve_tcp
 from strongroom.cluster.protocol.addresses import Address
-from strongroom.lab import ports
-from strongroom.lab.layout import HOST
+from strongroom.lab.machine import ports
+from strongroom.lab.machine.layout import HOST
 from tests.harness.ports import free_ports
 
 

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.lab import leftovers
-from strongroom.lab.layout import MARKER, Layout
-from strongroom.lab.shell import LabError
+from strongroom.lab.machine.layout import MARKER, Layout
+from strongroom.lab.runtime import leftovers
+from strongroom.lab.terminal.shell import LabError
 
 
 def start(layout: Layout) -> None:

@@ -2,10 +2,10 @@
 
 import pytest
 
-from strongroom.lab.capabilities import Capabilities, Means
+from strongroom.lab.machine.capabilities import Capabilities, Means
+from strongroom.lab.runtime.stage import Lab
+from strongroom.lab.runtime.storage import Storage
 from strongroom.lab.scenarios import SCENARIOS, TOUR
-from strongroom.lab.stage import Lab
-from strongroom.lab.storage import Storage
 from strongroom.lab.tasks.debrief import load_debrief
 from strongroom.lab.tasks.registry import TASKS
 from tests.harness.lessons import find_isolation_claims

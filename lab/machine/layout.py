@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from strongroom.lab.installation import find_lab_python, find_programs, find_service_python
+from strongroom.lab.machine.installation import find_lab_python, find_programs, find_service_python
 
 MANAGERS = ("m1", "m2", "m3")
 NODES = ("node1", "node2")

@@ -11,7 +11,7 @@ from enum import StrEnum
 
 from strongroom.cluster.features.dev.directory import find_memory_directories
 from strongroom.cluster.host.memory import active_swaps
-from strongroom.lab.layout import PYTHON
+from strongroom.lab.machine.layout import PYTHON
 
 SWAP_WARNING = """Swap is active, and a tmpfs cannot be kept out of it here: that needs Linux 6.4,
 outside a rootless container. Keys and secrets may reach a disk, so use example values only."""

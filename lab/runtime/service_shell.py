@@ -10,11 +10,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-from strongroom.lab import leftovers
-from strongroom.lab.installation import format_command
-from strongroom.lab.layout import Layout
-from strongroom.lab.shell import LabError, environment_of
-from strongroom.lab.stage import SERVICES, Service
+from strongroom.lab.machine.installation import format_command
+from strongroom.lab.machine.layout import Layout
+from strongroom.lab.runtime import leftovers
+from strongroom.lab.runtime.stage import SERVICES, Service
+from strongroom.lab.terminal.shell import LabError, environment_of
 
 
 def run(layout: Layout, name: str) -> int:

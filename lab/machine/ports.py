@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from strongroom.lab.layout import HOST
+from strongroom.lab.machine.layout import HOST
 
 _LISTEN = "0A"
 

@@ -14,12 +14,12 @@ from pathlib import Path
 from typing import Any
 
 from strongroom.agent.cli.zipapp import build
-from strongroom.lab.capabilities import NOT_ISOLATED, Capabilities, Means
-from strongroom.lab.layout import HOST, LAB_PYTHON, MANAGERS, PYTHON, Layout
-from strongroom.lab.narrator import Narrator
-from strongroom.lab.processes import Processes, children_of, pause
-from strongroom.lab.shell import Done, LabError, Shell
-from strongroom.lab.storage import Storage
+from strongroom.lab.machine.capabilities import NOT_ISOLATED, Capabilities, Means
+from strongroom.lab.machine.layout import HOST, LAB_PYTHON, MANAGERS, PYTHON, Layout
+from strongroom.lab.machine.processes import Processes, children_of, pause
+from strongroom.lab.runtime.storage import Storage
+from strongroom.lab.terminal.narrator import Narrator
+from strongroom.lab.terminal.shell import Done, LabError, Shell
 
 READY_TIMEOUT_S = 60.0
 PERIOD_S = 0.1
@@ -138,7 +138,11 @@ class Lab:
             swap = ["--allow-swap"] if self.capabilities.allows_swap else []
             return [*(self.agent_program or ("strongroom-agent", "run")), *places, *swap]
         given = ["--mounts", "given", "--given-root", str(self._secrets_of(node))]
-        program = self.agent_program or (LAB_PYTHON, "-m", "strongroom.lab.unisolated_agent")
+        program = self.agent_program or (
+            LAB_PYTHON,
+            "-m",
+            "strongroom.lab.runtime.unisolated_agent",
+        )
         return [*program, *places, *given]
 
     def exec_words(self, service: Service, *command: str) -> list[str]:
@@ -227,7 +231,7 @@ def _digest(done: Done) -> str:
 
 def copy_programs(layout: Layout) -> None:
     """Put applications, probes and the agent's one-file program where every uid can read them."""
-    here = Path(__file__).parent
+    here = Path(__file__).parents[1]
     for source in (*(here / "apps").glob("*.py"), here / "probes" / "attacker.py"):
         shutil.copyfile(source, layout.apps / source.name)
         (layout.apps / source.name).chmod(0o644)

@@ -12,8 +12,8 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 
-from strongroom.lab.shell import LabError
-from strongroom.lab.stage import Lab
+from strongroom.lab.runtime.stage import Lab
+from strongroom.lab.terminal.shell import LabError
 
 NAME = "ui"
 COMMAND = ("strongroom", "ui", "--quiet", "--picture")

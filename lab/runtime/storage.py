@@ -11,7 +11,7 @@ from typing import Literal
 
 from strongroom.cluster.engine.etcd_member import check_version
 from strongroom.cluster.protocol.errors import ClusterError
-from strongroom.lab.shell import LabError
+from strongroom.lab.terminal.shell import LabError
 
 NEEDS_THREE_MANAGERS = "this needs three managers, and so etcd"
 _GET_ETCD = (

@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from strongroom.lab.installation import STARTED_BY
-from strongroom.lab.narrator import Narrator
+from strongroom.lab.machine.installation import STARTED_BY
+from strongroom.lab.terminal.narrator import Narrator
 
 COMMAND_TIMEOUT_S = 90.0
 _PAGE_SETTINGS = ("STRONGROOM_UI_LISTEN", "STRONGROOM_UI_PORT")

@@ -19,7 +19,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import TextIO
 
-from strongroom.lab.installation import adapt_commands
+from strongroom.lab.machine.installation import adapt_commands
 
 WIDTH = 98
 """Of a line at most, and where the output is no terminal."""

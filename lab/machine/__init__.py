@@ -1,0 +1,1 @@
+"""What the lab uses of this machine: privileges, directories, ports and processes."""
