@@ -14,8 +14,8 @@ from bench.targets import (
     RESTORE_ON_ETCD,
     RESTORE_ON_ETCD_MEMORY,
 )
-from tests.harness.command_line import CommandLine
-from tests.harness.running import ManagerProcess, running_cluster
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import ManagerProcess, running_cluster
 from tests.search.scale.filling import fill
 
 IDLE_SHARE: Final = 0.04

@@ -13,7 +13,7 @@ from datetime import datetime
 from functools import partial
 from typing import Final, NamedTuple
 
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
 
 VOLUMES: Final = 20
 ROUNDS: Final = 5

@@ -18,7 +18,7 @@ from bench import targets
 from bench.deliveries import Operator
 from bench.rows import Row
 from bench.stage import UID, VALUE_BYTES, Size, Stage, stage
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
 from tests.search.scale.spread import SpreadFleet
 
 SERVICES: Final = 5

@@ -11,8 +11,8 @@ from bench.load import generating
 from bench.rows import Row
 from bench.stage import SECRET, SERVICE, UID, VALUE_BYTES, Stage, creation
 from strongroom.agent.cli import zipapp
-from tests.harness.command_line import CommandLine
-from tests.harness.node import PYTHON
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.components.node import PYTHON
 
 LISTED: Final = 1_000
 

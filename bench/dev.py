@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from bench.rows import Row
 from bench.stage import Size
 from bench.targets import DEV_READY
-from tests.harness.dev import STRONGROOM
+from tests.harness.clusters.dev import STRONGROOM
 
 
 def dev(size: Size) -> Iterator[Row]:

@@ -7,7 +7,7 @@ from bench import targets
 from bench.rows import Row
 from bench.stage import Stage
 from strongroom.cluster.protocol.errors import ClusterError
-from tests.harness.running import ManagerProcess, RunningCluster
+from tests.harness.clusters.running import ManagerProcess, RunningCluster
 
 PATIENCE_S: Final = 60.0
 

@@ -15,7 +15,7 @@ from bench.deliveries import Operator
 from bench.memory import SECRETS, of_managers
 from bench.rows import MEDIAN, Row, percentile
 from bench.stage import SECRET, SERVICE, UID, VALUE_BYTES, Size, Stage
-from tests.harness.running import running_cluster, wait_until
+from tests.harness.clusters.running import running_cluster, wait_until
 from tests.search.scale.fleet import PATIENCE_S
 from tests.search.scale.spread import SpreadFleet
 

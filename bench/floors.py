@@ -24,7 +24,7 @@ from strongroom.cluster.engine import etcd_pb2 as pb
 from strongroom.cluster.engine.etcd_channel import RANGE, EtcdChannel
 from strongroom.cluster.pki.tls import client_context, server_context
 from strongroom.cluster.protocol.identity import Kind
-from tests.harness.authority import ClusterAuthority
+from tests.harness.components.authority import ClusterAuthority
 
 SAMPLES: Final = 100
 FSYNC: Final = "fsync of 1 KB, appended"

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from bench.fleets import PAUSE_S, fleet_stage, settled
 from bench.rows import MEDIAN, Row, percentile
 from bench.stage import SECRET, VALUE_BYTES, Size, Stage, processor_s
-from tests.harness.command_line import CommandLine
+from tests.harness.clusters.command_line import CommandLine
 from tests.search.scale.fleet import PATIENCE_S
 
 GROUP: Final = 100

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final, Self
 
 from strongroom.cluster.control.duties.placement import HEARTBEAT_PERIOD
-from tests.harness.processes import children_of
+from tests.harness.host.processes import children_of
 
 PERIOD_S: Final = HEARTBEAT_PERIOD.total_seconds()
 """A window that is a multiple of this contains the right share of the cluster's heartbeats."""

@@ -9,9 +9,9 @@ from typing import Final
 from bench import targets
 from bench.rows import Row
 from bench.stage import Stage
-from tests.harness.command_line import CommandLine
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import SCRIPTS, empty_cluster
 from tests.harness.release.releases import NEW, V2, Site
-from tests.harness.running import SCRIPTS, empty_cluster
 
 VALUES: Final = 1_000
 CHANGED: Final = 10

@@ -11,7 +11,7 @@ import shutil
 import tempfile
 from pathlib import Path
 
-from tests.harness.installed import install_wheel
+from tests.harness.host.installed import install_wheel
 from tests.harness.release.releases import NEW, Release
 
 

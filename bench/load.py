@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from bench.generator import PLACE
-from tests.harness.running import Credential
+from tests.harness.clusters.running import Credential
 
 ROOT: Final = Path(__file__).parents[1]
 FIRST_NUMBER: Final = 10_000_000

@@ -22,7 +22,7 @@ from bench.requests import each
 from bench.rows import Row
 from bench.stage import SECRET, Stage, creation
 from strongroom.cluster.control.operations.contents import MAX_VALUE_BYTES
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
 
 ACTIVE: Final = 40
 """Versions beside the primary that are issued."""

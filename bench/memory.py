@@ -7,7 +7,7 @@ from bench import targets
 from bench.commands import fill
 from bench.rows import Row
 from bench.stage import Stage, status_kib
-from tests.harness.processes import children_of
+from tests.harness.host.processes import children_of
 
 SECRETS: Final = 1_000
 RESIDENT: Final = "VmRSS"

@@ -14,8 +14,8 @@ from typing import Final
 from bench.rows import MEDIAN, Row, announce, percentile
 from bench.stage import UID, VALUE_BYTES, Size, Stage, processor_s
 from strongroom.cluster.protocol.errors import OutcomeUnknown
-from tests.harness.running import RunningCluster, running_cluster, wait_until
-from tests.harness.web_page import served_page
+from tests.harness.browser.web_page import served_page
+from tests.harness.clusters.running import RunningCluster, running_cluster, wait_until
 from tests.search.scale.filling import fill, name_of
 from tests.search.scale.fleet import SimulatedFleet
 

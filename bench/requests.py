@@ -14,8 +14,8 @@ from bench.rows import Row, percentile
 from bench.stage import SECRET, SERVICE, VALUE_BYTES, Stage, creation
 from strongroom.cluster.engine import etcd_pb2 as pb
 from strongroom.cluster.engine.etcd_channel import STATUS, TXN, EtcdChannel, Method
-from tests.harness.issuing import IssueCaller
-from tests.harness.running import Credential, ManagerProcess, node_id_of
+from tests.harness.clusters.issuing import IssueCaller
+from tests.harness.clusters.running import Credential, ManagerProcess, node_id_of
 
 PUT: Final = Method("KV/Put", pb.PutRequest, pb.PutResponse)
 OUTSIDE: Final = b"z"

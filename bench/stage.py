@@ -10,8 +10,14 @@ from pathlib import Path
 from typing import Final
 
 from bench.load import Asked, Target, numbered
-from tests.harness.processes import children_of
-from tests.harness.running import SCRIPTS, AgentProcess, Credential, RunningCluster, empty_cluster
+from tests.harness.clusters.running import (
+    SCRIPTS,
+    AgentProcess,
+    Credential,
+    RunningCluster,
+    empty_cluster,
+)
+from tests.harness.host.processes import children_of
 
 UID: Final = 20_001
 SERVICE: Final = "bench"

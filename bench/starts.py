@@ -5,8 +5,8 @@ from collections.abc import Iterator
 
 from bench.rows import MEDIAN, Row, percentile
 from bench.stage import Size, processor_s, stage
-from tests.harness.processes import children_of
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
+from tests.harness.host.processes import children_of
 from tests.search.scale.filling import fill
 
 

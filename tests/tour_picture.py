@@ -8,8 +8,8 @@ from rich.console import Console
 from rich.terminal_theme import MONOKAI
 from rich.text import Text
 
-from tests.harness.lab_place import lab_place
-from tests.harness.tour import COLUMNS, take_tour
+from tests.harness.training.lab_place import lab_place
+from tests.harness.training.tour import COLUMNS, take_tour
 
 PICTURE: Final = Path(__file__).parents[1] / "docs" / "images" / "tour.svg"
 STEP: Final = "Kill the leader"

@@ -19,9 +19,9 @@ from bench.peers.swarm import swarm
 from bench.rows import Row
 from bench.stage import QUICK, stage
 from strongroom.cluster.engine.etcd_member import environment
-from tests.harness.etcd_cluster import need_etcd
-from tests.harness.processes import children_of
+from tests.harness.host.processes import children_of
 from tests.harness.release.releases import NEW
+from tests.harness.servers.etcd_cluster import need_etcd
 
 PEERS: Final = {"openbao": partial(openbao, DEFAULT_RENDER_S), "swarm": swarm}
 """An agent that polled each second would make OpenBao write an audit entry each second."""

@@ -20,8 +20,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from bench.peers.sides import CannotRun
-from tests.harness.processes import children_of
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
+from tests.harness.host.processes import children_of
 
 ROOT_TAR: Final = Path(__file__).parents[2] / "build" / "cache" / "peers-bookworm.tar"
 PROGRAMS: Final = ("nsenter", "unshare", "setpriv", "ip", "chroot")

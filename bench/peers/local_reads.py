@@ -31,7 +31,7 @@ from bench.peers.openbao import PROGRAM
 from bench.peers.sides import AHEAD_OF, OPENBAO, CannotRun
 from bench.rows import Row
 from bench.stage import SECRET, SERVICE, UID, VALUE_BYTES, processor_s
-from tests.harness.running import Process, running_cluster, wait_until
+from tests.harness.clusters.running import Process, running_cluster, wait_until
 
 TARGET: Final = f"/v1/secret/data/{SECRET}"
 CALLERS: Final = (16, 64)

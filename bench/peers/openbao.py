@@ -32,9 +32,9 @@ from bench.peers.sides import (
     Work,
 )
 from bench.stage import VALUE_BYTES
-from tests.harness.etcd_cluster import PeerCa
-from tests.harness.ports import free_ports
-from tests.harness.running import Process, wait_until
+from tests.harness.clusters.running import Process, wait_until
+from tests.harness.network.ports import free_ports
+from tests.harness.servers.etcd_cluster import PeerCa
 
 PROGRAM: Final = next(
     iter(

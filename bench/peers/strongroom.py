@@ -13,8 +13,8 @@ from bench.elections import lose_leader
 from bench.load import Asked, Target, generating
 from bench.peers.sides import FILE_WRITER, OURS, SERVER, Amount, Work
 from bench.stage import SECRET, SERVICE, Size, Stage, creation, stage
-from tests.harness.issuing import IssueCaller
-from tests.harness.running import Credential, node_id_of
+from tests.harness.clusters.issuing import IssueCaller
+from tests.harness.clusters.running import Credential, node_id_of
 
 
 class StrongroomSide:

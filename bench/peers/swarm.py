@@ -15,7 +15,7 @@ from bench.load import Asked, Target, generating, numbered
 from bench.peers.engines import IMAGE, PORT, Engine, engines
 from bench.peers.sides import SERVER, SWARM, Amount, Work
 from bench.stage import VALUE_BYTES
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
 
 SERVICE: Final = "reader"
 PATIENCE_S: Final = 120.0

@@ -11,7 +11,7 @@ from bench import targets
 from bench.release.sides import Extent, compare, stages
 from bench.rows import Row
 from bench.stage import SECRET, UID, Stage, tree_processor_s
-from tests.harness.running import Process, wait_until
+from tests.harness.clusters.running import Process, wait_until
 
 CHECKS: Final = {
     **{f"command-{number}": {"command": ["/bin/true"]} for number in range(5)},

@@ -17,7 +17,7 @@ from bench.peers import local_reads
 from bench.release.sides import Extent, Sample, compare, stages, take_turns
 from bench.rows import Row
 from bench.stage import SECRET, SERVICE, UID, VALUE_BYTES, Stage
-from tests.harness.command_line import CommandLine
+from tests.harness.clusters.command_line import CommandLine
 
 ROTATIONS: Final = 15
 """A sample is the median of so many."""

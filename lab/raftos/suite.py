@@ -19,7 +19,7 @@ from strongroom.lab.raftos.engine import GIVE_UP_S, NotExpressible, RaftosEngine
 from strongroom.lab.raftos.etcd_cluster import etcd_cluster
 from strongroom.lab.raftos.raftos_cluster import RaftosCluster, raftos_cluster
 from strongroom.lab.raftos.tally import Places, Tally
-from tests.harness.entropy import SeededEntropy
+from tests.harness.fakes.entropy import SeededEntropy
 from tests.servers.engine.conformance import SMALL_QUOTA_BYTES, EngineConformance
 
 _names = itertools.count()

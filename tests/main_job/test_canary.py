@@ -23,10 +23,8 @@ import pytest
 
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.https_client import request
-from tests.harness.attacker import RawSession, join_node
-from tests.harness.issuing import issue
-from tests.harness.leaks import collect_keys, forms, forms_of_keys
-from tests.harness.running import (
+from tests.harness.clusters.issuing import issue
+from tests.harness.clusters.running import (
     TRUST_DOMAIN,
     Credential,
     Process,
@@ -34,7 +32,9 @@ from tests.harness.running import (
     running_cluster,
     wait_until,
 )
-from tests.harness.tracing import is_open_to_its_user, locked_kb
+from tests.harness.host.tracing import is_open_to_its_user, locked_kb
+from tests.harness.security.attacker import RawSession, join_node
+from tests.harness.security.leaks import collect_keys, forms, forms_of_keys
 
 NAME = "canary-name-b7"
 SERVICE = "canary-service-b7"

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from tests.harness.running import running_cluster, wait_until
+from tests.harness.clusters.running import running_cluster, wait_until
 
 
 def test_a_secret_reaches_its_service_and_is_rotated_in_place() -> None:

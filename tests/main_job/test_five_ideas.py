@@ -5,9 +5,9 @@ import subprocess
 
 import pytest
 
-from tests.harness import call_trace
-from tests.harness.etcd_cluster import etcd_binaries
-from tests.harness.mounts import can_mount
+from tests.harness.documentation import call_trace
+from tests.harness.host.mounts import can_mount
+from tests.harness.servers.etcd_cluster import etcd_binaries
 
 PROGRAM = "docs/examples/five_ideas.py"
 IDEAS = {

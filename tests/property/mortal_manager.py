@@ -22,8 +22,8 @@ from strongroom.cluster.protocol.errors import ClusterError, SessionExpired
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import Keyring
-from tests.harness.clock import ManualClock
-from tests.harness.stores import StoreLab, initialised
+from tests.harness.components.stores import StoreLab, initialised
+from tests.harness.fakes.clock import ManualClock
 from tests.unit.dispatcher.lab import DispatchLab, FakeLink, hello_of
 
 NODES = ("n1", "n2")

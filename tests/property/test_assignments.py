@@ -18,7 +18,7 @@ from strongroom.cluster.store.records.services import (
     task_id,
 )
 from strongroom.cluster.store.view import View
-from tests.harness.stores import view_of
+from tests.harness.components.stores import view_of
 
 SECRETS, SERVICES, NODES = ("s1", "s2", "s3"), ("a", "b", "c"), ("n1", "n2")
 HERE = NodeId("n1")

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from strongroom.cluster.protocol.errors import OpenFailed
 from strongroom.cluster.seal.envelope import MAX_GENERATION, open_record, peek, seal_record
 from strongroom.cluster.seal.keyring import Keyring, new_keyring
-from tests.harness.entropy import SeededEntropy
+from tests.harness.fakes.entropy import SeededEntropy
 
 KINDS = st.sampled_from(["secret", "secret-value", "service", "node"])
 IDS = st.text(max_size=40)

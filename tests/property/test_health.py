@@ -8,7 +8,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from strongroom.agent.programs.health import MIN_INTERVAL_S, Basis, Finding, HealthWatch
 from strongroom.cluster.protocol.wire import HealthCheck, ServiceAssignment
-from tests.harness.scripted_peer import service
+from tests.harness.fakes.scripted_peer import service
 
 NAMES = ["red", "blue"]
 RETRIES = 2

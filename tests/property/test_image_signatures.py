@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from strongroom.cluster.pki.image_signatures import verify_signature
 from strongroom.cluster.pki.signing_keys import parse_signing_key
 from strongroom.cluster.protocol.errors import ForeignSignature, MalformedSignature
-from tests.harness.signing import VECTORS
+from tests.harness.clients.signing import VECTORS
 
 BUNDLE = VECTORS["cosign"]["bundle"].encode()
 SSH_DOCUMENTS = [one["document"].encode() for one in VECTORS["ssh"].values()]

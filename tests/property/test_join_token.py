@@ -10,7 +10,7 @@ from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.errors import MalformedJoinToken
 from strongroom.cluster.protocol.ids import TokenId, format_id
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.entropy import SeededEntropy
+from tests.harness.fakes.entropy import SeededEntropy
 
 tokens = st.builds(
     lambda digest, token_id, secret: JoinToken(

@@ -12,7 +12,7 @@ import pytest
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.store.records.secrets import RotationStep
 from strongroom.cluster.store.steps import Write
-from tests.harness.stores import sqlite_lab
+from tests.harness.components.stores import sqlite_lab
 from tests.unit.control.lab import ControlLab
 from tests.unit.control.rotation_lab import RotationLab
 

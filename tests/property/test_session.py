@@ -4,8 +4,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from strongroom.cluster.protocol.wire import RevisionPair, ServiceAssignment
-from tests.harness.scripted_peer import ScriptedPeer, service
-from tests.harness.session_driver import SessionDriver, expected
+from tests.harness.fakes.scripted_peer import ScriptedPeer, service
+from tests.harness.fakes.session_driver import SessionDriver, expected
 
 SECRETS = ["a", "b", "c"]
 

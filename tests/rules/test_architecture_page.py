@@ -7,7 +7,7 @@ from pathlib import Path
 
 from strongroom.lab.runtime.stage import Idea
 from strongroom.lab.scenarios import TOUR
-from tests.harness.pages import anchor, section
+from tests.harness.documentation.pages import anchor, section
 from tests.rules.controls import controls
 from tests.rules.threat_rows import list_places
 from tests.systems.features.deletion import list_features, load_needs

@@ -9,8 +9,15 @@ import pytest
 from strongroom.cluster.cli.main import main
 from strongroom.lab.runtime.stage import Idea
 from strongroom.lab.tasks.registry import TASKS
-from tests.harness.lessons import FIVE_IDEAS, HANDOUT, HOW_TO, LEAKS, list_exercises, read_plan
-from tests.harness.pages import section
+from tests.harness.documentation.pages import section
+from tests.harness.training.lessons import (
+    FIVE_IDEAS,
+    HANDOUT,
+    HOW_TO,
+    LEAKS,
+    list_exercises,
+    read_plan,
+)
 
 
 def test_handout_has_the_five_ideas_in_order() -> None:

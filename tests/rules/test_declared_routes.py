@@ -6,7 +6,7 @@ from fastapi import FastAPI
 
 from strongroom.cluster.api.openapi import declared_operations
 from strongroom.cluster.api.router import operation_of
-from tests.harness.applications import unconnected_applications
+from tests.harness.components.applications import unconnected_applications
 
 UNDECLARED = {
     # path: why it has no declaration

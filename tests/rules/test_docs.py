@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.page_references import named_places, place_exists, shipped_files
-from tests.harness.pages import headings, section
+from tests.harness.documentation.page_references import named_places, place_exists, shipped_files
+from tests.harness.documentation.pages import headings, section
 from tools.docs_commands import commands
 
 _LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")

@@ -16,7 +16,7 @@ from strongroom.cluster.features.doctor.manager.members import AUTHORITY_SOON_S,
 from strongroom.cluster.features.metrics import counters as metrics
 from strongroom.cluster.features.metrics import gauges
 from strongroom.cluster.protocol.admin import State
-from tests.harness.pages import headings, section
+from tests.harness.documentation.pages import headings, section
 from tests.rules.alert_rules import Documented, faults, reference, samples
 
 _NAME = re.compile(r"\bstrongroom_[a-z_]+")

@@ -15,7 +15,7 @@ from hatchling.builders.wheel import WheelBuilder
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from tests.harness.stray_keys import CANARY, plant_keys
+from tests.harness.security.stray_keys import CANARY, plant_keys
 from tools.check_files import known_files
 
 SHIPPED = ("agent", "cluster", "docs", "lab", "packaging")

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.planted import plant_tree, stale_replacements
+from tests.harness.security.planted import plant_tree, stale_replacements
 from tests.search.faults.mutant_runs import load
 from tests.search.faults.mutants import MUTANTS, ROOT, Mutant, plant
 from tests.search.faults.nemesis import FAULTS
@@ -71,6 +71,6 @@ def test_every_kind_of_process_loads_the_planted_bug(tmp_path: Path) -> None:
         )
         assert (done.returncode, done.stderr) == (1, "planted\n"), command
     # The harness starts the programs that `running` names.
-    script = "from tests.harness.running import SCRIPTS; print(SCRIPTS)"
+    script = "from tests.harness.clusters.running import SCRIPTS; print(SCRIPTS)"
     scripts = subprocess.check_output([python, "-c", script], cwd=tmp_path, text=True)
     assert Path(scripts.strip()) == python.parent

@@ -4,7 +4,7 @@ import subprocess
 
 import pytest
 
-from tests.harness.planted import ROOT, plant_tree, stale_replacements
+from tests.harness.security.planted import ROOT, plant_tree, stale_replacements
 from tests.search.node_model.planted import BUGS as NODE_BUGS
 from tests.search.simulation.planted import BUGS as SIMULATED_BUGS
 from tests.search.stories.planted import BUGS

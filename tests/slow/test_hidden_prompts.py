@@ -18,7 +18,7 @@ from strongroom.cluster.host.hidden_prompt import LINE_PAUSE_S, PASTE_PAUSE_S
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.errors import MalformedJoinToken
-from tests.harness.running import PATIENCE_S
+from tests.harness.clusters.running import PATIENCE_S
 from tests.unit.cli.conftest import admin, authority, context, files, home, manager
 
 __all__ = ["admin", "authority", "context", "files", "home", "manager"]

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.named_commands import HOLE, Commands, shipped_files
+from tests.harness.documentation.named_commands import HOLE, Commands, shipped_files
 
 ROOT = Path(__file__).parents[2]
 NO_COMMANDS = (

@@ -57,8 +57,8 @@ from strongroom.cluster.store.records.services import (
 )
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Write
-from tests.harness.ports import free_ports
-from tests.harness.running import TRUST_DOMAIN
+from tests.harness.clusters.running import TRUST_DOMAIN
+from tests.harness.network.ports import free_ports
 
 HERE = Path(__file__).parent
 DOMAIN = TRUST_DOMAIN

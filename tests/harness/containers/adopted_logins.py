@@ -1,4 +1,4 @@
-"""The trial of `tests.harness.logins` for an adopted container. It runs on the engine's machine.
+"""The trial of `clients/logins.py` for an adopted container. It runs on the engine's machine.
 
 python -m tests.harness.containers.adopted_logins IMAGE BY_HAND BY_SCHEDULE
 """
@@ -8,9 +8,9 @@ import sys
 import tempfile
 from functools import partial
 
+from tests.harness.clients.logins import CLIENT, DRAIN_S, HOOK_TYPES, first_value, login_trial
 from tests.harness.containers.machine import ENGINE_SOCKET
-from tests.harness.etcd_cluster import TOOLS
-from tests.harness.logins import CLIENT, DRAIN_S, HOOK_TYPES, first_value, login_trial
+from tests.harness.servers.etcd_cluster import TOOLS
 
 
 def write_project(directory, image, accounts):

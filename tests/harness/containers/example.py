@@ -13,7 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tests.harness.containers.machine import Machine, engine_version
-from tests.harness.etcd_cluster import TOOLS
+from tests.harness.servers.etcd_cluster import TOOLS
 from tests.processes.e2e.how_to_pages import PAGES, commands_of
 
 EXAMPLE = "docs/examples/compose"

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
 
 ROOT = Path(os.environ.get("STRONGROOM_ENGINE_ROOT", ""))
 DOCKER = ROOT / "usr/bin/docker"

@@ -2,7 +2,7 @@
 
 import os
 
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
 
 IMAGE = os.environ["BASE_IMAGE"]
 

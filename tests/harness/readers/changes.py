@@ -18,7 +18,7 @@ from strongroom.agent.main import TICK_S
 from strongroom.agent.mounts.generations import SUPERSEDED_AGE_S
 from strongroom.agent.mounts.mounts import File, ServiceMount
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.mounts import mounts_taken_away, reachable_directory
+from tests.harness.host.mounts import mounts_taken_away, reachable_directory
 from tests.harness.readers import programs
 from tests.harness.readers.schedules import SCHEDULES, agent_priority, scheduled
 

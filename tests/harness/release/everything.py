@@ -4,8 +4,8 @@ import json
 from typing import Any, Final
 
 from strongroom.cluster.control.rules.rollouts.rollouts import KEPT_ROLLOUTS
+from tests.harness.clusters.running import wait_until
 from tests.harness.release.releases import V1, V2, V3, V4, V5, V6, Release, Site
-from tests.harness.running import wait_until
 
 _QUESTIONS_1: Final = (
     "secret ls", "secret inspect db-password", "secret where db-password", "secret rotation made",

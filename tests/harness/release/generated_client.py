@@ -10,7 +10,7 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
-from tests.harness.running import RunningCluster, running_cluster, wait_until
+from tests.harness.clusters.running import RunningCluster, running_cluster, wait_until
 
 OPENAPI_FILE: Final = Path(__file__).parents[3] / "docs" / "reference" / "openapi.json"
 

@@ -13,7 +13,7 @@ from strongroom.cluster.api.openapi import openapi_document
 from strongroom.cluster.config import Config
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.wire import EnvelopeKey
-from tests.harness.applications import unconnected_applications
+from tests.harness.components.applications import unconnected_applications
 from tools.docs_commands import actions_of, agent_parsers, leaves, operator_parsers
 
 _EARLIER_NAMES: Final = {"NodeJoinRequest": "JoinRequest"}

@@ -10,10 +10,8 @@ from typing import Final
 import pytest
 
 from strongroom.cluster.seal.keyring import NEWEST_FORMAT
-from tests.harness.command_line import CommandLine, Done
-from tests.harness.etcd_cluster import need_etcd
-from tests.harness.lab_place import REPOSITORY
-from tests.harness.running import (
+from tests.harness.clusters.command_line import CommandLine, Done
+from tests.harness.clusters.running import (
     TRUST_DOMAIN,
     AgentProcess,
     Credential,
@@ -22,6 +20,8 @@ from tests.harness.running import (
     RunningCluster,
     wait_until,
 )
+from tests.harness.servers.etcd_cluster import need_etcd
+from tests.harness.training.lab_place import REPOSITORY
 
 
 @dataclass(frozen=True, slots=True)

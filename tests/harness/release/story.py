@@ -6,7 +6,7 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.harness.command_line import RUN_TIMEOUT_S
+from tests.harness.clusters.command_line import RUN_TIMEOUT_S
 from tests.harness.release.releases import Release, Site
 
 _ONLY_READS = re.compile(

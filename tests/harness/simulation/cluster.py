@@ -34,8 +34,8 @@ from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.responses import checked, parse
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import Use
-from tests.harness.entropy import SeededEntropy
-from tests.harness.ports import free_ports
+from tests.harness.fakes.entropy import SeededEntropy
+from tests.harness.network.ports import free_ports
 from tests.harness.simulation.network import MEMBER, acting_as
 from tests.harness.simulation.shared_engine import VERSION, SharedEngine, SharedStore
 from tests.harness.simulation.skipping_loop import PATIENCE_S, LoopClock, SkippingLoop

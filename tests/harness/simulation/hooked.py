@@ -6,8 +6,8 @@ import time
 import pytest
 
 from strongroom.cluster.hook.directory import HookDirectory
-from tests.harness.command_line import admin_shell
-from tests.harness.hooks import CredentialIssuer
+from tests.harness.clusters.command_line import admin_shell
+from tests.harness.fakes.hooks import CredentialIssuer
 from tests.harness.simulation.processes import InProcessCommandLine, simulated_cluster
 from tests.harness.simulation.user import User
 

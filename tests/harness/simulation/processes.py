@@ -18,8 +18,8 @@ from unittest import mock
 
 from strongroom.cluster.cli.main import main
 from strongroom.cluster.manager.process import _admin
-from tests.harness.command_line import CommandLine, Done
-from tests.harness.running import AgentProcess, ManagerProcess, RunningCluster
+from tests.harness.clusters.command_line import CommandLine, Done
+from tests.harness.clusters.running import AgentProcess, ManagerProcess, RunningCluster
 from tests.harness.simulation.blocking import SimulatedWaits
 from tests.harness.simulation.cluster import Cluster
 from tests.harness.simulation.network import acting_as

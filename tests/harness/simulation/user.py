@@ -6,7 +6,7 @@ import shlex
 import pytest
 
 from strongroom.cluster.client import failures
-from tests.harness.command_line import admin_shell
+from tests.harness.clusters.command_line import admin_shell
 from tests.harness.simulation.processes import InProcessCommandLine, simulated_cluster
 
 

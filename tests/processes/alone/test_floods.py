@@ -18,8 +18,13 @@ from typing import Final
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.harness.attacker import bare, join_node, open_files, tls_connection
-from tests.harness.running import ManagerProcess, RunningCluster, running_cluster, wait_until
+from tests.harness.clusters.running import (
+    ManagerProcess,
+    RunningCluster,
+    running_cluster,
+    wait_until,
+)
+from tests.harness.security.attacker import bare, join_node, open_files, tls_connection
 
 pytestmark = pytest.mark.threat("T-46")
 

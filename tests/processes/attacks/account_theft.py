@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from strongroom.cluster.protocol.wire import ServiceAssignment
-from tests.harness.scripted_peer import service
+from tests.harness.fakes.scripted_peer import service
 from tests.servers.agent.programs.services import shell
 
 OWN_UID = 24_301

@@ -11,9 +11,9 @@ from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.aead import hpke_keypair
 from strongroom.cluster.seal.unlock import UnlockKey, unlock_verifier
-from tests.harness.attacker import stranger_call
-from tests.harness.issuing import IssueCaller
-from tests.harness.running import Credential, RunningCluster, credential_of
+from tests.harness.clusters.issuing import IssueCaller
+from tests.harness.clusters.running import Credential, RunningCluster, credential_of
+from tests.harness.security.attacker import stranger_call
 
 OPERATORS = "red-member red-deployer admin"
 READERS = "auditor admin"

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from strongroom.agent.config import AgentConfig
-from tests.harness.running_agent import until
+from tests.harness.components.running_agent import until
 from tests.processes.attacks.account_theft import OWN_UID, key, thief, victim
 from tests.servers.agent.programs.services import change, config, placed, shared, told, verdict
 

@@ -15,7 +15,12 @@ from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
-from tests.harness.running import ManagerProcess, RunningCluster, running_cluster, wait_until
+from tests.harness.clusters.running import (
+    ManagerProcess,
+    RunningCluster,
+    running_cluster,
+    wait_until,
+)
 
 CALL = """
 import socket, sys

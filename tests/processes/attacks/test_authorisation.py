@@ -20,8 +20,17 @@ from strongroom.cluster.protocol.errors import ClusterError, Unauthenticated
 from strongroom.cluster.protocol.identity import Kind as IdentityKind
 from strongroom.cluster.protocol.ids import format_id
 from strongroom.cluster.store.records.kinds import Kind
-from tests.harness.applications import unconnected_applications
-from tests.harness.attacker import (
+from tests.harness.clusters.issuing import issue
+from tests.harness.clusters.kept_open import KeptOpen
+from tests.harness.clusters.running import (
+    Answer,
+    Credential,
+    RunningCluster,
+    running_cluster,
+)
+from tests.harness.components.applications import unconnected_applications
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.security.attacker import (
     Insider,
     RawSession,
     answer_of,
@@ -30,15 +39,6 @@ from tests.harness.attacker import (
     hello,
     join_node,
     tls_connection,
-)
-from tests.harness.clock import ManualClock
-from tests.harness.issuing import issue
-from tests.harness.kept_open import KeptOpen
-from tests.harness.running import (
-    Answer,
-    Credential,
-    RunningCluster,
-    running_cluster,
 )
 from tests.processes.attacks.authorisation_table import (
     DOCKER_TABLE,

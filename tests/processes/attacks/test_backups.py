@@ -27,7 +27,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal import aead, kept_key
 from strongroom.cluster.seal.keyring import new_keyring
 from strongroom.cluster.store.records.audit import AuditEntry
-from tests.harness.clock import ManualClock
+from tests.harness.fakes.clock import ManualClock
 from tests.servers.manager.founded import founded_cluster
 from tests.unit.backup.lab import BackupLab, operator, verified
 

@@ -13,7 +13,7 @@ import pytest
 from strongroom.agent.workload.server import Access, LocalServer
 from strongroom.cluster.protocol.errors import NotFound
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.running import SCRIPTS
+from tests.harness.clusters.running import SCRIPTS
 
 VALUE = b"c4n4ry-half-a-value"
 

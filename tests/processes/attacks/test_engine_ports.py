@@ -18,16 +18,16 @@ from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.pki.tls import load_chain
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.identity import Kind as IdentityKind
-from tests.harness.attacker import Insider, RawSession, answer_of, hello
-from tests.harness.frozen import freeze_process
-from tests.harness.issuing import issue
-from tests.harness.running import (
+from tests.harness.clusters.issuing import issue
+from tests.harness.clusters.running import (
     Credential,
     ManagerProcess,
     RunningCluster,
     running_cluster,
     wait_until,
 )
+from tests.harness.host.frozen import freeze_process
+from tests.harness.security.attacker import Insider, RawSession, answer_of, hello
 
 VERSION = b"GET /members HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n"
 NOBODY = 65_534

@@ -15,12 +15,12 @@ from strongroom.cluster.pki.node_envelope import Recipient
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import EnvelopeKey, ServiceAssignment, VersionKey
-from tests.harness.attacker import RawSession, hello
-from tests.harness.mounts import mounts_taken_away, reachable_directory
-from tests.harness.running import Credential, RunningCluster, running_cluster
-from tests.harness.running_agent import enrol, running, until
-from tests.harness.scripted_peer import NODE_ID, service, value_of
-from tests.harness.tls_peer import TlsPeer, served
+from tests.harness.clusters.running import Credential, RunningCluster, running_cluster
+from tests.harness.components.running_agent import enrol, running, until
+from tests.harness.fakes.scripted_peer import NODE_ID, service, value_of
+from tests.harness.fakes.tls_peer import TlsPeer, served
+from tests.harness.host.mounts import mounts_taken_away, reachable_directory
+from tests.harness.security.attacker import RawSession, hello
 
 pytestmark = [pytest.mark.needs_root, pytest.mark.threat("T-32")]
 

@@ -11,7 +11,8 @@ from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.store.records.deliveries import DeliveryRecord
 from strongroom.cluster.store.records.kinds import Kind
-from tests.harness.attacker import (
+from tests.harness.clusters.running import Credential, RunningCluster, running_cluster
+from tests.harness.security.attacker import (
     Insider,
     RawSession,
     answer_of,
@@ -20,7 +21,6 @@ from tests.harness.attacker import (
     join_node,
     tls_connection,
 )
-from tests.harness.running import Credential, RunningCluster, running_cluster
 
 pytestmark = pytest.mark.threat("T-14")
 

@@ -16,7 +16,7 @@ from strongroom.agent.mounts import erasing
 from strongroom.agent.mounts.generations import SUPERSEDED_AGE_S
 from strongroom.agent.mounts.mounts import File, ServiceMount
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.mounts import mounts_taken_away, reachable_directory
+from tests.harness.host.mounts import mounts_taken_away, reachable_directory
 
 pytestmark = [pytest.mark.needs_root, pytest.mark.threat("T-18")]
 

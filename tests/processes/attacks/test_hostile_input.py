@@ -17,7 +17,15 @@ from fastapi import FastAPI
 
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.https_client import request
-from tests.harness.attacker import (
+from tests.harness.clusters.running import (
+    TRUST_DOMAIN,
+    Credential,
+    RunningCluster,
+    running_cluster,
+    wait_until,
+)
+from tests.harness.components.serving import serving
+from tests.harness.security.attacker import (
     RawSession,
     answer_of,
     bare,
@@ -26,14 +34,6 @@ from tests.harness.attacker import (
     open_files,
     tls_connection,
 )
-from tests.harness.running import (
-    TRUST_DOMAIN,
-    Credential,
-    RunningCluster,
-    running_cluster,
-    wait_until,
-)
-from tests.harness.serving import serving
 
 pytestmark = pytest.mark.threat("T-16")
 

@@ -20,16 +20,16 @@ from strongroom.cluster.protocol.identity import Kind as IdentityKind
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.aead import HpkeKeyPair, hpke_keypair, hpke_open
 from strongroom.cluster.seal.unlock import UnlockKey, unlock_verifier
-from tests.harness.attacker import Insider, stranger_call
-from tests.harness.authority import ClusterAuthority
-from tests.harness.running import (
+from tests.harness.clusters.running import (
     SCRIPTS,
     Answer,
     RunningCluster,
     credential_of,
     running_cluster,
 )
-from tests.harness.serving import Receive, Scope, Send, serving
+from tests.harness.components.authority import ClusterAuthority
+from tests.harness.components.serving import Receive, Scope, Send, serving
+from tests.harness.security.attacker import Insider, stranger_call
 
 
 @pytest.fixture(scope="module")

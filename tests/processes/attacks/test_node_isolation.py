@@ -16,9 +16,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.command_line import Done
-from tests.harness.mounts import reachable_directory
-from tests.harness.node import PYTHON, Node, finished, running_node
+from tests.harness.clusters.command_line import Done
+from tests.harness.components.node import PYTHON, Node, finished, running_node
+from tests.harness.host.mounts import reachable_directory
 
 READ = "import sys; print(open(sys.argv[1]).read())"
 CONNECT = (

@@ -14,7 +14,7 @@ from strongroom.cluster.seal.envelope import open_record, peek
 from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
 from strongroom.cluster.store.records.kinds import Kind
-from tests.harness.clock import ManualClock
+from tests.harness.fakes.clock import ManualClock
 from tests.servers.manager.founded import founded_cluster
 from tests.servers.manager.root_keys import Manager, settle
 from tests.unit.backup.lab import BackupLab

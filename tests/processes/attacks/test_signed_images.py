@@ -6,12 +6,12 @@ import pytest
 
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.wire import TeamSignatures
-from tests.harness.attacker import RawSession, enrol_operator, join_node
-from tests.harness.command_line import CommandLine
-from tests.harness.issuing import issue
-from tests.harness.printed_commands import run_commands
-from tests.harness.running import running_cluster, wait_until
-from tests.harness.signing import SshSigner, digest
+from tests.harness.clients.signing import SshSigner, digest
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.issuing import issue
+from tests.harness.clusters.running import running_cluster, wait_until
+from tests.harness.documentation.printed_commands import run_commands
+from tests.harness.security.attacker import RawSession, enrol_operator, join_node
 
 pytestmark = pytest.mark.needs_root
 

@@ -25,16 +25,8 @@ from strongroom.cluster.pki.tls import server_context
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.https_client import request
-from tests.harness.attacker import (
-    RawSession,
-    answer_of,
-    hello,
-    join_node,
-    stranger_call,
-    tls_connection,
-)
-from tests.harness.issuing import issue
-from tests.harness.running import (
+from tests.harness.clusters.issuing import issue
+from tests.harness.clusters.running import (
     SCRIPTS,
     TRUST_DOMAIN,
     AgentProcess,
@@ -43,7 +35,15 @@ from tests.harness.running import (
     running_cluster,
     wait_until,
 )
-from tests.harness.serving import Receive, Scope, Send, serving
+from tests.harness.components.serving import Receive, Scope, Send, serving
+from tests.harness.security.attacker import (
+    RawSession,
+    answer_of,
+    hello,
+    join_node,
+    stranger_call,
+    tls_connection,
+)
 
 OWN, OTHER = b"own-value-5f2c", b"other-value-81ab"
 

@@ -26,7 +26,14 @@ from strongroom.cluster.store.records.members import (
 from strongroom.cluster.store.records.services import TaskRecord, TaskState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Remove, Replace, Write
-from tests.harness.stores import StoreLab, UnreliableEngine, node, secret, sqlite_lab, value
+from tests.harness.components.stores import (
+    StoreLab,
+    UnreliableEngine,
+    node,
+    secret,
+    sqlite_lab,
+    value,
+)
 
 WAIT_S = 30.0
 

@@ -11,16 +11,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.mounts import reachable_directory
-from tests.harness.node import PYTHON
-from tests.harness.processes import children_of
-from tests.harness.running import (
+from tests.harness.clusters.running import (
     AgentProcess,
     Process,
     RunningCluster,
     running_cluster,
     wait_until,
 )
+from tests.harness.components.node import PYTHON
+from tests.harness.host.mounts import reachable_directory
+from tests.harness.host.processes import children_of
 
 RED_UID, BLUE_UID = 25_101, 25_102
 OWN, OTHER = b"red-value-6f21", b"blue-value-91c4"

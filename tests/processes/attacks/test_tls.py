@@ -23,15 +23,15 @@ from strongroom.cluster.pki.trust_bundle import TrustBundle
 from strongroom.cluster.protocol.errors import PermissionDenied, Unauthenticated, Unavailable
 from strongroom.cluster.protocol.https_client import Response, request
 from strongroom.cluster.protocol.identity import Kind
-from tests.harness.authority import (
+from tests.harness.components.authority import (
     CLIENT,
     SERVER,
     TRUST_DOMAIN,
     ClusterAuthority,
     Credential,
 )
-from tests.harness.clock import ManualClock
-from tests.harness.serving import Receive, Scope, Send, Serving, serving
+from tests.harness.components.serving import Receive, Scope, Send, Serving, serving
+from tests.harness.fakes.clock import ManualClock
 
 NO_CHECK_TIME = ssl.VerifyFlags(0x200000)
 """X509_V_FLAG_NO_CHECK_TIME, which Python does not name."""

@@ -24,8 +24,8 @@ from strongroom.cluster.seal.unlock import (
 )
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.steps import Replace, Write
-from tests.harness.clock import ManualClock
-from tests.harness.entropy import SeededEntropy
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.fakes.entropy import SeededEntropy
 from tests.servers.manager.admitting import admission, request_of
 from tests.servers.manager.founded import Founded, founded_cluster
 from tests.unit.seal.contents import CONTENTS

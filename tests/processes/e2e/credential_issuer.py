@@ -6,8 +6,8 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.harness.ports import free_ports
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
+from tests.harness.network.ports import free_ports
 
 ROOT = Path(__file__).resolve().parents[3]
 API = ROOT / "lab" / "apps" / "third_party_api.py"

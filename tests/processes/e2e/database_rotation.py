@@ -4,9 +4,9 @@ import contextlib
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from tests.harness.database import MANAGERS
-from tests.harness.postgresql import postgresql
-from tests.harness.running import RunningCluster, wait_until
+from tests.harness.clusters.running import RunningCluster, wait_until
+from tests.harness.servers.database import MANAGERS
+from tests.harness.servers.postgresql import postgresql
 
 Admits = Callable[[str], bool]
 

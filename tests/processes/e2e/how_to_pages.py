@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 from typing import Final
 
-from tests.harness.pages import section
+from tests.harness.documentation.pages import section
 
 ROOT: Final = Path(__file__).parents[3]
 PAGES: Final = ROOT / "docs" / "how-to"

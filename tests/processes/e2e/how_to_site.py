@@ -5,8 +5,8 @@ import json
 from pathlib import Path
 from typing import Final
 
-from tests.harness.machines import Machine, Site
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
+from tests.harness.host.machines import Machine, Site
 from tests.processes.e2e.how_to_pages import SETUP, commands_of, typed_elsewhere
 
 RUN_ON: Final = (

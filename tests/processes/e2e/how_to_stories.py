@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
-from tests.harness.machines import Site
+from tests.harness.host.machines import Site
 from tests.processes.e2e.how_to_site import (
     files,
     secrets,

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from tests.harness.running import TRUST_DOMAIN, AgentProcess, Process, RunningCluster
+from tests.harness.clusters.running import TRUST_DOMAIN, AgentProcess, Process, RunningCluster
 
 PYTHON = "/usr/bin/python3"
 _COMMON = """

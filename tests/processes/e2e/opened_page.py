@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.harness.chromium import Tab, chromium_tab
-from tests.harness.running import RunningCluster
-from tests.harness.web_page import served_page
+from tests.harness.browser.chromium import Tab, chromium_tab
+from tests.harness.browser.web_page import served_page
+from tests.harness.clusters.running import RunningCluster
 
 MAIN = "document.querySelector('main').innerText"
 

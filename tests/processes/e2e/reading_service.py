@@ -1,6 +1,6 @@
 """A program that keeps reading its secret while the test disturbs its agent."""
 
-from tests.harness.running import AgentProcess, Process, RunningCluster
+from tests.harness.clusters.running import AgentProcess, Process, RunningCluster
 
 PYTHON = "/usr/bin/python3"
 _READER = """

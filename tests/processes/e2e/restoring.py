@@ -3,8 +3,8 @@
 import shutil
 from pathlib import Path
 
+from tests.harness.clusters.running import SCRIPTS, AgentProcess, wait_until
 from tests.harness.release.releases import NEW, Shell, Site
-from tests.harness.running import SCRIPTS, AgentProcess, wait_until
 
 
 def restore(site: Site, backup: Path, name: str) -> Shell:

@@ -11,16 +11,21 @@ from pathlib import Path
 
 from strongroom.cluster.control.issuing import Request
 from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
-from tests.harness.attacker import stranger_call
-from tests.harness.command_line import CommandLine
-from tests.harness.id_tokens import (
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import (
+    Credential,
+    RunningCluster,
+    credential_of,
+    running_cluster,
+)
+from tests.harness.security.attacker import stranger_call
+from tests.harness.servers.id_tokens import (
     CLIENT_ID,
     SigningProvider,
     claims_of,
     id_token,
     signing_provider,
 )
-from tests.harness.running import Credential, RunningCluster, credential_of, running_cluster
 
 _NUMBERS = count()
 

@@ -12,9 +12,9 @@ import pytest
 from strongroom.cluster.cli.main import main
 from strongroom.cluster.features.adopt import command, merging, project, storing
 from strongroom.cluster.features.adopt.engine import Image
-from tests.harness.command_line import admin_shell
-from tests.harness.config_readers import path_with_compose
-from tests.harness.running import SCRIPTS, running_cluster
+from tests.harness.clients.config_readers import path_with_compose
+from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.running import SCRIPTS, running_cluster
 
 PASSWORD = "c4n4ry/of:db"
 COMPOSE = """\

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from strongroom.agent.cli import zipapp
-from tests.harness.running import (
+from tests.harness.clusters.running import (
     AgentProcess,
     RunningCluster,
     running_cluster,

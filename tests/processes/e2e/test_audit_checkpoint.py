@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.command_line import CommandLine
-from tests.harness.running import empty_cluster
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import empty_cluster
 
 
 @pytest.mark.threat("T-55")

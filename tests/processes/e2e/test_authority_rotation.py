@@ -5,9 +5,9 @@ import pytest
 from cryptography import x509
 
 from strongroom.cluster.protocol.errors import Unauthenticated
-from tests.harness.command_line import admin_shell
-from tests.harness.ports import free_ports
-from tests.harness.running import AgentProcess, Credential, empty_cluster, wait_until
+from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.running import AgentProcess, Credential, empty_cluster, wait_until
+from tests.harness.network.ports import free_ports
 from tests.processes.e2e.mutual_tls import CLIENT, SERVER, app
 
 TTL_S = 20.0

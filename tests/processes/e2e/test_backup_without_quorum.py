@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from tests.harness.command_line import CommandLine
-from tests.harness.running import running_cluster, wait_until
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import running_cluster, wait_until
 
 
 def test_survivor_backs_up_the_secrets_and_the_audit_that_another_manager_exported() -> None:

@@ -5,8 +5,8 @@ import shlex
 
 import pytest
 
-from tests.harness.command_line import CommandLine, admin_shell
-from tests.harness.running import running_cluster
+from tests.harness.clusters.command_line import CommandLine, admin_shell
+from tests.harness.clusters.running import running_cluster
 from tools.docs_commands import actions_of, leaves, operator_parsers
 
 CREATE = (

@@ -5,9 +5,9 @@ import shlex
 
 import pytest
 
-from tests.harness.command_line import admin_shell
-from tests.harness.faketime import need_faketime
-from tests.harness.running import running_cluster, wait_until
+from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.running import running_cluster, wait_until
+from tests.harness.host.faketime import need_faketime
 
 pytestmark = pytest.mark.long
 

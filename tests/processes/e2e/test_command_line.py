@@ -11,11 +11,17 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.command_line import RUN_TIMEOUT_S, CommandLine
-from tests.harness.lab_place import REPOSITORY
-from tests.harness.pages import section
-from tests.harness.running import SCRIPTS, AgentProcess, RunningCluster, empty_cluster, wait_until
-from tests.harness.signing import need_ssh_keygen
+from tests.harness.clients.signing import need_ssh_keygen
+from tests.harness.clusters.command_line import RUN_TIMEOUT_S, CommandLine
+from tests.harness.clusters.running import (
+    SCRIPTS,
+    AgentProcess,
+    RunningCluster,
+    empty_cluster,
+    wait_until,
+)
+from tests.harness.documentation.pages import section
+from tests.harness.training.lab_place import REPOSITORY
 from tests.processes.e2e.how_to_pages import commands_of
 
 

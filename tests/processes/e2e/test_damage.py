@@ -10,8 +10,8 @@ import pytest
 
 from strongroom.cluster.engine import etcd_pb2 as pb
 from strongroom.cluster.engine.etcd_channel import DATA, RANGE, TXN, EtcdChannel
-from tests.harness.command_line import CommandLine, admin_shell
-from tests.harness.running import (
+from tests.harness.clusters.command_line import CommandLine, admin_shell
+from tests.harness.clusters.running import (
     PATIENCE_S,
     ManagerProcess,
     RunningCluster,

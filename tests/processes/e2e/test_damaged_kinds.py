@@ -32,11 +32,11 @@ from strongroom.cluster.store.records.codec import encode
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.secrets import value_id
 from strongroom.cluster.store.sealed_store import SealedStore
-from tests.harness.clock import ManualClock
-from tests.harness.command_line import CommandLine
-from tests.harness.driven_loop import PATIENCE_S, DrivenLoop
-from tests.harness.ports import free_ports
-from tests.harness.running import TRUST_DOMAIN, Credential, running_cluster
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import TRUST_DOMAIN, Credential, running_cluster
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.fakes.driven_loop import PATIENCE_S, DrivenLoop
+from tests.harness.network.ports import free_ports
 
 KINDS = [*(kind.value for kind in Kind), "audit", "keyring"]
 PRESENT_CHAIN = "the audit chain that the manager still writes"

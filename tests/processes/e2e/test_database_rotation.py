@@ -11,7 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.database import (
+from tests.harness.clusters.running import RunningCluster, empty_cluster, wait_until
+from tests.harness.host.faketime import need_faketime
+from tests.harness.servers.database import (
     MANAGERS,
     describe,
     mariadb,
@@ -20,9 +22,7 @@ from tests.harness.database import (
     redis_admits,
     redis_says,
 )
-from tests.harness.faketime import need_faketime
-from tests.harness.postgresql import PostgreSQL, postgresql
-from tests.harness.running import RunningCluster, empty_cluster, wait_until
+from tests.harness.servers.postgresql import PostgreSQL, postgresql
 from tests.processes.e2e.database_rotation import Admits, on_postgresql, rotate
 from tests.search.stories.clock import clock_environment
 

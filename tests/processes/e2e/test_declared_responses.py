@@ -1,6 +1,6 @@
 """Every declared operation succeeds once at a real manager, and its response fits its declaration.
 
-The helpers validate each response (`tests/harness/api_schema.py`). A new operation is covered by
+The helpers validate each response (`api_schema` of the harness). A new operation is covered by
 its row in the authorisation test if that call succeeds for an admin; otherwise add a call here.
 """
 
@@ -27,11 +27,8 @@ from strongroom.cluster.pki.csr import (
 )
 from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.seal.unlock import UnlockKey
-from tests.harness.api_schema import SEEN, validate_response
-from tests.harness.attacker import Insider, enrol_operator, join_node, stranger_call
-from tests.harness.directory import password_of, running_slapd
-from tests.harness.id_tokens import claims_of, id_token, signing_provider
-from tests.harness.running import (
+from tests.harness.clients.signing import SshSigner, digest
+from tests.harness.clusters.running import (
     TRUST_DOMAIN,
     Credential,
     RunningCluster,
@@ -39,7 +36,10 @@ from tests.harness.running import (
     empty_cluster,
     wait_until,
 )
-from tests.harness.signing import SshSigner, digest
+from tests.harness.documentation.api_schema import SEEN, validate_response
+from tests.harness.security.attacker import Insider, enrol_operator, join_node, stranger_call
+from tests.harness.servers.directory import password_of, running_slapd
+from tests.harness.servers.id_tokens import claims_of, id_token, signing_provider
 from tests.processes.attacks.authorisation_table import DOCKER_TABLE, SPEC, TABLE, joining_manager
 
 NOT_CALLED = {

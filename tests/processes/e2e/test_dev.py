@@ -12,7 +12,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.harness.dev import (
+from tests.harness.clients.job_control import Job
+from tests.harness.clusters.dev import (
     NO_NAMESPACES,
     ORDINARY,
     STRONGROOM,
@@ -20,11 +21,10 @@ from tests.harness.dev import (
     Terminal,
     user,
 )
-from tests.harness.job_control import Job
-from tests.harness.mounts import reachable_directory
-from tests.harness.other_systems import OLD_QEMU, without_noswap
-from tests.harness.processes import children_of
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
+from tests.harness.host.mounts import reachable_directory
+from tests.harness.host.other_systems import OLD_QEMU, without_noswap
+from tests.harness.host.processes import children_of
 from tests.processes.e2e.how_to_pages import commands_of
 
 __all__ = ["user"]  # fixtures

@@ -4,8 +4,8 @@ import base64
 import json
 import re
 
-from tests.harness.database import redis, redis_admits
-from tests.harness.dev import ORDINARY, run_dev, user
+from tests.harness.clusters.dev import ORDINARY, run_dev, user
+from tests.harness.servers.database import redis, redis_admits
 
 __all__ = ["user"]
 

@@ -7,8 +7,8 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.harness.attacker import enrol_operator
-from tests.harness.running import Credential, running_cluster, wait_until
+from tests.harness.clusters.running import Credential, running_cluster, wait_until
+from tests.harness.security.attacker import enrol_operator
 
 RED = {"team": "red"}
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.docker_bundle import operator_with_docker
+from tests.harness.clients.docker_bundle import operator_with_docker
 
 PACKAGES = Path(__file__).parents[3] / "build/peers-venv/lib"
 SCRIPT = """

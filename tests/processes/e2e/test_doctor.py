@@ -2,8 +2,8 @@
 
 import json
 
-from tests.harness.command_line import CommandLine
-from tests.harness.running import running_cluster
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import running_cluster
 
 
 def test_doctor_tells_what_is_wrong_with_a_manager() -> None:

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.harness.command_line import admin_shell
-from tests.harness.running import running_cluster, wait_until
+from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.running import running_cluster, wait_until
 
 
 @pytest.mark.parametrize("engine", ["sqlite", "etcd"])

@@ -13,8 +13,8 @@ import pytest
 from strongroom.cluster.client.context_files import ContextFiles, Settings
 from strongroom.cluster.client.expiry import describe_expiry
 from strongroom.cluster.protocol import fallback_addresses
-from tests.harness.command_line import CommandLine, admin_shell
-from tests.harness.running import SCRIPTS, running_cluster
+from tests.harness.clusters.command_line import CommandLine, admin_shell
+from tests.harness.clusters.running import SCRIPTS, running_cluster
 
 
 @pytest.fixture(scope="module")

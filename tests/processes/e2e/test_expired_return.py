@@ -6,8 +6,14 @@ from functools import partial
 
 import pytest
 
-from tests.harness.faketime import need_faketime
-from tests.harness.running import AgentProcess, Process, RunningCluster, running_cluster, wait_until
+from tests.harness.clusters.running import (
+    AgentProcess,
+    Process,
+    RunningCluster,
+    running_cluster,
+    wait_until,
+)
+from tests.harness.host.faketime import need_faketime
 
 
 @pytest.fixture(scope="module")

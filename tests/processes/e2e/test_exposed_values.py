@@ -4,8 +4,8 @@ import base64
 
 import pytest
 
-from tests.harness.command_line import admin_shell
-from tests.harness.running import running_cluster
+from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.running import running_cluster
 
 pytestmark = pytest.mark.needs_root
 

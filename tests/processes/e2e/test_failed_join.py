@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from strongroom.cluster.protocol.https_client import stream_lines
-from tests.harness.running import running_cluster, wait_until
+from tests.harness.clusters.running import running_cluster, wait_until
 
 MANAGER = """
 import errno, sys, time

@@ -4,9 +4,9 @@ and the manual name."""
 import json
 import re
 
-from tests.harness.command_line import CommandLine
-from tests.harness.lab_place import REPOSITORY
-from tests.harness.running import running_cluster
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import running_cluster
+from tests.harness.training.lab_place import REPOSITORY
 from tests.processes.e2e.how_to_pages import commands_of
 
 PAGE = REPOSITORY / "docs/how-to/grow.md"

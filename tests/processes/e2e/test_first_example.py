@@ -5,7 +5,14 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.harness.dev import NO_NAMESPACES, ORDINARY, STRONGROOM, TIMEOUT_S, Terminal, user
+from tests.harness.clusters.dev import (
+    NO_NAMESPACES,
+    ORDINARY,
+    STRONGROOM,
+    TIMEOUT_S,
+    Terminal,
+    user,
+)
 from tests.processes.e2e.how_to_pages import ROOT
 
 __all__ = ["user"]  # fixtures

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.machines import Site
+from tests.harness.host.machines import Site
 from tests.processes.e2e.how_to_pages import (
     ELSEWHERE,
     FIRST,

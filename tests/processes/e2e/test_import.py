@@ -6,8 +6,8 @@ from collections import Counter
 
 import pytest
 
-from tests.harness.command_line import CommandLine
-from tests.harness.running import running_cluster, wait_until
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import running_cluster, wait_until
 
 VALUES = 100
 

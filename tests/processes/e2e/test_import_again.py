@@ -8,8 +8,8 @@ import pytest
 
 from strongroom.cluster.cli.main import main
 from strongroom.cluster.features.imports import service_files
-from tests.harness.command_line import admin_shell
-from tests.harness.running import running_cluster, wait_until
+from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.running import running_cluster, wait_until
 
 pytestmark = pytest.mark.needs_root
 

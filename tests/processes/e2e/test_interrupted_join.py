@@ -6,7 +6,12 @@ import sys
 
 import pytest
 
-from tests.harness.running import ManagerProcess, RunningCluster, running_cluster, wait_until
+from tests.harness.clusters.running import (
+    ManagerProcess,
+    RunningCluster,
+    running_cluster,
+    wait_until,
+)
 
 _JOIN = """
 import sys

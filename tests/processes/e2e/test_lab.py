@@ -23,10 +23,10 @@ from strongroom.lab.probes.disk_search import needles, search
 from strongroom.lab.runtime.stage import SERVICES, Idea
 from strongroom.lab.scenarios import SCENARIOS, TOUR
 from strongroom.lab.terminal.narrator import Narrator
-from tests.harness.lab_place import PATIENCE_S, REPOSITORY, Place, finished, lab_place
-from tests.harness.other_systems import without_noswap
-from tests.harness.pages import section
-from tests.harness.tour import (
+from tests.harness.documentation.pages import section
+from tests.harness.host.other_systems import without_noswap
+from tests.harness.training.lab_place import PATIENCE_S, REPOSITORY, Place, finished, lab_place
+from tests.harness.training.tour import (
     find_screen_faults,
     list_commands,
     list_named_ideas,

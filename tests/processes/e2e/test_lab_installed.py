@@ -11,8 +11,8 @@ import pytest
 from strongroom.lab.machine.installation import STARTED_BY
 from strongroom.lab.scenarios import SCENARIOS, TOUR
 from strongroom.lab.tasks.registry import TASKS, task_named
-from tests.harness.lab_account import ORDINARY, ROOT, Account, installed_lab, lab_account
-from tests.harness.tour import find_screen_faults
+from tests.harness.training.lab_account import ORDINARY, ROOT, Account, installed_lab, lab_account
+from tests.harness.training.tour import find_screen_faults
 
 pytestmark = pytest.mark.needs_root
 

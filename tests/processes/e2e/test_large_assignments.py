@@ -8,8 +8,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.harness import large_services as large
-from tests.harness.running import AgentProcess, RunningCluster, running_cluster, wait_until
+from tests.harness.clusters import large_services as large
+from tests.harness.clusters.running import AgentProcess, RunningCluster, running_cluster, wait_until
 
 pytestmark = [pytest.mark.needs_root, pytest.mark.threat("T-112")]
 

@@ -12,11 +12,17 @@ import pytest
 from strongroom.cluster.client.context_files import ContextFiles, Settings
 from strongroom.cluster.features.sign_on.ldap.check import CHECK_S
 from strongroom.cluster.protocol.finding_codes import Code
-from tests.harness.advice import Advice
-from tests.harness.command_line import CommandLine
-from tests.harness.directory import GROUPS, PEOPLE, READER_PASSWORD, password_of, running_slapd
-from tests.harness.printed_commands import run_commands
-from tests.harness.running import PATIENCE_S, SCRIPTS, running_cluster, wait_until
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import PATIENCE_S, SCRIPTS, running_cluster, wait_until
+from tests.harness.documentation.advice import Advice
+from tests.harness.documentation.printed_commands import run_commands
+from tests.harness.servers.directory import (
+    GROUPS,
+    PEOPLE,
+    READER_PASSWORD,
+    password_of,
+    running_slapd,
+)
 from tests.processes.e2e.how_to_pages import commands_of
 from tests.processes.e2e.rights_site import rights_site
 

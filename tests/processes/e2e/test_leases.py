@@ -8,9 +8,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.harness.node import PYTHON
-from tests.harness.relay import Relay
-from tests.harness.running import AgentProcess, RunningCluster, running_cluster, wait_until
+from tests.harness.clusters.running import AgentProcess, RunningCluster, running_cluster, wait_until
+from tests.harness.components.node import PYTHON
+from tests.harness.network.relay import Relay
 
 UID = 26_501
 PATIENCE_S = 60.0

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.harness.command_line import CommandLine
-from tests.harness.running import RunningCluster, running_cluster, wait_until
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import RunningCluster, running_cluster, wait_until
 
 LARGEST = 511_999
 

@@ -1,7 +1,7 @@
 """A program that a revocation will lock out is named beforehand, and the remedy ends that."""
 
-from tests.harness.database import redis, redis_admits
-from tests.harness.dev import run_dev, user
+from tests.harness.clusters.dev import run_dev, user
+from tests.harness.servers.database import redis, redis_admits
 
 __all__ = ["user"]
 

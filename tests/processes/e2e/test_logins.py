@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.harness.logins import DRAIN_S, HOOK_TYPES, first_value, login_trial
+from tests.harness.clients.logins import DRAIN_S, HOOK_TYPES, first_value, login_trial
 
 pytestmark = pytest.mark.needs_root
 

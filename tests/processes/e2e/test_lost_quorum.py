@@ -5,9 +5,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.harness.command_line import CommandLine
-from tests.harness.printed_commands import run_commands
-from tests.harness.running import ManagerProcess, running_cluster, wait_until
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import ManagerProcess, running_cluster, wait_until
+from tests.harness.documentation.printed_commands import run_commands
 
 RECOVER = ("store", "recover-quorum")
 

@@ -1,8 +1,13 @@
 """Managers leave while writes go on: a dead one is replaced, the leader goes, and what would cost
 the quorum is refused."""
 
-from tests.harness.command_line import CommandLine
-from tests.harness.running import ManagerProcess, RunningCluster, running_cluster, wait_until
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import (
+    ManagerProcess,
+    RunningCluster,
+    running_cluster,
+    wait_until,
+)
 from tests.processes.e2e.writer import Writer
 
 REMOVE = ("manager", "rm")

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.harness.command_line import CommandLine
-from tests.harness.running import (
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import (
     ManagerProcess,
     RunningCluster,
     empty_cluster,

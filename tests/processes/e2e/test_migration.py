@@ -9,8 +9,8 @@ import pytest
 
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.https_client import stream_lines
-from tests.harness.etcd_cluster import need_etcd
-from tests.harness.running import ManagerProcess, RunningCluster, empty_cluster, wait_until
+from tests.harness.clusters.running import ManagerProcess, RunningCluster, empty_cluster, wait_until
+from tests.harness.servers.etcd_cluster import need_etcd
 
 
 @pytest.fixture(scope="module")

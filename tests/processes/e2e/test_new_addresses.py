@@ -5,8 +5,8 @@ from contextlib import closing
 
 import pytest
 
-from tests.harness.machines import Site
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
+from tests.harness.host.machines import Site
 from tests.processes.e2e.how_to_site import type_on
 
 pytestmark = pytest.mark.needs_root

@@ -13,10 +13,10 @@ from cryptography import x509
 from strongroom.agent.identity import DataDirectory
 from strongroom.cluster.client.context_files import ContextFiles, Settings
 from strongroom.cluster.pki.ca import LEAF_BACKDATE
-from tests.harness.command_line import CommandLine, admin_shell
-from tests.harness.directory import READER_PASSWORD, password_of, running_slapd
-from tests.harness.ports import free_ports
-from tests.harness.running import empty_cluster, wait_until
+from tests.harness.clusters.command_line import CommandLine, admin_shell
+from tests.harness.clusters.running import empty_cluster, wait_until
+from tests.harness.network.ports import free_ports
+from tests.harness.servers.directory import READER_PASSWORD, password_of, running_slapd
 from tests.processes.e2e.how_to_pages import commands_of
 
 pytestmark = [pytest.mark.needs_root, pytest.mark.long]

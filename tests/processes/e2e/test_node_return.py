@@ -8,9 +8,8 @@ from itertools import permutations
 import pytest
 
 from strongroom.agent.identity import DataDirectory
-from tests.harness.command_line import CommandLine
-from tests.harness.faketime import need_faketime
-from tests.harness.running import (
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import (
     TRUST_DOMAIN,
     AgentProcess,
     Credential,
@@ -19,6 +18,7 @@ from tests.harness.running import (
     empty_cluster,
     wait_until,
 )
+from tests.harness.host.faketime import need_faketime
 
 pytestmark = pytest.mark.needs_root
 

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.command_line import SCRIPTS, admin_shell
-from tests.harness.mounts import reachable_directory
-from tests.harness.running import Process, running_cluster, wait_until
+from tests.harness.clusters.command_line import SCRIPTS, admin_shell
+from tests.harness.clusters.running import Process, running_cluster, wait_until
+from tests.harness.host.mounts import reachable_directory
 from tests.servers.agent.features.volume_plugin.engine import call
 
 pytestmark = pytest.mark.needs_root

@@ -26,9 +26,9 @@ from strongroom.cluster.features.ui.pages import VIEWS, application
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol import https_client
 from strongroom.cluster.store.records.deliveries import ReceiptRecord
-from tests.harness.ageing import age_cluster, dropped_receipt
-from tests.harness.command_line import Done
-from tests.harness.running import RunningCluster, running_cluster, wait_until
+from tests.harness.clusters.ageing import age_cluster, dropped_receipt
+from tests.harness.clusters.command_line import Done
+from tests.harness.clusters.running import RunningCluster, running_cluster, wait_until
 from tests.unit.features.ui.browser import Browser
 from tools.docs_commands import leaves, operator_parsers
 

@@ -9,9 +9,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.command_line import CommandLine
-from tests.harness.running import SCRIPTS, AgentProcess, empty_cluster, running_cluster, wait_until
-from tests.harness.system_calls import answer
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import (
+    SCRIPTS,
+    AgentProcess,
+    empty_cluster,
+    running_cluster,
+    wait_until,
+)
+from tests.harness.host.system_calls import answer
 from tests.processes.e2e.reading_service import Service
 
 ROOT = Path(__file__).parents[3]

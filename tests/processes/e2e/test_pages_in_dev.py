@@ -6,10 +6,17 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.dev import NO_NAMESPACES, ORDINARY, STRONGROOM, TIMEOUT_S, Terminal, new_user
-from tests.harness.pages import section
-from tests.harness.ports import free_ports
-from tests.harness.running import wait_until
+from tests.harness.clusters.dev import (
+    NO_NAMESPACES,
+    ORDINARY,
+    STRONGROOM,
+    TIMEOUT_S,
+    Terminal,
+    new_user,
+)
+from tests.harness.clusters.running import wait_until
+from tests.harness.documentation.pages import section
+from tests.harness.network.ports import free_ports
 from tests.processes.e2e.how_to_pages import GUIDE_IN_DEV, PAGES
 
 PROMPT = "(strongroom dev) $ "

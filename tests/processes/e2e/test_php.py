@@ -5,10 +5,10 @@ import subprocess
 
 import pytest
 
-from tests.harness.database import MANAGERS, describe, mariadb, mariadb_admits
-from tests.harness.ports import free_ports
-from tests.harness.running import Process, empty_cluster, wait_until
-from tests.harness.visitors import OK, Visitor, check_page
+from tests.harness.clients.visitors import OK, Visitor, check_page
+from tests.harness.clusters.running import Process, empty_cluster, wait_until
+from tests.harness.network.ports import free_ports
+from tests.harness.servers.database import MANAGERS, describe, mariadb, mariadb_admits
 from tests.processes.e2e.database_rotation import rotate
 
 pytestmark = pytest.mark.needs_root

@@ -11,15 +11,15 @@ import urllib.request
 from pathlib import Path
 from typing import Final
 
-from tests.harness.ports import free_ports
-from tests.harness.processes import children_of
-from tests.harness.running import (
+from tests.harness.clusters.running import (
     ManagerProcess,
     RunningCluster,
     empty_cluster,
     running_cluster,
     wait_until,
 )
+from tests.harness.host.processes import children_of
+from tests.harness.network.ports import free_ports
 
 DISK_MB: Final = 24
 NO_RECORD: Final = "the record cannot be written"

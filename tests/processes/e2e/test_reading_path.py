@@ -2,9 +2,9 @@
 
 import shlex
 
-from tests.harness import call_trace
-from tests.harness.command_line import CommandLine, admin_shell
-from tests.harness.running import SCRIPTS, running_cluster
+from tests.harness.clusters.command_line import CommandLine, admin_shell
+from tests.harness.clusters.running import SCRIPTS, running_cluster
+from tests.harness.documentation import call_trace
 
 
 def test_functions_of_a_real_request_run_in_the_order_of_the_page(tmp_path):

@@ -11,7 +11,7 @@ from dotenv import dotenv_values
 
 from strongroom.cluster.features.imports.dotenv import read_dotenv
 from strongroom.cluster.protocol.errors import InvalidRequest
-from tests.harness.config_readers import read_by_compose, read_by_java, read_by_systemd
+from tests.harness.clients.config_readers import read_by_compose, read_by_java, read_by_systemd
 from tests.property.rendered_values import AWKWARD, NASTY, written
 
 

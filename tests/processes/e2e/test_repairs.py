@@ -11,9 +11,9 @@ import pytest
 from strongroom.cluster.engine import etcd_pb2 as pb
 from strongroom.cluster.engine.etcd_channel import TXN, EtcdChannel
 from strongroom.cluster.protocol.finding_codes import Code
-from tests.harness.advice import Advice
-from tests.harness.command_line import admin_shell
-from tests.harness.running import PATIENCE_S, empty_cluster, running_cluster, wait_until
+from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.running import PATIENCE_S, empty_cluster, running_cluster, wait_until
+from tests.harness.documentation.advice import Advice
 
 pytestmark = pytest.mark.long
 

@@ -6,8 +6,8 @@ import shutil
 
 import pytest
 
-from tests.harness.command_line import CommandLine
-from tests.harness.running import SCRIPTS, AgentProcess, running_cluster, wait_until
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import SCRIPTS, AgentProcess, running_cluster, wait_until
 from tests.processes.e2e.how_to_pages import PAGES, commands_of
 
 pytestmark = pytest.mark.needs_root

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.harness.database import describe
+from tests.harness.clusters.running import SCRIPTS, empty_cluster, wait_until
 from tests.harness.release.releases import NEW, Shell, Site
-from tests.harness.running import SCRIPTS, empty_cluster, wait_until
+from tests.harness.servers.database import describe
 from tests.processes.e2e.database_rotation import on_postgresql, rotate
 from tests.processes.e2e.how_to_pages import commands_of
 from tests.processes.e2e.restoring import admit, restore, restore_into, type_on_node

@@ -4,9 +4,9 @@ import pytest
 
 from strongroom.agent.identity import DataDirectory
 from strongroom.agent.joining import renew_expired
-from tests.harness.command_line import admin_shell
-from tests.harness.running import running_cluster, wait_until
-from tests.harness.snapshots import Site, Snapshot
+from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.running import running_cluster, wait_until
+from tests.harness.clusters.snapshots import Site, Snapshot
 
 pytestmark = pytest.mark.threat("T-26")
 

@@ -3,7 +3,12 @@ step."""
 
 from typing import Any
 
-from tests.harness.running import ManagerProcess, RunningCluster, running_cluster, wait_until
+from tests.harness.clusters.running import (
+    ManagerProcess,
+    RunningCluster,
+    running_cluster,
+    wait_until,
+)
 
 # Judges a value once the test allows it: a killed manager is back before the next step is due.
 CHECK = """value=$(cat /run/secrets/credential)

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.harness.command_line import CommandLine, admin_shell
-from tests.harness.running import RunningCluster, running_cluster, wait_until
+from tests.harness.clusters.command_line import CommandLine, admin_shell
+from tests.harness.clusters.running import RunningCluster, running_cluster, wait_until
 
 UID = 22_301
 CHECK = (

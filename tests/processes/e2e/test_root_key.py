@@ -6,8 +6,8 @@ import pytest
 
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
-from tests.harness.command_line import admin_shell
-from tests.harness.running import ManagerProcess, empty_cluster, wait_until
+from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.running import ManagerProcess, empty_cluster, wait_until
 
 
 def root_key(manager: ManagerProcess, unlock_key: str) -> bytes:

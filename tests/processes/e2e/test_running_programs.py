@@ -6,7 +6,7 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
-from tests.harness.running import running_cluster, wait_until
+from tests.harness.clusters.running import running_cluster, wait_until
 from tests.servers.agent.features.volume_plugin.engine import call
 
 pytestmark = pytest.mark.needs_root

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from strongroom.cluster.backup.reading import check_file
-from tests.harness.running import empty_cluster, wait_until
+from tests.harness.clusters.running import empty_cluster, wait_until
 
 
 def is_running(pid_file: Path) -> bool:

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from tests.harness.running import (
+from tests.harness.clusters.running import (
     ManagerProcess,
     RunningCluster,
     empty_cluster,

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from tests.harness.dev import NO_NAMESPACES, ORDINARY, STRONGROOM, new_user
+from tests.harness.clusters.dev import NO_NAMESPACES, ORDINARY, STRONGROOM, new_user
 
 PRELUDE = """
 import() { printf '%s\\n' "$@" | strongroom secret import - --service shop --rotate >&2; }

@@ -16,8 +16,7 @@ from spiffe import X509Source
 from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.protocol.errors import Unauthenticated
 from strongroom.cluster.protocol.https_client import request
-from tests.harness.ports import free_ports
-from tests.harness.running import (
+from tests.harness.clusters.running import (
     TRUST_DOMAIN,
     AgentProcess,
     Process,
@@ -25,6 +24,7 @@ from tests.harness.running import (
     empty_cluster,
     wait_until,
 )
+from tests.harness.network.ports import free_ports
 from tests.processes.e2e.mutual_tls import CLIENT, PYTHON, SERVER, app
 
 TTL_S = 20.0

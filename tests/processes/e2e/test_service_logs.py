@@ -6,8 +6,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.harness.command_line import CommandLine, admin_shell
-from tests.harness.running import (
+from tests.harness.clusters.command_line import CommandLine, admin_shell
+from tests.harness.clusters.running import (
     SCRIPTS,
     AgentProcess,
     Process,

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.harness.docker_bundle import operator_with_docker
-from tests.harness.running import wait_until
+from tests.harness.clients.docker_bundle import operator_with_docker
+from tests.harness.clusters.running import wait_until
 
 CONFINE = "--confine node.labels.env==prod"
 

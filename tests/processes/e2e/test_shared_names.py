@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.harness.command_line import CommandLine
-from tests.harness.running import AgentProcess, empty_cluster, wait_until
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import AgentProcess, empty_cluster, wait_until
 
 pytestmark = pytest.mark.needs_root
 

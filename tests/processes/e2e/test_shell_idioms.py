@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.harness.running import PATIENCE_S, running_cluster
+from tests.harness.clusters.running import PATIENCE_S, running_cluster
 
 pytestmark = pytest.mark.needs_root
 

@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.command_line import CommandLine, Done
-from tests.harness.hook_endpoint import system_bundle
-from tests.harness.id_tokens import claims_of, id_token, signing_provider
-from tests.harness.leaks import forms
-from tests.harness.lemonldap import lemonldap
-from tests.harness.ports import free_ports
-from tests.harness.provider import CLIENT_SECRET, OidcProvider, Visitor, identity_provider
-from tests.harness.proxy import tunnel_proxy
-from tests.harness.running import RunningCluster, running_cluster, wait_until
+from tests.harness.clusters.command_line import CommandLine, Done
+from tests.harness.clusters.running import RunningCluster, running_cluster, wait_until
+from tests.harness.network.ports import free_ports
+from tests.harness.security.leaks import forms
+from tests.harness.servers.hook_endpoint import system_bundle
+from tests.harness.servers.id_tokens import claims_of, id_token, signing_provider
+from tests.harness.servers.lemonldap import lemonldap
+from tests.harness.servers.provider import CLIENT_SECRET, OidcProvider, Visitor, identity_provider
+from tests.harness.servers.proxy import tunnel_proxy
 from tests.processes.e2e.how_to_pages import commands_of
 
 AUDIT = ("audit", "query", "--action", "operator.login")

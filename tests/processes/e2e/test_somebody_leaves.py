@@ -4,10 +4,10 @@ import shlex
 
 import pytest
 
-from tests.harness.pages import section
-from tests.harness.printed_commands import run_commands
-from tests.harness.running import wait_until
-from tests.harness.signing import SshSigner, digest
+from tests.harness.clients.signing import SshSigner, digest
+from tests.harness.clusters.running import wait_until
+from tests.harness.documentation.pages import section
+from tests.harness.documentation.printed_commands import run_commands
 from tests.processes.e2e.how_to_pages import PAGES, commands_of
 from tests.processes.e2e.rights_site import rights_site
 

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.harness.planted import ROOT
+from tests.harness.security.planted import ROOT
 
 
 @pytest.mark.needs_root

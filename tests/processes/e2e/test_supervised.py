@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from tests.harness.notified import notify_socket
-from tests.harness.processes import children_of
-from tests.harness.running import ManagerProcess, running_cluster, wait_until
+from tests.harness.clusters.running import ManagerProcess, running_cluster, wait_until
+from tests.harness.host.notified import notify_socket
+from tests.harness.host.processes import children_of
 
 
 def environment_of(pid: int) -> bytes:

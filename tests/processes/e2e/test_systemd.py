@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.command_line import CommandLine
-from tests.harness.pages import section
-from tests.harness.running import wait_until
-from tests.harness.systemd import UserSystemd, user_systemd
-from tests.harness.tpm import software_tpm
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import wait_until
+from tests.harness.documentation.pages import section
+from tests.harness.host.systemd import UserSystemd, user_systemd
+from tests.harness.servers.tpm import software_tpm
 from tests.processes.e2e.under_systemd import (
     MANAGER,
     UNITS,

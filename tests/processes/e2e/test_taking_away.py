@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.harness.command_line import admin_shell
-from tests.harness.large_services import error_of
-from tests.harness.mounts import file_lease, find_value, release_lease
-from tests.harness.running import running_cluster, wait_until
+from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.large_services import error_of
+from tests.harness.clusters.running import running_cluster, wait_until
+from tests.harness.host.mounts import file_lease, find_value, release_lease
 
 pytestmark = pytest.mark.needs_root
 

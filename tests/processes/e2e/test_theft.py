@@ -12,9 +12,8 @@ import pytest
 from cryptography import x509
 
 from strongroom.cluster.protocol.errors import ClusterError
-from tests.harness.command_line import CommandLine
-from tests.harness.pages import section
-from tests.harness.running import (
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import (
     AgentProcess,
     Credential,
     ManagerProcess,
@@ -22,6 +21,7 @@ from tests.harness.running import (
     empty_cluster,
     wait_until,
 )
+from tests.harness.documentation.pages import section
 from tests.processes.e2e.how_to_pages import PAGES
 
 pytestmark = pytest.mark.needs_root

@@ -12,10 +12,10 @@ from typing import Final
 import pytest
 
 from strongroom.cluster.features.setup import units
-from tests.harness.faketime import need_faketime
-from tests.harness.machines import Machine, Site
-from tests.harness.pages import section
-from tests.harness.running import Process, wait_until
+from tests.harness.clusters.running import Process, wait_until
+from tests.harness.documentation.pages import section
+from tests.harness.host.faketime import need_faketime
+from tests.harness.host.machines import Machine, Site
 from tests.processes.e2e.how_to_pages import PAGES, ROOT, commands_of
 from tests.processes.e2e.how_to_site import type_on
 

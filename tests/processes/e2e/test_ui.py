@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from tests.harness.chromium import Tab
-from tests.harness.running import RunningCluster, running_cluster
+from tests.harness.browser.chromium import Tab
+from tests.harness.clusters.running import RunningCluster, running_cluster
 from tests.processes.e2e.opened_page import MAIN, opened_page
 
 VIEWS = {

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.features.ui.listing import ROWS
-from tests.harness.chromium import chromium_tab
-from tests.harness.command_line import CommandLine
-from tests.harness.running import RunningCluster, running_cluster, wait_until
-from tests.harness.web_forms import Person
-from tests.harness.web_page import served_page
+from tests.harness.browser.chromium import chromium_tab
+from tests.harness.browser.web_forms import Person
+from tests.harness.browser.web_page import served_page
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import RunningCluster, running_cluster, wait_until
 
 CANARY = f"c4n4ry{os.urandom(8).hex()}"
 

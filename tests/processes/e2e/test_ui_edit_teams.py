@@ -6,10 +6,10 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.harness.command_line import CommandLine
-from tests.harness.running import RunningCluster, empty_cluster, wait_until
-from tests.harness.web_forms import Sender, error_of
-from tests.harness.web_page import served_page
+from tests.harness.browser.web_forms import Sender, error_of
+from tests.harness.browser.web_page import served_page
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import RunningCluster, empty_cluster, wait_until
 from tests.processes.e2e.credential_issuer import CredentialIssuer
 
 STALE = "has changed since you opened this form"

@@ -10,10 +10,17 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.harness.command_line import CommandLine, admin_shell
-from tests.harness.database import MANAGERS, SECRET, describe, redis, redis_admits, redis_says
-from tests.harness.postgresql import postgresql
-from tests.harness.running import RunningCluster, empty_cluster, wait_until
+from tests.harness.clusters.command_line import CommandLine, admin_shell
+from tests.harness.clusters.running import RunningCluster, empty_cluster, wait_until
+from tests.harness.servers.database import (
+    MANAGERS,
+    SECRET,
+    describe,
+    redis,
+    redis_admits,
+    redis_says,
+)
+from tests.harness.servers.postgresql import postgresql
 
 PATIENT = ("--timeout", "120s")
 Admits = Callable[[str], bool]

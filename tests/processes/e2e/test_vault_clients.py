@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.docker_bundle import operator_with_docker
-from tests.harness.node import PYTHON
-from tests.harness.running import AgentProcess, Process, running_cluster, wait_until
+from tests.harness.clients.docker_bundle import operator_with_docker
+from tests.harness.clusters.running import AgentProcess, Process, running_cluster, wait_until
+from tests.harness.components.node import PYTHON
 
 PACKAGES = Path(__file__).parents[3] / "build/peers-venv/lib"
 SOCKET = "/run/strongroom/workload.sock"

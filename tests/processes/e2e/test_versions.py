@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.harness.command_line import CommandLine, admin_shell
-from tests.harness.running import AgentProcess, RunningCluster, running_cluster, wait_until
+from tests.harness.clusters.command_line import CommandLine, admin_shell
+from tests.harness.clusters.running import AgentProcess, RunningCluster, running_cluster, wait_until
 
 TARGET = "db"
 PREVIOUS = "db.previous"

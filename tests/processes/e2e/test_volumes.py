@@ -4,7 +4,7 @@ import stat
 import subprocess
 from pathlib import Path
 
-from tests.harness.running import AgentProcess, RunningCluster, running_cluster, wait_until
+from tests.harness.clusters.running import AgentProcess, RunningCluster, running_cluster, wait_until
 
 WITHOUT_CAPABILITIES = ["setpriv", "--no-new-privs", "--bounding-set=-all", "--inh-caps=-all"]
 AGENT_UID = 0

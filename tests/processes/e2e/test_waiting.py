@@ -5,8 +5,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.harness.command_line import CommandLine, admin_shell
-from tests.harness.running import RunningCluster, running_cluster, wait_until
+from tests.harness.clusters.command_line import CommandLine, admin_shell
+from tests.harness.clusters.running import RunningCluster, running_cluster, wait_until
 
 
 @pytest.fixture(scope="module")

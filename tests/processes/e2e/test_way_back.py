@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.harness.attacker import enrol_operator
-from tests.harness.command_line import CommandLine
-from tests.harness.running import RunningCluster, running_cluster, wait_until
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import RunningCluster, running_cluster, wait_until
+from tests.harness.security.attacker import enrol_operator
 
 pytestmark = pytest.mark.threat("T-73")
 

@@ -5,9 +5,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from tests.harness.command_line import admin_shell
-from tests.harness.faketime import clock_environment
-from tests.harness.running import empty_cluster, wait_until
+from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.running import empty_cluster, wait_until
+from tests.harness.host.faketime import clock_environment
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_root]
 

@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.command_line import CommandLine
-from tests.harness.etcd_cluster import need_etcd
-from tests.harness.ports import free_ports
-from tests.harness.processes import children_of
-from tests.harness.running import SCRIPTS, wait_until
-from tests.harness.systemd import UserSystemd, user_systemd
-from tests.harness.tracing import is_open_to_its_user
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import SCRIPTS, wait_until
+from tests.harness.host.processes import children_of
+from tests.harness.host.systemd import UserSystemd, user_systemd
+from tests.harness.host.tracing import is_open_to_its_user
+from tests.harness.network.ports import free_ports
+from tests.harness.servers.etcd_cluster import need_etcd
 
 UNITS = Path(__file__).parents[3] / "packaging" / "systemd"
 MANAGER, AGENT = "strongroom-manager.service", "strongroom-agent.service"

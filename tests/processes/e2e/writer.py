@@ -4,7 +4,7 @@ import threading
 from dataclasses import dataclass, field
 from typing import Self
 
-from tests.harness.running import RunningCluster
+from tests.harness.clusters.running import RunningCluster
 
 
 @dataclass

@@ -7,10 +7,10 @@ from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 
+from tests.harness.clusters.running import RunningCluster, empty_cluster
 from tests.harness.release.releases import NEW, OLDER, V1, V2, V3, V4, V5, V6, Release, Site
 from tests.harness.release.story import Told, tell
 from tests.harness.release.third_party import CredentialServer
-from tests.harness.running import RunningCluster, empty_cluster
 
 Telling = tuple[Site, list[Told]]
 Tellings = Callable[..., Telling]

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.clusters.running import AgentProcess, Credential, empty_cluster, wait_until
 from tests.harness.release.releases import NEW, RELEASED, V1, Release, Site, with_today
-from tests.harness.running import AgentProcess, Credential, empty_cluster, wait_until
 from tests.processes.release.conftest import Tellings
 
 pytestmark = pytest.mark.needs_root

@@ -3,8 +3,8 @@
 import pytest
 
 from strongroom.agent.identity import DataDirectory
+from tests.harness.clusters.running import empty_cluster, wait_until
 from tests.harness.release.releases import NEW, V6, Shell, Site, of_release
-from tests.harness.running import empty_cluster, wait_until
 
 pytestmark = [pytest.mark.needs_root, pytest.mark.long]
 

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.printed_commands import run_commands
+from tests.harness.clusters.running import empty_cluster
+from tests.harness.documentation.printed_commands import run_commands
 from tests.harness.release.comparison import lost
 from tests.harness.release.releases import NEW, RELEASED, Release, Shell, Site
-from tests.harness.running import empty_cluster
 from tests.processes.release.conftest import Tellings
 
 pytestmark = pytest.mark.needs_root

@@ -6,11 +6,11 @@ import sqlite3
 import pytest
 
 from strongroom.cluster.manager.storage.engine_start import SQLITE_FILE
+from tests.harness.clusters.running import ManagerProcess, wait_until
 from tests.harness.release.comparison import lost
 from tests.harness.release.everything import OF_THE_MOMENT, everything
 from tests.harness.release.releases import NEW, RELEASED, V1, Release, Site, of_release, up_to
 from tests.harness.release.third_party import CredentialServer
-from tests.harness.running import ManagerProcess, wait_until
 from tests.processes.release.conftest import Tellings
 
 pytestmark = pytest.mark.needs_root

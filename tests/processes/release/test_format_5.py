@@ -4,9 +4,9 @@ import subprocess
 
 import pytest
 
+from tests.harness.clusters.running import empty_cluster, wait_until
 from tests.harness.release.releases import NEW, V5, V6, Site, with_today
 from tests.harness.release.third_party import CredentialServer
-from tests.harness.running import empty_cluster, wait_until
 
 pytestmark = pytest.mark.needs_root
 

@@ -8,8 +8,8 @@ from contextlib import ExitStack
 
 import pytest
 
+from tests.harness.clusters.running import Process, empty_cluster, wait_until
 from tests.harness.release.releases import NEW, V5, V6, Site, of_release
-from tests.harness.running import Process, empty_cluster, wait_until
 from tests.processes.e2e.how_to_pages import commands_of
 
 pytestmark = pytest.mark.needs_root

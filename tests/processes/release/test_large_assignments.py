@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.harness import large_services as large
+from tests.harness.clusters import large_services as large
+from tests.harness.clusters.running import empty_cluster, wait_until
 from tests.harness.release.releases import NEW, RELEASED, V1, V2, Site
-from tests.harness.running import empty_cluster, wait_until
 
 pytestmark = pytest.mark.needs_root
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.page_references import place_exists, printed_places, shipped_files
-from tests.harness.pages import section
+from tests.harness.documentation.page_references import place_exists, printed_places, shipped_files
+from tests.harness.documentation.pages import section
 from tests.harness.release.comparison import lost
 from tests.harness.release.releases import RELEASED
 

@@ -10,10 +10,10 @@ import subprocess
 
 import pytest
 
-from tests.harness.lab_place import REPOSITORY
-from tests.harness.node import PYTHON
+from tests.harness.clusters.running import empty_cluster, wait_until
+from tests.harness.components.node import PYTHON
 from tests.harness.release.releases import NEW, RELEASED, V1, V3, Site
-from tests.harness.running import empty_cluster, wait_until
+from tests.harness.training.lab_place import REPOSITORY
 
 pytestmark = pytest.mark.needs_root
 

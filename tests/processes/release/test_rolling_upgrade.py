@@ -8,11 +8,11 @@ from collections.abc import Iterator
 import pytest
 
 from strongroom.cluster.protocol.errors import Unavailable
+from tests.harness.clusters.running import wait_until
 from tests.harness.release.comparison import lost
 from tests.harness.release.everything import OF_THE_MOMENT, everything
 from tests.harness.release.releases import NEW, RELEASED, V1, Release, Shell, Site, of_release
 from tests.harness.release.third_party import CredentialServer
-from tests.harness.running import wait_until
 from tests.processes.release.conftest import Tellings
 
 pytestmark = pytest.mark.needs_root

@@ -2,8 +2,8 @@
 
 import pytest
 
+from tests.harness.clusters.running import empty_cluster
 from tests.harness.release.releases import NEW, RELEASED, Site
-from tests.harness.running import empty_cluster
 
 
 @pytest.mark.parametrize("release", RELEASED, ids=str)

@@ -8,7 +8,12 @@ from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
 from strongroom.cluster.seal.unlock import UnlockKey
 from strongroom.cluster.store.records.secrets import VersionState
-from tests.harness.running import ManagerProcess, RunningCluster, credential_of, empty_cluster
+from tests.harness.clusters.running import (
+    ManagerProcess,
+    RunningCluster,
+    credential_of,
+    empty_cluster,
+)
 from tests.vectors.data_dirs import VERSIONS, load_known, unpack_data_dir
 
 

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Final
 
 from strongroom.cluster.client.context_files import ContextFiles, read_settings
-from tests.harness.command_line import CommandLine, Done
-from tests.harness.running import Credential, ManagerProcess
+from tests.harness.clusters.command_line import CommandLine, Done
+from tests.harness.clusters.running import Credential, ManagerProcess
 from tests.search.faults.cluster import FaultCluster
 
 UNLOCK_KEY_FILE: Final = "unlock.key"

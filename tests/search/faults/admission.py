@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
-from tests.harness.running import SCRIPTS, Credential
+from tests.harness.clusters.running import SCRIPTS, Credential
 from tests.search.faults.admin_shell import AdminShell
 from tests.search.faults.certificates import trust_each_other
 from tests.search.faults.cluster import FaultAgent

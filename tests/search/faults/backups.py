@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from tests.harness.command_line import CommandLine
-from tests.harness.running import ManagerProcess, RunningCluster
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import ManagerProcess, RunningCluster
 from tests.search.faults.admin_shell import UNLOCK_KEY_FILE, AdminShell, load_credential
 from tests.search.faults.history import Operation
 from tests.search.faults.observer import BROKEN

@@ -18,7 +18,7 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-from tests.harness.running import TRUST_DOMAIN, AgentProcess, Credential
+from tests.harness.clusters.running import TRUST_DOMAIN, AgentProcess, Credential
 from tests.search.faults.observer import read_in_place
 
 LOOK_S: Final = 0.2

@@ -17,7 +17,7 @@ from typing import Any, Final
 from strongroom.cluster.protocol.errors import ClusterError, OutcomeUnknown, Unavailable
 from strongroom.cluster.protocol.https_client import Response, request
 from strongroom.cluster.protocol.ids import Revision, format_id
-from tests.harness.running import TRUST_DOMAIN
+from tests.harness.clusters.running import TRUST_DOMAIN
 from tests.search.faults.history import FOREVER, History, Operation
 
 EXCHANGE_S: Final = 6.0

@@ -19,9 +19,7 @@ from typing import Any, Final, Self
 
 from strongroom.agent import linux
 from strongroom.cluster.protocol.errors import ClusterError
-from tests.harness.faketime import clock_environment
-from tests.harness.netns import Network
-from tests.harness.running import (
+from tests.harness.clusters.running import (
     SCRIPTS,
     AgentProcess,
     ManagerProcess,
@@ -29,6 +27,8 @@ from tests.harness.running import (
     RunningCluster,
     wait_until,
 )
+from tests.harness.host.faketime import clock_environment
+from tests.harness.network.netns import Network
 from tests.search.faults.disks import LoopDisk
 
 PREFIX: Final = "srf-"
@@ -137,7 +137,7 @@ class FaultCluster(RunningCluster):
 
     def add_manager(self) -> ManagerProcess:
         """Start one more manager, empty, on a host of its own."""
-        from tests.harness.etcd_cluster import need_etcd
+        from tests.harness.servers.etcd_cluster import need_etcd
 
         name = f"m{len(self.managers) + 1}"
         manager = FaultManager(name, self.base / name, self.env, need_etcd(), self.network)

@@ -11,8 +11,8 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from strongroom.cluster.protocol.errors import ClusterError
-from tests.harness.etcd_cluster import need_etcd
-from tests.harness.running import SCRIPTS, Process
+from tests.harness.clusters.running import SCRIPTS, Process
+from tests.harness.servers.etcd_cluster import need_etcd
 from tests.search.faults.cluster import FaultAgent, FaultManager
 from tests.search.faults.workload import BOTH, EVERYWHERE
 

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Final
 
 from strongroom.cluster.manager.duties import DUTY_TTL_S
 from strongroom.cluster.protocol.errors import ClusterError
-from tests.harness.frozen import freeze_process
-from tests.harness.netns import CUT
-from tests.harness.running import Process
+from tests.harness.clusters.running import Process
+from tests.harness.host.frozen import freeze_process
+from tests.harness.network.netns import CUT
 from tests.search.faults.cluster import FaultManager
 from tests.search.faults.workload import LEASE_S, LEASED, references_of
 

@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from strongroom.agent import linux
-from tests.harness.frozen import freeze_process
-from tests.harness.running import Process
+from tests.harness.clusters.running import Process
+from tests.harness.host.frozen import freeze_process
 from tests.search.faults.cluster import FaultManager
 from tests.search.faults.disks import LoopDisk
 from tests.search.faults.leases import engine_answers

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from tests.harness.planted import COPIED, ROOT, Replacement, plant_tree
+from tests.harness.security.planted import COPIED, ROOT, Replacement, plant_tree
 from tests.search.faults.mutant_runs import (
     WITH_CHANGES,
     Control,
@@ -222,7 +222,7 @@ MUTANTS: Final = (
                 '        "pre-vote": "true",\n',
                 '        "pre-vote": "true",\n        "unsafe-no-fsync": "true",\n',
             ),
-            ("tests/harness/etcd_cluster.py", "return found[0]", "return found[-1]"),
+            ("tests/harness/servers/etcd_cluster.py", "return found[0]", "return found[-1]"),
         ),
         "power-loss-all",
     ),

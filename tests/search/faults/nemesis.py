@@ -18,9 +18,9 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from strongroom.cluster.protocol.errors import ClusterError
-from tests.harness.frozen import freeze_process
-from tests.harness.netns import CUT, Link
-from tests.harness.running import Process
+from tests.harness.clusters.running import Process
+from tests.harness.host.frozen import freeze_process
+from tests.harness.network.netns import CUT, Link
 from tests.search.faults.cluster import FaultCluster, FaultManager
 from tests.search.faults.joins import evict_agent, join_agent, join_manager
 from tests.search.faults.leases import kill_at_rollout, lease_lost, node_lease_lost

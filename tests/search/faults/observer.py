@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, TypeVar
 
-from tests.harness.running import AgentProcess
+from tests.harness.clusters.running import AgentProcess
 from tests.search.faults.workload import mark_of
 
 LOOK_S: Final = 0.1

@@ -4,7 +4,7 @@ import shutil
 import time
 from typing import Final
 
-from tests.harness.running import PATIENCE_S
+from tests.harness.clusters.running import PATIENCE_S
 from tests.search.faults.admin_shell import UNLOCK_KEY_FILE, AdminShell
 from tests.search.faults.backups import Backup
 from tests.search.faults.cluster import FaultCluster, FaultManager

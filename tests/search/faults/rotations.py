@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from tests.harness.running import AgentProcess, wait_until
+from tests.harness.clusters.running import AgentProcess, wait_until
 from tests.search.faults.client import Client
 from tests.search.faults.history import Operation
 from tests.search.faults.promises import is_paused_by_exposure

@@ -9,7 +9,7 @@ from collections import Counter
 from datetime import UTC, datetime
 from typing import Any
 
-from tests.harness.netns import enter_own_network
+from tests.harness.network.netns import enter_own_network
 from tests.search.faults.admin_shell import AdminShell
 from tests.search.faults.backups import judge_backups
 from tests.search.faults.certificates import CertificateObserver

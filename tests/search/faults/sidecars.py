@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from tests.harness.running import SCRIPTS
+from tests.harness.clusters.running import SCRIPTS
 from tests.search.faults.checker import Watched, unbroken
 from tests.search.faults.cluster import FaultCluster, FaultManager
 from tests.search.faults.entitlements import Event

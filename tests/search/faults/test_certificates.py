@@ -7,9 +7,9 @@ from typing import Any, cast
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from strongroom.cluster.protocol.identity import Kind
-from tests.harness.authority import ClusterAuthority, Credential
-from tests.harness.clock import ManualClock
-from tests.harness.running import TRUST_DOMAIN
+from tests.harness.clusters.running import TRUST_DOMAIN
+from tests.harness.components.authority import ClusterAuthority, Credential
+from tests.harness.fakes.clock import ManualClock
 from tests.search.faults.certificates import CertificateObserver, CertificateSet
 
 AUTHORITY = ClusterAuthority(TRUST_DOMAIN)

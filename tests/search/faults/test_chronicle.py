@@ -18,8 +18,8 @@ from strongroom.cluster.store.records.codec import encode
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import NodeRecord
 from strongroom.cluster.store.records.secrets import SecretRecord
-from tests.harness.entropy import SeededEntropy
-from tests.harness.stores import node, secret
+from tests.harness.components.stores import node, secret
+from tests.harness.fakes.entropy import SeededEntropy
 from tests.search.faults.chronicle import opened, with_destroyed_epochs
 from tests.search.faults.duties import DUTY, DUTY_KEY, LINK
 from tests.search.faults.nemesis import ALONE, FAULTS, SORTS, Nemesis

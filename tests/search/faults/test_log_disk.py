@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.etcd_cluster import need_etcd
-from tests.harness.mounts import require_mounting, run_in_private_mounts
+from tests.harness.host.mounts import require_mounting, run_in_private_mounts
+from tests.harness.servers.etcd_cluster import need_etcd
 
 MEMBER = """
 import asyncio, os, sys
@@ -15,7 +15,7 @@ from strongroom.cluster.engine.etcd import EtcdEngine
 from strongroom.cluster.engine.interface import Committed, Put
 from strongroom.cluster.host.system import Clock, Entropy
 from tests.search.faults.log_disk import LogDisk
-from tests.harness.etcd_cluster import (
+from tests.harness.servers.etcd_cluster import (
     PeerCa, free_address, member_settings, need_etcd, start_member, wait_until_serving
 )
 

@@ -8,7 +8,7 @@ import pytest
 
 from strongroom.agent.mounts.generations import Generations, PlainFile
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.running import AgentProcess
+from tests.harness.clusters.running import AgentProcess
 from tests.search.faults.observer import Observer, read_in_place
 
 OLD, NEW = b"old", b"new"

@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from tests.harness.etcd_cluster import need_etcd
-from tests.harness.faketime import need_faketime
+from tests.harness.host.faketime import need_faketime
+from tests.harness.servers.etcd_cluster import need_etcd
 
 FAULTS = {
     "kill-leader", "kill-agent", "pause-leader", "leader-alone", "power-loss-all", "evict-agent",

@@ -13,8 +13,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from tests.harness.issuing import IssueCaller
-from tests.harness.running import Credential, node_id_of
+from tests.harness.clusters.issuing import IssueCaller
+from tests.harness.clusters.running import Credential, node_id_of
 from tests.search.faults.client import Answered, Client, Newest, Unsettled
 from tests.search.faults.cluster import FaultCluster
 from tests.search.faults.history import History, Operation

@@ -19,8 +19,8 @@ import hypothesis
 from strongroom.cluster.api.openapi import declared_operations, describe
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, MalformedMessage
 from strongroom.cluster.protocol.https_client import request
-from tests.harness.api_schema import validate_response
-from tests.harness.running import TRUST_DOMAIN, RunningCluster, running_cluster
+from tests.harness.clusters.running import TRUST_DOMAIN, RunningCluster, running_cluster
+from tests.harness.documentation.api_schema import validate_response
 
 SHORTEST: Final = 8
 """Letters of a text that cannot stand in a response by chance."""

@@ -42,7 +42,7 @@ from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.protocol.wire import CERTIFICATE_TARGETS
-from tests.harness.authority import TRUST_DOMAIN
+from tests.harness.components.authority import TRUST_DOMAIN
 from tests.search.fuzz.messages import example
 from tests.search.fuzz.networked import AUTHORITY, NODE, text
 from tests.search.fuzz.stored import on_file

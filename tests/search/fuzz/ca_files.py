@@ -5,7 +5,7 @@ from typing import Final
 from cryptography.hazmat.primitives.serialization import Encoding, pkcs7
 
 from strongroom.cluster.pki.ca_files import mark_trust_anchors, read_authorities
-from tests.harness.hook_endpoint import Authority
+from tests.harness.servers.hook_endpoint import Authority
 from tests.search.fuzz.target import Target
 
 

@@ -46,10 +46,10 @@ from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.seal.aead import hpke_keypair, hpke_open, hpke_seal
-from tests.harness.authority import ClusterAuthority
-from tests.harness.entropy import SeededEntropy
-from tests.harness.id_tokens import claims_of, id_token, new_signer, sign_on_record
-from tests.harness.node import Held
+from tests.harness.components.authority import ClusterAuthority
+from tests.harness.components.node import Held
+from tests.harness.fakes.entropy import SeededEntropy
+from tests.harness.servers.id_tokens import claims_of, id_token, new_signer, sign_on_record
 from tests.search.fuzz.messages import filled
 from tests.search.fuzz.target import CANARY, Target
 from tests.unit.features.docker_api.present_service import PRESENT, shown

@@ -10,7 +10,7 @@ from typing import Final
 from strongroom.cluster.pki.image_signatures import verify_signature
 from strongroom.cluster.pki.signing_keys import parse_signing_key
 from strongroom.cluster.pki.ssh_signature import BEGIN
-from tests.harness.signing import VECTORS
+from tests.harness.clients.signing import VECTORS
 from tests.search.fuzz.target import CANARY, Target
 
 _PEM: Final = VECTORS["cosign"]["public_key"].encode()

@@ -44,7 +44,7 @@ from strongroom.cluster.store.records import codec
 from strongroom.cluster.store.records.audit import AuditRecord
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import NameRecord
-from tests.harness.entropy import SeededEntropy
+from tests.harness.fakes.entropy import SeededEntropy
 from tests.search.fuzz.messages import example, filled
 from tests.search.fuzz.networked import AUTHORITY, KEY, NODE
 from tests.search.fuzz.target import CANARY, Target

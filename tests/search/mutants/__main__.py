@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from tests.harness.planted import plant_tree
+from tests.harness.security.planted import plant_tree
 from tests.search.mutants import targets
 from tests.search.mutants.mutations import Mutant
 from tests.search.mutants.trials import WALL_S, CannotJudge, open_trial

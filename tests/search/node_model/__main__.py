@@ -15,7 +15,7 @@ from typing import Final
 
 import structlog
 
-from tests.harness.mounts import NEEDS_ROOT, can_mount
+from tests.harness.host.mounts import NEEDS_ROOT, can_mount
 from tests.search.node_model.planted import BUGS
 from tests.search.node_model.violations import KINDS
 

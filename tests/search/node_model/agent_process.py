@@ -23,7 +23,7 @@ from strongroom.agent.config import AgentConfig
 from strongroom.agent.session.client import Event, Links
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import wire
-from tests.harness.entropy import SeededEntropy
+from tests.harness.fakes.entropy import SeededEntropy
 
 _FEATURES: Final = load_features()
 _WITHOUT_EFFECT: Final = (

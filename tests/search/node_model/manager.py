@@ -11,7 +11,7 @@ from strongroom.cluster.pki.csr import check_csr
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.tls_peer import TlsPeer
+from tests.harness.fakes.tls_peer import TlsPeer
 from tests.search.node_model.catalogue import NODE_LEASE_S, Catalogue
 
 _LIFE: Final = timedelta(hours=12)

@@ -15,8 +15,8 @@ from strongroom.agent.config import AgentConfig
 from strongroom.agent.session.client import Closed, Connected, Event, Received
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.addresses import short_address
-from tests.harness.mounts import reachable_directory
-from tests.harness.running_agent import enrol
+from tests.harness.components.running_agent import enrol
+from tests.harness.host.mounts import reachable_directory
 from tests.search.node_model import agent_process, witnesses
 from tests.search.node_model.catalogue import SERVICES, Catalogue
 from tests.search.node_model.children import Child

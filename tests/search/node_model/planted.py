@@ -8,7 +8,7 @@ import subprocess
 import sys
 from typing import Final
 
-from tests.harness.planted import ROOT
+from tests.harness.security.planted import ROOT
 from tests.search.node_model.regressions import STORIES
 from tests.search.stories.planted import Bug, Search
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from datetime import datetime
 from typing import Any, Final
 
-from tests.harness.running import RunningCluster, wait_until
+from tests.harness.clusters.running import RunningCluster, wait_until
 from tests.search.scale.filling import name_of, value_of
 from tests.search.scale.findings import Findings, Returned, Rotated, behind_s
 from tests.search.scale.fleet import Latency, SimulatedFleet

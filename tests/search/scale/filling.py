@@ -34,7 +34,7 @@ from strongroom.cluster.store.records.members import NameRecord, name_id
 from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Step, Write
-from tests.harness.running import ManagerProcess
+from tests.harness.clusters.running import ManagerProcess
 
 _SECRETS_PER_WRITE: Final = 40
 _WRITES_AT_ONCE: Final = 16

@@ -32,8 +32,8 @@ import structlog
 
 from strongroom.agent.mounts.proof import MountProof
 from strongroom.cluster.host.system import Clock
-from tests.harness.entropy import SeededEntropy
-from tests.harness.running import Credential, RunningCluster
+from tests.harness.clusters.running import Credential, RunningCluster
+from tests.harness.fakes.entropy import SeededEntropy
 from tests.search.scale.directories import MOUNT, PREFIX, mounted_tmpfs, remove_abandoned
 from tests.search.scale.joins import CALLERS, join_all
 from tests.search.scale.simulated_agent import SimulatedAgent, Witness

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from tests.harness.running import RunningCluster, running_cluster, wait_until
+from tests.harness.clusters.running import RunningCluster, running_cluster, wait_until
 from tests.search.scale.calls import Call, ask_all
 from tests.search.scale.churn import (
     EVERYWHERE,

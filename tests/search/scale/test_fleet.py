@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.running import RunningCluster, node_id_of, running_cluster, wait_until
+from tests.harness.clusters.running import RunningCluster, node_id_of, running_cluster, wait_until
 from tests.search.scale.directories import PREFIX, remove_abandoned
 from tests.search.scale.fleet import SimulatedFleet
 from tests.search.scale.simulated_agent import Witness

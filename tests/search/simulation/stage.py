@@ -19,8 +19,8 @@ from websockets.exceptions import WebSocketException
 
 from strongroom.cluster.manager.duties import DUTY
 from strongroom.cluster.protocol import dev_paths, wire
-from tests.harness.attacker import hello
-from tests.harness.running import Credential
+from tests.harness.clusters.running import Credential
+from tests.harness.security.attacker import hello
 from tests.harness.simulation.blocking import SimulatedWaits
 from tests.harness.simulation.cluster import Cluster
 from tests.harness.simulation.processes import InProcessCommandLine, blocking_cluster

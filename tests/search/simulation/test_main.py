@@ -4,7 +4,7 @@ import re
 import subprocess
 import sys
 
-from tests.harness.planted import ROOT
+from tests.harness.security.planted import ROOT
 from tests.search.stories import again, promises
 
 

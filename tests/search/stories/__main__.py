@@ -8,7 +8,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.harness import preloaded
+from tests.harness.clusters import preloaded
 from tests.search.stories.clock import clock_environment, is_clock_movable
 from tests.search.stories.options import parse_options, prepare_product
 from tests.search.stories.planted import BUGS

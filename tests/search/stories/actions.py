@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from tests.harness.running import Credential
+from tests.harness.clusters.running import Credential
 from tests.search.stories import fault_actions as faults
 from tests.search.stories.key_actions import (
     rotate_authority,

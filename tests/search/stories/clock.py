@@ -5,7 +5,7 @@ import select
 import time
 from pathlib import Path
 
-from tests.harness.faketime import need_faketime
+from tests.harness.host.faketime import need_faketime
 
 _FILE = "FAKETIME_TIMESTAMP_FILE"
 

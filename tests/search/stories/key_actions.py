@@ -4,7 +4,7 @@ import json
 from typing import Final
 
 from strongroom.agent.identity import DataDirectory
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
 from tests.search.stories.model import MEMBERS
 from tests.search.stories.story import Story, expect
 

@@ -8,7 +8,7 @@ import subprocess
 from collections.abc import Collection, Mapping
 from pathlib import Path
 
-from tests.harness.planted import ROOT, plant_tree
+from tests.harness.security.planted import ROOT, plant_tree
 from tests.search.stories.actions import ACTIONS
 from tests.search.stories.planted import Bug
 from tests.search.stories.steps import parse_steps

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from tests.harness.planted import ROOT, Replacement
+from tests.harness.security.planted import ROOT, Replacement
 
 
 @dataclass(frozen=True)

@@ -11,9 +11,8 @@ from typing import Any
 
 from strongroom.agent.identity import DataDirectory
 from strongroom.cluster.protocol import wire
-from tests.harness.attacker import RawSession, hello
-from tests.harness.command_line import CommandLine, Done
-from tests.harness.running import (
+from tests.harness.clusters.command_line import CommandLine, Done
+from tests.harness.clusters.running import (
     SCRIPTS,
     AgentProcess,
     Credential,
@@ -23,6 +22,7 @@ from tests.harness.running import (
     node_id_of,
     wait_until,
 )
+from tests.harness.security.attacker import RawSession, hello
 from tests.search.faults.certificates import trust_each_other
 from tests.search.stories.clock import set_offset
 from tests.search.stories.model import (

@@ -7,7 +7,7 @@ import subprocess
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from tests.harness.running import Process, wait_until
+from tests.harness.clusters.running import Process, wait_until
 
 HOOK_USER, HOOK_PASSWORD = "strongroom", "password-of-the-hook"
 UNKNOWN = "unknown password "

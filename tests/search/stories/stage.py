@@ -14,9 +14,9 @@ from typing import Any, Final
 
 from strongroom.cluster.client.context_files import ContextFiles, read_settings
 from strongroom.cluster.protocol.ids import Revision
-from tests.harness.command_line import CommandLine, Done
-from tests.harness.kept_open import KeptOpen
-from tests.harness.running import (
+from tests.harness.clusters.command_line import CommandLine, Done
+from tests.harness.clusters.kept_open import KeptOpen
+from tests.harness.clusters.running import (
     Credential,
 )
 from tests.search.faults.certificates import FILES as CERTIFICATE_FILES

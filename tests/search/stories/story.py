@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from tests.harness.command_line import Done
+from tests.harness.clusters.command_line import Done
 from tests.search.stories.model import MINUTE, Model, Observation, Violation, note_refused_passwords
 from tests.search.stories.promises import find_violations
 from tests.search.stories.stage import Stage

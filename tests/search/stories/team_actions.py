@@ -5,7 +5,7 @@ import json
 import time
 from typing import Final
 
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
 from tests.search.stories.model import MEMBERS, Model, Service
 from tests.search.stories.story import DENIED, Story, expect, require
 

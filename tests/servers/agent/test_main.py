@@ -15,11 +15,11 @@ from strongroom.agent.workload import call
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import AlreadyExists, NotFound
-from tests.harness.clock import ManualClock
-from tests.harness.mounts import mounts_taken_away, reachable_directory
-from tests.harness.running_agent import enrol, running, until
-from tests.harness.scripted_peer import service
-from tests.harness.tls_peer import TlsPeer, served
+from tests.harness.components.running_agent import enrol, running, until
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.fakes.scripted_peer import service
+from tests.harness.fakes.tls_peer import TlsPeer, served
+from tests.harness.host.mounts import mounts_taken_away, reachable_directory
 
 pytestmark = pytest.mark.needs_root
 

@@ -15,9 +15,9 @@ from strongroom.agent.session.client import Closed, Connected, Links
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.identity import Kind
-from tests.harness.clock import ManualClock
-from tests.harness.running_agent import enrol, running, until
-from tests.harness.tls_peer import TlsPeer, served
+from tests.harness.components.running_agent import enrol, running, until
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.fakes.tls_peer import TlsPeer, served
 
 
 def clock_ahead(hours):

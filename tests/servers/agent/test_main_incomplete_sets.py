@@ -10,12 +10,12 @@ import pytest
 from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.output import TIMED_OUT
 from strongroom.cluster.host.system import Clock
-from tests.harness.clock import ManualClock
-from tests.harness.mounts import mount_filesystem, mounts_taken_away, reachable_directory
-from tests.harness.node import finished, start_agent_command
-from tests.harness.running_agent import enrol, running, until
-from tests.harness.scripted_peer import service
-from tests.harness.tls_peer import TlsPeer, served
+from tests.harness.components.node import finished, start_agent_command
+from tests.harness.components.running_agent import enrol, running, until
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.fakes.scripted_peer import service
+from tests.harness.fakes.tls_peer import TlsPeer, served
+from tests.harness.host.mounts import mount_filesystem, mounts_taken_away, reachable_directory
 from tests.servers.agent.features.volume_plugin.engine import call
 
 pytestmark = pytest.mark.needs_root

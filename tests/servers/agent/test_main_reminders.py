@@ -15,10 +15,10 @@ from strongroom.agent.features.volume_plugin import plugin
 from strongroom.agent.main import TICK_S
 from strongroom.agent.programs.restart import QUIET_S
 from strongroom.cluster.protocol.wire import ServiceAssignment
-from tests.harness.mounts import mounts_taken_away, reachable_directory
-from tests.harness.running_agent import enrol, running, until
-from tests.harness.scripted_peer import service
-from tests.harness.tls_peer import TlsPeer, served
+from tests.harness.components.running_agent import enrol, running, until
+from tests.harness.fakes.scripted_peer import service
+from tests.harness.fakes.tls_peer import TlsPeer, served
+from tests.harness.host.mounts import mounts_taken_away, reachable_directory
 from tests.servers.agent.features.volume_plugin.mounted_volumes import mounted
 
 pytestmark = pytest.mark.needs_root

@@ -35,7 +35,7 @@ from strongroom.cluster.protocol.errors import (
     StorageFull,
     TransactionTooLarge,
 )
-from tests.harness.entropy import SeededEntropy
+from tests.harness.fakes.entropy import SeededEntropy
 
 SMALL_QUOTA_BYTES = 16 << 20
 WAIT_S = 60.0

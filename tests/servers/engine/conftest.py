@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.etcd_cluster import binary_params
+from tests.harness.servers.etcd_cluster import binary_params
 
 
 @pytest.fixture(params=binary_params())

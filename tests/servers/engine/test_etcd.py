@@ -30,7 +30,7 @@ from strongroom.cluster.engine.interface import (
 )
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.errors import NoQuorum, Unavailable
-from tests.harness.etcd_cluster import RunningMember, etcd_cluster
+from tests.harness.servers.etcd_cluster import RunningMember, etcd_cluster
 from tests.servers.engine.conformance import (
     SMALL_QUOTA_BYTES,
     EngineConformance,

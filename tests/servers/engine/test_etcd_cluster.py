@@ -17,7 +17,7 @@ from strongroom.cluster.engine.interface import (
     WatchBatch,
 )
 from strongroom.cluster.protocol.errors import Conflict, NoQuorum, Unavailable
-from tests.harness.etcd_cluster import (
+from tests.harness.servers.etcd_cluster import (
     PeerCa,
     RunningMember,
     etcd_cluster,

@@ -20,8 +20,8 @@ from strongroom.cluster.engine.etcd_member import EtcdMember, check_version
 from strongroom.cluster.engine.etcd_version import Minor, parse_version
 from strongroom.cluster.engine.interface import Put
 from strongroom.cluster.protocol.errors import Unavailable
-from tests.harness.etcd_cluster import RunningMember, binary_params, etcd_cluster
-from tests.harness.etcd_versions import etcd_reporting, hash_files, need_etcd_of
+from tests.harness.servers.etcd_cluster import RunningMember, binary_params, etcd_cluster
+from tests.harness.servers.etcd_versions import etcd_reporting, hash_files, need_etcd_of
 from tests.search.fuzz.etcd_database import PAGE_BYTES, database
 from tests.servers.engine.conformance import commit, present
 

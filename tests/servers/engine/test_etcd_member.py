@@ -33,7 +33,7 @@ from strongroom.cluster.engine.etcd_peer import fetch_view
 from strongroom.cluster.engine.interface import Put
 from strongroom.cluster.host.system_calls import create_memory_file
 from strongroom.cluster.protocol.errors import Unavailable
-from tests.harness.etcd_cluster import (
+from tests.harness.servers.etcd_cluster import (
     PeerCa,
     RunningMember,
     binary_params,

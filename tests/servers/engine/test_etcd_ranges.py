@@ -12,7 +12,7 @@ from strongroom.cluster.engine import etcd
 from strongroom.cluster.engine import etcd_pb2 as pb
 from strongroom.cluster.engine.etcd import EtcdEngine
 from strongroom.cluster.engine.interface import Delete, Put
-from tests.harness.etcd_cluster import etcd_cluster
+from tests.harness.servers.etcd_cluster import etcd_cluster
 from tests.servers.engine.conformance import commit
 
 PREFIX = b"p"

@@ -17,7 +17,7 @@ from strongroom.cluster.pki.tls import server_context
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import SealFileContents
-from tests.harness.etcd_cluster import free_address, need_etcd
+from tests.harness.servers.etcd_cluster import free_address, need_etcd
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ import pytest
 from strongroom.cluster.engine import etcd_channel
 from strongroom.cluster.engine import etcd_pb2 as pb
 from strongroom.cluster.engine.etcd_channel import POLL_S, RANGE, NewTerm, TermWatch
-from tests.harness.etcd_cluster import etcd_cluster
+from tests.harness.servers.etcd_cluster import etcd_cluster
 
 PATIENCE_S = 60
 

@@ -25,7 +25,7 @@ from strongroom.cluster.engine.interface import (
 from strongroom.cluster.engine.sqlite import SqliteEngine
 from strongroom.cluster.engine.sqlite_file import PAGE_BYTES, RETAINED_REVISIONS, tombstone_of
 from strongroom.cluster.protocol.errors import Compacted, IntegrityError, StorageFull, Unavailable
-from tests.harness.clock import ManualClock
+from tests.harness.fakes.clock import ManualClock
 from tests.servers.engine.conformance import (
     SMALL_QUOTA_BYTES,
     EngineConformance,

@@ -13,7 +13,7 @@ from strongroom.cluster.hook.endpoint import post, read_endpoint
 from strongroom.cluster.protocol.errors import HookFailed
 from strongroom.cluster.protocol.ids import VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.hook_endpoint import Authority, Received, endpoint, system_bundle
+from tests.harness.servers.hook_endpoint import Authority, Received, endpoint, system_bundle
 
 CALL = HookCall(
     operation="op1",

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.config_readers import compose_program
+from tests.harness.clients.config_readers import compose_program
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 ANY_ENGINE = "lab/compose/any_engine.sh"

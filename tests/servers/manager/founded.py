@@ -17,8 +17,8 @@ from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.unlock import SealKey, UnlockKey, create_seal_file
 from strongroom.cluster.store.key_epochs import bootstrap_store
 from strongroom.cluster.store.sealed_store import SealedStore
-from tests.harness.clock import ManualClock
-from tests.harness.entropy import SeededEntropy
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.fakes.entropy import SeededEntropy
 
 TRUST_DOMAIN = "test.strongroom"
 

@@ -12,7 +12,7 @@ from strongroom.cluster.manager.lifecycle import Lifecycle, State
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.api.admin import InitRequest
-from tests.harness.ports import free_ports
+from tests.harness.network.ports import free_ports
 
 
 @pytest.fixture

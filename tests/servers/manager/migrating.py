@@ -17,9 +17,9 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.steps import Create, Write
-from tests.harness.etcd_cluster import need_etcd
-from tests.harness.ports import free_ports
-from tests.harness.stores import secret, value
+from tests.harness.components.stores import secret, value
+from tests.harness.network.ports import free_ports
+from tests.harness.servers.etcd_cluster import need_etcd
 
 PATIENCE_S = 60.0
 

@@ -17,7 +17,7 @@ from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.api.admin import Restored, RestoreRequest
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
-from tests.harness.ports import free_ports
+from tests.harness.network.ports import free_ports
 
 PATIENCE_S = 60.0
 VECTORS = Path(__file__).parents[2] / "vectors"

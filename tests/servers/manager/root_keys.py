@@ -13,7 +13,7 @@ from strongroom.cluster.manager.use_cases import UseCases
 from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
 from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.sealed_store import SealedStore
-from tests.harness.entropy import SeededEntropy
+from tests.harness.fakes.entropy import SeededEntropy
 from tests.unit.backup.lab import ADA
 
 

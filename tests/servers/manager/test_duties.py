@@ -23,7 +23,7 @@ from strongroom.cluster.store.records.audit import AuditEntry, RequestRecord
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Write
-from tests.harness.stores import StoreLab, sqlite_lab
+from tests.harness.components.stores import StoreLab, sqlite_lab
 from tests.unit.control.lab import TRUST_DOMAIN, ControlLab
 
 PATIENCE_S = 30.0

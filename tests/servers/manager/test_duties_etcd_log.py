@@ -3,8 +3,8 @@
 from strongroom.cluster.manager import duties
 from strongroom.cluster.manager.storage import space_estimates
 from strongroom.cluster.protocol.ids import ManagerId
-from tests.harness.etcd_cluster import etcd_cluster
-from tests.harness.stores import initialised
+from tests.harness.components.stores import initialised
+from tests.harness.servers.etcd_cluster import etcd_cluster
 
 
 def used_bytes(root):

@@ -13,7 +13,7 @@ from strongroom.cluster.manager.feature_interfaces import Features
 from strongroom.cluster.manager.features import FEATURES
 from strongroom.cluster.manager.use_cases import UseCases
 from strongroom.cluster.protocol.errors import InvalidRequest
-from tests.harness.applications import applications_of
+from tests.harness.components.applications import applications_of
 from tests.unit.api.lab import ask
 from tests.unit.settings import LEAST
 

@@ -34,7 +34,7 @@ from strongroom.cluster.protocol.errors import (
     Unavailable,
 )
 from strongroom.cluster.store.records.kinds import Kind
-from tests.harness.etcd_cluster import need_etcd
+from tests.harness.servers.etcd_cluster import need_etcd
 from tests.servers.manager.lifecycles import config, founded, founding, lifecycle, stands
 
 __all__ = ["config"]  # fixtures

@@ -16,7 +16,7 @@ NOBODY = 65_534
 HARDENING = """
 import ctypes, json, os, resource, sys
 from strongroom.cluster.manager.process import harden
-from tests.harness.system_calls import MLOCKALL, answer
+from tests.harness.host.system_calls import MLOCKALL, answer
 PR_GET_DUMPABLE = 3
 if sys.argv[1] == "restricted":
     resource.setrlimit(resource.RLIMIT_MEMLOCK, (65_536, 65_536))

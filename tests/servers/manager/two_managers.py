@@ -31,10 +31,10 @@ from strongroom.cluster.store.records.members import (
     name_id,
 )
 from strongroom.cluster.store.steps import Create, Write
-from tests.harness.etcd_cluster import need_etcd
-from tests.harness.id_tokens import sign_on_record
-from tests.harness.ports import free_ports
-from tests.harness.stores import secret, value
+from tests.harness.components.stores import secret, value
+from tests.harness.network.ports import free_ports
+from tests.harness.servers.etcd_cluster import need_etcd
+from tests.harness.servers.id_tokens import sign_on_record
 
 YES = RecoverRequest(data_may_be_lost=True)
 

@@ -27,8 +27,8 @@ from strongroom.cluster.store.records.members import NameRecord
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import check_against_chains, checkpoint_of
 from strongroom.cluster.store.steps import Create, Remove, Replace, Write
-from tests.harness.etcd_cluster import etcd_cluster
-from tests.harness.stores import StoreLab, initialised, node
+from tests.harness.components.stores import StoreLab, initialised, node
+from tests.harness.servers.etcd_cluster import etcd_cluster
 
 MANAGER = ManagerId("m1")
 

@@ -19,7 +19,7 @@ from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import SessionExpired
 from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.stores import StoreLab, sqlite_lab
+from tests.harness.components.stores import StoreLab, sqlite_lab
 from tests.slow.bench.counting import CountingEngine, Counts
 from tests.unit.control.lab import AUDITOR
 from tests.unit.dispatcher.lab import DispatchLab, FakeLink, Talk, hello_of

@@ -8,10 +8,10 @@ import subprocess
 
 import pytest
 
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
+from tests.harness.clusters.snapshots import Snapshot
 from tests.harness.simulation.processes import InProcessCommandLine
 from tests.harness.simulation.user import User, admin, cluster
-from tests.harness.snapshots import Snapshot
 
 __all__ = ["admin", "cluster"]  # fixtures
 

@@ -2,7 +2,7 @@
 
 import json
 
-from tests.harness.running import (
+from tests.harness.clusters.running import (
     ManagerProcess,
     RunningCluster,
     wait_until,

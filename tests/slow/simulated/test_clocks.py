@@ -9,7 +9,7 @@ import pytest
 from strongroom.cluster.client.context_files import ContextFiles, read_settings
 from strongroom.cluster.manager.timekeeping import clocks, time_requests
 from strongroom.cluster.pki import ca
-from tests.harness.command_line import admin_shell
+from tests.harness.clusters.command_line import admin_shell
 from tests.harness.simulation.hooked import HOUR_S, PERIOD_S, site
 from tests.harness.simulation.processes import InProcessCommandLine, simulated_cluster
 from tests.harness.simulation.skipping_loop import LoopClock

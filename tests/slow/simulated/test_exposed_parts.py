@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.harness.command_line import admin_shell
-from tests.harness.running import wait_until
+from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.running import wait_until
 from tests.harness.simulation.processes import InProcessCommandLine, simulated_cluster
 from tests.harness.simulation.user import User
 

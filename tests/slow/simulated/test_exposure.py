@@ -5,8 +5,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.harness.command_line import admin_shell
-from tests.harness.running import RunningCluster
+from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.running import RunningCluster
 from tests.harness.simulation.processes import InProcessCommandLine, simulated_cluster
 
 

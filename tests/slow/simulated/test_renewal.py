@@ -10,8 +10,8 @@ from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed
 
 from strongroom.cluster.protocol import wire
-from tests.harness.attacker import hello
-from tests.harness.running import Credential, wait_until
+from tests.harness.clusters.running import Credential, wait_until
+from tests.harness.security.attacker import hello
 from tests.harness.simulation.processes import SimulatedCluster, simulated_cluster
 
 NODE_TTL_S = 60.0

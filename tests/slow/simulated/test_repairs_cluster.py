@@ -11,8 +11,8 @@ from strongroom.cluster.features.backup_schedule.schedule import POLL_S, RETRY_S
 from strongroom.cluster.pki import ca
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.seal import keyring
-from tests.harness.advice import Advice
-from tests.harness.signing import SshSigner, digest
+from tests.harness.clients.signing import SshSigner, digest
+from tests.harness.documentation.advice import Advice
 from tests.harness.simulation.processes import InProcessCommandLine
 from tests.harness.simulation.user import User, admin, cluster
 

@@ -8,13 +8,13 @@ import pytest
 
 from strongroom.cluster.manager.storage import engine_start
 from strongroom.cluster.protocol.finding_codes import Code
-from tests.harness.advice import Advice
-from tests.harness.printed_commands import run_commands
+from tests.harness.clusters.snapshots import Snapshot
+from tests.harness.documentation.advice import Advice
+from tests.harness.documentation.printed_commands import run_commands
 from tests.harness.simulation.hooked import PERIOD_S, site
 from tests.harness.simulation.processes import InProcessCommandLine
 from tests.harness.simulation.shared_engine import SharedStore
 from tests.harness.simulation.user import User
-from tests.harness.snapshots import Snapshot
 
 __all__ = ["site"]  # a fixture
 

@@ -7,7 +7,7 @@ from strongroom.cluster.hook.contract import HookAction, HookResult
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import name_id
-from tests.harness.advice import Advice
+from tests.harness.documentation.advice import Advice
 from tests.harness.simulation.hooked import PERIOD_S, site
 
 __all__ = ["site"]  # a fixture

@@ -11,8 +11,8 @@ from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.wire import Use
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.secrets import value_id
-from tests.harness.advice import Advice
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
+from tests.harness.documentation.advice import Advice
 from tests.harness.simulation.processes import InProcessCommandLine
 from tests.harness.simulation.programs import RestartedProgram
 from tests.harness.simulation.user import User, admin, cluster

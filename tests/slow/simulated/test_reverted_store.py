@@ -17,10 +17,10 @@ from strongroom.cluster.dispatcher.receipts import Receipts
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol import message_parts
 from strongroom.cluster.protocol.errors import PermissionDenied
-from tests.harness.command_line import admin_shell
-from tests.harness.running import wait_until
+from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.running import wait_until
+from tests.harness.clusters.snapshots import Site, Snapshot
 from tests.harness.simulation.processes import InProcessCommandLine, simulated_cluster
-from tests.harness.snapshots import Site, Snapshot
 
 HOUR = 3_600.0
 KEPT = (b"lost", b"only copy")

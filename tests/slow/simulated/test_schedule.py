@@ -3,8 +3,8 @@
 import pytest
 
 from strongroom.cluster.hook.contract import HookAction, HookResult
+from tests.harness.clusters.snapshots import Snapshot
 from tests.harness.simulation.hooked import HOUR_S, PERIOD_S, site
-from tests.harness.snapshots import Snapshot
 
 __all__ = ["site"]  # a fixture
 

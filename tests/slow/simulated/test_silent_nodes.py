@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.harness import large_services as large
-from tests.harness.running import wait_until
+from tests.harness.clusters import large_services as large
+from tests.harness.clusters.running import wait_until
 from tests.harness.simulation.processes import SimulatedCluster, simulated_cluster
 
 

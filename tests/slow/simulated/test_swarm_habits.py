@@ -5,7 +5,7 @@ import stat
 
 import pytest
 
-from tests.harness.pages import section
+from tests.harness.documentation.pages import section
 from tests.harness.simulation.user import admin, cluster, socket_of
 from tests.processes.e2e.how_to_pages import PAGES
 

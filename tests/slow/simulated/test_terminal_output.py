@@ -11,8 +11,8 @@ import pytest
 
 from strongroom.cluster.cli.main import COMMANDS, command_module, main
 from strongroom.cluster.cli.shared.arguments import Parser
-from tests.harness.command_line import admin_shell
-from tests.harness.screen import on_screen
+from tests.harness.clusters.command_line import admin_shell
+from tests.harness.fakes.screen import on_screen
 from tests.harness.simulation.processes import InProcessCommandLine, simulated_cluster
 
 NODE = "build-server-eu-west-3"

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.command_line import CommandLine, admin_shell
-from tests.harness.running import ManagerProcess, wait_until
+from tests.harness.clusters.command_line import CommandLine, admin_shell
+from tests.harness.clusters.running import ManagerProcess, wait_until
 from tests.harness.simulation.processes import InProcessCommandLine, simulated_cluster
 
 

@@ -4,7 +4,7 @@ import contextlib
 import json
 
 from strongroom.cluster.cli.main import main
-from tests.harness.screen import on_screen
+from tests.harness.fakes.screen import on_screen
 from tests.harness.simulation.user import admin, cluster
 
 __all__ = ["admin", "cluster"]

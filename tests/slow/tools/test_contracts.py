@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.planted import plant_tree
+from tests.harness.security.planted import plant_tree
 
 VIOLATIONS = [
     # the start of the contract's name, the importing module, the imported one

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness import ports
-from tests.harness.preloaded import MODULES
+from tests.harness.clusters.preloaded import MODULES
+from tests.harness.network import ports
 
 SKIPS = {
     "call": "import pytest\ndef test_it() -> None:\n    pytest.skip('no zsh; get it')\n",

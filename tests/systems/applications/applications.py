@@ -11,10 +11,10 @@ import ssl
 import subprocess
 from pathlib import Path
 
-from tests.harness.pages import section
-from tests.harness.ports import free_ports
-from tests.harness.running import SCRIPTS, Process
-from tests.harness.visitors import OK, check_page, fetch
+from tests.harness.clients.visitors import OK, check_page, fetch
+from tests.harness.clusters.running import SCRIPTS, Process
+from tests.harness.documentation.pages import section
+from tests.harness.network.ports import free_ports
 
 ROOT = Path(__file__).parents[3]
 PACKAGES, GITEA = ROOT / ".tools/applications.tar", ROOT / ".tools/gitea"

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.logins import Trial, first_value, login_trial
-from tests.harness.running import wait_until
-from tests.harness.visitors import NOT_LISTENING, OK, Visitor
+from tests.harness.clients.logins import Trial, first_value, login_trial
+from tests.harness.clients.visitors import NOT_LISTENING, OK, Visitor
+from tests.harness.clusters.running import wait_until
 from tests.systems.applications.applications import APPLICATIONS, GITEA, PACKAGES, unpack_packages
 
 pytestmark = pytest.mark.needs_root

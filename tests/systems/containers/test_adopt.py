@@ -10,8 +10,8 @@ import pytest
 
 from strongroom.cluster.features.adopt.guard import add_guards
 from strongroom.cluster.features.adopt.moves import Move
-from tests.harness.etcd_cluster import TOOLS
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
+from tests.harness.servers.etcd_cluster import TOOLS
 
 PASSWORD = "pa$s w'rd/4711@db"
 TOKEN = "token-0815-of-the-worker"

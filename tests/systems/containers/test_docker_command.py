@@ -4,9 +4,9 @@ import json
 import subprocess
 import time
 
-from tests.harness.command_line import SCRIPTS
+from tests.harness.clients.docker_bundle import operator_with_docker
+from tests.harness.clusters.command_line import SCRIPTS
 from tests.harness.containers.machine import DOCKER
-from tests.harness.docker_bundle import operator_with_docker
 from tests.processes.e2e.how_to_pages import commands_of
 
 

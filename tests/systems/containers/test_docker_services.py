@@ -6,9 +6,9 @@ import subprocess
 
 import pytest
 
-from tests.harness.command_line import CommandLine
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import running_cluster, wait_until
 from tests.harness.containers.machine import DOCKER
-from tests.harness.running import running_cluster, wait_until
 
 RED = {"team": "red"}
 

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
 
 PROGRAM = "cat /run/secrets/pw; echo; grep -q bad /run/secrets/pw && sleep 2 && exit 3; sleep 600"
 

@@ -8,7 +8,7 @@ import os
 
 import pytest
 
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
 
 IMAGE = os.environ["BASE_IMAGE"]
 PROGRAM = """sh -c 'echo "[$(cat /run/secrets/pw)]"; exec sleep infinity'"""

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from strongroom.lab.compose.driver import ContainerLab
-from tests.harness.stray_keys import CANARY, plant_keys
+from tests.harness.security.stray_keys import CANARY, plant_keys
 
 PROBE = """
 services:

@@ -15,8 +15,8 @@ import pytest
 import yaml
 
 from strongroom.lab.tasks.registry import task_named
-from tests.harness.dev import Terminal, User
-from tests.harness.lessons import FIVE_IDEAS, LEAKS, list_exercises, read_plan
+from tests.harness.clusters.dev import Terminal, User
+from tests.harness.training.lessons import FIVE_IDEAS, LEAKS, list_exercises, read_plan
 from tests.processes.e2e.how_to_pages import ROOT, commands_of
 
 PATIENCE_S = 600

@@ -2,7 +2,7 @@
 
 import os
 
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
 
 READ = f"docker run --rm -v web:/run/secrets {os.environ['BASE_IMAGE']} cat /run/secrets/key"
 

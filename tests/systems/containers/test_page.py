@@ -4,8 +4,8 @@ import re
 from pathlib import Path
 
 from strongroom.lab.compose.driver import ContainerLab
+from tests.harness.clusters.running import wait_until
 from tests.harness.containers.browser import ADDRESS, OPEN
-from tests.harness.running import wait_until
 
 
 def test_page_is_for_the_machine_alone(lab: ContainerLab) -> None:

@@ -9,8 +9,8 @@ import shlex
 
 import pytest
 
+from tests.harness.clusters.running import wait_until
 from tests.harness.containers.machine import NODE, Machine
-from tests.harness.running import wait_until
 
 PROGRAM = ("sh", "-c", 'echo "password=$(cat /run/secrets/key)"; exec sleep 3000')
 VOLUME = "-v web:/run/secrets"

@@ -2,8 +2,8 @@
 
 import os
 
-from tests.harness.registry import REGISTRY, registry_config
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
+from tests.harness.servers.registry import REGISTRY, registry_config
 from tests.processes.e2e.how_to_pages import commands_of
 
 COMPOSE = """\

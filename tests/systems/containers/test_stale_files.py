@@ -1,5 +1,6 @@
 """Containers that do not read their volume's files, in a real engine: compose's `secrets:`."""
 
+from tests.harness.clusters.running import wait_until
 from tests.harness.containers.machine import engine_version
 from tests.harness.containers.stale_files import (
     FILE,
@@ -9,7 +10,6 @@ from tests.harness.containers.stale_files import (
     short_id,
     volumes,
 )
-from tests.harness.running import wait_until
 
 STACK = f"""
 version: "3.4"

@@ -10,6 +10,7 @@ import pytest
 import yaml
 
 from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from tests.harness.clusters.running import wait_until
 from tests.harness.containers.example import EXAMPLE, LAB, enter, ok
 from tests.harness.containers.machine import Machine
 from tests.harness.containers.releases import (
@@ -20,7 +21,6 @@ from tests.harness.containers.releases import (
     WITH_ETCD_3_4,
     unpack_release,
 )
-from tests.harness.running import wait_until
 from tests.processes.e2e.how_to_pages import commands_of
 
 MANAGERS = ("m1", "m2", "m3")

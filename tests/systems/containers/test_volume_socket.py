@@ -3,7 +3,7 @@
 import json
 import os
 
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
 
 IMAGE = os.environ["BASE_IMAGE"]
 STACK = f"""

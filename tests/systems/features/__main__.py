@@ -12,7 +12,7 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
-from tests.harness.planted import ROOT, plant_tree
+from tests.harness.security.planted import ROOT, plant_tree
 from tests.systems.features.deletion import (
     delete_features,
     list_features,

@@ -11,8 +11,8 @@ from strongroom.agent.cli import main as agent_command
 from strongroom.agent.cli import zipapp
 from strongroom.agent.cli.verbs import VERBS
 from strongroom.cluster.cli import main as manager_command
-from tests.harness.command_line import CommandLine
-from tests.harness.running import AgentProcess, empty_cluster, wait_until
+from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.running import AgentProcess, empty_cluster, wait_until
 
 
 def start_cluster(cluster, admin):

@@ -9,12 +9,12 @@ import shutil
 
 import pytest
 
+from tests.harness.clusters.running import wait_until
 from tests.harness.containers.fixtures import REPOSITORY
 from tests.harness.containers.machine import HOME, ROOT
 from tests.harness.containers.stale_files import IMAGE, read, short_id, volumes
-from tests.harness.mounts import reachable_directory
-from tests.harness.running import wait_until
-from tests.harness.systemd import user_systemd
+from tests.harness.host.mounts import reachable_directory
+from tests.harness.host.systemd import user_systemd
 
 CONTAINERD_STORE = ROOT / "etc/containerd-store"
 PLUGIN_SPEC = ROOT / "etc/docker/plugins/strongroom.spec"

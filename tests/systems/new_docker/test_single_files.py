@@ -1,7 +1,7 @@
 """Containers that mount one file of a volume by `subpath`, which Docker has since 26."""
 
+from tests.harness.clusters.running import wait_until
 from tests.harness.containers.stale_files import IMAGE, assert_reported, read, short_id, volumes
-from tests.harness.running import wait_until
 
 
 def test_single_file_is_reported_or_restarted_and_comes_up_after_a_power_cut(machine):

@@ -6,14 +6,14 @@ from typing import Any
 import pytest
 
 from strongroom.cluster.engine.etcd_data import load_stored_cluster
-from tests.harness.etcd_versions import (
+from tests.harness.clusters.running import ManagerProcess, RunningCluster, empty_cluster, wait_until
+from tests.harness.servers.etcd_versions import (
     etcd_reporting,
     hash_files,
     need_etcd_of,
     refusal_of,
     restart_with,
 )
-from tests.harness.running import ManagerProcess, RunningCluster, empty_cluster, wait_until
 
 
 def add_manager(cluster: RunningCluster, program: Path) -> ManagerProcess:

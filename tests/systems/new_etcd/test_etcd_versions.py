@@ -3,12 +3,17 @@ that must not."""
 
 import pytest
 
-from tests.harness.etcd_versions import etcd_reporting, need_etcd_of, refusal_of, restart_with
+from tests.harness.clusters.running import empty_cluster
 from tests.harness.release.comparison import lost
 from tests.harness.release.everything import OF_THE_MOMENT, everything
 from tests.harness.release.releases import NEW, RELEASED, V1, Release, Site, of_release
 from tests.harness.release.story import tell
-from tests.harness.running import empty_cluster
+from tests.harness.servers.etcd_versions import (
+    etcd_reporting,
+    need_etcd_of,
+    refusal_of,
+    restart_with,
+)
 
 pytestmark = pytest.mark.needs_root
 

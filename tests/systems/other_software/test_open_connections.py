@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from bench.peers.local_reads import Server, sample
-from tests.harness.node import PYTHON
-from tests.harness.running import running_cluster, wait_until
+from tests.harness.clusters.running import running_cluster, wait_until
+from tests.harness.components.node import PYTHON
 
 pytestmark = pytest.mark.needs_root
 

@@ -14,11 +14,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.command_line import admin_shell
-from tests.harness.pages import section
-from tests.harness.ports import free_ports
-from tests.harness.postgresql import find_programs
-from tests.harness.running import Process, running_cluster, wait_until
+from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.running import Process, running_cluster, wait_until
+from tests.harness.documentation.pages import section
+from tests.harness.network.ports import free_ports
+from tests.harness.servers.postgresql import find_programs
 
 pytestmark = pytest.mark.needs_root
 

@@ -10,10 +10,10 @@ import subprocess
 import pytest
 from cryptography import x509
 
-from tests.harness.booted import HOME, booted_machines
-from tests.harness.installed import install_wheel
-from tests.harness.pages import section
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
+from tests.harness.documentation.pages import section
+from tests.harness.host.booted import HOME, booted_machines
+from tests.harness.host.installed import install_wheel
 from tests.processes.e2e.how_to_pages import PAGES, SETUP, commands_of, typed_elsewhere
 
 pytestmark = pytest.mark.needs_root

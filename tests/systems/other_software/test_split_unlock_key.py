@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from tests.harness.machines import Site
+from tests.harness.host.machines import Site
 from tests.processes.e2e.how_to_pages import commands_of
 from tests.processes.e2e.how_to_site import type_on
 

@@ -5,9 +5,9 @@ import subprocess
 
 import pytest
 
-from tests.harness.config_readers import path_with_compose
+from tests.harness.clients.config_readers import path_with_compose
+from tests.harness.clusters.running import empty_cluster
 from tests.harness.release.releases import NEW, V3, V4, V5, Site
-from tests.harness.running import empty_cluster
 
 COMPOSE = """\
 services:

@@ -1,7 +1,7 @@
 """Values that an earlier release imported are recognised during and after the upgrade."""
 
+from tests.harness.clusters.running import empty_cluster, wait_until
 from tests.harness.release.releases import NEW, V2, Site
-from tests.harness.running import empty_cluster, wait_until
 
 
 def test_marks_of_0_2_0_stay_valid_through_the_upgrade() -> None:

@@ -2,8 +2,8 @@
 
 import pytest
 
+from tests.harness.clusters.running import empty_cluster, wait_until
 from tests.harness.release.releases import NEW, V1, V2, V3, Release, Shell, Site
-from tests.harness.running import empty_cluster, wait_until
 from tests.processes.e2e.restoring import admit, restore, type_on_node
 
 pytestmark = pytest.mark.needs_root

@@ -2,8 +2,8 @@
 
 import pytest
 
+from tests.harness.clusters.running import empty_cluster, wait_until
 from tests.harness.release.releases import NEW, V2, V3, Site
-from tests.harness.running import empty_cluster, wait_until
 
 pytestmark = pytest.mark.needs_root
 

@@ -4,9 +4,9 @@ import shutil
 
 import pytest
 
-from tests.harness.printed_commands import run_commands
+from tests.harness.clusters.running import RunningCluster, empty_cluster
+from tests.harness.documentation.printed_commands import run_commands
 from tests.harness.release.releases import NEW, V2, V3, V4, V5, Release, Shell, Site, of_release
-from tests.harness.running import RunningCluster, empty_cluster
 
 pytestmark = pytest.mark.threat("T-136")
 

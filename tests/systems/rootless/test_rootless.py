@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.harness.dev import Terminal, User
+from tests.harness.clusters.dev import Terminal, User
 from tests.processes.e2e.how_to_pages import ROOT, commands_of
 
 CLONE = Path(os.environ.get("STRONGROOM_LAB", ""))

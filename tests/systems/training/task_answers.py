@@ -10,7 +10,7 @@ import sys
 from dataclasses import dataclass
 
 from strongroom.lab.tasks.registry import task_named
-from tests.harness.lab_place import Place
+from tests.harness.training.lab_place import Place
 from tests.systems.training import leak_answers
 
 SOLVED = "Solved: "

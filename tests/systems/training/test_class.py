@@ -11,9 +11,9 @@ import pytest
 
 from strongroom.lab.tasks.registry import task_named
 from strongroom.lab.tasks.results import Class
-from tests.harness.chromium import Tab, chromium_tab
-from tests.harness.lab_place import PATIENCE_S, Place, finished, lab_place
-from tests.harness.ports import free_ports
+from tests.harness.browser.chromium import Tab, chromium_tab
+from tests.harness.network.ports import free_ports
+from tests.harness.training.lab_place import PATIENCE_S, Place, finished, lab_place
 
 TEXT = "document.querySelector('main')?.innerText"
 SCENE = "document.querySelector('.scene').innerText"

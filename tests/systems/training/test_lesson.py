@@ -12,11 +12,16 @@ import pytest
 
 from strongroom.lab.runtime.stage import Idea
 from strongroom.lab.tasks.registry import task_named
-from tests.harness.chromium import chromium_tab
-from tests.harness.etcd_cluster import need_etcd
-from tests.harness.lab_account import ORDINARY, Account, installed_lab, lab_account
-from tests.harness.lessons import FIVE_IDEAS, HANDOUT, find_isolation_claims, list_exercises
-from tests.harness.tour import find_screen_faults, list_named_ideas, split_steps
+from tests.harness.browser.chromium import chromium_tab
+from tests.harness.servers.etcd_cluster import need_etcd
+from tests.harness.training.lab_account import ORDINARY, Account, installed_lab, lab_account
+from tests.harness.training.lessons import (
+    FIVE_IDEAS,
+    HANDOUT,
+    find_isolation_claims,
+    list_exercises,
+)
+from tests.harness.training.tour import find_screen_faults, list_named_ideas, split_steps
 from tests.processes.e2e.how_to_pages import commands_of
 
 DONE, NOT_SHOWN = 0, 3

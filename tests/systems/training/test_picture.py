@@ -2,7 +2,7 @@
 
 import itertools
 
-from tests.harness.running import running_cluster, wait_until
+from tests.harness.clusters.running import running_cluster, wait_until
 from tests.processes.e2e.opened_page import opened_page
 
 NODES = [f"prod-eu-central-1-worker-{number:02}" for number in range(1, 7)]

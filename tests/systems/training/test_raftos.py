@@ -19,8 +19,8 @@ from strongroom.lab.raftos.streams import StreamRelay
 from strongroom.lab.raftos.votes import raftos_votes
 from strongroom.lab.steps.raftos import Table, judge_split, judge_votes
 from strongroom.lab.terminal.narrator import Narrator
-from tests.harness.etcd_cluster import need_etcd
-from tests.harness.lab_place import PATIENCE_S, REPOSITORY
+from tests.harness.servers.etcd_cluster import need_etcd
+from tests.harness.training.lab_place import PATIENCE_S, REPOSITORY
 
 SPLIT: Table = {
     "sides": {"raftos": "n1 n2 | n3 n4", "repaired": "n1 n2 | n3 n4", "etcd": "n1 n2 | n3 n4"},

@@ -20,7 +20,7 @@ from strongroom.lab.tasks.registry import TASKS, task_named
 from strongroom.lab.tasks.results import Class
 from strongroom.lab.tasks.task import Task
 from strongroom.lab.terminal.narrator import Narrator
-from tests.harness.lab_place import PATIENCE_S, REPOSITORY, Place, finished, lab_place
+from tests.harness.training.lab_place import PATIENCE_S, REPOSITORY, Place, finished, lab_place
 from tests.systems.training import leak_answers
 
 SOLVED, UNSOLVED, UNUSABLE = 0, 1, 2

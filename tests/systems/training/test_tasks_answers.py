@@ -7,7 +7,7 @@ from queue import Queue
 import pytest
 
 from strongroom.lab.tasks.registry import TASKS, task_named
-from tests.harness.lab_place import Place, lab_place
+from tests.harness.training.lab_place import Place, lab_place
 from tests.systems.training.task_answers import SOLUTION, SOLVED, WALKS, Walk, take
 
 CHEAP = [one for one in WALKS if not task_named(one.task).managers and not one.name]

@@ -10,8 +10,8 @@ import pytest
 
 from strongroom.lab.machine.layout import MARKER
 from strongroom.lab.scenarios import SCENARIOS, TOUR, Scenario
-from tests.harness.lab_place import PATIENCE_S, REPOSITORY, Place, lab_place
-from tests.harness.pages import section
+from tests.harness.documentation.pages import section
+from tests.harness.training.lab_place import PATIENCE_S, REPOSITORY, Place, lab_place
 
 SHOWN_PORT = 17_440
 """The pages show the lab at its default place."""

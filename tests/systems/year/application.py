@@ -5,8 +5,8 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.harness.pages import section
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
+from tests.harness.documentation.pages import section
 from tests.processes.e2e.how_to_pages import PAGES
 
 

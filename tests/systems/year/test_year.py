@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.pages import section
+from tests.harness.documentation.pages import section
 from tests.processes.e2e.how_to_pages import PAGES, ROOT, commands_of
 from tests.systems.year import packages
 from tests.systems.year.application import Application

@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 from strongroom.agent import bounded_log
 from strongroom.agent.bounded_log import MAX_LINES, BoundedLog
 from strongroom.agent.features.spiffe.server import SvidFeed
-from tests.harness.running_agent import running, until
+from tests.harness.components.running_agent import running, until
 from tests.servers.agent.features.volume_plugin.engine import call
 from tests.servers.agent.features.volume_plugin.mounted_volumes import config, manager
 from tests.unit.agent.workload.kept_connections import get, keep_alive, run_loop, sockets

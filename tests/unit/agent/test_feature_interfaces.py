@@ -11,8 +11,8 @@ from strongroom.agent.main import Agent
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.wire import LogChunk, LogRequest
-from tests.harness.running_agent import running, until
-from tests.harness.scripted_peer import service
+from tests.harness.components.running_agent import running, until
+from tests.harness.fakes.scripted_peer import service
 from tests.servers.agent.features.volume_plugin.mounted_volumes import (
     A_1,
     A_2,

@@ -9,7 +9,7 @@ import pytest
 SCRIPT = """
 import json, os, resource, sys
 from strongroom.agent.hardening import harden_process
-from tests.harness.system_calls import MLOCKALL, answer
+from tests.harness.host.system_calls import MLOCKALL, answer
 if sys.argv[1] == "restricted":
     resource.setrlimit(resource.RLIMIT_MEMLOCK, (65_536, 65_536))
     os.setresuid(65_534, 65_534, 65_534)

@@ -20,9 +20,9 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.wire import RevisionPair
-from tests.harness.authority import ClusterAuthority
-from tests.harness.entropy import SeededEntropy
-from tests.harness.tls_peer import TlsPeer, served
+from tests.harness.components.authority import ClusterAuthority
+from tests.harness.fakes.entropy import SeededEntropy
+from tests.harness.fakes.tls_peer import TlsPeer, served
 
 
 @pytest.fixture

@@ -14,8 +14,8 @@ from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol import fallback_addresses
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.identity import Kind
-from tests.harness.authority import ClusterAuthority
-from tests.harness.tls_peer import TlsPeer, served
+from tests.harness.components.authority import ClusterAuthority
+from tests.harness.fakes.tls_peer import TlsPeer, served
 
 
 @pytest.fixture(autouse=True)

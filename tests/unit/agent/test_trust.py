@@ -17,12 +17,12 @@ from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.wire import RevisionPair
-from tests.harness.authority import ClusterAuthority
-from tests.harness.clock import ManualClock
-from tests.harness.mounts import mounts_taken_away, reachable_directory
-from tests.harness.running_agent import enrol, running, until
-from tests.harness.scripted_peer import service
-from tests.harness.tls_peer import TlsPeer, served
+from tests.harness.components.authority import ClusterAuthority
+from tests.harness.components.running_agent import enrol, running, until
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.fakes.scripted_peer import service
+from tests.harness.fakes.tls_peer import TlsPeer, served
+from tests.harness.host.mounts import mounts_taken_away, reachable_directory
 
 
 class TrustingManager(TlsPeer):

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.stores import StoreLab, skip_threads_and_disk, sqlite_lab
+from tests.harness.components.stores import StoreLab, skip_threads_and_disk, sqlite_lab
 from tests.unit.api.lab import ApiLab
 
 

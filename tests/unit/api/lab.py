@@ -17,9 +17,9 @@ from strongroom.cluster.manager.use_cases import UseCases
 from strongroom.cluster.protocol.identity import Caller, Kind, SpiffeId
 from strongroom.cluster.store.records.members import NodeRecord, OperatorRecord, OperatorRole
 from strongroom.cluster.store.sealed_store import SealedStore
-from tests.harness.api_schema import validate_response
-from tests.harness.applications import applications_of
-from tests.harness.stores import StoreLab
+from tests.harness.components.applications import applications_of
+from tests.harness.components.stores import StoreLab
+from tests.harness.documentation.api_schema import validate_response
 from tests.unit.control.lab import TRUST_DOMAIN, ControlLab
 
 PLENTY = Rate(per_s=1e6, burst=1e6)

@@ -17,7 +17,7 @@ from strongroom.cluster.api.error_map import json_response
 from strongroom.cluster.api.router import Router
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.store.records.services import FailureAction
-from tests.harness.applications import unconnected_applications
+from tests.harness.components.applications import unconnected_applications
 from tests.unit.api.lab import ApiLab, ask
 
 CANARY = "canary-51d0"

@@ -11,7 +11,7 @@ from strongroom.cluster.api.edge import Edge, LocalEdge, with_cluster
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.protocol.errors import Locked, TooManyRequests
 from strongroom.cluster.protocol.identity import Kind
-from tests.harness.stores import StoreLab
+from tests.harness.components.stores import StoreLab
 from tests.unit.api.lab import BODY_LIMIT, ApiLab, ask, caller_of
 from tests.unit.control.lab import TRUST_DOMAIN
 

@@ -20,7 +20,7 @@ from strongroom.cluster.api.error_map import json_response
 from strongroom.cluster.api.limits import Limits, Rate, RateLimiter
 from strongroom.cluster.api.refused import LimitedLog, Refused
 from strongroom.cluster.protocol.identity import Kind as IdentityKind
-from tests.harness.clock import ManualClock
+from tests.harness.fakes.clock import ManualClock
 from tests.unit.api.lab import Answer, ask, caller_of
 
 pytestmark = pytest.mark.threat("T-16")

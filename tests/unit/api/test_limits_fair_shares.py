@@ -17,9 +17,9 @@ from strongroom.cluster.host.system import Clock
 from strongroom.cluster.pki import tls
 from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.protocol.identity import Kind
-from tests.harness.attacker import tls_connection
-from tests.harness.authority import TRUST_DOMAIN, ClusterAuthority, Credential
-from tests.harness.serving import Receive, Scope, Send, Serving, serving
+from tests.harness.components.authority import TRUST_DOMAIN, ClusterAuthority, Credential
+from tests.harness.components.serving import Receive, Scope, Send, Serving, serving
+from tests.harness.security.attacker import tls_connection
 
 PLENTY = Rate(per_s=1e6, burst=1e6)
 UNSENT = b"POST / HTTP/1.1\r\nhost: x\r\ncontent-length: 3\r\n\r\n"

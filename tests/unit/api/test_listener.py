@@ -14,8 +14,8 @@ from strongroom.cluster.api.listener import Listener
 from strongroom.cluster.pki import tls
 from strongroom.cluster.protocol.errors import Unavailable
 from strongroom.cluster.protocol.identity import Kind
-from tests.harness.authority import ClusterAuthority
-from tests.harness.serving import Application, Receive, Scope, Send, serving
+from tests.harness.components.authority import ClusterAuthority
+from tests.harness.components.serving import Application, Receive, Scope, Send, serving
 
 
 async def nothing(scope: Scope, receive: Receive, send: Send) -> None:

@@ -10,7 +10,7 @@ import pytest
 from strongroom.cluster.api.listener import AcceptLoop, HandshakeLimits, address_key
 from strongroom.cluster.pki import tls
 from strongroom.cluster.protocol.identity import Kind
-from tests.harness.authority import ClusterAuthority
+from tests.harness.components.authority import ClusterAuthority
 
 pytestmark = pytest.mark.threat("T-46")
 

@@ -15,8 +15,8 @@ from strongroom.cluster.api import peer
 from strongroom.cluster.api.refused import Refused
 from strongroom.cluster.pki import tls
 from strongroom.cluster.protocol.identity import Kind
-from tests.harness.authority import ClusterAuthority
-from tests.harness.serving import LoopFactory, Receive, Scope, Send, Serving, serving
+from tests.harness.components.authority import ClusterAuthority
+from tests.harness.components.serving import LoopFactory, Receive, Scope, Send, Serving, serving
 
 pytestmark = pytest.mark.threat("T-16")
 

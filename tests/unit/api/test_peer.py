@@ -30,9 +30,9 @@ from strongroom.cluster.pki.tls import key_id_of
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.protocol.identity import Kind
-from tests.harness.authority import TRUST_DOMAIN, ClusterAuthority, Credential
-from tests.harness.clock import ManualClock
-from tests.harness.serving import LoopFactory, Receive, Scope, Send, Serving, serving
+from tests.harness.components.authority import TRUST_DOMAIN, ClusterAuthority, Credential
+from tests.harness.components.serving import LoopFactory, Receive, Scope, Send, Serving, serving
+from tests.harness.fakes.clock import ManualClock
 
 
 @pytest.fixture(scope="module")

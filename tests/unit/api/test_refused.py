@@ -8,7 +8,7 @@ import structlog
 
 from strongroom.cluster.api.refused import LOG_INTERVAL_S, MAX_LOGGED_CALLERS, LimitedLog, Refused
 from strongroom.cluster.protocol.identity import Kind
-from tests.harness.clock import ManualClock
+from tests.harness.fakes.clock import ManualClock
 from tests.unit.api.lab import caller_of
 
 pytestmark = pytest.mark.threat("T-16")

@@ -7,7 +7,7 @@ import pytest
 
 from strongroom.cluster.api.router import Router
 from strongroom.cluster.protocol.api import teams
-from tests.harness.api_schema import validate_response
+from tests.harness.documentation.api_schema import validate_response
 from tests.unit.api.lab import ApiLab
 
 

@@ -7,8 +7,8 @@ import pytest
 
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.identity import Caller
-from tests.harness.applications import unconnected_applications
-from tests.harness.issuing import IssueCaller
+from tests.harness.clusters.issuing import IssueCaller
+from tests.harness.components.applications import unconnected_applications
 from tests.unit.api.lab import Answer, ApiLab, ask
 
 VALUE = b"\x00value-canary\xff"

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.clock import ManualClock
+from tests.harness.fakes.clock import ManualClock
 from tests.servers.manager.founded import founded_cluster
 from tests.unit.backup.lab import BackupLab
 

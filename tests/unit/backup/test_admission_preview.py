@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.store.records.members import NodeState
-from tests.harness.stores import sqlite_lab
+from tests.harness.components.stores import sqlite_lab
 from tests.unit.control.lab import ADMIN
 from tests.unit.control.restored_lab import admit, begin_incarnation
 from tests.unit.dispatcher.held_files import call_unadmitted, held, hello_with, operations

@@ -11,7 +11,7 @@ from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from typing import Any
 
-from tests.harness.api_schema import canned_errors
+from tests.harness.documentation.api_schema import canned_errors
 
 Reply = tuple[int, Any]
 """Status and JSON content; bytes go out as they are, None ends the connection without an answer."""

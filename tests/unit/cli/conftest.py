@@ -21,7 +21,7 @@ from strongroom.cluster.pki.tls import server_context
 from strongroom.cluster.protocol import dev_paths
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.authority import ClusterAuthority, Credential
+from tests.harness.components.authority import ClusterAuthority, Credential
 from tests.unit.cli.canned import Canned, admin_manager, tls_manager
 
 

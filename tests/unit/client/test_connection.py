@@ -20,8 +20,8 @@ from strongroom.cluster.protocol.errors import OutcomeUnknown, Unavailable
 from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.authority import ClusterAuthority
-from tests.harness.screen import on_screen
+from tests.harness.components.authority import ClusterAuthority
+from tests.harness.fakes.screen import on_screen
 from tests.unit.cli.canned import Asked, Canned, tls_manager
 from tests.unit.cli.conftest import Run, context_for, reply_to
 

@@ -11,7 +11,7 @@ from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.pki.tls import server_context
 from strongroom.cluster.protocol.api.secrets import list_secrets
 from strongroom.cluster.protocol.identity import Kind
-from tests.harness.clock import ManualClock
+from tests.harness.fakes.clock import ManualClock
 from tests.unit.cli.canned import tls_manager
 from tests.unit.cli.conftest import context_for, reply_to
 

@@ -3,7 +3,7 @@
 import pytest
 
 from strongroom.cluster.client.terminal import Span, Tone, fit_names, write_line, write_wrapped
-from tests.harness.screen import on_screen
+from tests.harness.fakes.screen import on_screen
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,7 @@
 """Which columns leave a table that is too wide, and where to."""
 
 from strongroom.cluster.client.terminal_table import print_fitted
-from tests.harness.screen import on_screen
+from tests.harness.fakes.screen import on_screen
 
 
 def fitted(width, headings, rows, **how):

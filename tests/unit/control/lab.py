@@ -47,8 +47,8 @@ from strongroom.cluster.store.records.services import (
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Replace, Write
 from strongroom.cluster.store.view import Stored
-from tests.harness.authority import ClusterAuthority
-from tests.harness.stores import StoreLab
+from tests.harness.components.authority import ClusterAuthority
+from tests.harness.components.stores import StoreLab
 
 TRUST_DOMAIN = "lab.example"
 MANAGER = "m1"

@@ -11,7 +11,7 @@ from strongroom.cluster.protocol.api.rotations import RotationDraft, ScheduleDra
 from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
 from strongroom.cluster.store.records.secrets import RotationRecord, SecretRecord, VersionState
 from strongroom.cluster.store.steps import Write
-from tests.harness.hooks import CredentialIssuer
+from tests.harness.fakes.hooks import CredentialIssuer
 from tests.unit.control.lab import ADMIN, ControlLab
 
 EVERY_S = 86_400.0

@@ -22,7 +22,7 @@ from strongroom.cluster.store.records.members import (
     OperatorRole,
     TeamRecord,
 )
-from tests.harness.stores import cluster_record, view_of
+from tests.harness.components.stores import cluster_record, view_of
 from tests.unit.control.lab import ADMIN, DEPLOYER, TRUST_DOMAIN, ControlLab
 
 SERIAL = (1 << 144) + 0xABC

@@ -25,7 +25,7 @@ from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.identity import Caller, Kind, SpiffeId
 from strongroom.cluster.store.records.members import Level
 from strongroom.cluster.store.records.secrets import RotationSchedule
-from tests.harness.stores import secret
+from tests.harness.components.stores import secret
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 

@@ -14,8 +14,8 @@ from strongroom.cluster.control.requests import (
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.store.audit_chain import read_chain
 from strongroom.cluster.store.records.audit import AuditEntry, audit_stream
-from tests.harness.audit_links import verify_chain
-from tests.harness.clock import ManualClock
+from tests.harness.components.audit_links import verify_chain
+from tests.harness.fakes.clock import ManualClock
 from tests.unit.control.lab import AUDITOR, ControlLab
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.seal.keyring import NEWEST_FORMAT
-from tests.harness.stores import StoreLab, skip_threads_and_disk, sqlite_lab
+from tests.harness.components.stores import StoreLab, skip_threads_and_disk, sqlite_lab
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 
 

@@ -16,7 +16,7 @@ from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.ids import NodeId, SecretId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.services import TaskStatusRecord
-from tests.harness.stores import StoreLab
+from tests.harness.components.stores import StoreLab
 from tests.unit.control.lab import drafted
 from tests.unit.dispatcher.lab import DispatchLab, Hook, WatchedEngine
 

@@ -22,8 +22,8 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.barrier import FRESH_S
 from strongroom.cluster.store.records.deliveries import ReceiptRecord, receipt_id
 from strongroom.cluster.store.sealed_store import SealedStore
-from tests.harness.clock import ManualClock
-from tests.harness.stores import StoreLab
+from tests.harness.components.stores import StoreLab
+from tests.harness.fakes.clock import ManualClock
 from tests.unit.control.lab import MANAGER, ControlLab
 
 M = TypeVar("M")

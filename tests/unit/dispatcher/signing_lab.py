@@ -24,7 +24,7 @@ from strongroom.cluster.protocol.api.signing import (
 )
 from strongroom.cluster.protocol.api.teams import TeamDraft, TeamUpdate
 from strongroom.cluster.store.records.members import NodeState, OperatorRecord, OperatorRole
-from tests.harness.signing import SshSigner, digest
+from tests.harness.clients.signing import SshSigner, digest
 from tests.unit.control.lab import ADMIN, operator
 from tests.unit.dispatcher.lab import PATIENCE_S, hello_of
 

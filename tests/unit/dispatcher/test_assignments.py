@@ -42,7 +42,7 @@ from strongroom.cluster.store.records.services import (
     task_id,
 )
 from strongroom.cluster.store.view import Stored, View
-from tests.harness.stores import view_of
+from tests.harness.components.stores import view_of
 
 SERVICE, NODE, OTHER = ServiceId("web"), NodeId("n1"), NodeId("n2")
 BOTH = SecretReference(SecretId("s"), "db", "password", mode=0o400, uid=7, previous=True)

@@ -9,7 +9,7 @@ from strongroom.cluster.protocol.errors import ClusterError, ServiceNotFound
 from strongroom.cluster.protocol.wire import ENGINE_REPORTS, BlockedContainer, EngineReport, Welcome
 from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.members import NodeState
-from tests.harness.running_agent import until
+from tests.harness.components.running_agent import until
 from tests.unit.control.lab import ADMIN, DEPLOYER
 from tests.unit.dispatcher.lab import DispatchLab
 

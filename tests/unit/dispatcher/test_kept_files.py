@@ -17,7 +17,7 @@ from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_3
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.steps import Replace, Write
-from tests.harness.running_agent import until
+from tests.harness.components.running_agent import until
 from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
 from tests.unit.dispatcher.held_files import move, placed
 from tests.unit.dispatcher.lab import hello_of

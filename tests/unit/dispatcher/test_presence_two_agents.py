@@ -8,7 +8,7 @@ from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import SessionExpired
 from strongroom.cluster.protocol.ids import NodeId
-from tests.harness.stores import StoreLab
+from tests.harness.components.stores import StoreLab
 from tests.unit.control.lab import ADMIN
 from tests.unit.dispatcher.lab import DispatchLab, hello_of
 

@@ -12,7 +12,7 @@ from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, NEWEST_FORMAT
-from tests.harness.stores import StoreLab
+from tests.harness.components.stores import StoreLab
 from tests.unit.dispatcher.deliveries import PAIR, ack, assigned, issued, lagging_manager, status
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 

@@ -9,7 +9,7 @@ from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.secrets import Rollback
 from strongroom.cluster.protocol.errors import NoQuorum
 from strongroom.cluster.protocol.ids import NodeId
-from tests.harness.stores import StoreLab
+from tests.harness.components.stores import StoreLab
 from tests.unit.control.lab import AUDITOR
 from tests.unit.dispatcher.deliveries import (
     InterruptedEngine,

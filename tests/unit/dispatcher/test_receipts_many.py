@@ -15,7 +15,7 @@ from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import check_against_chains
 from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import View
-from tests.harness.stores import StoreLab
+from tests.harness.components.stores import StoreLab
 from tests.unit.control.lab import drafted
 from tests.unit.dispatcher.deliveries import (
     PAIR,

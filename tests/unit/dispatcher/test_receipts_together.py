@@ -23,7 +23,7 @@ from strongroom.cluster.store.records.services import TaskStatusRecord
 from strongroom.cluster.store.start_check import check_against_chains
 from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import View
-from tests.harness.stores import StoreLab
+from tests.harness.components.stores import StoreLab
 from tests.unit.dispatcher.deliveries import PAIR, ack, assigned, ensured, lagging_manager
 from tests.unit.dispatcher.health_reports import notes, report
 from tests.unit.dispatcher.lab import DispatchLab, Talk

@@ -4,7 +4,7 @@ from strongroom.cluster.control.rules.recovery.admission import NodeCertificate
 from strongroom.cluster.control.rules.recovery.nodes_ahead import UNKNOWN_NODE
 from strongroom.cluster.dispatcher.refused_nodes import NOT_ACCEPTED, hear_refused
 from strongroom.cluster.protocol.ids import NodeId
-from tests.harness.stores import StoreLab
+from tests.harness.components.stores import StoreLab
 from tests.unit.control.lab import ControlLab
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 

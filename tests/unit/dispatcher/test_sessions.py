@@ -12,7 +12,7 @@ from strongroom.cluster.protocol.errors import (
     SessionExpired,
     Unavailable,
 )
-from tests.harness.stores import StoreLab
+from tests.harness.components.stores import StoreLab
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine, hello_of
 
 

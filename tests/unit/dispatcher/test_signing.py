@@ -12,7 +12,7 @@ from strongroom.cluster.protocol.errors import IntegrityError, PermissionDenied
 from strongroom.cluster.protocol.wire import ContainerImage, SigningPolicy, TeamSignatures
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import NodeState, name_id
-from tests.harness.signing import digest
+from tests.harness.clients.signing import digest
 from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
 from tests.unit.dispatcher.deliveries import issue, next_change
 from tests.unit.dispatcher.signing_lab import NEW, OLD, RED, SigningLab

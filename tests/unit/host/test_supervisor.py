@@ -10,7 +10,7 @@ import pytest
 
 from strongroom.cluster.host import supervisor
 from strongroom.cluster.host.supervisor import Supervisor
-from tests.harness.notified import Notified, notify_socket
+from tests.harness.host.notified import Notified, notify_socket
 
 
 @pytest.fixture(autouse=True)

@@ -5,8 +5,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from strongroom.cluster.host.system import Clock, Entropy
-from tests.harness.clock import ManualClock
-from tests.harness.entropy import SeededEntropy
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.fakes.entropy import SeededEntropy
 
 
 @pytest.mark.parametrize("clock", [Clock(), ManualClock()])

@@ -15,7 +15,7 @@ from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey
-from tests.harness.entropy import SeededEntropy
+from tests.harness.fakes.entropy import SeededEntropy
 
 SAVED = {
     "plain": lambda text: text.encode(),

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from strongroom.lab.apps import third_party_api
-from tests.harness.ports import free_ports
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
+from tests.harness.network.ports import free_ports
 
 PROGRAM = (sys.executable, "-I", third_party_api.__file__)
 

@@ -10,8 +10,8 @@ import pytest
 
 from strongroom.lab.tasks import membership
 from strongroom.lab.tasks.results import Class, Student
-from tests.harness.ports import free_ports
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
+from tests.harness.network.ports import free_ports
 
 CLASS = (sys.executable, "-m", "strongroom", "lab", "class")
 

@@ -9,8 +9,8 @@ import pytest
 
 from strongroom.lab.machine.processes import identity_of, pause
 from strongroom.lab.tasks import supervisor
-from tests.harness.other_systems import OLD_QEMU
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
+from tests.harness.host.other_systems import OLD_QEMU
 
 
 @pytest.mark.parametrize(("start", "system"), [("exec", ()), ("setsid -f", ()), ("exec", OLD_QEMU)])

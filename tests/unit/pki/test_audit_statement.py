@@ -18,8 +18,8 @@ from strongroom.cluster.pki.audit_statement import (
 )
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied
 from strongroom.cluster.protocol.identity import Kind
-from tests.harness.authority import TRUST_DOMAIN, ClusterAuthority, Credential
-from tests.harness.clock import ManualClock
+from tests.harness.components.authority import TRUST_DOMAIN, ClusterAuthority, Credential
+from tests.harness.fakes.clock import ManualClock
 
 
 @pytest.fixture(scope="module")

@@ -16,9 +16,9 @@ from strongroom.cluster.pki.ca import (
 )
 from strongroom.cluster.protocol.errors import Conflict, IntegrityError, InvalidRequest
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
-from tests.harness.authority import CLIENT, SERVER, TRUST_DOMAIN, ClusterAuthority
-from tests.harness.clock import ManualClock
-from tests.harness.entropy import SeededEntropy
+from tests.harness.components.authority import CLIENT, SERVER, TRUST_DOMAIN, ClusterAuthority
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.fakes.entropy import SeededEntropy
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from strongroom.cluster.pki.ca_files import (
     tls_context,
 )
 from strongroom.cluster.protocol.errors import InvalidRequest
-from tests.harness.hook_endpoint import system_bundle
+from tests.harness.servers.hook_endpoint import system_bundle
 
 
 @pytest.fixture(scope="module")

@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from strongroom.cluster.pki.ca import trust_anchor
 from strongroom.cluster.pki.tls import load_chain
 from strongroom.cluster.protocol.identity import Kind
-from tests.harness.authority import ClusterAuthority, Credential
+from tests.harness.components.authority import ClusterAuthority, Credential
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from strongroom.cluster.protocol.errors import (
     PermissionDenied,
 )
 from strongroom.cluster.protocol.identity import Kind
-from tests.harness.authority import ClusterAuthority
+from tests.harness.components.authority import ClusterAuthority
 
 
 def test_request_proves_its_key() -> None:

@@ -13,7 +13,7 @@ from strongroom.cluster.pki.audit_statement import encode_for_dsse
 from strongroom.cluster.pki.image_signatures import MAX_DIGESTS, verify_signature
 from strongroom.cluster.pki.signing_keys import parse_signing_key
 from strongroom.cluster.protocol.errors import ForeignSignature, MalformedSignature
-from tests.harness.signing import VECTORS, SshSigner, digest
+from tests.harness.clients.signing import VECTORS, SshSigner, digest
 
 pytestmark = pytest.mark.threat("T-124")
 

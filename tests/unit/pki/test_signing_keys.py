@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from strongroom.cluster.pki.signing_keys import parse_signing_key
 from strongroom.cluster.protocol.errors import MalformedSigningKey
-from tests.harness.signing import VECTORS, SshSigner, need_ssh_keygen
+from tests.harness.clients.signing import VECTORS, SshSigner, need_ssh_keygen
 
 PEM = VECTORS["cosign"]["public_key"]
 LINE = VECTORS["ssh"]["ed25519"]["public_key"]

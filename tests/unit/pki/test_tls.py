@@ -15,8 +15,14 @@ from strongroom.cluster.host.system_calls import create_memory_file
 from strongroom.cluster.pki import tls
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied, Unauthenticated
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
-from tests.harness.authority import CLIENT, SERVER, TRUST_DOMAIN, ClusterAuthority, Credential
-from tests.harness.clock import ManualClock
+from tests.harness.components.authority import (
+    CLIENT,
+    SERVER,
+    TRUST_DOMAIN,
+    ClusterAuthority,
+    Credential,
+)
+from tests.harness.fakes.clock import ManualClock
 
 
 @pytest.fixture(scope="module")

@@ -8,7 +8,7 @@ import pytest
 from strongroom.cluster.pki.trust_bundle import CERTIFICATES_LIMIT, TrustBundle
 from strongroom.cluster.protocol.errors import MalformedMessage, PermissionDenied
 from strongroom.cluster.protocol.identity import Kind
-from tests.harness.authority import ClusterAuthority
+from tests.harness.components.authority import ClusterAuthority
 
 
 @pytest.fixture(scope="module")

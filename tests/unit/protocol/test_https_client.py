@@ -24,8 +24,8 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.https_client import request, stream_lines
 from strongroom.cluster.protocol.identity import Kind
-from tests.harness.authority import TRUST_DOMAIN, ClusterAuthority
-from tests.harness.serving import Receive, Scope, Send, Serving, serving
+from tests.harness.components.authority import TRUST_DOMAIN, ClusterAuthority
+from tests.harness.components.serving import Receive, Scope, Send, Serving, serving
 
 CANARY = b"canary-7f3a9b"
 

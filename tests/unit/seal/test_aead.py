@@ -5,7 +5,7 @@ import pytest
 from strongroom.cluster.protocol.errors import InvalidRequest, OpenFailed
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal import aead
-from tests.harness.entropy import SeededEntropy
+from tests.harness.fakes.entropy import SeededEntropy
 
 KEY = SecretBytes(bytes(range(32)))
 NONCE = bytes(12)

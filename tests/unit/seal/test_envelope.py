@@ -14,7 +14,7 @@ from strongroom.cluster.seal.envelope import (
     sealed_size,
 )
 from strongroom.cluster.seal.keyring import Keyring, new_keyring
-from tests.harness.entropy import SeededEntropy
+from tests.harness.fakes.entropy import SeededEntropy
 
 HEADER_SIZE = 13
 KIND = "secret-value"

@@ -19,7 +19,7 @@ from strongroom.cluster.seal.keyring import (
     new_keyring,
     unwrap_with_either,
 )
-from tests.harness.entropy import SeededEntropy
+from tests.harness.fakes.entropy import SeededEntropy
 
 ROOT_KEY = SecretBytes(bytes(range(32)))
 

@@ -9,7 +9,7 @@ from strongroom.cluster.seal import aead
 from strongroom.cluster.seal import keyring as record_keys
 from strongroom.cluster.seal.envelope import open_record, seal_record
 from strongroom.cluster.seal.keyring import Keyring, new_keyring
-from tests.harness.entropy import SeededEntropy
+from tests.harness.fakes.entropy import SeededEntropy
 
 SALT = slice(13, 13 + aead.SALT_SIZE)
 NONCE = slice(SALT.stop, SALT.stop + aead.NONCE_SIZE)

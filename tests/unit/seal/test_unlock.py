@@ -27,7 +27,7 @@ from strongroom.cluster.seal.unlock import (
     seal_beside,
     unlock_verifier,
 )
-from tests.harness.entropy import SeededEntropy
+from tests.harness.fakes.entropy import SeededEntropy
 from tests.unit.seal.contents import CONTENTS
 
 SLOT = slice(8, 100)

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.store.sealed_store import SealedStore
-from tests.harness.stores import StoreLab, sqlite_lab
+from tests.harness.components.stores import StoreLab, sqlite_lab
 
 
 @pytest.fixture

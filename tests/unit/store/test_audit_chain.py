@@ -14,8 +14,8 @@ from strongroom.cluster.store.records.audit import AuditEntry, AuditRecord
 from strongroom.cluster.store.records.codec import encode
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Write
-from tests.harness.audit_links import verify_chain
-from tests.harness.stores import StoreLab, node
+from tests.harness.components.audit_links import verify_chain
+from tests.harness.components.stores import StoreLab, node
 
 START = ChainHead(ManagerId("m1"), "b1", 0)
 

@@ -19,7 +19,7 @@ from strongroom.cluster.store import barrier
 from strongroom.cluster.store.barrier import FRESH_S
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Write
-from tests.harness.stores import StoreLab, node
+from tests.harness.components.stores import StoreLab, node
 
 
 class Asked:

@@ -9,7 +9,7 @@ from strongroom.cluster.engine.interface import Absent, Compare, Delete, Entry, 
 from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, OutcomeUnknown, StaleVersion
 from strongroom.cluster.seal.keyring import new_keyring
 from strongroom.cluster.store.batch import MAX_WRITES, Pending, PlainPut, take_batch
-from tests.harness.entropy import SeededEntropy
+from tests.harness.fakes.entropy import SeededEntropy
 
 ENTROPY = SeededEntropy(1)
 KEYRING = new_keyring(ENTROPY)

@@ -17,8 +17,8 @@ from strongroom.cluster.store.audit_chain import read_chain
 from strongroom.cluster.store.records.audit import AuditEntry, AuditRecord
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Replace, Write
-from tests.harness.audit_links import verify_chain
-from tests.harness.stores import StoreLab, UnreliableEngine, node
+from tests.harness.components.audit_links import verify_chain
+from tests.harness.components.stores import StoreLab, UnreliableEngine, node
 
 
 def entry(resource: str) -> AuditEntry:

@@ -20,9 +20,9 @@ from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Remove, Write
-from tests.harness.clock import ManualClock
-from tests.harness.entropy import SeededEntropy
-from tests.harness.stores import StoreLab, UnreliableEngine, cluster_record, node
+from tests.harness.components.stores import StoreLab, UnreliableEngine, cluster_record, node
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.fakes.entropy import SeededEntropy
 
 
 class CompactedEngine(UnreliableEngine):

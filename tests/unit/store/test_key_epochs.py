@@ -18,7 +18,7 @@ from strongroom.cluster.store.key_epochs import (
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Replace, Write
-from tests.harness.stores import StoreLab, cluster_record, node, secret, value
+from tests.harness.components.stores import StoreLab, cluster_record, node, secret, value
 
 
 async def fill(store: SealedStore, count: int) -> None:

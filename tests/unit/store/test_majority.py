@@ -10,8 +10,8 @@ from strongroom.cluster.protocol.errors import NoQuorum
 from strongroom.cluster.store import majority
 from strongroom.cluster.store.majority import Majority, MajorityWatch
 from strongroom.cluster.store.steps import Create, Write
+from tests.harness.components.stores import StoreLab, node
 from tests.harness.simulation.skipping_loop import SkippingLoop
-from tests.harness.stores import StoreLab, node
 
 
 class Unconfirming:

@@ -17,8 +17,8 @@ from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.start_check import summarize_chains
 from strongroom.cluster.store.steps import Create, Replace, Write
-from tests.harness.clock import ManualClock
-from tests.harness.stores import StoreLab, node, secret, sqlite_lab, value
+from tests.harness.components.stores import StoreLab, node, secret, sqlite_lab, value
+from tests.harness.fakes.clock import ManualClock
 
 CANARY = b"canary-value"
 

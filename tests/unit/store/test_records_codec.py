@@ -14,7 +14,7 @@ from strongroom.cluster.seal.keyring import (
 )
 from strongroom.cluster.store.records.codec import INTRODUCED, RECORD_TYPES, check_writable, encode
 from strongroom.cluster.store.records.kinds import Kind
-from tests.harness.stores import node
+from tests.harness.components.stores import node
 
 NEW = {FORMAT_2: {"node.labels.zone", "name.rows.since", "config"}, FORMAT_3: {"node.later"}}
 

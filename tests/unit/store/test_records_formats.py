@@ -11,7 +11,7 @@ from pathlib import Path
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_3
 from strongroom.cluster.store.records.audit import AuditRecord
 from strongroom.cluster.store.records.codec import INTRODUCED, RECORD_TYPES
-from tests.harness.declared_fields import list_fields
+from tests.harness.documentation.declared_fields import list_fields
 
 RELEASED = {
     f"{struct}.{name}": int(number)

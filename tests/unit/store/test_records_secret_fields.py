@@ -17,8 +17,8 @@ from strongroom.cluster.store.records import cluster, codec
 from strongroom.cluster.store.records.directory import Directory
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.secrets import SecretValueRecord
-from tests.harness.declared_fields import list_fields
-from tests.harness.leaks import forms
+from tests.harness.documentation.declared_fields import list_fields
+from tests.harness.security.leaks import forms
 
 KEY = b'\x00\xffa key\'s "content"\x80'
 TEXT = "a client's secret"

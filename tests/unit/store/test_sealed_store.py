@@ -61,8 +61,8 @@ from strongroom.cluster.store.steps import (
     Write,
 )
 from strongroom.cluster.store.view import RecordChange, Stored, View
-from tests.harness.clock import ManualClock
-from tests.harness.stores import StoreLab, node, secret, value
+from tests.harness.components.stores import StoreLab, node, secret, value
+from tests.harness.fakes.clock import ManualClock
 
 WAIT_S = 30.0
 

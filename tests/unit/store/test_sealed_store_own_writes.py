@@ -10,8 +10,8 @@ from strongroom.cluster.seal.keyring import new_keyring
 from strongroom.cluster.store.batch import OwnWrites, Pending, PlainPut
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Write
-from tests.harness.entropy import SeededEntropy
-from tests.harness.stores import StoreLab, node, secret
+from tests.harness.components.stores import StoreLab, node, secret
+from tests.harness.fakes.entropy import SeededEntropy
 
 ENTROPY = SeededEntropy(1)
 KEYRING = new_keyring(ENTROPY)

@@ -10,7 +10,7 @@ from strongroom.cluster.store.records.members import NameRecord, NodeRecord
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import check_against_chains
 from strongroom.cluster.store.steps import Create, Remove, Replace, Write
-from tests.harness.stores import StoreLab, node
+from tests.harness.components.stores import StoreLab, node
 
 
 async def history(store: SealedStore) -> None:

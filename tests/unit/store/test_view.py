@@ -19,7 +19,7 @@ from strongroom.cluster.store.records.services import (
     task_id,
 )
 from strongroom.cluster.store.view import ALL_KINDS, Stored, View, ViewChange
-from tests.harness.stores import node, secret
+from tests.harness.components.stores import node, secret
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from typing import cast
 import pytest
 
 from strongroom.cluster.engine.interface import Engine
-from tests.harness.stores import StoreLab, sqlite_lab
+from tests.harness.components.stores import StoreLab, sqlite_lab
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 
 

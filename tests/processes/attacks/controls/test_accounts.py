@@ -14,9 +14,9 @@ from strongroom.cluster.dispatcher.manifests import AgentAbilities
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied
 from strongroom.cluster.protocol.service_ids import IdRange
 from strongroom.cluster.protocol.wire import ServiceAssignment
-from tests.harness.clock import ManualClock
-from tests.harness.running_agent import running, until
-from tests.harness.scripted_peer import service
+from tests.harness.components.running_agent import running, until
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.fakes.scripted_peer import service
 from tests.processes.attacks.account_theft import OWN_UID, key, thief, victim
 from tests.servers.agent.programs.services import config, placed, shared, told
 from tests.unit.control.lab import DEPLOYER, ControlLab, drafted

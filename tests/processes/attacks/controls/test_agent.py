@@ -44,15 +44,15 @@ from strongroom.cluster.protocol.addresses import LoopbackUrl
 from strongroom.cluster.protocol.errors import HookFailed, InvalidName, MountRefused, OpenFailed
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import HealthCheck, RevisionPair, VersionKey
-from tests.harness.mounts import (
+from tests.harness.components.node import running_node
+from tests.harness.fakes.scripted_peer import service
+from tests.harness.fakes.session_driver import FACTS
+from tests.harness.host.mounts import (
     MEMORY_ONLY,
     mount_filesystem,
     mounts_taken_away,
     reachable_directory,
 )
-from tests.harness.node import running_node
-from tests.harness.scripted_peer import service
-from tests.harness.session_driver import FACTS
 from tests.servers.agent.programs.services import TAKES_TOO_MUCH, found_by, sleeping
 from tests.servers.hook.calls import CALL
 from tests.unit.agent.session.messages import opened, revision

@@ -6,7 +6,7 @@ from strongroom.cluster.control.operations.secrets import Secrets
 from strongroom.cluster.control.rules.secrets import generators
 from strongroom.cluster.pki.csr import ed25519_key
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.stores import StoreLab
+from tests.harness.components.stores import StoreLab
 from tests.unit.api.lab import ApiLab
 
 

@@ -7,7 +7,7 @@ import pytest
 from strongroom.agent.config import AgentConfig
 from strongroom.agent.mounts.budget import MemoryBudget
 from strongroom.agent.mounts.table import MountTable
-from tests.harness.mounts import mounts_taken_away
+from tests.harness.host.mounts import mounts_taken_away
 from tests.unit.agent.mounts.sized_services import KIB, apply, service, used_bytes
 
 pytestmark = pytest.mark.needs_root

@@ -24,8 +24,8 @@ from strongroom.cluster.store.records.members import NodeRecord
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Replace, Write
 from strongroom.cluster.store.view import Stored
-from tests.harness.clock import ManualClock
-from tests.harness.stores import StoreLab
+from tests.harness.components.stores import StoreLab
+from tests.harness.fakes.clock import ManualClock
 
 CANARY = "canary-7f3a"
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from hatchling.builders.wheel import WheelBuilder
 
-from tests.harness.stray_keys import CANARY, plant_keys
+from tests.harness.security.stray_keys import CANARY, plant_keys
 
 CHECKOUT = Path(__file__).resolve().parents[4]
 

@@ -13,7 +13,7 @@ from strongroom.agent.mounts.rendering import rendered
 from strongroom.agent.mounts.values import AvailableValues
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import FileSpec, Inserted, VersionKey
-from tests.harness.mounts import mounts_taken_away
+from tests.harness.host.mounts import mounts_taken_away
 from tests.unit.agent.mounts.rendering_node import Node, db, red, template
 
 BLUES = Inserted("b", "s3", 1, wipe_on_lease_loss=False, lease_s=None)

@@ -4,7 +4,7 @@ import pytest
 
 from strongroom.cluster.client import terminal
 from strongroom.cluster.client.terminal_fields import print_fields
-from tests.harness.screen import on_screen
+from tests.harness.fakes.screen import on_screen
 
 
 @pytest.mark.threat("T-201")

@@ -10,20 +10,20 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.pki.join_token import JoinToken
-from tests.harness.entropy import SeededEntropy
-from tests.harness.mounts import require_mounting, run_in_private_mounts
-from tests.harness.node import finished, start_agent_command
-from tests.harness.other_systems import without_noswap
-from tests.harness.running import SCRIPTS
-from tests.harness.system_calls import MOUNT_SETATTR
-from tests.harness.tls_peer import TlsPeer, served
+from tests.harness.clusters.running import SCRIPTS
+from tests.harness.components.node import finished, start_agent_command
+from tests.harness.fakes.entropy import SeededEntropy
+from tests.harness.fakes.tls_peer import TlsPeer, served
+from tests.harness.host.mounts import require_mounting, run_in_private_mounts
+from tests.harness.host.other_systems import without_noswap
+from tests.harness.host.system_calls import MOUNT_SETATTR
 
 pytestmark = pytest.mark.needs_root
 
 OLD_KERNEL = f"""
 import sys
 from strongroom.agent.cli.main import main
-from tests.harness.system_calls import answer
+from tests.harness.host.system_calls import answer
 answer({{{MOUNT_SETATTR}: {errno.ENOSYS}}})
 sys.exit(main(sys.argv[1:]))
 """

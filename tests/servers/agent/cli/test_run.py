@@ -13,13 +13,13 @@ import pytest
 
 from strongroom.agent.workload import call
 from strongroom.cluster.pki.join_token import JoinToken
-from tests.harness.command_line import Done
-from tests.harness.entropy import SeededEntropy
-from tests.harness.mounts import mounts_taken_away, reachable_directory
-from tests.harness.node import finished, start_agent_command
-from tests.harness.running_agent import until
-from tests.harness.scripted_peer import service
-from tests.harness.tls_peer import TlsPeer, served
+from tests.harness.clusters.command_line import Done
+from tests.harness.components.node import finished, start_agent_command
+from tests.harness.components.running_agent import until
+from tests.harness.fakes.entropy import SeededEntropy
+from tests.harness.fakes.scripted_peer import service
+from tests.harness.fakes.tls_peer import TlsPeer, served
+from tests.harness.host.mounts import mounts_taken_away, reachable_directory
 
 pytestmark = pytest.mark.needs_root
 

@@ -19,17 +19,17 @@ from strongroom.cluster.pki.ca import issue_leaf, trust_anchor
 from strongroom.cluster.pki.csr import check_csr
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
-from tests.harness.clock import ManualClock
-from tests.harness.mounts import (
+from tests.harness.components.node import finished, start_agent_command
+from tests.harness.components.running_agent import enrol, running, until
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.fakes.scripted_peer import service
+from tests.harness.fakes.tls_peer import TlsPeer, served
+from tests.harness.host.mounts import (
     MEMORY_ONLY,
     mount_filesystem,
     mounts_taken_away,
     reachable_directory,
 )
-from tests.harness.node import finished, start_agent_command
-from tests.harness.running_agent import enrol, running, until
-from tests.harness.scripted_peer import service
-from tests.harness.tls_peer import TlsPeer, served
 
 pytestmark = pytest.mark.needs_root
 

@@ -15,11 +15,11 @@ from strongroom.agent.programs.health_checks import HealthChecks
 from strongroom.agent.programs.privileges import MEMORY_BYTES
 from strongroom.agent.programs.service_command import CommandScheduler
 from strongroom.cluster.protocol.wire import HealthCheck, HealthReport, ServiceAssignment
-from tests.harness.clock import ManualClock
-from tests.harness.mounts import mounts_taken_away, reachable_directory
-from tests.harness.running_agent import enrol, running, until
-from tests.harness.scripted_peer import service
-from tests.harness.tls_peer import TlsPeer, served
+from tests.harness.components.running_agent import enrol, running, until
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.fakes.scripted_peer import service
+from tests.harness.fakes.tls_peer import TlsPeer, served
+from tests.harness.host.mounts import mounts_taken_away, reachable_directory
 
 RED, UID = "id-red", 61_002
 TAKES_TOO_MUCH = f"bytearray({MEMORY_BYTES})"

@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from strongroom.agent.programs.account import choose_user_name
-from tests.harness.node import finished, running_node
+from tests.harness.components.node import finished, running_node
 
 HOME = "/run/strongroom-exec/home"
 

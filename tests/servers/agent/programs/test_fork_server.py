@@ -16,10 +16,10 @@ from strongroom.agent.programs import fork_server
 from strongroom.agent.programs.processes import identify
 from strongroom.agent.programs.service_command import ServiceCommands
 from strongroom.cluster.protocol import dev_paths
-from tests.harness.mounts import reachable_directory
-from tests.harness.node import Node, running_node
-from tests.harness.processes import children_of
-from tests.harness.running_agent import until
+from tests.harness.components.node import Node, running_node
+from tests.harness.components.running_agent import until
+from tests.harness.host.mounts import reachable_directory
+from tests.harness.host.processes import children_of
 
 pytestmark = pytest.mark.needs_root
 

@@ -10,7 +10,7 @@ from strongroom.cluster.protocol.wire import (
     ServiceAssignment,
     VersionKey,
 )
-from tests.harness.scripted_peer import service
+from tests.harness.fakes.scripted_peer import service
 
 GOOD, BAD = Finding(healthy=True), Finding(healthy=False, detail="exit status 3")
 CHECK = HealthCheck("exec", ("/bin/check",), interval_s=2.0, retries=3)

@@ -18,10 +18,10 @@ from strongroom.cluster.protocol.wire import (
     HealthReport,
     VersionKey,
 )
-from tests.harness.processes import children_of
-from tests.harness.running_agent import enrol, running, until
-from tests.harness.scripted_peer import service
-from tests.harness.tls_peer import TlsPeer, served
+from tests.harness.components.running_agent import enrol, running, until
+from tests.harness.fakes.scripted_peer import service
+from tests.harness.fakes.tls_peer import TlsPeer, served
+from tests.harness.host.processes import children_of
 from tests.servers.agent.programs.services import (
     RED,
     UID,

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 from strongroom.agent import acl
-from tests.harness.node import EXEC_TIMEOUT_S, running_node
+from tests.harness.components.node import EXEC_TIMEOUT_S, running_node
 
 pytestmark = pytest.mark.needs_root
 

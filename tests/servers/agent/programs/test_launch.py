@@ -24,9 +24,9 @@ from strongroom.agent.workload.local_api import ServiceDescription
 from strongroom.agent.workload.socket import ControlServer
 from strongroom.cluster.protocol.errors import TooManyRequests
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.command_line import Done
-from tests.harness.mounts import reachable_directory
-from tests.harness.node import PYTHON, Node, finished, running_node, start_agent_command
+from tests.harness.clusters.command_line import Done
+from tests.harness.components.node import PYTHON, Node, finished, running_node, start_agent_command
+from tests.harness.host.mounts import reachable_directory
 
 
 @pytest.fixture

@@ -28,8 +28,8 @@ from strongroom.agent.workload.call import ask
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.command_line import Done
-from tests.harness.node import Node, finished, running_node, start_agent_command
+from tests.harness.clusters.command_line import Done
+from tests.harness.components.node import Node, finished, running_node, start_agent_command
 
 PATIENCE_S = 60.0
 SAYS = "echo out; echo err >&2; "

@@ -5,11 +5,11 @@ import sys
 
 import pytest
 
-from tests.harness.lab_place import REPOSITORY
+from tests.harness.training.lab_place import REPOSITORY
 
 AFTER_BOOT = """
 import pathlib, subprocess, sys
-from tests.harness.node import node_in_thread
+from tests.harness.components.node import node_in_thread
 
 subprocess.run(["mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", "/run"], check=True)
 unit = ["unshare", "--mount", "sh", "-c", 'mount -o remount,bind,ro /run && exec "$@"', "sh"]

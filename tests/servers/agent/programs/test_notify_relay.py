@@ -6,11 +6,11 @@ import socket
 import pytest
 
 from strongroom.agent.programs import notify_relay
-from tests.harness.dev import TIMEOUT_S, new_user
-from tests.harness.mounts import reachable_directory
-from tests.harness.node import node_in_thread
-from tests.harness.running import wait_until
-from tests.harness.systemd import user_systemd
+from tests.harness.clusters.dev import TIMEOUT_S, new_user
+from tests.harness.clusters.running import wait_until
+from tests.harness.components.node import node_in_thread
+from tests.harness.host.mounts import reachable_directory
+from tests.harness.host.systemd import user_systemd
 
 PROGRAM = """
 trap 'systemd-notify RELOADING=1' HUP

@@ -12,11 +12,11 @@ import pytest
 from strongroom.agent.config import AgentConfig
 from strongroom.agent.programs import on_change
 from strongroom.cluster.protocol.wire import OnChangeResult, ServiceAssignment, VersionKey
-from tests.harness.mounts import mounts_taken_away, reachable_directory
-from tests.harness.node import finished
-from tests.harness.running_agent import enrol, running, until
-from tests.harness.scripted_peer import service
-from tests.harness.tls_peer import TlsPeer, served
+from tests.harness.components.node import finished
+from tests.harness.components.running_agent import enrol, running, until
+from tests.harness.fakes.scripted_peer import service
+from tests.harness.fakes.tls_peer import TlsPeer, served
+from tests.harness.host.mounts import mounts_taken_away, reachable_directory
 from tests.servers.agent.programs.services import start
 
 pytestmark = pytest.mark.needs_root

@@ -12,7 +12,7 @@ from strongroom.agent.mounts.mounts import File
 from strongroom.agent.programs import output_copy
 from strongroom.agent.programs.output_copy import Captured, write_all
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.node import EXEC_TIMEOUT_S, PYTHON, node_in_thread
+from tests.harness.components.node import EXEC_TIMEOUT_S, PYTHON, node_in_thread
 
 PROGRESS, COMPLETE = r"printf '\377'", r"printf '\0'"
 

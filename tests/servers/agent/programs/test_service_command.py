@@ -7,9 +7,9 @@ import pytest
 
 from strongroom.agent.programs import service_command
 from strongroom.agent.programs.service_command import ServiceCommands
-from tests.harness.mounts import reachable_directory
-from tests.harness.node import running_node
-from tests.harness.running_agent import until
+from tests.harness.components.node import running_node
+from tests.harness.components.running_agent import until
+from tests.harness.host.mounts import reachable_directory
 
 
 @pytest.mark.needs_root

@@ -10,8 +10,8 @@ import pytest
 
 from strongroom.agent.programs.privileges import FILE_BYTES, MEMORY_BYTES, OPEN_FILES, PROCESSES
 from strongroom.agent.programs.service_command import ServiceCommands
-from tests.harness.mounts import reachable_directory
-from tests.harness.node import PYTHON, Node, running_node
+from tests.harness.components.node import PYTHON, Node, running_node
+from tests.harness.host.mounts import reachable_directory
 from tests.servers.agent.programs.services import TAKES_TOO_MUCH
 
 pytestmark = pytest.mark.needs_root

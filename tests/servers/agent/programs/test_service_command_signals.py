@@ -13,9 +13,9 @@ from strongroom.agent.programs import processes
 from strongroom.agent.programs.processes import find_running, programs_of
 from strongroom.agent.programs.service_command import ServiceCommands
 from strongroom.cluster.host.system_calls import send_pidfd_signal
-from tests.harness.mounts import reachable_directory
-from tests.harness.node import PYTHON, Node, finished, running_node, start_agent_command
-from tests.harness.running import PATIENCE_S
+from tests.harness.clusters.running import PATIENCE_S
+from tests.harness.components.node import PYTHON, Node, finished, running_node, start_agent_command
+from tests.harness.host.mounts import reachable_directory
 
 pytestmark = pytest.mark.needs_root
 

@@ -15,8 +15,8 @@ from strongroom.agent.programs.service_ids import WITHHELD, Facts, NodeIds, with
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.service_ids import IdRange
 from strongroom.cluster.protocol.wire import HealthCheck
-from tests.harness.clock import ManualClock
-from tests.harness.scripted_peer import service
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.fakes.scripted_peer import service
 
 CHECK = HealthCheck("exec", ("/bin/check",))
 RED = msgspec.structs.replace(

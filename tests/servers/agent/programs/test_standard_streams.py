@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.node import EXEC_TIMEOUT_S, Node, running_node
+from tests.harness.components.node import EXEC_TIMEOUT_S, Node, running_node
 
 pytestmark = pytest.mark.needs_root
 

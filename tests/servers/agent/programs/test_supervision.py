@@ -7,10 +7,10 @@ import time
 import pytest
 
 from strongroom.agent.programs.mount_watch import MountWatch
-from tests.harness.dev import TIMEOUT_S, Terminal, new_user
-from tests.harness.job_control import Job, is_stopped
-from tests.harness.node import node_in_thread
-from tests.harness.running import wait_until
+from tests.harness.clients.job_control import Job, is_stopped
+from tests.harness.clusters.dev import TIMEOUT_S, Terminal, new_user
+from tests.harness.clusters.running import wait_until
+from tests.harness.components.node import node_in_thread
 
 pytestmark = pytest.mark.needs_root
 

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.harness.mounts import require_mounting
+from tests.harness.host.mounts import require_mounting
 
 pytestmark = pytest.mark.needs_root
 

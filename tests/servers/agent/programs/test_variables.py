@@ -12,8 +12,8 @@ from strongroom.agent.mounts.mounts import File
 from strongroom.agent.programs.launch import Launch
 from strongroom.agent.programs.variables import WipeWatch, read_variables, run_with_variables
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.node import finished, running_node, start_agent_command
-from tests.harness.processes import children_of
+from tests.harness.components.node import finished, running_node, start_agent_command
+from tests.harness.host.processes import children_of
 
 LARGEST = 32 * os.sysconf("SC_PAGE_SIZE") - len("KEY=\0")
 WAITS = ("sh", "-c", "echo started; read line")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.harness.config_readers import path_with_compose
+from tests.harness.clients.config_readers import path_with_compose
 from tests.unit.cli.conftest import (
     admin,
     authority,

@@ -15,8 +15,8 @@ from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step, Write
-from tests.harness.etcd_cluster import etcd_cluster
-from tests.harness.stores import StoreLab, initialised, node, secret, sqlite_lab, value
+from tests.harness.components.stores import StoreLab, initialised, node, secret, sqlite_lab, value
+from tests.harness.servers.etcd_cluster import etcd_cluster
 
 Told = list[tuple[str, str | None, str | None, str | None]]
 

@@ -16,7 +16,8 @@ from strongroom.cluster.hook.contract import CredentialRefused, HookAction, Hook
 from strongroom.cluster.hook.description import read_fields
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.errors import HookFailed
-from tests.harness.database import (
+from tests.harness.network.ports import free_ports
+from tests.harness.servers.database import (
     MANAGERS,
     SEEMS_REMOTE,
     describe,
@@ -26,8 +27,7 @@ from tests.harness.database import (
     run_hook_test,
     tell,
 )
-from tests.harness.hook_endpoint import Authority
-from tests.harness.ports import free_ports
+from tests.harness.servers.hook_endpoint import Authority
 
 OLD, NEW = "canary-old' OR 1", "canary-new"
 GENERATED = "g" * 32

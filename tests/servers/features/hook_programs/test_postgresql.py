@@ -9,9 +9,9 @@ import pytest
 from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookResult
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.errors import HookFailed
-from tests.harness.database import MANAGERS, SEEMS_REMOTE, describe, run_hook_test, tell
-from tests.harness.hook_endpoint import Authority
-from tests.harness.postgresql import PostgreSQL, postgresql
+from tests.harness.servers.database import MANAGERS, SEEMS_REMOTE, describe, run_hook_test, tell
+from tests.harness.servers.hook_endpoint import Authority
+from tests.harness.servers.postgresql import PostgreSQL, postgresql
 
 OLD, NEW = "aaaaaaaa-canary-old-0123456789", "BBBB_bb-" + "canary-new-0123456789-_"
 INJECTED = "x'; ALTER ROLE red SUPERUSER; --"

@@ -10,7 +10,9 @@ from strongroom.cluster.features.hook_programs.server import Server
 from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookResult
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.errors import HookFailed
-from tests.harness.database import (
+from tests.harness.clusters.running import wait_until
+from tests.harness.network.ports import free_ports
+from tests.harness.servers.database import (
     MANAGERS,
     SEEMS_REMOTE,
     describe,
@@ -21,9 +23,7 @@ from tests.harness.database import (
     run_hook_test,
     tell,
 )
-from tests.harness.hook_endpoint import Authority
-from tests.harness.ports import free_ports
-from tests.harness.running import wait_until
+from tests.harness.servers.hook_endpoint import Authority
 
 OLD, NEW = "canary-old", "canary-new"
 RIGHTS = ("+acl", "+config", "+info")

@@ -11,7 +11,8 @@ import pytest
 from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookResult
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.errors import HookFailed
-from tests.harness.database import (
+from tests.harness.network.ports import free_ports
+from tests.harness.servers.database import (
     SEEMS_REMOTE,
     describe,
     redis,
@@ -21,7 +22,6 @@ from tests.harness.database import (
     run_hook_test,
     tell,
 )
-from tests.harness.ports import free_ports
 
 OLD, NEW = "o" * 32, "n" * 32
 USERS = (f"user web on >{OLD} ~* +@all", "user strongroom on >hook +acl +config +info")

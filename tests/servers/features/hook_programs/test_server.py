@@ -6,7 +6,7 @@ import pytest
 
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.errors import HookFailed
-from tests.harness.database import describe
+from tests.harness.servers.database import describe
 
 FIELDS = {"type": "redis", "address": "localhost", "user": "strongroom", "account": "web"}
 

@@ -17,8 +17,8 @@ from strongroom.cluster.protocol.api.sign_on import Login
 from strongroom.cluster.store.records.members import OperatorRecord
 from strongroom.cluster.store.steps import Replace
 from strongroom.cluster.store.view import View
-from tests.harness.clock import ManualClock
-from tests.harness.id_tokens import (
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.servers.id_tokens import (
     SigningProvider,
     claims_of,
     id_token,

@@ -3,7 +3,7 @@
 import pytest
 
 from strongroom.cluster.protocol.errors import Conflict
-from tests.harness.directory import running_slapd
+from tests.harness.servers.directory import running_slapd
 from tests.servers.features.sign_on.ldap.scene import Scene as DirectoryScene
 from tests.servers.features.sign_on.scene import scene
 

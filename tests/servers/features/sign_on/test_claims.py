@@ -9,7 +9,7 @@ from strongroom.cluster.features.sign_on.claims import (
     with_userinfo,
 )
 from strongroom.cluster.protocol.errors import PermissionDenied
-from tests.harness.id_tokens import sign_on_record
+from tests.harness.servers.id_tokens import sign_on_record
 
 GOOGLE = "https://accounts.google.com"
 

@@ -25,7 +25,7 @@ from strongroom.cluster.protocol.errors import (
     Unavailable,
 )
 from strongroom.cluster.protocol.secret_bytes import SecretText
-from tests.harness.id_tokens import SigningProvider, signing_provider
+from tests.harness.servers.id_tokens import SigningProvider, signing_provider
 
 CLAIMS = ("email", "groups")
 

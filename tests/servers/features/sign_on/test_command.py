@@ -10,8 +10,8 @@ import pytest
 from strongroom.cluster.client.context_files import ContextFiles
 from strongroom.cluster.pki.tls import server_context
 from strongroom.cluster.protocol.identity import Kind
-from tests.harness.authority import ClusterAuthority
-from tests.harness.id_tokens import SigningProvider, signing_provider
+from tests.harness.components.authority import ClusterAuthority
+from tests.harness.servers.id_tokens import SigningProvider, signing_provider
 from tests.unit.cli.canned import Asked, Canned, tls_manager
 from tests.unit.cli.conftest import (
     Run,

@@ -21,7 +21,7 @@ from strongroom.cluster.features.sign_on.id_token import (
 from strongroom.cluster.features.sign_on.identity import SignedOn
 from strongroom.cluster.protocol.errors import PermissionDenied, Unavailable
 from strongroom.cluster.protocol.ids import check_name
-from tests.harness.id_tokens import claims_of, id_token, new_signer, sign_on_record
+from tests.harness.servers.id_tokens import claims_of, id_token, new_signer, sign_on_record
 
 NOW_S = 1_800_000_000.0
 OURS = "a" * 64

@@ -30,7 +30,7 @@ from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.secret_bytes import SecretText
 from strongroom.cluster.store.records.members import OperatorRole
 from strongroom.cluster.store.view import View
-from tests.harness.id_tokens import (
+from tests.harness.servers.id_tokens import (
     new_signer,
 )
 from tests.servers.features.sign_on.scene import ADMIN, Scene, scene

@@ -7,9 +7,9 @@ import pytest
 from strongroom.cluster.features.sign_on.provider import Web
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.errors import Unavailable
-from tests.harness.id_tokens import signing_provider
-from tests.harness.ports import free_ports
-from tests.harness.proxy import tunnel_proxy
+from tests.harness.network.ports import free_ports
+from tests.harness.servers.id_tokens import signing_provider
+from tests.harness.servers.proxy import tunnel_proxy
 
 
 @pytest.fixture

@@ -19,7 +19,7 @@ from strongroom.cluster.protocol.errors import InvalidRequest, Unavailable
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.seal.unlock import open_seal_file
 from strongroom.cluster.store.steps import Write
-from tests.harness.clock import ManualClock
+from tests.harness.fakes.clock import ManualClock
 from tests.servers.manager.admitting import certificate_of
 from tests.servers.manager.founded import TRUST_DOMAIN, Founded, founded_cluster
 

@@ -33,10 +33,10 @@ from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Write
 from strongroom.cluster.store.view import ViewChange
-from tests.harness.clock import ManualClock
-from tests.harness.entropy import SeededEntropy
-from tests.harness.killed import killed_before
-from tests.harness.ports import free_ports
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.fakes.entropy import SeededEntropy
+from tests.harness.host.killed import killed_before
+from tests.harness.network.ports import free_ports
 from tests.servers.manager.admitting import admission, request_of
 from tests.servers.manager.founded import TRUST_DOMAIN, Founded, config_in, founded_cluster
 from tests.servers.manager.restoring import PATIENCE_S, lifecycle, request, restore, send, values_in

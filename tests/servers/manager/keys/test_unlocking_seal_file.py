@@ -23,9 +23,9 @@ from strongroom.cluster.store.key_epochs import load_wrapped_keyring
 from strongroom.cluster.store.records.cluster import CLUSTER_ID, UnlockKeyEntry
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Replace, Write
-from tests.harness.clock import ManualClock
-from tests.harness.entropy import SeededEntropy
-from tests.harness.killed import killed_before
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.fakes.entropy import SeededEntropy
+from tests.harness.host.killed import killed_before
 from tests.servers.manager.founded import Founded, founded_cluster
 
 BOB = UnlockKey.generate(SeededEntropy(16))

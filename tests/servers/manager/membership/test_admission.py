@@ -28,7 +28,7 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.seal.aead import hpke_keypair, hpke_open
 from strongroom.cluster.seal.unlock import UnlockKey, unlock_verifier
-from tests.harness.clock import ManualClock
+from tests.harness.fakes.clock import ManualClock
 from tests.servers.manager.admitting import admin_of, admission, request_of
 from tests.servers.manager.founded import Founded, OnEtcd, founded_cluster
 

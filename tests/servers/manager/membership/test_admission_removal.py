@@ -17,9 +17,9 @@ from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Replace, Write
-from tests.harness.clock import ManualClock
-from tests.harness.etcd_cluster import RunningMember, etcd_cluster
-from tests.harness.stores import StoreLab, initialised
+from tests.harness.components.stores import StoreLab, initialised
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.servers.etcd_cluster import RunningMember, etcd_cluster
 
 PATIENCE_S = 60.0
 ELSEWHERE = "127.0.0.9:1"

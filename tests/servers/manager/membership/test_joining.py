@@ -25,10 +25,10 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.aead import hpke_seal
 from strongroom.cluster.seal.unlock import UnlockKey
-from tests.harness.authority import TRUST_DOMAIN, ClusterAuthority
-from tests.harness.clock import ManualClock
-from tests.harness.entropy import SeededEntropy
-from tests.harness.serving import Receive, Scope, Send, serving
+from tests.harness.components.authority import TRUST_DOMAIN, ClusterAuthority
+from tests.harness.components.serving import Receive, Scope, Send, serving
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.fakes.entropy import SeededEntropy
 from tests.servers.manager.founded import config_in
 
 CANARY = "canary-04c7"

@@ -62,8 +62,8 @@ from strongroom.cluster.store.records.secrets import (
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import summarize_chains
 from strongroom.cluster.store.steps import Create, Write
-from tests.harness.clock import ManualClock
-from tests.harness.ports import free_ports
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.network.ports import free_ports
 from tests.servers.manager.founded import TRUST_DOMAIN, config_in, founded_cluster
 from tests.servers.manager.restoring import CONTENT, VECTORS, lifecycle, request, restore, values_in
 from tests.unit.backup.lab import ADA, BackupLab, operator, verified

@@ -42,8 +42,8 @@ from strongroom.cluster.store.records.members import (
     name_id,
 )
 from strongroom.cluster.store.steps import Create, Write
-from tests.harness.ports import free_ports
-from tests.harness.stores import sqlite_lab
+from tests.harness.components.stores import sqlite_lab
+from tests.harness.network.ports import free_ports
 from tests.servers.manager.two_managers import YES, Two, _config, lifecycle, two
 
 __all__ = ["two"]  # fixtures

@@ -22,9 +22,9 @@ from strongroom.cluster.manager.storage.engine_start import (
 from strongroom.cluster.pki.ca import issue_engine_certificate, new_engine_authority
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.errors import NoQuorum, PermissionDenied, Unavailable
-from tests.harness.clock import ManualClock
-from tests.harness.entropy import SeededEntropy
-from tests.harness.ports import free_ports
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.fakes.entropy import SeededEntropy
+from tests.harness.network.ports import free_ports
 
 OLD, NEW = "a1", "b2"
 

@@ -20,9 +20,9 @@ from strongroom.cluster.host.system import Clock
 from strongroom.cluster.manager.lifecycle import Lifecycle, State
 from strongroom.cluster.manager.recovery.received_backup import ReceivedBackup, RestoreSize
 from strongroom.cluster.protocol.errors import IntegrityError, StorageFull
-from tests.harness.clock import ManualClock
-from tests.harness.etcd_cluster import need_etcd
-from tests.harness.mounts import mount_filesystem, mounts_taken_away
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.host.mounts import mount_filesystem, mounts_taken_away
+from tests.harness.servers.etcd_cluster import need_etcd
 from tests.servers.manager.founded import founded_cluster
 from tests.servers.manager.restoring import config, lifecycle, request, resize, restore, values_in
 from tests.unit.backup.lab import BackupLab

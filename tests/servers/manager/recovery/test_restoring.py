@@ -35,8 +35,8 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey
 from strongroom.cluster.store.records.cluster import ManagerState
 from strongroom.cluster.store.records.members import NodeRecord
-from tests.harness.etcd_cluster import need_etcd
-from tests.harness.killed import killed_before
+from tests.harness.host.killed import killed_before
+from tests.harness.servers.etcd_cluster import need_etcd
 from tests.servers.manager.restoring import (
     CONTENT,
     KNOWN,

@@ -8,7 +8,7 @@ import pytest
 
 from strongroom.cluster.control.issuing import authority_ends, trust_bundle
 from strongroom.cluster.protocol.errors import Conflict
-from tests.harness.clock import ManualClock
+from tests.harness.fakes.clock import ManualClock
 from tests.servers.manager.admitting import certificate_of
 from tests.servers.manager.founded import founded_cluster
 from tests.servers.manager.restoring import config, lifecycle, request, restore, send, values_in

@@ -17,8 +17,8 @@ from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.api.rotations import ScheduleDraft
 from strongroom.cluster.protocol.api.secrets import Prune
 from strongroom.cluster.store.steps import Remove, Write
-from tests.harness.hooks import CredentialIssuer
-from tests.harness.ports import free_ports
+from tests.harness.fakes.hooks import CredentialIssuer
+from tests.harness.network.ports import free_ports
 from tests.servers.manager.founded import config_in
 from tests.servers.manager.restoring import PATIENCE_S, lifecycle, request, restore, send
 from tests.unit.backup.lab import ADA, BackupLab

@@ -38,8 +38,8 @@ from strongroom.cluster.store.records.services import (
 )
 from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import Stored
-from tests.harness.clock import ManualClock
-from tests.harness.stores import node, secret
+from tests.harness.components.stores import node, secret
+from tests.harness.fakes.clock import ManualClock
 from tests.servers.manager.founded import Founded, OnEtcd, founded_cluster
 from tests.servers.manager.statuses import (
     ADMIN,

@@ -8,7 +8,7 @@ import pytest
 
 from strongroom.cluster.engine.etcd_member import EtcdMember
 from strongroom.cluster.manager.storage.engine_start import StartedEngine, wait_for_keyring
-from tests.harness.etcd_cluster import RunningMember, etcd_cluster
+from tests.harness.servers.etcd_cluster import RunningMember, etcd_cluster
 from tests.unit.seal.contents import CONTENTS
 
 

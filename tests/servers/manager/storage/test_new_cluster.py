@@ -13,8 +13,8 @@ from strongroom.cluster.protocol.errors import InvalidName, InvalidRequest
 from strongroom.cluster.seal.unlock import UnlockKey, unlock_verifier
 from strongroom.cluster.store.records.cluster import AuthorityRecord, ClusterRecord, ManagerRecord
 from strongroom.cluster.store.records.members import OperatorRecord
-from tests.harness.clock import ManualClock
-from tests.harness.entropy import SeededEntropy
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.fakes.entropy import SeededEntropy
 from tests.servers.manager.founded import TRUST_DOMAIN, config_in
 
 

@@ -14,7 +14,7 @@ from strongroom.cluster.manager.lifecycle import State
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey
-from tests.harness.mounts import mount_filesystem, mounts_taken_away
+from tests.harness.host.mounts import mount_filesystem, mounts_taken_away
 from tests.servers.manager.migrating import config, founded, held, lifecycle, migrate
 from tests.servers.manager.restoring import resize
 from tests.servers.manager.two_managers import YES, Two, two

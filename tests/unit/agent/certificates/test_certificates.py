@@ -21,7 +21,7 @@ from strongroom.cluster.pki.csr import check_csr, key_from_pem
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import MalformedMessage, PermissionDenied
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
-from tests.harness.authority import TRUST_DOMAIN, ClusterAuthority
+from tests.harness.components.authority import TRUST_DOMAIN, ClusterAuthority
 
 RED = wire.ServiceAssignment("id-red", "red", 1000, 1000, 1, (), certificate=True)
 PLAIN = wire.ServiceAssignment("id-plain", "plain", 1001, 1001, 1, ())

@@ -15,14 +15,14 @@ from strongroom.agent.cli import zipapp
 from strongroom.agent.cli.main import main
 from strongroom.agent.cli.verbs import VERBS
 from strongroom.agent.workload.socket import ControlServer
-from tests.harness.command_line import Done
-from tests.harness.mounts import (
+from tests.harness.clusters.command_line import Done
+from tests.harness.components.node import PYTHON, Node, finished, running_node, start_agent_command
+from tests.harness.host.mounts import (
     MEMORY_ONLY,
     mount_filesystem,
     mounts_taken_away,
     reachable_directory,
 )
-from tests.harness.node import PYTHON, Node, finished, running_node, start_agent_command
 
 
 @pytest.fixture

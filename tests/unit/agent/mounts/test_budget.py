@@ -13,7 +13,7 @@ from strongroom.agent.mounts.budget import MemoryBudget, NodeLimits
 from strongroom.agent.mounts.table import MountTable, Outcome
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.wire import ServiceAssignment
-from tests.harness.mounts import mounts_taken_away
+from tests.harness.host.mounts import mounts_taken_away
 from tests.unit.agent.mounts.rendering_node import template
 from tests.unit.agent.mounts.sized_services import KIB, apply, file, service, used_bytes
 

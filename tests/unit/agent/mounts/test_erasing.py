@@ -7,7 +7,7 @@ import pytest
 
 from strongroom.agent import linux
 from strongroom.agent.mounts.erasing import Eraser
-from tests.harness.mounts import file_lease, release_lease
+from tests.harness.host.mounts import file_lease, release_lease
 
 pytestmark = pytest.mark.needs_root
 

@@ -17,7 +17,7 @@ from strongroom.agent.mounts.watchers import REMINDER_S
 from strongroom.agent.workload.call import short_address
 from strongroom.cluster.protocol.errors import InvalidReference, MountRefused
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.mounts import file_lease, release_lease
+from tests.harness.host.mounts import file_lease, release_lease
 
 UID, GID = os.geteuid(), os.getegid()
 OTHER = 61_001

@@ -13,8 +13,8 @@ from strongroom.agent.mounts.file_sets import FileSet, write_set
 from strongroom.agent.mounts.generations import SUPERSEDED_AGE_S
 from strongroom.agent.mounts.mounts import File, ServiceMount
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.mounts import mount_filesystem, mounts_taken_away
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
+from tests.harness.host.mounts import mount_filesystem, mounts_taken_away
 
 pytestmark = [pytest.mark.needs_root, pytest.mark.threat("T-114")]
 

@@ -14,7 +14,7 @@ from strongroom.agent.mounts import access
 from strongroom.agent.mounts.generations import Generations
 from strongroom.agent.mounts.mounts import File, ServiceMount
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.mounts import (
+from tests.harness.host.mounts import (
     MEMORY_ONLY,
     mount_filesystem,
     mounts_taken_away,

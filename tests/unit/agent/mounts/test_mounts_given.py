@@ -14,7 +14,7 @@ from strongroom.agent.mounts.proof import prove
 from strongroom.cluster.host.checks import Strength
 from strongroom.cluster.protocol.errors import InvalidReference, MountRefused
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.mounts import (
+from tests.harness.host.mounts import (
     MEMORY_ONLY,
     mount_filesystem,
     mounts_taken_away,

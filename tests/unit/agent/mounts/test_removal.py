@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from strongroom.agent.mounts import erasing, removal
 from strongroom.agent.programs.log_keeper import Redactor, redacted
 from strongroom.cluster.protocol.wire import CERTIFICATE_TARGETS
-from tests.harness.mounts import file_lease, find_value, mounts_taken_away, release_lease
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
+from tests.harness.host.mounts import file_lease, find_value, mounts_taken_away, release_lease
 from tests.unit.agent.mounts.rendering_node import KEYS, Node, db, red, template
 
 pytestmark = pytest.mark.needs_root

@@ -22,8 +22,8 @@ from strongroom.cluster.protocol.wire import (
     RevisionPair,
     VersionKey,
 )
-from tests.harness.mounts import mounts_taken_away
-from tests.harness.session_driver import FACTS
+from tests.harness.fakes.session_driver import FACTS
+from tests.harness.host.mounts import mounts_taken_away
 from tests.unit.agent.mounts.rendering_node import KEYS, Node, db, red, template
 
 pytestmark = pytest.mark.needs_root

@@ -13,8 +13,8 @@ from strongroom.cluster.protocol.wire import (
     ServiceAssignment,
     VersionKey,
 )
-from tests.harness.scripted_peer import NODE_ID, value_of
-from tests.harness.session_driver import FACTS, KEYS
+from tests.harness.fakes.scripted_peer import NODE_ID, value_of
+from tests.harness.fakes.session_driver import FACTS, KEYS
 
 RED, BLUE = "id-red", "id-blue"
 

@@ -5,7 +5,7 @@ import pytest
 
 from strongroom.agent.session.assignments import Mount, Publish, Remove, plan
 from strongroom.cluster.protocol.wire import ServiceAssignment
-from tests.harness.scripted_peer import service
+from tests.harness.fakes.scripted_peer import service
 
 RED = service("red", ("a", 1), uid=1000)
 BLUE = service("blue", ("b", 1), uid=1001)

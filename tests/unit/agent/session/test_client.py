@@ -19,10 +19,10 @@ from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.protocol.identity import Kind
-from tests.harness.authority import ClusterAuthority
-from tests.harness.entropy import SeededEntropy
-from tests.harness.ports import free_ports
-from tests.harness.tls_peer import TlsPeer, served
+from tests.harness.components.authority import ClusterAuthority
+from tests.harness.fakes.entropy import SeededEntropy
+from tests.harness.fakes.tls_peer import TlsPeer, served
+from tests.harness.network.ports import free_ports
 
 
 @contextmanager

@@ -8,8 +8,8 @@ from strongroom.agent.session.links import EVICTED_RETRY_S
 from strongroom.agent.session.session import RETRY_FAILED_S
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.wire import RevisionPair, VersionKey
-from tests.harness.scripted_peer import ScriptedPeer, service, value_of
-from tests.harness.session_driver import KEYS, SessionDriver, expected
+from tests.harness.fakes.scripted_peer import ScriptedPeer, service, value_of
+from tests.harness.fakes.session_driver import KEYS, SessionDriver, expected
 from tests.unit.agent.session.messages import (
     BLUE,
     RED,

@@ -10,8 +10,8 @@ from strongroom.agent.session.lease import Grant
 from strongroom.agent.session.session import RETRY_FAILED_S, Session
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.wire import ServiceResult, VersionKey
-from tests.harness.scripted_peer import service
-from tests.harness.session_driver import FACTS
+from tests.harness.fakes.scripted_peer import service
+from tests.harness.fakes.session_driver import FACTS
 from tests.unit.agent.session.messages import (
     BLUE,
     RED,

@@ -6,7 +6,7 @@ from strongroom.agent.session import effects
 from strongroom.agent.session.session import RETRY_FAILED_S
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.wire import VersionKey
-from tests.harness.scripted_peer import service
+from tests.harness.fakes.scripted_peer import service
 from tests.unit.agent.session.messages import RED, new_session, opened, revision, values
 
 FIRST, SECOND = "a" * 26, "b" * 26

@@ -11,7 +11,7 @@ from strongroom.agent.features.vault_api import kv
 from strongroom.agent.workload import connection
 from strongroom.agent.workload.call import short_address
 from strongroom.agent.workload.socket import WorkloadServer
-from tests.harness.node import Held
+from tests.harness.components.node import Held
 
 BIG = b"x" * 500_000
 BOTH_MODES = pytest.mark.parametrize("keep_alive", [False, True])

@@ -13,7 +13,7 @@ from strongroom.cluster.pki.node_envelope import EnvelopeSuite, NodeKeys, Recipi
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import FileSpec, ServiceAssignment, VersionKey
-from tests.harness.mounts import mounts_taken_away
+from tests.harness.host.mounts import mounts_taken_away
 
 pytestmark = pytest.mark.needs_root
 

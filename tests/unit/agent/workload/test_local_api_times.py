@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 import pytest
 
 from strongroom.agent.workload.local_api import LocalApi
-from tests.harness.mounts import mounts_taken_away
+from tests.harness.host.mounts import mounts_taken_away
 from tests.unit.agent.mounts.rendering_node import Node, db, red
 
 pytestmark = pytest.mark.needs_root

@@ -20,8 +20,8 @@ from strongroom.agent.workload.call import Refused, call, short_address
 from strongroom.agent.workload.peers import attested
 from strongroom.agent.workload.socket import ControlServer, WorkloadServer
 from strongroom.cluster.protocol.errors import AlreadyExists, PermissionDenied, TooManyRequests
-from tests.harness.mounts import reachable_directory
-from tests.harness.node import PYTHON, Held
+from tests.harness.components.node import PYTHON, Held
+from tests.harness.host.mounts import reachable_directory
 
 UID, GID = os.geteuid(), os.getegid()
 
@@ -106,7 +106,7 @@ import asyncio, concurrent.futures.thread, os, sys  # before the interpreter's h
 from pathlib import Path
 from strongroom.agent.features.vault_api import kv
 from strongroom.agent.workload.socket import WorkloadServer
-from tests.harness.node import Held
+from tests.harness.components.node import Held
 async def main():
     os.setgroups([])
     os.setresgid(10_000, 10_000, 10_000)

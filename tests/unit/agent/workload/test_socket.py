@@ -11,7 +11,7 @@ from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.workload.local_api import LocalApi
 from strongroom.agent.workload.socket import ServiceSockets
 from strongroom.cluster.protocol.wire import ServiceAssignment
-from tests.harness.scripted_peer import service
+from tests.harness.fakes.scripted_peer import service
 
 WEB = replace(service("web"), uid=os.geteuid(), gid=os.getegid())
 

@@ -12,8 +12,8 @@ from strongroom.cluster.backup.keys import RecoveryKey
 from strongroom.cluster.backup.reading import digest_of, read_cover
 from strongroom.cluster.client.context_files import ContextFiles
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.authority import ClusterAuthority
-from tests.harness.mounts import mount_filesystem, mounts_taken_away
+from tests.harness.components.authority import ClusterAuthority
+from tests.harness.host.mounts import mount_filesystem, mounts_taken_away
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run, context_for
 

@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from tests.harness.printed_commands import find_commands
+from tests.harness.documentation.printed_commands import find_commands
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run
 

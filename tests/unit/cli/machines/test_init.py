@@ -18,8 +18,8 @@ from strongroom.cluster.client.context_files import ContextFiles
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.pki.tls import server_context
 from strongroom.cluster.protocol.identity import Kind
-from tests.harness.authority import ClusterAuthority
-from tests.harness.screen import Screen
+from tests.harness.components.authority import ClusterAuthority
+from tests.harness.fakes.screen import Screen
 from tests.unit.cli.canned import Asked, Canned, tls_manager
 from tests.unit.cli.conftest import Run, context_for, reply_to
 

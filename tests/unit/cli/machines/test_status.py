@@ -13,8 +13,8 @@ from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.manager.reporting import object_findings
 from strongroom.cluster.store.records.members import NodeState
-from tests.harness.clock import ManualClock
-from tests.harness.stores import node, secret
+from tests.harness.components.stores import node, secret
+from tests.harness.fakes.clock import ManualClock
 from tests.servers.manager import statuses as cluster
 from tests.servers.manager.founded import Founded, founded_cluster
 from tests.unit.cli.canned import Canned

@@ -7,7 +7,7 @@ import pytest
 from strongroom.cluster.backup.keys import UnlockKey
 from strongroom.cluster.client.context_files import ContextFiles
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.authority import ClusterAuthority
+from tests.harness.components.authority import ClusterAuthority
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run, context_for
 

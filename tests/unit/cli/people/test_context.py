@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.client.context_files import Context, ContextFiles
-from tests.harness.authority import ClusterAuthority
+from tests.harness.components.authority import ClusterAuthority
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run, context_for
 

@@ -15,8 +15,8 @@ from strongroom.cluster.api.bodies import validated_type
 from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.protocol.api.service_specs import ServiceDraft
 from strongroom.cluster.store.records.services import ServiceSpec
-from tests.harness.declared_fields import list_fields
-from tests.harness.stores import sqlite_lab
+from tests.harness.components.stores import sqlite_lab
+from tests.harness.documentation.declared_fields import list_fields
 from tests.unit.api.lab import ApiLab
 from tests.unit.cli.canned import Asked, Canned, Reply
 from tests.unit.cli.conftest import Run

@@ -4,7 +4,7 @@ import shlex
 from argparse import Namespace
 
 from strongroom.cluster.cli.backups.backup_rights import print_rights
-from tests.harness.screen import on_screen
+from tests.harness.fakes.screen import on_screen
 
 DESCRIPTION = "a join token that ada's script made; it admits `any` node " * 3
 

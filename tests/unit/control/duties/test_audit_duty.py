@@ -19,7 +19,7 @@ from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import check_against_chains, checkpoint_of
 from strongroom.cluster.store.steps import Create, Replace, Write
-from tests.harness.stores import StoreLab, node
+from tests.harness.components.stores import StoreLab, node
 from tests.unit.control.lab import MANAGER, TRUST_DOMAIN
 
 NEVER = TrimLimits(links=1_000_000, share=1.0)

@@ -24,7 +24,7 @@ from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.protocol.wire import ServiceCertificate
 from strongroom.cluster.store.records.cluster import AuthorityRecord
-from tests.harness.stores import StoreLab
+from tests.harness.components.stores import StoreLab
 from tests.unit.control.lab import AUDITOR, DEPLOYER, TRUST_DOMAIN, ControlLab
 from tests.unit.dispatcher.lab import WatchedEngine
 

@@ -20,8 +20,8 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.steps import Write
-from tests.harness.clock import ManualClock
-from tests.harness.stores import StoreLab
+from tests.harness.components.stores import StoreLab
+from tests.harness.fakes.clock import ManualClock
 from tests.unit.control.lab import ControlLab, drafted
 from tests.unit.control.rollout_lab import Fleet
 

@@ -19,7 +19,7 @@ from strongroom.cluster.store.records.members import (
 )
 from strongroom.cluster.store.records.services import ServiceRecord, ServiceSpec
 from strongroom.cluster.store.view import Stored, View
-from tests.harness.clock import ManualClock
+from tests.harness.fakes.clock import ManualClock
 from tests.unit.control.duties.counted_lines import Lines
 
 

@@ -11,7 +11,7 @@ from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.protocol.api.service_specs import UpdateDraft
 from strongroom.cluster.store.records.deliveries import RolloutState, TargetState
 from strongroom.cluster.store.records.secrets import RotationStep
-from tests.harness.clock import ManualClock
+from tests.harness.fakes.clock import ManualClock
 from tests.unit.control.rollout_lab import CANARY, Fleet
 from tests.unit.control.rotation_lab import RotationLab
 

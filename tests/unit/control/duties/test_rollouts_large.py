@@ -19,7 +19,7 @@ from strongroom.cluster.store.records.members import NodeState, NodeStatusRecord
 from strongroom.cluster.store.records.services import MountedVersion, TaskStatusRecord
 from strongroom.cluster.store.rollout_journal import FEW_TARGETS, step_id
 from strongroom.cluster.store.steps import Create, Replace, Write
-from tests.harness.stores import node, sqlite_lab
+from tests.harness.components.stores import node, sqlite_lab
 from tests.slow.bench.counting import CountingEngine
 from tests.unit.control.lab import ADMIN, MANAGER, ControlLab, drafted
 from tests.unit.control.rollout_lab import Fleet

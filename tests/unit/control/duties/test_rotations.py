@@ -20,7 +20,7 @@ from strongroom.cluster.store.records.deliveries import ReceiptRecord, receipt_i
 from strongroom.cluster.store.records.secrets import RotationStep, VersionState
 from strongroom.cluster.store.records.services import FailureAction
 from strongroom.cluster.store.steps import Write
-from tests.harness.stores import StoreLab
+from tests.harness.components.stores import StoreLab
 from tests.unit.control.lab import MANAGER, drafted
 from tests.unit.control.rotation_lab import EVERY_S, MOVES, RotationLab
 

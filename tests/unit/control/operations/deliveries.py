@@ -5,7 +5,7 @@ import pytest
 from strongroom.cluster.dispatcher.assignments import assignments_of
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.ids import NodeId
-from tests.harness.stores import StoreLab
+from tests.harness.components.stores import StoreLab
 from tests.unit.dispatcher.lab import DispatchLab
 
 PAIR = wire.RevisionPair(1, "first", 1)

@@ -9,7 +9,7 @@ from strongroom.cluster.control.operations.upgrade import ALIVE_PREFIX, Upgrade,
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.keyring import FORMAT_2
-from tests.harness.stores import StoreLab, sqlite_lab
+from tests.harness.components.stores import StoreLab, sqlite_lab
 from tests.unit.control.lab import MANAGER, ControlLab
 from tests.unit.control.operations.templates import create_template
 

@@ -35,7 +35,7 @@ from strongroom.cluster.store.records.members import name_id
 from strongroom.cluster.store.records.services import TaskState, task_id
 from strongroom.cluster.store.records.signing import SigningPolicyRecord
 from strongroom.cluster.store.steps import Remove, Write
-from tests.harness.stores import StoreLab
+from tests.harness.components.stores import StoreLab
 from tests.unit.control.lab import ADMIN, TRUST_DOMAIN, ControlLab, drafted
 from tests.unit.dispatcher.lab import WatchedEngine
 

@@ -18,7 +18,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.secrets import RotationSchedule
-from tests.harness.stores import StoreLab, sqlite_lab
+from tests.harness.components.stores import StoreLab, sqlite_lab
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER
 from tests.unit.control.operations.deliveries import deliver
 from tests.unit.dispatcher.lab import DispatchLab

@@ -28,8 +28,8 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.signing import ImageSignatureRecord
 from strongroom.cluster.store.steps import Create, Write
-from tests.harness.signing import SshSigner, digest
-from tests.harness.stores import sqlite_lab
+from tests.harness.clients.signing import SshSigner, digest
+from tests.harness.components.stores import sqlite_lab
 from tests.unit.control.lab import ADMIN, DEPLOYER, ControlLab, drafted
 from tests.unit.dispatcher.signing_lab import NEW, OLD, RED, SigningLab
 

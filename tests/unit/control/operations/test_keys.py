@@ -22,7 +22,7 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.seal.unlock import MOST_KEYS, UnlockKey
 from strongroom.cluster.store.records.cluster import CLUSTER_ID, ManagerRecord, ManagerState
 from strongroom.cluster.store.steps import Create, Replace, Write
-from tests.harness.clock import ManualClock
+from tests.harness.fakes.clock import ManualClock
 from tests.servers.manager.founded import Founded, founded_cluster
 from tests.unit.backup.lab import ADA, operator
 

@@ -10,7 +10,7 @@ from strongroom.cluster.control.requests import Refusals, RequestContext, Reques
 from strongroom.cluster.store.key_epochs import BATCH, record_epochs
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Write
-from tests.harness.stores import StoreLab, node
+from tests.harness.components.stores import StoreLab, node
 from tests.unit.control.lab import ADMIN, ControlLab
 
 Manager = tuple[SealedStore, Keys]

@@ -19,7 +19,7 @@ from strongroom.cluster.protocol.errors import ClusterError, NotFound, Permissio
 from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole, TokenRole
 from strongroom.cluster.store.steps import Write
-from tests.harness.stores import node, sqlite_lab
+from tests.harness.components.stores import node, sqlite_lab
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, operator
 
 BOB = operator("bob", Role.ADMIN)

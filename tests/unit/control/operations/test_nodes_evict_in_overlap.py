@@ -16,7 +16,7 @@ from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.records.members import NodeState
-from tests.harness.stores import sqlite_lab
+from tests.harness.components.stores import sqlite_lab
 from tests.unit.control.duties.rotation_steps import (
     HOUR_S,
     add_task,

@@ -12,7 +12,7 @@ from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.store.audit_chain import read_chain
 from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
 from strongroom.cluster.store.records.secrets import SecretRecord, VersionState
-from tests.harness.stores import StoreLab
+from tests.harness.components.stores import StoreLab
 from tests.unit.control.lab import AUDITOR, DEPLOYER, drafted, operator
 from tests.unit.control.operations.deliveries import deliver
 from tests.unit.control.operations.rotating import FakeRotations, schedule

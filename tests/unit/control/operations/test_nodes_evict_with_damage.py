@@ -11,7 +11,7 @@ from strongroom.cluster.protocol.ids import ServiceId
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.secrets import value_id
 from strongroom.cluster.store.records.services import task_id
-from tests.harness.stores import StoreLab
+from tests.harness.components.stores import StoreLab
 from tests.unit.control.lab import ADMIN
 from tests.unit.control.operations.deliveries import deliver
 from tests.unit.control.rotation_lab import RotationLab

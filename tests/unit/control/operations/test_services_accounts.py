@@ -15,7 +15,7 @@ from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_2, NEWEST_FORMA
 from strongroom.cluster.store.records.codec import INTRODUCED
 from strongroom.cluster.store.records.services import ServiceRecord, ServiceSpec
 from strongroom.cluster.store.steps import Replace
-from tests.harness.stores import StoreLab, sqlite_lab
+from tests.harness.components.stores import StoreLab, sqlite_lab
 from tests.unit.control.lab import ADMIN, DEPLOYER, ControlLab
 
 RED = {"team": "red"}

@@ -28,7 +28,7 @@ from strongroom.cluster.store.records.members import (
     OperatorRole,
     name_id,
 )
-from tests.harness.stores import sqlite_lab
+from tests.harness.components.stores import sqlite_lab
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, MANAGER, ControlLab, drafted, operator
 
 RED = {"team": "red"}

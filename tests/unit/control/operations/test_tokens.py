@@ -20,7 +20,7 @@ from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_2
 from strongroom.cluster.store.audit_chain import read_chain
 from strongroom.cluster.store.records.audit import audit_stream
 from strongroom.cluster.store.records.members import JoinTokenRecord, NodeState, TokenRole
-from tests.harness.stores import sqlite_lab
+from tests.harness.components.stores import sqlite_lab
 from tests.unit.control.lab import AUDITOR, DEPLOYER, ControlLab
 
 

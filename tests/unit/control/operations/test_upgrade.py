@@ -27,8 +27,8 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_2, FORMAT_3, NEWEST_FORMAT, Keyring
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
 from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
-from tests.harness.hooks import CredentialIssuer
-from tests.harness.stores import StoreLab, sqlite_lab
+from tests.harness.components.stores import StoreLab, sqlite_lab
+from tests.harness.fakes.hooks import CredentialIssuer
 from tests.unit.control.lab import DEPLOYER, MANAGER, ControlLab
 
 OWN = ALIVE_PREFIX + MANAGER

@@ -52,8 +52,8 @@ from strongroom.cluster.protocol.api.teams import TeamDraft
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.cluster import SIGN_ON_ID, BackupStatus, SignOnRecord
-from tests.harness.hooks import CredentialIssuer
-from tests.harness.stores import StoreLab, sqlite_lab
+from tests.harness.components.stores import StoreLab, sqlite_lab
+from tests.harness.fakes.hooks import CredentialIssuer
 from tests.unit.control.lab import MANAGER, ControlLab
 
 CLUSTER = Path(strongroom.cluster.__file__).parent

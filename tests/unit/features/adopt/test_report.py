@@ -4,7 +4,7 @@ from argparse import Namespace
 
 from strongroom.cluster.features.adopt.next_steps import NextSteps
 from strongroom.cluster.features.adopt.report import Report, Row, print_report
-from tests.harness.screen import on_screen
+from tests.harness.fakes.screen import on_screen
 
 SECRETS = ("warehouse-postgres-password", "warehouse-postgres-user")
 ROW = Row("web", "DATABASE_URL", SECRETS, "file", "file, by DATABASE_URL_FILE", new=True)

@@ -26,7 +26,7 @@ from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.cluster import AuthorityRecord
 from strongroom.cluster.store.sealed_store import SealedStore
-from tests.harness.stores import StoreLab
+from tests.harness.components.stores import StoreLab
 from tests.unit.control.lab import AUDITOR, MANAGER, TRUST_DOMAIN, ControlLab
 
 DAY_S = 86_400.0

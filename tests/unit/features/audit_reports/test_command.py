@@ -10,7 +10,7 @@ from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.features.audit_reports import command as audit
 from strongroom.cluster.pki.audit_statement import AuditStatement, StatedHead, sign
 from strongroom.cluster.protocol.identity import Kind
-from tests.harness.authority import TRUST_DOMAIN, ClusterAuthority
+from tests.harness.components.authority import TRUST_DOMAIN, ClusterAuthority
 from tests.unit.cli.canned import Asked, Canned, Reply
 from tests.unit.cli.conftest import Run, admin, authority, context, files, home, manager, run
 

@@ -12,7 +12,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_2, FORMAT_3
 from strongroom.cluster.store.audit_index import AuditIndex
 from strongroom.cluster.store.steps import Remove, Write
-from tests.harness.stores import StoreLab, sqlite_lab
+from tests.harness.components.stores import StoreLab, sqlite_lab
 from tests.unit.control.lab import AUDITOR
 from tests.unit.control.operations.deliveries import deliver
 from tests.unit.dispatcher.lab import DispatchLab

@@ -13,7 +13,7 @@ from strongroom.cluster.features.audit_reports.operations import (
 )
 from strongroom.cluster.protocol.errors import AuditChainBroken, InvalidRequest
 from strongroom.cluster.store.audit_export import verify_archive
-from tests.harness.stores import StoreLab
+from tests.harness.components.stores import StoreLab
 from tests.unit.control.lab import AUDITOR, MANAGER, ControlLab
 from tests.unit.features.audit_reports.reading import DAY_S, Archive
 

@@ -16,7 +16,7 @@ from strongroom.cluster.seal.envelope import seal_record
 from strongroom.cluster.store.audit_chain import AUDIT_KIND, ChainHead, open_link
 from strongroom.cluster.store.records.audit import AuditEntry, AuditRecord
 from strongroom.cluster.store.records.codec import encode
-from tests.harness.stores import StoreLab
+from tests.harness.components.stores import StoreLab
 from tests.unit.control.lab import AUDITOR, ControlLab
 from tests.unit.features.audit_reports.reading import Signer, compare, statements_on, words
 

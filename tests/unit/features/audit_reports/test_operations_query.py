@@ -17,7 +17,7 @@ from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.steps import Write
-from tests.harness.stores import StoreLab
+from tests.harness.components.stores import StoreLab
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, operator
 from tests.unit.features.audit_reports.reading import read
 

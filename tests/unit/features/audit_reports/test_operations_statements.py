@@ -19,7 +19,7 @@ from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.steps import Replace, Write
-from tests.harness.stores import StoreLab
+from tests.harness.components.stores import StoreLab
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, TRUST_DOMAIN, ControlLab
 from tests.unit.features.audit_reports.reading import Changes, Signer, compare, statements_on, words
 

@@ -27,7 +27,7 @@ from strongroom.cluster.features.backup_export.export_format import (
 from strongroom.cluster.features.imports.formats import read_entries
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.clock import ManualClock
+from tests.harness.fakes.clock import ManualClock
 from tests.servers.manager.founded import founded_cluster
 from tests.unit.backup.lab import BackupLab
 from tests.unit.cli.canned import Canned

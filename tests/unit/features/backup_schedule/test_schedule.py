@@ -16,7 +16,7 @@ from strongroom.cluster.manager.feature_interfaces import Features
 from strongroom.cluster.manager.features import FEATURES
 from strongroom.cluster.protocol.errors import HookFailed, InvalidRequest
 from strongroom.cluster.store.records.cluster import BackupStatus
-from tests.harness.mounts import mount_filesystem, mounts_taken_away
+from tests.harness.host.mounts import mount_filesystem, mounts_taken_away
 from tests.unit.backup.lab import ADA, BackupLab, verified
 from tests.unit.features.backup_schedule.schedules import (
     DAY_S,

@@ -11,7 +11,7 @@ from strongroom.agent.mounts.mounts import ServiceMount
 from strongroom.cluster.features.dev import directory
 from strongroom.cluster.features.dev.directory import MARKER, PREFIX, find_memory_directories
 from strongroom.cluster.protocol.errors import MountRefused
-from tests.harness.dev import new_user
+from tests.harness.clusters.dev import new_user
 
 
 @pytest.fixture

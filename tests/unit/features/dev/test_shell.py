@@ -22,7 +22,7 @@ from strongroom.cluster.features.dev.shell import (
 )
 from strongroom.cluster.protocol import dev_paths
 from strongroom.cluster.protocol.errors import NotFound
-from tests.harness.dev import Terminal, new_user
+from tests.harness.clusters.dev import Terminal, new_user
 
 POSIX = """
 export STRONGROOM_CONTEXT=production PATH=/usr/bin:/bin OWN=read

@@ -9,7 +9,7 @@ import pytest
 
 from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.features.backup_export.export_format import ExportedSecret, encode_batches
-from tests.harness.authority import TRUST_DOMAIN
+from tests.harness.components.authority import TRUST_DOMAIN
 from tests.unit.cli.canned import Asked, Canned
 from tests.unit.cli.conftest import Run
 

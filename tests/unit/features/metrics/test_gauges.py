@@ -28,7 +28,7 @@ from strongroom.cluster.protocol.errors import NoQuorum
 from strongroom.cluster.protocol.ids import ManagerId, SecretId, ServiceId, VersionNumber, is_id
 from strongroom.cluster.store.records.deliveries import ReceiptRecord, receipt_id
 from strongroom.cluster.store.records.members import NodeState, OperatorRecord, OperatorRole, Person
-from tests.harness.stores import StoreLab, sqlite_lab
+from tests.harness.components.stores import StoreLab, sqlite_lab
 from tests.unit.control.lab import MANAGER, ControlLab
 
 DAY_S = 86_400.0

@@ -5,7 +5,7 @@ from starlette.responses import PlainTextResponse
 
 from strongroom.cluster.features.ui import guard
 from strongroom.cluster.features.ui.guard import COOKIE, HEADERS, Guard
-from tests.harness.entropy import SeededEntropy
+from tests.harness.fakes.entropy import SeededEntropy
 from tests.unit.features.ui.browser import Browser
 
 HOST = "abc.localhost:4000"

@@ -9,7 +9,7 @@ import pytest
 from strongroom.cluster.features.ui import server
 from strongroom.cluster.features.ui.server import listen, new_host_name
 from strongroom.cluster.protocol.errors import Conflict
-from tests.harness.entropy import SeededEntropy
+from tests.harness.fakes.entropy import SeededEntropy
 
 FIRST, SECOND = (socket.AF_INET, "127.0.0.1"), (socket.AF_INET, "127.0.0.2")
 """Two addresses as ::1 and 127.0.0.1 are, on machines without IPv6 too."""

@@ -8,7 +8,7 @@ from strongroom.lab.runtime.storage import Storage
 from strongroom.lab.scenarios import SCENARIOS, TOUR
 from strongroom.lab.tasks.debrief import load_debrief
 from strongroom.lab.tasks.registry import TASKS
-from tests.harness.lessons import find_isolation_claims
+from tests.harness.training.lessons import find_isolation_claims
 
 WITH_ROOT = Capabilities(Means.KERNEL, delivery="", isolation="")
 WITHOUT_ROOT = Capabilities(Means.SHARED, delivery="", isolation="no right to mount")

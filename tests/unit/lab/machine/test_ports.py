@@ -6,7 +6,7 @@ from strongroom.cluster.api.listener import reserve_tcp
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.lab.machine import ports
 from strongroom.lab.machine.layout import HOST
-from tests.harness.ports import free_ports
+from tests.harness.network.ports import free_ports
 
 
 def test_held_port_is_taken_but_does_not_listen():

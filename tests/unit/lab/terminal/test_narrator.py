@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from strongroom.lab.terminal.narrator import WIDTH, Narrator
-from tests.harness.tour import find_screen_faults
+from tests.harness.training.tour import find_screen_faults
 
 WORDS = [f"word{number}" for number in range(60)]
 

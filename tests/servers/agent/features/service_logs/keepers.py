@@ -15,7 +15,7 @@ from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.programs.log_keeper import Line
 from strongroom.agent.workload.call import short_address
 from strongroom.cluster.protocol.wire import LogChunk, LogRequest, ServiceAssignment
-from tests.harness.clock import ManualClock
+from tests.harness.fakes.clock import ManualClock
 
 PATIENCE_S = 30.0
 WEB, OTHER, MUTE = "w" * 26, "o" * 26, "m" * 26

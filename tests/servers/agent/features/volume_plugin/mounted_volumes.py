@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 
 from strongroom.agent.config import AgentConfig
-from tests.harness.mounts import mounts_taken_away, reachable_directory
-from tests.harness.running_agent import enrol, until
-from tests.harness.scripted_peer import service
-from tests.harness.tls_peer import TlsPeer, served
+from tests.harness.components.running_agent import enrol, until
+from tests.harness.fakes.scripted_peer import service
+from tests.harness.fakes.tls_peer import TlsPeer, served
+from tests.harness.host.mounts import mounts_taken_away, reachable_directory
 from tests.servers.agent.features.volume_plugin.engine import call
 
 A_1, A_2 = b"value of a version 1", b"value of a version 2"

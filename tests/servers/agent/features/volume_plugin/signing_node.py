@@ -14,11 +14,11 @@ import pytest
 from strongroom.agent.config import AgentConfig
 from strongroom.agent.features.volume_plugin import signed_images
 from strongroom.cluster.protocol import wire
-from tests.harness.mounts import mounts_taken_away, reachable_directory
-from tests.harness.running_agent import enrol, running, until
-from tests.harness.scripted_peer import service
-from tests.harness.signing import digest
-from tests.harness.tls_peer import TlsPeer, served
+from tests.harness.clients.signing import digest
+from tests.harness.components.running_agent import enrol, running, until
+from tests.harness.fakes.scripted_peer import service
+from tests.harness.fakes.tls_peer import TlsPeer, served
+from tests.harness.host.mounts import mounts_taken_away, reachable_directory
 from tests.servers.agent.features.volume_plugin.engine import call
 
 UID = 61001

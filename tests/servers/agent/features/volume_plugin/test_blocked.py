@@ -12,11 +12,11 @@ from strongroom.agent.config import AgentConfig
 from strongroom.agent.features.volume_plugin import blocked, plugin
 from strongroom.agent.features.volume_plugin.admission import Admission
 from strongroom.cluster.host.system import Clock
-from tests.harness.clock import ManualClock
-from tests.harness.mounts import mounts_taken_away, reachable_directory
-from tests.harness.running_agent import enrol, running, until
-from tests.harness.scripted_peer import service
-from tests.harness.tls_peer import TlsPeer, served
+from tests.harness.components.running_agent import enrol, running, until
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.fakes.scripted_peer import service
+from tests.harness.fakes.tls_peer import TlsPeer, served
+from tests.harness.host.mounts import mounts_taken_away, reachable_directory
 from tests.servers.agent.features.volume_plugin.engine import call
 from tests.servers.agent.features.volume_plugin.engine_socket import ServedEngine, served_engine
 

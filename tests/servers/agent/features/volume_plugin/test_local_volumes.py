@@ -9,8 +9,8 @@ import pytest
 from strongroom.agent.features.volume_plugin import blocked
 from strongroom.agent.features.volume_plugin.engine import Engine
 from strongroom.agent.features.volume_plugin.volumes import Volume
-from tests.harness.mounts import reachable_directory
-from tests.harness.running_agent import until
+from tests.harness.components.running_agent import until
+from tests.harness.host.mounts import reachable_directory
 from tests.servers.agent.features.volume_plugin.engine_socket import served_engine
 
 OF_IMAGE = {"com.docker.compose.service": "web"}

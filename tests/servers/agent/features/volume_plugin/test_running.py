@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from strongroom.agent.features.volume_plugin import running
-from tests.harness.mounts import mounts_taken_away, reachable_directory
+from tests.harness.host.mounts import mounts_taken_away, reachable_directory
 
 pytestmark = pytest.mark.needs_root
 

@@ -12,9 +12,9 @@ from strongroom.agent.features.volume_plugin.image_rules import Access
 from strongroom.agent.features.volume_plugin.signed_images import ImageGate
 from strongroom.agent.workload.local_api import LocalApi
 from strongroom.cluster.protocol import wire
-from tests.harness.node import PYTHON, finished, start_agent_command
-from tests.harness.running_agent import running, until
-from tests.harness.signing import digest
+from tests.harness.clients.signing import digest
+from tests.harness.components.node import PYTHON, finished, start_agent_command
+from tests.harness.components.running_agent import running, until
 from tests.servers.agent.features.volume_plugin.engine import call
 from tests.servers.agent.features.volume_plugin.signing_node import (
     A_1,

@@ -14,11 +14,11 @@ from strongroom.agent.features.volume_plugin.server import listen
 from strongroom.agent.features.volume_plugin.volumes import Volumes
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import wire
-from tests.harness.clock import ManualClock
-from tests.harness.mounts import file_lease, find_value, release_lease
-from tests.harness.running_agent import enrol, running, until
-from tests.harness.scripted_peer import service
-from tests.harness.tls_peer import TlsPeer, served
+from tests.harness.components.running_agent import enrol, running, until
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.fakes.scripted_peer import service
+from tests.harness.fakes.tls_peer import TlsPeer, served
+from tests.harness.host.mounts import file_lease, find_value, release_lease
 from tests.servers.agent.features.volume_plugin.engine import call, send
 from tests.servers.agent.features.volume_plugin.mounted_volumes import (
     A_1,

@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 from strongroom.agent.features.volume_plugin import volumes
 from strongroom.cluster.protocol.errors import InvalidRequest
-from tests.harness.node import finished, start_agent_command
-from tests.harness.running_agent import running, until
-from tests.harness.scripted_peer import service
+from tests.harness.components.node import finished, start_agent_command
+from tests.harness.components.running_agent import running, until
+from tests.harness.fakes.scripted_peer import service
 from tests.servers.agent.features.volume_plugin.engine import call
 from tests.servers.agent.features.volume_plugin.mounted_volumes import (
     A_1,

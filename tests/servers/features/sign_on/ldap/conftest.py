@@ -1,7 +1,7 @@
 import pytest
 
-from tests.harness.directory import running_slapd
-from tests.harness.directory_389 import running_389
+from tests.harness.servers.directory import running_slapd
+from tests.harness.servers.directory_389 import running_389
 from tests.servers.features.sign_on.ldap.scene import scene_with
 
 

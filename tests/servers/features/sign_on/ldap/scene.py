@@ -22,8 +22,8 @@ from strongroom.cluster.pki.tls import caller_from_der
 from strongroom.cluster.protocol.api.teams import TeamDraft
 from strongroom.cluster.protocol.errors import Unauthenticated
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.clock import ManualClock
-from tests.harness.directory import password_of
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.servers.directory import password_of
 from tests.servers.manager.founded import Founded, founded_cluster
 
 ADMIN = Principal(None, "ada", Role.ADMIN)

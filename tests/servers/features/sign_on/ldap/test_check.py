@@ -10,7 +10,7 @@ from strongroom.cluster.features.sign_on.ldap.reader import Reader
 from strongroom.cluster.manager.duties import Duties
 from strongroom.cluster.manager.features import FEATURES
 from strongroom.cluster.protocol.errors import PermissionDenied
-from tests.harness.directory import GROUPS, PEOPLE, SUFFIX, Slapd
+from tests.harness.servers.directory import GROUPS, PEOPLE, SUFFIX, Slapd
 
 LOCK = "pwdAccountLockedTime"
 

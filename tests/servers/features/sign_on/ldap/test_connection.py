@@ -16,8 +16,8 @@ from strongroom.cluster.features.sign_on.ldap.searches import Match, ServerFaile
 from strongroom.cluster.pki.ca_files import tls_context
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.directory import READER, READER_PASSWORD, SUFFIX
-from tests.harness.hook_endpoint import Authority
+from tests.harness.servers.directory import READER, READER_PASSWORD, SUFFIX
+from tests.harness.servers.hook_endpoint import Authority
 
 START_TLS_DONE = bytes.fromhex("300c 020101 7807 0a0100 0400 0400")
 BIND_DONE = bytes.fromhex("300c 020102 6107 0a0100 0400 0400")

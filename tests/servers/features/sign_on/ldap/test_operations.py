@@ -20,8 +20,8 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.codec import encode
-from tests.harness.directory import GROUPS, PEOPLE, READER_PASSWORD, SUFFIX, password_of
-from tests.harness.ports import free_ports
+from tests.harness.network.ports import free_ports
+from tests.harness.servers.directory import GROUPS, PEOPLE, READER_PASSWORD, SUFFIX, password_of
 from tests.servers.features.sign_on.ldap.scene import ADDRESS, ADMIN, Scene
 
 REFUSED = "does not accept this name and password"

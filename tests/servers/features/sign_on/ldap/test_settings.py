@@ -14,7 +14,7 @@ from strongroom.cluster.protocol.errors import (
     Unavailable,
 )
 from strongroom.cluster.seal.keyring import FORMAT_3, new_keyring
-from tests.harness.directory import GROUPS, PEOPLE, password_of
+from tests.harness.servers.directory import GROUPS, PEOPLE, password_of
 from tests.servers.features.sign_on.ldap.scene import scene_with
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from strongroom.cluster.protocol.errors import InvalidRequest
-from tests.harness.directory import GROUPS, READER_PASSWORD, SUFFIX
+from tests.harness.servers.directory import GROUPS, READER_PASSWORD, SUFFIX
 from tests.servers.features.sign_on.ldap.scene import scene_with
 
 pytestmark = pytest.mark.needs_root

@@ -19,12 +19,12 @@ from strongroom.agent.features.metrics.exposition import CONTENT_TYPE, render
 from strongroom.agent.features.metrics.listener import MetricsListener
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.errors import InvalidRequest, Unavailable
-from tests.harness.clock import ManualClock
-from tests.harness.mounts import mounts_taken_away, reachable_directory
-from tests.harness.ports import free_ports
-from tests.harness.running_agent import enrol, running, until
-from tests.harness.scripted_peer import service
-from tests.harness.tls_peer import TlsPeer, served
+from tests.harness.components.running_agent import enrol, running, until
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.fakes.scripted_peer import service
+from tests.harness.fakes.tls_peer import TlsPeer, served
+from tests.harness.host.mounts import mounts_taken_away, reachable_directory
+from tests.harness.network.ports import free_ports
 
 RED, CANARY = "id-red", "canary-7f3a"
 NOBODY = AgentState(

@@ -27,7 +27,7 @@ from strongroom.cluster.pki.csr import check_csr
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import AlreadyExists, InvalidRequest, Unavailable
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
-from tests.harness.authority import TRUST_DOMAIN, ClusterAuthority
+from tests.harness.components.authority import TRUST_DOMAIN, ClusterAuthority
 
 T = TypeVar("T")
 NAME = f"spiffe://{TRUST_DOMAIN}/service/red"

@@ -34,7 +34,7 @@ from strongroom.cluster.store.records.services import (
 )
 from strongroom.cluster.store.records.signing import SigningPolicyRecord
 from strongroom.cluster.store.view import Stored, View
-from tests.harness.stores import secret
+from tests.harness.components.stores import secret
 
 NODE = NodeRecord(id="n1", name="n1", created_at=0.0, serials=("1f",), labels={"zone": "a"})
 EVICTED = replace(NODE, revoked_at=1.0)

@@ -8,8 +8,8 @@ from strongroom.cluster.control.rules.delivery.receipt_limits import json_size
 from strongroom.cluster.features.ui.manager.deliveries import Deliveries
 from strongroom.cluster.store.records.secrets import OwedRevocation
 from strongroom.cluster.store.view import Stored
-from tests.harness.ageing import dropped_receipt
-from tests.harness.stores import StoreLab
+from tests.harness.clusters.ageing import dropped_receipt
+from tests.harness.components.stores import StoreLab
 from tests.unit.control.lab import AUDITOR
 from tests.unit.dispatcher.lab import DispatchLab
 

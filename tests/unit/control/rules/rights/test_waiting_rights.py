@@ -13,7 +13,7 @@ from strongroom.cluster.protocol.api.operators import OperatorDraft
 from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, Unauthenticated
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
-from tests.harness.stores import sqlite_lab
+from tests.harness.components.stores import sqlite_lab
 
 
 @pytest.fixture(params=[1, 2, 3])

@@ -28,7 +28,7 @@ from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.seal.unlock import UnlockKey
 from strongroom.cluster.store.records.cluster import RecoveryKeyRecord
 from strongroom.cluster.store.records.members import Level, OperatorRecord, OperatorRole
-from tests.harness.stores import sqlite_lab
+from tests.harness.components.stores import sqlite_lab
 from tests.unit.control.lab import ADMIN
 
 MEMBER, GROUP = "team/Red/member/bob", "team/Red/group/dev/ops"

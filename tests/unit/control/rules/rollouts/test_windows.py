@@ -27,7 +27,7 @@ from strongroom.cluster.store.records.services import (
     task_id,
 )
 from strongroom.cluster.store.view import Stored
-from tests.harness.stores import cluster_record, node, secret, view_of
+from tests.harness.components.stores import cluster_record, node, secret, view_of
 
 NODES = [f"n{number:02}" for number in range(14)]
 SERVICES = ["a-own", "b-foreign", "c-own"]

@@ -5,7 +5,7 @@ import pytest
 
 from strongroom.cluster.control.rules.rotations.revocations import with_revoked
 from strongroom.cluster.store.records.secrets import OwedRevocation, RotationSchedule
-from tests.harness.stores import secret
+from tests.harness.components.stores import secret
 
 OWED = (OwedRevocation(1, "present", "a"), OwedRevocation(1, "former", "b"))
 

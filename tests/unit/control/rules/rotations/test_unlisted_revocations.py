@@ -10,7 +10,7 @@ from strongroom.cluster.protocol.api.rotations import ScheduleDraft
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
-from tests.harness.stores import sqlite_lab
+from tests.harness.components.stores import sqlite_lab
 from tests.unit.control.lab import ControlLab
 from tests.unit.control.rotation_lab import RotationLab
 

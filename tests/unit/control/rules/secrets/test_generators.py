@@ -24,9 +24,9 @@ from strongroom.cluster.control.rules.secrets.generators import (
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.entropy import SeededEntropy
-from tests.harness.running import wait_until
-from tests.harness.signing import need_ssh_keygen
+from tests.harness.clients.signing import need_ssh_keygen
+from tests.harness.clusters.running import wait_until
+from tests.harness.fakes.entropy import SeededEntropy
 
 
 def test_password_is_of_letters_that_need_no_quoting(seed: int) -> None:

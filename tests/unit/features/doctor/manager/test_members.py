@@ -19,8 +19,8 @@ from strongroom.cluster.features.doctor.manager.members import (
 from strongroom.cluster.host.checks import Check, Strength
 from strongroom.cluster.pki.ca import ROOT_LIFE
 from strongroom.cluster.store.steps import Create, Replace, Write
-from tests.harness.clock import ManualClock
-from tests.harness.stores import node
+from tests.harness.components.stores import node
+from tests.harness.fakes.clock import ManualClock
 from tests.servers.manager.founded import TRUST_DOMAIN, Founded, founded_cluster
 
 

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from strongroom.cluster.features.ui.forms.multipart import BODY_LIMIT, MOST_PARTS, parse_parts
 from strongroom.cluster.protocol.errors import InvalidRequest
-from tests.harness.web_forms import BOUNDARY, MULTIPART, multipart
+from tests.harness.browser.web_forms import BOUNDARY, MULTIPART, multipart
 
 PIECES = st.sampled_from([b"\r", b"\n", b"\r\n", b"--", b"\0", b"\xff", BOUNDARY[:-1].encode()])
 

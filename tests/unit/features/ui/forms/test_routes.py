@@ -20,7 +20,7 @@ from strongroom.cluster.features.ui.forms.routes import Forms
 from strongroom.cluster.features.ui.guard import FORMS, Guard
 from strongroom.cluster.features.ui.pages import application
 from strongroom.cluster.host.system import Clock, Entropy
-from tests.harness.web_forms import MULTIPART, error_of, hidden_fields, multipart
+from tests.harness.browser.web_forms import MULTIPART, error_of, hidden_fields, multipart
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run
 from tests.unit.features.ui.browser import Browser, Seen

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from strongroom.cluster.features.sign_on.ldap.states import reasons
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.errors import PermissionDenied
-from tests.harness.directory import password_of
+from tests.harness.servers.directory import password_of
 from tests.servers.features.sign_on.ldap.scene import Scene
 from tests.servers.manager.founded import founded_cluster
 

@@ -3,8 +3,8 @@
 import pytest
 
 from strongroom.cluster.protocol.errors import PermissionDenied
-from tests.harness.directory import SUFFIX, password_of
-from tests.harness.running import wait_until
+from tests.harness.clusters.running import wait_until
+from tests.harness.servers.directory import SUFFIX, password_of
 from tests.servers.features.sign_on.ldap.states.outcomes import (
     DAY_S,
     DISABLED,

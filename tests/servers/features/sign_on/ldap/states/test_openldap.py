@@ -5,7 +5,7 @@ import subprocess
 import pytest
 
 from strongroom.cluster.features.sign_on.ldap.states import reasons
-from tests.harness.directory import PEOPLE, SUFFIX, find_program, password_of
+from tests.harness.servers.directory import PEOPLE, SUFFIX, find_program, password_of
 from tests.servers.features.sign_on.ldap.states.outcomes import (
     DAY_S,
     DISABLED,

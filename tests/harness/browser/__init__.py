@@ -1,0 +1,1 @@
+"""The web page, and Chromium to use it."""

@@ -1,0 +1,19 @@
+"""`strongroom ui` as a process, beside a running cluster."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.running import Process, RunningCluster, wait_until
+
+
+@contextmanager
+def served_page(cluster: RunningCluster, *words: str) -> Iterator[tuple[Process, str]]:
+    """Give the running command and its one-time address."""
+    shell = admin_shell(cluster)
+    (shell.home / "ui.log").unlink(missing_ok=True)  # with the address of an earlier run
+    command = shell.start("ui", "--quiet", *words)
+    try:
+        yield command, wait_until(lambda: command.text().strip(), "the command prints its address")
+    finally:
+        command.kill()

@@ -1,0 +1,1 @@
+"""Programs that use the product or its secrets, and judge the result."""

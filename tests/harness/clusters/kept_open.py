@@ -1,0 +1,63 @@
+"""Requests of many callers to one manager, each over a connection that stays open.
+
+A handshake takes most of the processor time of a test's request, on both sides.
+"""
+
+import contextlib
+import http.client
+import ssl
+from collections.abc import Mapping
+from typing import Self
+
+from tests.harness.clusters.running import Answer, Body, Credential, as_answer, as_content
+from tests.harness.documentation.api_schema import validate_in_tests
+
+ENDED = (ConnectionError, ssl.SSLEOFError, http.client.RemoteDisconnected)
+
+
+class KeptOpen(contextlib.ExitStack):
+    """Open connections, one for each credential that was shown."""
+
+    def __init__(self, address: str) -> None:
+        """`address`: host:port of a manager's API."""
+        super().__init__()
+        self._address = address
+        self._connections: dict[Credential, http.client.HTTPSConnection] = {}
+
+    def __enter__(self) -> Self:
+        return self
+
+    def call(
+        self,
+        credential: Credential,
+        method: str,
+        path: str,
+        body: Body = None,
+        headers: Mapping[str, str] | None = None,
+    ) -> Answer:
+        """Return the answer of the API. A manager ends what was idle: then ask once more."""
+        try:
+            return self._ask(credential, method, path, body, headers or {})
+        except ENDED:
+            return self._ask(credential, method, path, body, headers or {})
+
+    def _ask(
+        self, credential: Credential, method: str, path: str, body: Body, sent: Mapping[str, str]
+    ) -> Answer:
+        if credential not in self._connections:
+            opened = http.client.HTTPSConnection(
+                self._address, context=credential.context(), timeout=60
+            )
+            self._connections[credential] = opened
+            self.callback(opened.close)
+        connection = self._connections[credential]
+        try:
+            connection.request(method, path, as_content(body), sent)
+            reply = connection.getresponse()
+            headers = {name.lower(): value for name, value in reply.getheaders()}
+            content = reply.read()
+            validate_in_tests(method, path, reply.status, content)
+            return as_answer(reply.status, content, headers)
+        except ENDED:
+            connection.close()
+            raise

@@ -1,0 +1,44 @@
+"""A whole agent in the test's own loop."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+
+from strongroom.agent.cli.features import load_features
+from strongroom.agent.config import AgentConfig
+from strongroom.agent.feature_interfaces import Features
+from strongroom.agent.identity import DataDirectory
+from strongroom.agent.main import Agent
+from strongroom.cluster.host.system import Clock, Entropy
+from tests.harness.fakes.tls_peer import TlsPeer
+
+
+def enrol(config: AgentConfig, manager: TlsPeer) -> None:
+    data = DataDirectory(config.data_dir)
+    data.prepare()
+    data.save_identity(manager.identity())
+
+
+@asynccontextmanager
+async def running(
+    config: AgentConfig, clock: Clock | None = None, features: Features | None = None
+) -> AsyncIterator[list[str]]:
+    """Run an agent; yield the list of what it tells its operator beside the log."""
+    told: list[str] = []
+    stop = asyncio.Event()
+    agent = Agent(
+        config, clock or Clock(), Entropy(), tell=told.append, features=features or load_features()
+    )
+    task = asyncio.create_task(agent.run(stop))
+    try:
+        yield told
+        assert not task.done() or task.exception() is None
+    finally:
+        stop.set()
+        await asyncio.wait_for(task, 30)
+
+
+async def until(true: Callable[[], bool]) -> None:
+    async with asyncio.timeout(30):
+        while not true():  # noqa: ASYNC110  # nothing signals it
+            await asyncio.sleep(0.02)

@@ -1,0 +1,229 @@
+"""Stores over one real engine: as many managers as wanted, and a raw hand beneath them."""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+from concurrent.futures import Executor, Future
+from pathlib import Path
+
+from strongroom.cluster.engine.interface import (
+    Cancelled,
+    Committed,
+    Compare,
+    Engine,
+    Entry,
+    Operation,
+    Outcome,
+    OutcomeUnknown,
+    Put,
+)
+from strongroom.cluster.engine.sqlite import SqliteEngine
+from strongroom.cluster.protocol.ids import ManagerId, SecretId, VersionNumber
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.seal.keyring import NEWEST_FORMAT, Keyring, new_keyring
+from strongroom.cluster.store.key_epochs import bootstrap_store
+from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord
+from strongroom.cluster.store.records.kinds import Kind, Record
+from strongroom.cluster.store.records.members import NodeRecord
+from strongroom.cluster.store.records.secrets import (
+    SecretRecord,
+    SecretValueRecord,
+    SecretVersion,
+    VersionState,
+    value_id,
+)
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.view import Stored, View
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.fakes.entropy import SeededEntropy
+
+
+class StoreLab:
+    """An initialised engine and the stores that managers open on it."""
+
+    def __init__(self, engine: Engine, keyring: Keyring, root_key: SecretBytes, seed: int) -> None:
+        self.engine = engine
+        self.keyring = keyring
+        self.root_key = root_key
+        self.entropy = SeededEntropy(seed)
+        self.clock = ManualClock()
+        self._stores: list[SealedStore] = []
+
+    async def open(
+        self,
+        name: str = "m1",
+        boot: str = "b1",
+        *,
+        engine: Engine | None = None,
+        keyring: Keyring | None = None,
+    ) -> SealedStore:
+        """Open the store as a manager does."""
+        store = await SealedStore.open(
+            engine or self.engine,
+            keyring or self.keyring,
+            root_key=self.root_key,
+            manager_id=ManagerId(name),
+            boot=boot,
+            clock=self.clock,
+            entropy=self.entropy,
+        )
+        self._stores.append(store)
+        return store
+
+    async def close(self) -> None:
+        """Close every store, then the engine."""
+        for store in self._stores:
+            await store.close()
+        await self.engine.close()
+
+    def key(self, kind: Kind, record_id: str) -> bytes:
+        """Return the blinded key of a record."""
+        return self.keyring.engine_key(kind.value, record_id)
+
+    async def entry(self, key: bytes) -> Entry:
+        """Return what lies under a key."""
+        entry = await self.engine.read(key)
+        assert entry is not None
+        return entry
+
+    async def write_raw(self, *operations: Operation) -> int:
+        """Write to the engine as somebody who has it but no key."""
+        outcome = await self.engine.transact(self.entropy.token(16), (), operations)
+        assert isinstance(outcome, Committed)
+        return outcome.revision
+
+    async def put_raw(self, key: bytes, value: bytes) -> int:
+        """Put one value, as `write_raw` does."""
+        return await self.write_raw(Put(key, value))
+
+
+async def initialised(engine: Engine, seed: int, store_format: int = NEWEST_FORMAT) -> StoreLab:
+    """Return a lab over an engine that was just initialised."""
+    entropy = SeededEntropy(seed)
+    root_key = SecretBytes(entropy.token(32))
+    keyring = new_keyring(entropy, store_format)
+    lab = StoreLab(engine, keyring, root_key, seed + 1)
+    await bootstrap_store(
+        engine, keyring, keyring.wrap(root_key, entropy), [cluster_record()], entropy
+    )
+    return lab
+
+
+class _Inline(Executor):
+    def submit(self, work, /, *arguments):
+        done = Future()
+        try:
+            done.set_result(work(*arguments))
+        except Exception as error:  # noqa: BLE001  # raised where the result is awaited
+            done.set_exception(error)
+        return done
+
+
+def skip_threads_and_disk(lab: StoreLab) -> StoreLab:
+    """For tests above the store, which would spend half of their time on threads and fsync."""
+    lab.engine._write_thread = lab.engine._read_thread = _Inline()
+    lab.engine._file._writer.execute("PRAGMA synchronous = OFF")
+    return lab
+
+
+@contextlib.asynccontextmanager
+async def sqlite_lab(
+    directory: Path, seed: int, store_format: int = NEWEST_FORMAT
+) -> AsyncIterator[StoreLab]:
+    """Run a lab over a fresh SQLite file."""
+    engine = await SqliteEngine.open(directory / "store.db", ManualClock())
+    lab = await initialised(engine, seed, store_format)
+    try:
+        yield lab
+    finally:
+        await lab.close()
+
+
+def cluster_record() -> ClusterRecord:
+    """Return the record that `init` writes."""
+    return ClusterRecord(
+        id=CLUSTER_ID,
+        cluster_id="c1",
+        trust_domain="lab.example",
+        created_at=1.0,
+        incarnation_counter=1,
+        incarnation_unique="first",
+        unlock_verifier=SecretBytes(b"v"),
+    )
+
+
+def view_of(*records: Record) -> View:
+    """Return a view of these records, without a store."""
+    view = View(str.encode)
+    for record in records:
+        view.put(Stored(record, 1, 1))
+    return view
+
+
+def node(node_id: str, **fields: object) -> NodeRecord:
+    """Return a node."""
+    return NodeRecord(id=node_id, name=str(fields.get("name", node_id)), created_at=0.0)
+
+
+def secret(secret_id: str, *numbers: int) -> SecretRecord:
+    """Return a secret whose last version is primary."""
+    states = [VersionState.ACTIVE] * (len(numbers) - 1) + [VersionState.PRIMARY]
+    versions = tuple(
+        SecretVersion(VersionNumber(number), state, 1, 0.0, "test")
+        for number, state in zip(numbers, states, strict=True)
+    )
+    return SecretRecord(
+        id=secret_id,
+        name=secret_id,
+        versions=versions,
+        next_number=numbers[-1] + 1,
+        created_at=0.0,
+        updated_at=0.0,
+    )
+
+
+def value(secret_id: str, number: int, content: bytes) -> SecretValueRecord:
+    """Return a version's value."""
+    record_id = value_id(SecretId(secret_id), VersionNumber(number))
+    return SecretValueRecord(id=record_id, value=SecretBytes(content))
+
+
+class UnreliableEngine:
+    """A port to a real engine: a test can lose its answers and hold up its cancelling."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self.lose_next = 0
+        """Transactions whose answer is lost after they were applied."""
+        self.drop_next = 0
+        """Transactions that are lost before they are applied."""
+        self.unsettled = 0
+        """Cancellations that are answered with OutcomeUnknown."""
+        self.settled = asyncio.Event()
+        """Set once a cancellation was passed on."""
+        self.sent: list[tuple[Compare, ...]] = []
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self._engine, name)
+
+    async def transact(
+        self, request_id: bytes, compares: tuple[Compare, ...], operations: tuple[Operation, ...]
+    ) -> Outcome:
+        """Pass on, or lose."""
+        self.sent.append(tuple(compares))
+        if self.drop_next:
+            self.drop_next -= 1
+            return OutcomeUnknown("dropped by the test")
+        outcome = await self._engine.transact(request_id, compares, operations)
+        if self.lose_next:
+            self.lose_next -= 1
+            return OutcomeUnknown("lost by the test")
+        return outcome
+
+    async def cancel(self, request_id: bytes) -> Committed | Cancelled | OutcomeUnknown:
+        """Pass on, or do not settle."""
+        if self.unsettled:
+            self.unsettled -= 1
+            return OutcomeUnknown("held up by the test")
+        self.settled.set()
+        return await self._engine.cancel(request_id)

@@ -1,0 +1,65 @@
+"""Types the commands that a finding of `status` offers; see docs/design/advice.md."""
+
+import re
+import shlex
+import time
+
+from tests.harness.clusters.running import wait_until
+
+_ONLY_SHOWS = re.compile(
+    r"strongroom (status|backup lost$|backup rights ls|key unlock ls|sign-on test"
+    r"|\w+ (ls|ps|inspect|versions|rotation)\b)"
+)
+_ON_A_MANAGER = re.compile(r"strongroom (unlock|store) |.* --admin-socket $")
+
+
+def list_findings(shell, code):
+    return [finding for finding in shell.json("status")["findings"] if finding["code"] == code]
+
+
+class Advice:
+    """The commands of the first finding with a code, in the order that a terminal shows them.
+
+    Waits for that finding. `on`: the manager on whose machine the user is.
+    """
+
+    def __init__(self, shell, code, on=None):
+        self._shell, self._code, self._manager = shell, code, on
+        self.finding = wait_until(self._poll, f"status reports {code}")[0]
+        self.commands = [
+            *_quoted(self.finding["problem"]),
+            *filter(None, [self.finding.get("see")]),
+            *(fix["command"] for fix in self.finding.get("fixes", [])),
+            *_quoted(self.finding.get("step", "")),
+        ]
+        self.repairs = [line for line in self.commands if not _ONLY_SHOWS.match(line)]
+
+    def look(self, **placeholders):
+        """Type the commands before the first one that changes something; return their output."""
+        end = self.commands.index(self.repairs[0]) if self.repairs else None
+        return "".join(self.type(line, **placeholders) for line in self.commands[:end])
+
+    def follow(self, stdin=b"", **placeholders):
+        """Type the commands up to the first one that changes something; return its output."""
+        self.look(**placeholders)
+        return self.type(self.repairs[0], stdin, **placeholders)
+
+    def type(self, line, stdin=b"", **placeholders):
+        program, *words = (placeholders.get(word, word) for word in shlex.split(line))
+        assert program == "strongroom", line
+        if _ON_A_MANAGER.match(f"{line} "):
+            # A test's manager does not listen at the default path.
+            words = [word for word in words if word != "--admin-socket"]
+            words += ["--admin-socket", str(self._manager.admin_socket)]
+        return self._shell.ok(*words, stdin=stdin)
+
+    def wait_until_gone(self):
+        wait_until(lambda: not self._poll(), f"status no longer reports {self._code}")
+
+    def _poll(self):
+        time.sleep(0.5)  # in the simulation, each request costs more than the wait
+        return list_findings(self._shell, self._code)
+
+
+def _quoted(text):
+    return re.findall("`([^`]+)`", text)

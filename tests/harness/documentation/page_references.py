@@ -1,0 +1,46 @@
+"""The pages and sections of the manual that the files of a source tree name."""
+
+import ast
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+from tests.harness.documentation.pages import headings
+
+_PLACE = re.compile(r"docs/[\w/-]+\.md(?:#[\w-]+)?")
+_SHIPPED = ("agent/**/*", "cluster/**/*", "lab/**/*", "packaging/**/*", "docs/**/*", "tools/*.sh",
+    "docker-compose.yml", "Dockerfile", "Makefile")  # fmt: skip
+
+
+def shipped_files(root: Path) -> Iterator[Path]:
+    """Yield the text files that users get: code, templates, units, man pages, alerts and docs."""
+    for file in (file for pattern in _SHIPPED for file in root.glob(pattern)):
+        if file.is_file() and file.suffix != ".png" and "__pycache__" not in file.parts:
+            yield file
+
+
+def named_places(file: Path) -> set[str]:
+    """Return every place, such as `docs/how-to/nodes.md#leases`, that a file names."""
+    return set(_PLACE.findall(file.read_text().replace(r"\-", "-")))  # man pages escape hyphens
+
+
+def printed_places(file: Path) -> set[str]:
+    """Return the places that a file names, without those in Python's docstrings and comments."""
+    if file.suffix != ".py":
+        return named_places(file)
+    if "docs/" not in (source := file.read_text()):
+        return set()
+    nodes = list(ast.walk(ast.parse(source)))
+    docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+    constants = (node for node in nodes if isinstance(node, ast.Constant))
+    texts = (str(node.value) for node in constants if node not in docstrings)
+    return {place for text in texts for place in _PLACE.findall(text)}
+
+
+def place_exists(root: Path, place: str) -> bool:
+    """Return whether the page exists, and has the section if the place names one."""
+    name, _, anchor = place.partition("#")
+    page = root / name
+    if not page.is_file():
+        return False
+    return not anchor or any(anchor == title for _, title, _ in headings(page.read_text()))

@@ -1,0 +1,1 @@
+"""Stand-ins for the clock, entropy, a terminal, and the other end of a connection."""

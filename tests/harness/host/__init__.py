@@ -1,0 +1,1 @@
+"""The operating system: machines, systemd, mounts, processes and system calls."""

@@ -1,0 +1,1 @@
+"""Free ports, and networks that a test can cut or slow down."""

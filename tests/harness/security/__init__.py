@@ -1,0 +1,1 @@
+"""Attacks, searches for leaked keys, and planted bugs."""

@@ -1,0 +1,1 @@
+"""Servers that the product talks to: etcd, databases, directories and identity providers."""

@@ -1,0 +1,167 @@
+"""Servers of one test, on a socket or on loopback: what the database hooks are tried on."""
+
+import os
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from strongroom.cluster.features.hook_programs.manager import read_database_hook
+from strongroom.cluster.hook.contract import Credential, HookAction, HookCall, HookResult
+from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.protocol.ids import VersionNumber
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from tests.harness.clusters.running import wait_until
+
+SECRET = "db-password"
+MANAGERS = "4dm1n: of\\the \"hook's # own"
+"""The password of the hook's login: characters that configuration files treat specially."""
+SEEMS_REMOTE = "127.1"
+"""Loopback, in a notation that a description takes for another machine."""
+_PROCESSES: dict[Path, subprocess.Popen[bytes]] = {}
+
+
+def describe(directory: Path, **fields: str) -> HookDirectory:
+    """Write the description of hook `db`, with its password, and return the hooks."""
+    directory.mkdir(mode=0o755, exist_ok=True)
+    content = {"password_file": "db.password", "secret": SECRET, **fields}
+    lines = [f'{name} = "{text}"' for name, text in content.items()]
+    (directory / "db.toml").write_text("\n".join(lines))
+    (directory / "db.password").write_text(f"{MANAGERS}\n")
+    (directory / "db.password").chmod(0o600)
+    return HookDirectory(directory, timeout_s=60.0, read_database_hook=read_database_hook)
+
+
+def version(number: int, value: str) -> Credential:
+    """Return a version with a value."""
+    return Credential(VersionNumber(number), SecretBytes(value.encode()))
+
+
+async def tell(
+    hooks: HookDirectory,
+    action: HookAction,
+    new: str,
+    old: str,
+    secret: str = SECRET,
+    *,
+    active: Sequence[str] = (),
+    old_version: int = 1,
+) -> HookResult:
+    """Call the hook for the version that follows `old_version`."""
+    others = tuple(version(number, value) for number, value in enumerate(active, start=10))
+    pair = version(old_version + 1, new), version(old_version, old)
+    return await hooks.call("db", HookCall("op1", action, secret, *pair, others))
+
+
+async def run_hook_test(hooks: HookDirectory, current: str | None = None) -> HookResult:
+    """Do what `hook test` does, for a secret with this value or for none."""
+    return await hooks.test("db", "t" * 26, SECRET, version(1, current) if current else None)
+
+
+def restart(base: Path) -> None:
+    """End the MariaDB or Redis server in a directory, start it as before, and wait for it."""
+    _stop(base)
+    argv = [str(word) for word in _PROCESSES[base].args]
+    _start(argv, base)
+    is_redis = "redis-server" in argv
+    wait_until(
+        lambda: (
+            _PROCESSES[base].poll() is not None
+            or (
+                redis_says(base, "PING") == "PONG" if is_redis else mariadb_admits(base, "root", "")
+            )
+        ),
+        "the server responds",
+    )
+    assert _PROCESSES[base].poll() is None, (base / "output").read_text()
+
+
+@contextmanager
+def mariadb(*options: str, port: int = 0) -> Iterator[Path]:
+    """Give the directory of a MariaDB server with `socket` and `log`, where root logs in freely."""
+    _need("mariadbd", "mariadb-server")
+    with _directory() as base:
+        user = f"--user={'nobody' if os.geteuid() == 0 else os.environ.get('USER', '')}"
+        data = f"--datadir={base}/data"
+        made = ["mariadb-install-db", "--no-defaults", user, data, "--skip-test-db"]
+        made.append("--auth-root-authentication-method=normal")
+        subprocess.run(made, check=True, capture_output=True)
+        argv = ["mariadbd", "--no-defaults", user, data, f"--socket={base}/socket"]
+        argv += [f"--port={port}", "--bind-address=127.0.0.1"] if port else ["--skip-networking"]
+        argv += ["--general-log", f"--general-log-file={base}/log", *options]
+        with _running(argv, base):
+            wait_until(lambda: mariadb_admits(base, "root", ""), "MariaDB answers")
+            yield base
+
+
+def mariadb_admits(base: Path, user: str, password: str, statement: str = "SELECT 1") -> bool:
+    """Return whether a user can log in with a password and run a statement."""
+    argv = ["mariadb", "--no-defaults", f"--socket={base}/socket", f"--user={user}"]
+    argv += [f"--password={password}", "-e", statement]
+    return subprocess.run(argv, check=False, capture_output=True).returncode == 0
+
+
+@contextmanager
+def redis(
+    *settings: str, arguments: Sequence[str] = (), launcher: Sequence[str] = ()
+) -> Iterator[Path]:
+    """Give the directory of a Redis server with `socket`, and `redis.conf` if it has settings."""
+    _need("redis-server", "redis-server")
+    with _directory() as base:
+        argv = ["redis-server", "--port", "0", "--unixsocket", f"{base}/socket", "--save", ""]
+        if settings:
+            (base / "redis.conf").write_text("\n".join((*settings, "")))
+            argv.insert(1, f"{base}/redis.conf")
+        with _running([*launcher, *argv, *arguments], base):
+            wait_until(lambda: redis_says(base, "PING") == "PONG", "Redis answers")
+            yield base
+
+
+def redis_says(base: Path, *command: str, login: Sequence[str] = ()) -> str:
+    """Return the answer to a command."""
+    argv = ["redis-cli", "-s", f"{base}/socket", "--no-auth-warning", *login, *command]
+    return subprocess.run(argv, check=False, capture_output=True, text=True).stdout.strip()
+
+
+def redis_admits(base: Path, user: str, password: str) -> bool:
+    """Return whether a user can log in with a password."""
+    return redis_says(base, "AUTH", user, password) == "OK"
+
+
+def _need(program: str, package: str) -> None:
+    if shutil.which(program) is None:
+        pytest.skip(f"no {program}; install Debian's package {package}")
+
+
+@contextmanager
+def _directory() -> Iterator[Path]:
+    base = Path(tempfile.mkdtemp(prefix="database-"))  # a socket's path must be short
+    base.chmod(0o777 if os.geteuid() == 0 else 0o700)
+    try:
+        yield base
+    finally:
+        shutil.rmtree(base)
+
+
+@contextmanager
+def _running(argv: Sequence[str], base: Path) -> Iterator[None]:
+    _start(argv, base)
+    try:
+        yield
+    finally:
+        _stop(base)
+        del _PROCESSES[base]
+
+
+def _start(argv: Sequence[str], base: Path) -> None:
+    with (base / "output").open("ab") as output:
+        _PROCESSES[base] = subprocess.Popen(argv, stdout=output, stderr=output, cwd=base)
+
+
+def _stop(base: Path) -> None:
+    _PROCESSES[base].terminate()
+    _PROCESSES[base].wait()

@@ -1,0 +1,66 @@
+"""etcd programs of a given minor version, and proof that a directory did not change."""
+
+import functools
+import hashlib
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.harness.clusters.running import ManagerProcess
+from tests.harness.servers.etcd_cluster import etcd_binaries, need_etcd
+
+
+@functools.cache
+def need_etcd_of(minor: str) -> Path:
+    """Return etcd of a minor version such as "3.6", or skip the test.
+
+    It is named by a variable such as STRONGROOM_TEST_ETCD_36, or is one of `etcd_binaries`.
+    """
+    variable = f"STRONGROOM_TEST_ETCD_{minor.replace('.', '')}"
+    named = os.environ.get(variable)
+    for program in [Path(named).absolute()] if named else etcd_binaries():
+        printed = subprocess.run([program, "--version"], capture_output=True, check=True).stdout
+        if f"etcd Version: {minor}.".encode() in printed:
+            return program
+    pytest.skip(f"etcd {minor} is needed (set {variable} to its path)")
+
+
+def etcd_reporting(version: str, path: Path) -> Path:
+    """Write a program that reports `version` and otherwise is a real etcd, which changes its data
+    if it is started."""
+    path.write_text(
+        f'#!/bin/sh\n[ "$1" = --version ] && exec echo "etcd Version: {version}"\n'
+        f'exec {need_etcd()} "$@"\n'
+    )
+    path.chmod(0o700)
+    return path
+
+
+def restart_with(manager: ManagerProcess, program: Path, *flags: str) -> None:
+    """Restart a manager with another etcd; it is then locked."""
+    manager.stop()
+    manager.argv[manager.argv.index("--etcd") + 1] = str(program)
+    manager.argv += flags
+    manager.start()
+
+
+def hash_files(directory: Path) -> dict[Path, bytes]:
+    """Return the digest of every file below a directory; directories have an empty one."""
+    digests = dict.fromkeys(directory.rglob("*"), b"")
+    for path in filter(Path.is_file, digests):
+        with path.open("rb") as file:
+            digests[path] = hashlib.file_digest(file, "sha256").digest()
+    return digests
+
+
+def refusal_of(manager: ManagerProcess, program: Path, unlock_key: str) -> str:
+    """Return why a manager does not unlock with a program; assert that its data did not change."""
+    manager.stop()
+    before = hash_files(manager.base / "data")
+    restart_with(manager, program)
+    last = manager.admin_steps("/admin/unlock", {"unlock_key": unlock_key})[-1]
+    assert manager.state() == "locked", last
+    assert hash_files(manager.base / "data") == before
+    return str(last["error"]["message"])

@@ -1,0 +1,164 @@
+"""A PostgreSQL server of one test, run by an unprivileged user, on a socket and on loopback."""
+
+import os
+import shutil
+import signal
+import subprocess
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+
+from tests.harness.clusters.running import wait_until
+from tests.harness.network.ports import free_ports
+
+_NOBODY: Final = 65_534
+_HBA: Final = ("local all all scram-sha-256", "host all all 127.0.0.1/32 scram-sha-256")
+
+
+@dataclass
+class PostgreSQL:
+    """A running server; `admin` needs no password, everybody else does."""
+
+    base: Path
+    programs: Path
+    port: int
+    argv: list[str]
+    process: subprocess.Popen[bytes] | None = None
+
+    def start(self) -> None:
+        """Start the server, and wait until it responds."""
+        with (self.base / "log").open("ab") as log:
+            self.process = subprocess.Popen(self.argv, stdout=log, stderr=log, **_user(self.base))
+        wait_until(lambda: self.admits("admin", ""), "PostgreSQL responds")
+
+    def stop(self) -> None:
+        """End the server and its sessions."""
+        if self.process is not None:
+            self.process.send_signal(signal.SIGINT)
+            self.process.wait()
+
+    def set_hba(self, *lines: str) -> None:
+        """Put the lines of pg_hba.conf, or the default ones, into effect."""
+        content = "\n".join(("local all admin trust", *(lines or _HBA), ""))
+        file = self.base / "data" / "pg_hba.conf"
+        if file.read_text() == content:
+            return
+        file.write_text(content)
+        if self.process is not None:
+            loaded = self.query("SELECT pg_conf_load_time()")
+            self.query("SELECT pg_reload_conf()")
+            wait_until(lambda: self.query("SELECT pg_conf_load_time()") != loaded, "it is loaded")
+
+    @property
+    def database(self) -> str:
+        """What libpq is told, without a user."""
+        return f"host={self.base} port={self.port} dbname=postgres"
+
+    @property
+    def socket(self) -> str:
+        """The path of its socket."""
+        return f"{self.base}/.s.PGSQL.{self.port}"
+
+    @property
+    def log(self) -> str:
+        """Everything the server has logged."""
+        return (self.base / "log").read_text()
+
+    def query(self, statement: str, *, user: str = "admin", password: str = "") -> str:
+        """Run a statement and return its rows; raises CalledProcessError."""
+        argv = [self.programs / "psql", "-XqAtw", "-v", "ON_ERROR_STOP=1", "-c", statement]
+        answer = subprocess.run(
+            [*argv, f"{self.database} user={user}"],
+            env={"PGPASSWORD": password},
+            capture_output=True,
+            text=True,
+            check=True,
+        )
+        return answer.stdout.strip()
+
+    @contextmanager
+    def session(self, user: str, password: str) -> Iterator[Callable[[str], str]]:
+        """Give a function that runs statements with a one-line answer in one open session."""
+        argv = [self.programs / "psql", "-XqAtw", f"{self.database} user={user}"]
+        with subprocess.Popen(
+            argv,
+            env={"PGPASSWORD": password},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+            bufsize=1,
+        ) as psql:
+            assert psql.stdin is not None
+            assert psql.stdout is not None
+
+            def ask(statement: str) -> str:
+                psql.stdin.write(f"{statement};\n")
+                return psql.stdout.readline().strip()
+
+            assert ask("SELECT 1") == "1"
+            yield ask
+            psql.stdin.close()
+
+    def admits(self, user: str, password: str) -> bool:
+        """Return whether a user can log in with a password."""
+        try:
+            return self.query("SELECT 1", user=user, password=password) == "1"
+        except subprocess.CalledProcessError:
+            return False
+
+
+@contextmanager
+def postgresql(**more: object) -> Iterator[PostgreSQL]:
+    """Give a server that logs every statement. Skips the test where there is none to start."""
+    programs = find_programs()
+    base = Path(tempfile.mkdtemp(prefix="postgresql-"))  # a socket's path must be short
+    if os.geteuid() == 0:
+        os.chown(base, _NOBODY, _NOBODY)
+    try:
+        made = ["initdb", "-D", base / "data", "-U", "admin", "-E", "UTF8", "--no-locale", "-N"]
+        subprocess.run(_argv(programs, made), check=True, capture_output=True, **_user(base))
+        (port,) = free_ports(1)
+        settings = {
+            "listen_addresses": "127.0.0.1",
+            "port": port,
+            "unix_socket_directories": base,
+            "log_statement": "all",
+            "fsync": "off",
+            **more,
+        }
+        flags = [part for key, value in settings.items() for part in ("-c", f"{key}={value}")]
+        argv = _argv(programs, ["postgres", "-D", base / "data", *flags])
+        running = PostgreSQL(base, programs, port, argv)
+        running.set_hba()
+        try:
+            running.start()
+            yield running
+        finally:
+            running.stop()
+    finally:
+        shutil.rmtree(base)
+
+
+def find_programs() -> Path:
+    """Return the directory of the server's programs; Debian keeps them off the PATH."""
+    found = [Path(found) for found in (shutil.which("initdb"),) if found]
+    found += sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
+    if not found:
+        pytest.skip("no PostgreSQL server; install Debian's package postgresql")
+    return found[-1].resolve().parent
+
+
+def _argv(programs: Path, words: Sequence[object]) -> list[str]:
+    program, *rest = map(str, words)
+    return [str(programs / program), *rest]
+
+
+def _user(base: Path) -> dict[str, Any]:
+    """Return how a program is started as nobody: the server refuses root."""
+    rights = {"user": _NOBODY, "group": _NOBODY, "extra_groups": ()} if os.geteuid() == 0 else {}
+    return {"cwd": base, "env": {"LC_ALL": "C"}, **rights}

@@ -1,0 +1,1 @@
+"""Runs the lab, its tour and its lessons as a learner would."""

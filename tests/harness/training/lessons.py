@@ -1,0 +1,29 @@
+"""The lessons that the manual plans for a class, and the words that claim an isolation."""
+
+import re
+from pathlib import Path
+
+from tests.harness.documentation.pages import section
+
+HOW_TO = Path(__file__).parents[3] / "docs" / "how-to"
+HANDOUT = HOW_TO / "handout.html"
+FIVE_IDEAS, LEAKS = "lesson-1-the-five-ideas", "lesson-2-leaks"
+_ISOLATION = re.compile(
+    r"(?i)(?<!not )\bisolat\w+|sandbox|namespaces|own (?:uid|user|tmpfs)\b|'s uid|only root"
+)
+
+
+def read_plan(lesson: str) -> str:
+    """Return the rows of a lesson's table."""
+    text = section(HOW_TO, f"teach-a-class#{lesson}")
+    return "\n".join(re.findall(r"(?m)^\| \d+-\d+ .*$", text))
+
+
+def list_exercises(lesson: str) -> list[str]:
+    """Return the exercises that a lesson's table names, in its order."""
+    return list(dict.fromkeys(re.findall(r"`([\w-]+)`", read_plan(lesson))))
+
+
+def find_isolation_claims(text: str) -> list[str]:
+    """Return the words with which a text says that services are kept apart."""
+    return _ISOLATION.findall(" ".join(text.split()))

@@ -1,0 +1,91 @@
+"""Takes the lab's tour as a learner at a small terminal, and judges its screens."""
+
+import math
+import os
+import pty
+import re
+import signal
+import subprocess
+import termios
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from tests.harness.training.lab_place import PATIENCE_S
+
+ROWS, COLUMNS = 24, 80
+PROMPT = "Press Enter to continue, or Ctrl-C to quit "
+_COMMAND = r"(?m)^\$ ((?:.*\\\n)*.*)\n((?:    .*\n)*)"
+_CLUTTER = {
+    "raw data": r"""[{\[]["'\d\]}]""",
+    "a long path": r"(?<![\w/])(/[\w.-]+){3}|(/[\w.-]+){4}",
+    "an id": r"\b[a-z0-9]{20,}\b",
+    "an internal term": r"(?i)\b(incarnation|epoch|revision|quorum|learner|seal\w*|keyring|KEK|DEK"
+    r"|dispatcher|assignment|spec|engine|etcd member|(?<!replication by )raft|errno)\b",
+}
+
+
+@contextmanager
+def take_tour(
+    command, guess: str, *, plain: bool = True, **options
+) -> Iterator[tuple[subprocess.Popen, str]]:
+    """Type `guess` at each question; yield the lab, still up, and all that the terminal showed.
+
+    `plain`: without the codes for colours.
+    """
+    terminal, inside = pty.openpty()
+    termios.tcsetwinsize(inside, (ROWS, COLUMNS))
+    with (
+        subprocess.Popen(
+            command, stdin=inside, stdout=inside, stderr=inside, start_new_session=True, **options
+        ) as lab,
+        os.fdopen(terminal, "rb+", buffering=0) as person,
+    ):
+        os.close(inside)
+        try:
+            seen = b""
+            while not re.search(rb"stays up until Ctrl-C.*/logs\.", seen, re.DOTALL):
+                seen += person.read(65_536)
+                if seen.endswith(PROMPT.encode()):
+                    is_question = seen.splitlines()[-1].startswith(b"Your guess")
+                    person.write(f"{guess if is_question else ''}\n".encode())
+            text = seen.decode().replace("\r", "")
+            yield lab, re.sub(r"\x1b\[[\d;]*m", "", text) if plain else text
+        finally:
+            lab.send_signal(signal.SIGINT)
+            lab.wait(PATIENCE_S)
+
+
+def split_steps(seen: str) -> list[str]:
+    """Return the screens of the steps."""
+    return [screen for screen in re.split(r"\n(?=── )", seen) if re.match(r"── \d", screen)]
+
+
+def list_named_ideas(seen: str) -> set[str]:
+    """Return the ideas that the answers name."""
+    named = re.findall(r"\bIdeas?: (.*?)\.", " ".join(seen.split()))
+    return {idea for ideas in named for idea in ideas.split(", and ")}
+
+
+def list_commands(screen: str) -> list[tuple[str, str]]:
+    """Return each command of a screen as it is printed, and its output."""
+    return re.findall(_COMMAND, screen)
+
+
+def find_screen_faults(seen: str) -> list[str]:
+    """Return the screens that scroll, and what a step tells that a learner cannot read."""
+    faults = []
+    for screen in re.split(r"\n(?=── )", seen):
+        lines = screen.strip("\n").splitlines()
+        rows = sum(math.ceil(len(line) / COLUMNS) or 1 for line in lines)
+        if rows > ROWS:
+            faults.append(f"{rows} rows: {lines[0]}")
+    # The first and last screens name real files, and the page's address must stay whole.
+    for screen in split_steps(re.sub(r"http://\w+\.localhost\S+", "", seen)):
+        faults += [f"too wide: {line}" for line in screen.splitlines() if len(line) > COLUMNS]
+        if screen.count("\n  OK ") > 1:
+            faults.append(f"more than one line of checks: {screen.splitlines()[0]}")
+        # Commands and their output are evidence, and stay as they are.
+        text = re.sub(_COMMAND, "", screen)
+        for kind, pattern in _CLUTTER.items():
+            faults += [f"{kind}: {found[0]}" for found in re.finditer(pattern, text)]
+    return faults
