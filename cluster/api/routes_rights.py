@@ -3,7 +3,8 @@
 from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.api.router import Router
 from strongroom.cluster.control.operations.leftovers import Leftovers
-from strongroom.cluster.control.operations.teams import Projects, Teams
+from strongroom.cluster.control.operations.projects import Projects
+from strongroom.cluster.control.operations.teams import Teams
 from strongroom.cluster.control.operations.waiting_rights import WaitingRights
 from strongroom.cluster.control.requests import RequestContext, Requests, Result
 from strongroom.cluster.protocol.api import projects as project_api

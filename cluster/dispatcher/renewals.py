@@ -10,7 +10,8 @@ from strongroom.cluster.protocol.errors import ClusterError, SessionExpired
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 
 if TYPE_CHECKING:
-    from strongroom.cluster.control.operations.enrolment import Enrolment, ServiceCertificates
+    from strongroom.cluster.control.operations.enrolment import Enrolment
+    from strongroom.cluster.control.operations.service_certificates import ServiceCertificates
 
 RENEWALS: Final = 4
 """Limit of certificate renewals in one session: each one adds an audit entry."""

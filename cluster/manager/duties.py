@@ -5,26 +5,13 @@ whose manager has died.
 The holder won a campaign in the engine, and each of its writes compares the campaign's key. A
 holder that was replaced while it was paused or disconnected therefore cannot write. Each manager
 also holds a liveness campaign of its own, which ends soon after the manager dies.
-
-`Writability` tests every few seconds whether this manager can write to the store. A barrier is not
-enough, because reads still work when the disk is full. So a test commits a small record and waits
-until the view is up to date, as every delivery of a secret has to. Such writes would wear out the
-memory card of an idle manager, which therefore leaves most of them out: as long as the barrier
-succeeds, the disk has room, and the last test was good and fast.
-
-Readiness follows the last result at once. The duties are given up only after several seconds of
-failure, so that a short delay does not move them. A slow test has not failed while the engine has a
-leader.
 """
 
 import asyncio
 import contextlib
-import math
-import os
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
-from pathlib import Path
 from typing import Final
 
 import structlog
@@ -42,9 +29,7 @@ from strongroom.cluster.engine import interface
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.keys.root_key import RootKeyDuty, RootKeyShares
-from strongroom.cluster.manager.reporting.slow_writes import SLOW_WRITE_S, SlowWrites
-from strongroom.cluster.manager.storage.space_estimates import is_nearly_full
-from strongroom.cluster.protocol.errors import ClusterError, StorageFull
+from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
 from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.records.members import NodeState
@@ -55,24 +40,6 @@ log = structlog.get_logger(__name__)
 Duty = Callable[[DutyHolder], Awaitable[None]]
 """Runs until it is cancelled."""
 
-WRITE_TEST_S: Final = 3.0
-"""Between two tests, and the time limit of each without a leader."""
-IDLE_WRITE_S: Final = 120.0
-"""Between two test writes of an idle manager."""
-TESTS_PER_FILLER: Final = 2.4
-"""A compare of the longest key takes a little more of etcd's log than so many test writes."""
-SLOW_TEST_S: Final = 15.0
-"""The time limit of a test while there is a leader."""
-GIVE_UP_S: Final = 8.0
-"""More than one test without a leader and the pause before it can take."""
-NO_QUORUM: Final = "the record cannot be written: no quorum"
-FULL: Final = "the record cannot be written: the engine is full"
-DISK_FULL: Final = "the record cannot be written: this manager's disk is full; free space in {}"
-BEHIND: Final = "the record cannot be written: this manager does not see what it wrote"
-ALARM: Final = "the record cannot be written: the engine raised an alarm"
-FAULTY: Final = "the record cannot be written: the engine refuses"
-_NO_SPACE: Final = ("NOSPACE", "no space")
-"""Texts in the engines' alarms that mean a full engine."""
 
 DUTY: Final = "placement"
 """The name of the campaign for all duties."""
@@ -83,142 +50,6 @@ down."""
 POLL_S: Final = 2.0
 ABLE_POLL_S: Final = 1.0
 RETRY_S: Final = 1.0
-
-
-@dataclass(slots=True)
-class Writability:
-    """The result of the last test."""
-
-    engine: interface.Engine
-    store: SealedStore
-    manager_id: ManagerId
-    clock: Clock
-    entropy: Entropy
-    directory: Path
-    """Of the engine's files."""
-    reason: str = ""
-    """Why no record can be written; empty while one can."""
-    _last_success_s: float = field(init=False)
-    _key: bytes = field(init=False)
-    _write_due_s: float = -math.inf
-    _moment: int = 0
-    """Of the store at the last test write. Every transaction of this manager changes it, also one
-    that fails."""
-    _left_out: int = 0
-    """Test writes since the last one."""
-
-    def __post_init__(self) -> None:
-        self._last_success_s = self.clock.monotonic_s()
-        self._key = self.store.stream_key(f"writable/{self.manager_id}", 0)
-
-    async def run(self, slow_writes: SlowWrites) -> None:
-        """Test repeatedly until cancelled."""
-        while True:
-            began_s = self.clock.monotonic_s()
-            await self.look()
-            await slow_writes.note(self.clock.monotonic_s() - began_s, is_written=not self.reason)
-            await asyncio.sleep(WRITE_TEST_S)
-
-    async def look(self) -> None:
-        """Test once, and log a changed result."""
-        began_s = self.clock.monotonic_s()
-        reason = await self._try()
-        # etcd ends on a full disk, which looks like a lost quorum.
-        if reason not in {"", ALARM} and await asyncio.to_thread(is_nearly_full, self.directory):
-            reason = DISK_FULL.format(self.directory)
-        before, self.reason = self.reason, reason
-        if not self.reason:
-            self._last_success_s = self.clock.monotonic_s()
-        if self.reason or self.clock.monotonic_s() - began_s >= SLOW_WRITE_S:
-            self._write_due_s = -math.inf
-        if self.reason != before:
-            event = log.warning if self.reason else log.info
-            event("store.writability", writable=not self.reason, reason=self.reason)
-
-    def is_lost(self) -> bool:
-        """Return whether writes have failed for so long that the duties should be given up."""
-        return bool(self.reason) and self.clock.monotonic_s() - self._last_success_s >= GIVE_UP_S
-
-    async def _try(self) -> str:
-        test = asyncio.create_task(self._write(), name="write-test")
-        try:
-            while True:
-                await asyncio.wait([test], timeout=WRITE_TEST_S)
-                if test.done():
-                    return test.result()
-                if not (await self._has_leader() or test.done()):
-                    return NO_QUORUM
-        finally:
-            test.cancel()
-
-    async def _has_leader(self) -> bool:
-        try:
-            async with asyncio.timeout(WRITE_TEST_S):
-                status = await self.engine.status()
-        except (TimeoutError, ClusterError):
-            return False
-        return bool(status.leader) or status.kind == "sqlite"
-
-    async def _write(self) -> str:
-        reason = NO_QUORUM
-        try:
-            async with asyncio.timeout(SLOW_TEST_S):
-                status = await self.engine.status()
-                if status.alarms:
-                    return FULL if _is_full(status.alarms) else ALARM
-                if await self._is_idle_and_healthy():
-                    self._left_out += 1
-                    return ""
-                self._write_due_s = self.clock.monotonic_s() + IDLE_WRITE_S
-                self._moment = self.store.moment()
-                outcome = await self.engine.transact(
-                    self.entropy.token(interface.REQUEST_ID_SIZE),
-                    self._take_filler(),
-                    (interface.Put(self._key, b"\0"),),
-                )
-                if not isinstance(outcome, interface.Committed):
-                    return NO_QUORUM
-                await self.store.majority.wait_until_reached()  # its probe may end a moment later
-                reason = BEHIND
-                await self.store.barrier()
-        except StorageFull:
-            return FULL
-        except TimeoutError:
-            return reason
-        except ClusterError as error:
-            return reason if error.retryable else FAULTY
-        return ""
-
-    def _take_filler(self) -> list[interface.Absent]:
-        """Return compares that fill etcd's log as the test writes would have that were left out.
-
-        Only newer entries push superseded ciphertext out of that log. Compares are written nowhere
-        else.
-        """
-        count, self._left_out = math.ceil(self._left_out / TESTS_PER_FILLER), 0
-        return [interface.Absent(self._key.ljust(interface.MAX_KEY_BYTES, b"\0"))] * min(
-            count, interface.MAX_OPERATIONS - 1
-        )
-
-    async def _is_idle_and_healthy(self) -> bool:
-        """Return whether a test needs no write."""
-        if self.clock.monotonic_s() >= self._write_due_s or self.store.moment() != self._moment:
-            return False
-        try:
-            async with asyncio.timeout(SLOW_WRITE_S):
-                await self.store.barrier()
-                return await asyncio.to_thread(_has_room, self.directory)
-        except (TimeoutError, ClusterError, OSError):
-            return False  # the write finds the reason
-
-
-def _has_room(directory: Path) -> bool:
-    # After an error, a file system may have become read-only.
-    return os.access(directory, os.W_OK) and not is_nearly_full(directory)
-
-
-def _is_full(alarms: tuple[str, ...]) -> bool:
-    return any(words in alarm for alarm in alarms for words in _NO_SPACE)
 
 
 @dataclass(slots=True)

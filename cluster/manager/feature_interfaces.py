@@ -14,11 +14,12 @@ from strongroom.cluster.config import Config
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.hook.database import DatabaseHookReader
 from strongroom.cluster.host.system import Clock
-from strongroom.cluster.manager.duties import Duty, Writability
+from strongroom.cluster.manager.duties import Duty
 from strongroom.cluster.manager.keys.certificate import ManagerCertificate
 from strongroom.cluster.manager.recovery.engine_change import MigrateStore
 from strongroom.cluster.manager.reporting.status import FindingSource
 from strongroom.cluster.manager.use_cases import UseCases
+from strongroom.cluster.manager.writability import Writability
 from strongroom.cluster.protocol.admin import State
 from strongroom.cluster.protocol.errors import InvalidRequest
 

@@ -7,7 +7,7 @@ from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.control.issuing import Issuer
 from strongroom.cluster.control.operations.authorities import Authorities
 from strongroom.cluster.control.operations.configs import Configs
-from strongroom.cluster.control.operations.enrolment import Enrolment, ServiceCertificates
+from strongroom.cluster.control.operations.enrolment import Enrolment
 from strongroom.cluster.control.operations.exposure import Exposure
 from strongroom.cluster.control.operations.keys import Keys, RootKey
 from strongroom.cluster.control.operations.managers import ManagerRemoval, Managers
@@ -16,10 +16,12 @@ from strongroom.cluster.control.operations.nodes import Evictions, Nodes
 from strongroom.cluster.control.operations.operators import Operators
 from strongroom.cluster.control.operations.scheduled import Scheduled
 from strongroom.cluster.control.operations.secrets import Secrets, SecretVersions
+from strongroom.cluster.control.operations.service_certificates import ServiceCertificates
 from strongroom.cluster.control.operations.services import Services
 from strongroom.cluster.control.operations.tokens import Tokens
 from strongroom.cluster.control.policy import Principal, Role
-from strongroom.cluster.control.requests import Refusals, Requests
+from strongroom.cluster.control.refusals import Refusals
+from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.dispatcher.issue import Issue
 from strongroom.cluster.dispatcher.presence import Presence
 from strongroom.cluster.dispatcher.receipts import Receipts

@@ -22,7 +22,8 @@ def use(removed: teams.RemovedTeam, field: str) -> teams.RemovedTeam:
 """
 BINDINGS = """\
 from strongroom.cluster.api.router import Router
-from strongroom.cluster.control.operations.teams import Projects, Teams
+from strongroom.cluster.control.operations.projects import Projects
+from strongroom.cluster.control.operations.teams import Teams
 from strongroom.cluster.protocol.api import teams as api
 
 def bind(router: Router, teams: Teams, projects: Projects) -> None:

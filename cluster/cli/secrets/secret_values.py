@@ -3,8 +3,8 @@
 from argparse import Namespace
 
 from strongroom.cluster.cli.delivery.update_flags import add_policy_flags
-from strongroom.cluster.cli.secrets import secret_rotation, secret_versions
-from strongroom.cluster.cli.secrets.secret_versions import (
+from strongroom.cluster.cli.secrets import new_versions, secret_rotation
+from strongroom.cluster.cli.secrets.new_versions import (
     SCHEDULE,
     add_generation,
     add_give_up,
@@ -74,7 +74,7 @@ def add_rotation_verbs(verbs: arguments.Verbs) -> None:
 def _create(args: Namespace) -> int:
     from strongroom.cluster.cli.delivery.signing_policy import policy_for_new
 
-    wrong = secret_versions.contradiction(args)
+    wrong = new_versions.contradiction(args)
     if wrong:
         return complain(wrong, ExitCode.USAGE)
     if args.confine:
@@ -83,17 +83,17 @@ def _create(args: Namespace) -> int:
         require_confinement(connect(args))
     is_generated = args.generate is not None and args.file is None
     given = None if is_generated else _request_with_value(args)
-    preview = secret_versions.preview_creation(args)
-    if secret_versions.has_schedule(args) and not args.signed_by:
+    preview = new_versions.preview_creation(args)
+    if new_versions.has_schedule(args) and not args.signed_by:
         connect(args).preview(preview)
     with policy_for_new(args, "secret", preview):
         if given is None:
-            response = secret_versions.generate(args)
+            response = new_versions.generate(args)
         else:
             response = connect(args).send(given)
-            secret_versions.warn_if_exposed(response)
-    if secret_versions.has_schedule(args):
-        return secret_versions.schedule_new(args, connect(args), response)
+            new_versions.warn_if_exposed(response)
+    if new_versions.has_schedule(args):
+        return new_versions.schedule_new(args, connect(args), response)
     print_result(
         args, response, f"secret {args.name} created, version 1", name=response.get("name")
     )
@@ -124,7 +124,7 @@ def _rotate(args: Namespace) -> int:
     if args.give_up:
         return secret_rotation.give_up(args)
     if args.generate is not None:
-        return secret_versions.rotate(args)
+        return new_versions.rotate(args)
     value = read_secret_value(args.file, f"strongroom secret rotate {args.name} FILE")
     connection = connect(args)
     terms = terms_of(args)
@@ -142,6 +142,6 @@ def _rotate(args: Namespace) -> int:
         on_failure=args.on_failure,
     )
     response = connection.send(request)
-    secret_versions.warn_of_hook(response)
-    secret_versions.warn_if_exposed(response)
+    new_versions.warn_of_hook(response)
+    new_versions.warn_if_exposed(response)
     return follow(args, connection, change_of(response), f"version {response['version']}")

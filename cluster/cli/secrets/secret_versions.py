@@ -1,8 +1,4 @@
-"""The commands and flags that decide how a secret's versions come about, and how long they last.
-
-The first half has the flags for generated values and schedules, which `secret create`, `rotate` and
-`update` share. The second has `secret versions`, `rollback`, `update` and `prune`, and the flags
-for a version's *terms*: its overlap, its expiry, and how many old values are kept.
+"""`strongroom secret versions`, `rollback`, `update` and `prune`: the verbs on existing versions.
 
 One command can take several requests, since the API sets a secret, its schedule and its
 restrictions separately. A refusal halfway would leave half a change, so such a command first has
@@ -13,10 +9,15 @@ other settings stay as they are.
 import argparse
 from argparse import Namespace
 from collections.abc import Sequence
-from typing import Final
 
-from strongroom.cluster.cli.delivery.update_flags import has_step_flags
 from strongroom.cluster.cli.secrets import secret_rotation
+from strongroom.cluster.cli.secrets.new_versions import (
+    add_schedule_change,
+    add_terms,
+    schedule_of,
+    terms_of,
+    update_schedule,
+)
 from strongroom.cluster.cli.shared import arguments
 from strongroom.cluster.cli.shared.bulk import names_cell, with_others
 from strongroom.cluster.client import cautions, output
@@ -24,199 +25,6 @@ from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import rotations
 from strongroom.cluster.protocol.api import secrets as api
-from strongroom.cluster.protocol.api.declaration import ApiRequest
-
-# Generated values: flags.
-
-
-class _Generators(tuple[str, ...]):
-    """The `choices` of `--generate`: help lists the kinds, but a format like {b:32} passes too."""
-
-    __slots__ = ()
-
-    def __contains__(self, text: object) -> bool:
-        return super().__contains__(text) or (isinstance(text, str) and "{" in text)
-
-
-KINDS: Final = ("password", "hex", "rsa", "ed25519", "ssh-ed25519")
-SCHEDULE: Final = "schedule"
-"""Means: the kind of value that the secret's schedule names."""
-
-
-def add_generation(parser: arguments.Parser, default: str | None = None) -> None:
-    """Add the flags for a generated value. `default`: the KIND if none is given."""
-    by_schedule = default == SCHEDULE
-    default_text = "as in the secret's schedule" if by_schedule else default
-    parser.add_argument(
-        "--generate",
-        choices=_Generators((*KINDS, SCHEDULE) if by_schedule else KINDS),
-        nargs="?" if default else None,
-        const=default,
-        metavar="KIND",
-        help="let the manager generate the value: password, hex, rsa, ed25519, ssh-ed25519, or "
-        "text with random parts, such as 'web:{b:32}'"
-        + (f" (default: {default_text})" if default else "")
-        + "; no command ever prints the value",
-    )
-    parser.add_argument(
-        "--length",
-        type=arguments.positive,
-        metavar="N",
-        help="length of the generated value: characters for password and hex, bits for rsa",
-    )
-
-
-def add_schedule(parser: arguments.Parser) -> None:
-    """Add the flags of a schedule."""
-    parser.add_argument(
-        "--rotate-every",
-        type=arguments.duration,
-        metavar="TIME",
-        help="rotate the secret automatically at this interval, such as 24h or 30d; --generate "
-        "sets the kind of value",
-    )
-    parser.add_argument(
-        "--hook",
-        metavar="NAME",
-        help="the hook that changes the credential in the external system, from `hook ls`",
-    )
-
-
-def add_schedule_change(parser: arguments.Parser) -> None:
-    """Add the flags that change or end a schedule."""
-    add_generation(parser)
-    add_schedule(parser)
-    parser.add_switch(
-        "--no-rotate-every",
-        help="remove the rotation schedule; `secret rotate --generate` still calls the hook",
-    )
-    parser.add_switch("--no-hook", help="remove the hook")
-
-
-def add_give_up(parser: arguments.Parser) -> None:
-    """Add the flag that cancels a rotation."""
-    parser.add_switch(
-        "--give-up",
-        help="cancel the rotation that is in progress; nodes keep or return to the old version, "
-        "unless the new version is already confirmed",
-    )
-
-
-# Generated values: requests.
-
-
-def has_schedule(args: Namespace) -> bool:
-    """Return whether a flag sets a schedule."""
-    return args.rotate_every is not None or args.hook is not None
-
-
-def contradiction(args: Namespace) -> str:
-    """Return the error in the combination of flags of `secret create`, or ""."""
-    if has_schedule(args) and args.generate is None:
-        return (
-            "--rotate-every and --hook need --generate password, hex or another KIND, for the "
-            "later values"
-        )
-    if args.generate is not None and args.file is not None and not has_schedule(args):
-        return "give a file or --generate, not both"
-    return "--length needs --generate" if args.length and args.generate is None else ""
-
-
-def generate(args: Namespace) -> api.SecretCreated:
-    """Create a secret whose first value the manager generates."""
-    body = api.GeneratedSecret(
-        generator=args.generate,
-        labels=dict(args.label),
-        terms=terms_of(args),
-        length=args.length,
-        **({"confine": args.confine} if args.confine else {}),  # older managers refuse the field
-    ).without_nulls()
-    created = connect(args).send(api.generate_secret(args.name, body=body))
-    if args.format == "table" and not args.quiet:
-        for line in cautions.of_private_key(args.name, args.generate):
-            output.warn(line)
-    return created
-
-
-def preview_creation(args: Namespace) -> ApiRequest[object]:
-    """Return the request that validates a new secret together with its schedule."""
-    from strongroom.cluster.protocol.api.previews import SecretPlan, preview_secret
-
-    plan = SecretPlan(
-        is_new=True,
-        labels=dict(args.label),
-        confine=args.confine,
-        terms=terms_of(args),
-        schedule=None if args.generate is None else _schedule_of(args),
-    )
-    return preview_secret(args.name, body=plan)
-
-
-def schedule_new(
-    args: Namespace, connection: Connection, created: api.SecretCreated
-) -> output.ExitCode:
-    """Set the schedule of a secret that was just created.
-
-    With a hook and a generated value, also rotates it at once, because the third party does not
-    know the first value.
-    """
-    line = f"secret {args.name} created, version 1"
-    try:
-        scheduled = set_schedule(args, connection)
-    except errors.ClusterError as error:
-        output.print_result(args, created, line, name=created.get("name"))
-        advice = f"`strongroom secret update {args.name} --generate KIND --rotate-every TIME`"
-        if args.hook is not None:
-            advice = f"{advice[:-1]} --hook NAME`"
-            if args.file is None:
-                advice += (
-                    f", then tell the third party with `strongroom secret rotate {args.name} "
-                    "--generate`"
-                )
-        return output.complain(
-            f"secret {args.name} was created, but its schedule was refused: {error.message}; "
-            f"set one with {advice}"
-        )
-    if args.hook is None or args.file is not None:
-        for caution in cautions.of_lockouts(scheduled):
-            output.warn(caution)
-        output.print_result(args, {**created, **scheduled}, line, name=created.get("name"))
-        return output.ExitCode.DONE
-    if args.format == "table" and not args.quiet:
-        output.say(line)
-    code = secret_rotation.start(
-        args, connection, rotations.RotationDraft(), {**created, **scheduled}
-    )
-    if code in {output.ExitCode.FAILED, output.ExitCode.STILL_WAITING}:
-        output.warn(
-            f"secret {args.name} stays; after a failed rotation, fix the cause and run "
-            f"`strongroom secret rotate {args.name} --generate`"
-        )
-    return code
-
-
-def set_schedule(args: Namespace, connection: Connection) -> rotations.ScheduleChanged:
-    """Set the schedule from the flags."""
-    return connection.send(rotations.schedule_secret(args.name, body=_schedule_of(args)))
-
-
-def _schedule_of(args: Namespace) -> rotations.ScheduleDraft:
-    hook = "" if "no_hook" in args and args.no_hook else args.hook
-    return rotations.ScheduleDraft(
-        every_s=args.rotate_every, hook=hook, generator=args.generate, length=args.length
-    ).without_nulls()
-
-
-def update_schedule(args: Namespace, connection: Connection) -> rotations.ScheduleChanged | None:
-    """Change the schedule from the flags of `secret update`; return None if none concerns it."""
-    if args.no_rotate_every:
-        return connection.send(rotations.unschedule_secret(args.name, hook=args.no_hook))
-    if not _schedule_of(args).to_json():
-        return None
-    scheduled = set_schedule(args, connection)
-    for line in cautions.of_lockouts(scheduled):
-        output.warn(line)
-    return scheduled
 
 
 def _describe_remaining_hook(args: Namespace, scheduled: rotations.ScheduleChanged | None) -> str:
@@ -225,42 +33,6 @@ def _describe_remaining_hook(args: Namespace, scheduled: rotations.ScheduleChang
     hook = schedule.get("hook") if args.no_rotate_every and schedule is not None else None
     return f"; rotations still call hook {hook} (remove it with --no-hook)" if hook else ""
 
-
-def warn_if_exposed(response: api.PrimarySet) -> None:
-    """Warn if the version that became primary has a value that an evicted node had."""
-    for line in cautions.of_exposed_value(response):
-        output.warn(line)
-
-
-def warn_of_hook(response: api.SecretRotated) -> None:
-    """Warn if a version was set by hand, which no hook passes on to the third party."""
-    for line in (*cautions.of_skipped_hook(response), *cautions.of_read_once(response)):
-        output.warn(line)
-
-
-def rotate(args: Namespace) -> output.ExitCode:
-    """Rotate to a value that the manager generates."""
-    if args.file is not None:
-        return output.complain("give a file or --generate, not both", output.ExitCode.USAGE)
-    if args.expires:
-        return output.complain(
-            "--expires cannot be combined with --generate; set it afterwards with `strongroom "
-            f"secret update {args.name} --expires`",
-            output.ExitCode.USAGE,
-        )
-    if has_step_flags(args):
-        return output.complain(
-            "--generate cannot be combined with rollout flags such as --canary; set them for the "
-            "service with `strongroom service update NAME --update-canary N`",
-            output.ExitCode.USAGE,
-        )
-    body = rotations.RotationDraft(overlap_s=args.overlap, on_failure=args.on_failure)
-    if args.generate != SCHEDULE:
-        body = rotations.RotationDraft(generator=args.generate, length=args.length).over(body)
-    return secret_rotation.start(args, connect(args), body.without_nulls())
-
-
-# Versions: flags and verbs.
 
 _NAMED = 3
 
@@ -294,57 +66,6 @@ _WHOLE_LISTS: output.Columns[api.VersionUse] = (
     ("PINNED BY", lambda row: with_others(row.get("pinned_by", ()), row.get("pinned_by_others"))),
     ("NODES", lambda version: version["nodes"]),
 )
-
-
-def add_terms(parser: arguments.Parser, *, keep: bool, never: bool = False) -> None:
-    """Add the flags on how long versions are kept and valid.
-
-    `keep`: add --keep. `never`: let --expires take "never".
-    """
-    if keep:
-        parser.add_argument(
-            "--keep",
-            type=arguments.count,
-            metavar="N",
-            help="number of retired versions whose values are retained for a rollback, 0 to 50",
-        )
-    parser.add_argument(
-        "--overlap",
-        type=arguments.duration,
-        metavar="TIME",
-        help="how long the old version stays active after a rotation: 10m, 0s, ...; `rotate "
-        "--overlap 0s` also ends an overlap that is in progress",
-    )
-    parser.add_argument(
-        "--expires",
-        type=expiry if never else _parse_new_expiry,
-        metavar="WHEN",
-        help="when the credential stops working: 30d, 2027-01-31 or 2027-01-31T18:00 (local time "
-        f"or +01:00){', or never' if never else ''}; only causes a warning",
-    )
-
-
-def terms_of(args: Namespace) -> api.VersionTerms:
-    """Return the values of these flags in the API's form."""
-    keep = args.keep if "keep" in args else None
-    decides = args.owner_decides if "owner_decides" in args else None
-    terms = api.VersionTerms(overlap_s=args.overlap, keep=keep, owner_decides=decides)
-    return terms.without_nulls().over(args.expires)
-
-
-def expiry(text: str) -> api.VersionTerms:
-    """Return the expiry in `30d`, `2027-01-31`, `2027-01-31T18:00:00Z` or `never`."""
-    if text == "never":
-        return api.VersionTerms(never_expires=True)
-    if text[-1:].isalpha() and not text.endswith("Z"):
-        return api.VersionTerms(expires_in_s=arguments.duration(text))
-    if "-" in text:
-        from strongroom.cluster.protocol.parsing import flag, moment
-
-        return api.VersionTerms(expires_at=flag(moment)(text).isoformat())
-    raise argparse.ArgumentTypeError(
-        "takes an expiry such as 30d, 12h, 2027-01-31 or 2027-01-31T18:00:00Z"
-    )
 
 
 def add_version_verbs(verbs: arguments.Verbs) -> None:
@@ -444,7 +165,7 @@ def _validate_settings(args: Namespace) -> bool:
     """
     from strongroom.cluster.protocol.api.previews import SecretPlan, preview_secret
 
-    schedule = _schedule_of(args)
+    schedule = schedule_of(args)
     plan = SecretPlan(
         terms=terms_of(args),
         schedule=schedule if schedule.to_json() else None,
@@ -603,10 +324,3 @@ def _fetch_all_names(connection: Connection) -> Sequence[str]:
         for page in connection.pages(api.list_secrets())
         for secret in page["secrets"]
     ]
-
-
-def _parse_new_expiry(text: str) -> api.VersionTerms:
-    """Do as `expiry` for a new version, for which `never` is refused."""
-    if text == "never":
-        raise argparse.ArgumentTypeError("never is the default; leave the flag out")
-    return expiry(text)

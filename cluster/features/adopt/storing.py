@@ -11,7 +11,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final, TypeVar
 
-from strongroom.cluster.cli.secrets.secret_versions import warn_if_exposed
+from strongroom.cluster.cli.secrets.new_versions import warn_if_exposed
 from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.client.service_changes import update_request
 from strongroom.cluster.features.adopt.moves import Adoption, Move

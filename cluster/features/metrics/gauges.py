@@ -14,14 +14,15 @@ from typing import Final
 
 from strongroom.cluster.control.issuing import authority_ends
 from strongroom.cluster.control.operations.upgrade import live_managers
-from strongroom.cluster.control.requests import Refusals
+from strongroom.cluster.control.refusals import Refusals
 from strongroom.cluster.control.rules.delivery.receipts import must_rotate
 from strongroom.cluster.control.rules.responses import failing_rotations, not_notified
 from strongroom.cluster.dispatcher.presence import Presence
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.features.metrics.counters import Gauge, Metrics
 from strongroom.cluster.host.system import Clock
-from strongroom.cluster.manager.duties import DUTY, Writability
+from strongroom.cluster.manager.duties import DUTY
+from strongroom.cluster.manager.writability import Writability
 from strongroom.cluster.protocol.admin import State
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
 from strongroom.cluster.protocol.ids import ManagerId, NodeId

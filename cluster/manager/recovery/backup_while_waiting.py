@@ -14,7 +14,8 @@ from typing import Final, NoReturn, TypeVar
 
 from strongroom.cluster.backup.creating import Backups
 from strongroom.cluster.backup.export_copies import ExportCopies
-from strongroom.cluster.control.requests import Refusals, Requests
+from strongroom.cluster.control.refusals import Refusals
+from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.manager.recovery.quorum_recovery import (
     OPEN_S,
     RecoveryDirectory,

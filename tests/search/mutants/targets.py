@@ -33,6 +33,9 @@ TESTS: Final = {
         "unit/control/operations/test_enrolment*.py",
         "unit/control/operations/test_tokens*.py unit/control/operations/test_node_trust.py",
     ),
+    "cluster/control/operations/service_certificates.py": (
+        "unit/control/operations/test_service_certificates.py",
+    ),
     "cluster/control/operations/services.py": ("unit/control/operations/test_services_reach.py",),
     "cluster/api/listener.py": ("unit/api/test_listener_sockets.py",),
     "cluster/control/rules/delivery/delivery.py": (

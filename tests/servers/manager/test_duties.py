@@ -13,9 +13,10 @@ from strongroom.cluster.control.operations.upgrade import ALIVE_PREFIX
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.dispatcher.presence import mark_down
 from strongroom.cluster.engine.interface import Engine, EngineStatus, OutcomeUnknown, Put
-from strongroom.cluster.manager import duties
-from strongroom.cluster.manager.duties import ORPHAN_AFTER_S, Duties, Writability
+from strongroom.cluster.manager import duties, writability
+from strongroom.cluster.manager.duties import ORPHAN_AFTER_S, Duties
 from strongroom.cluster.manager.storage import space_estimates
+from strongroom.cluster.manager.writability import Writability
 from strongroom.cluster.protocol.errors import Conflict, NoQuorum, StorageFull
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
@@ -239,7 +240,7 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("patient")
 async def test_idle_manager_writes_rarely(stores: StoreLab, looking: Writability) -> None:
     assert await look_writes(looking)
-    stores.clock.advance(duties.IDLE_WRITE_S - 1)
+    stores.clock.advance(writability.IDLE_WRITE_S - 1)
     assert not await look_writes(looking)
     stores.clock.advance(1)
     assert await look_writes(looking)
@@ -279,17 +280,17 @@ async def test_idle_manager_notices_at_once_that_it_is_cut_off(
     store.majority.record(is_lost=True)
     engine.outcome = OutcomeUnknown("lost")
     await looking.look()
-    assert looking.reason == duties.NO_QUORUM
+    assert looking.reason == writability.NO_QUORUM
 
 
 @pytest.mark.parametrize(
     ("outcome", "alarms", "reason"),
     [
-        (OutcomeUnknown("lost"), (), duties.NO_QUORUM),
-        (StorageFull(), (), duties.FULL),
-        (None, ("memberID:1 alarm:NOSPACE",), duties.FULL),
-        (None, ("no space",), duties.FULL),
-        (None, ("memberID:1 alarm:CORRUPT",), duties.ALARM),
+        (OutcomeUnknown("lost"), (), writability.NO_QUORUM),
+        (StorageFull(), (), writability.FULL),
+        (None, ("memberID:1 alarm:NOSPACE",), writability.FULL),
+        (None, ("no space",), writability.FULL),
+        (None, ("memberID:1 alarm:CORRUPT",), writability.ALARM),
     ],
 )
 async def test_store_that_reads_but_does_not_write_is_reported(
@@ -314,14 +315,14 @@ async def test_full_disk_is_not_reported_as_a_lost_quorum(engine, looking, monke
     monkeypatch.setattr(space_estimates, "ROOM_BYTES", 1 << 60)
     engine.outcome = OutcomeUnknown("etcd has ended")
     await looking.look()
-    assert looking.reason == duties.DISK_FULL.format(looking.directory)
+    assert looking.reason == writability.DISK_FULL.format(looking.directory)
 
 
 async def test_duties_are_given_up_only_after_a_while(
     stores: StoreLab, engine: Failing, looking: Writability
 ) -> None:
     await looking.look()
-    stores.clock.advance(duties.IDLE_WRITE_S)
+    stores.clock.advance(writability.IDLE_WRITE_S)
     assert not looking.is_lost()
     engine.outcome = OutcomeUnknown("lost")
     await looking.look()
@@ -346,8 +347,8 @@ async def test_view_that_lags_behind_writes_is_reported(
     monkeypatch.setattr(duties, "SLOW_WRITE_S", 0.01)
     # `look` waits for its whole limit, but on a busy disk the write alone can miss a short one.
     for limit_s in (0.3, 3.0, PATIENCE_S):
-        monkeypatch.setattr(duties, "SLOW_TEST_S", limit_s)
+        monkeypatch.setattr(writability, "SLOW_TEST_S", limit_s)
         await looking.look()
-        if looking.reason != duties.NO_QUORUM:
+        if looking.reason != writability.NO_QUORUM:
             break
-    assert looking.reason == duties.BEHIND
+    assert looking.reason == writability.BEHIND

@@ -1,6 +1,6 @@
 """The test writes of an idle manager turn etcd's log over as fast as those of a busy one."""
 
-from strongroom.cluster.manager import duties
+from strongroom.cluster.manager import duties, writability
 from strongroom.cluster.manager.storage import space_estimates
 from strongroom.cluster.protocol.ids import ManagerId
 from tests.harness.components.stores import initialised
@@ -19,14 +19,14 @@ async def test_rare_write_is_as_large_as_those_that_it_replaces(tmp_path, seed, 
     async with etcd_cluster(tmp_path) as (member,):
         lab = await initialised(member.engine, seed)
         store = await lab.open("m1")
-        tester = duties.Writability(
+        tester = writability.Writability(
             member.engine, store, ManagerId("m1"), lab.clock, lab.entropy, tmp_path
         )
 
         async def run_period():
             before = used_bytes(tmp_path), await member.engine.barrier()
-            for _ in range(int(duties.IDLE_WRITE_S / duties.WRITE_TEST_S)):
-                lab.clock.advance(duties.WRITE_TEST_S)
+            for _ in range(int(writability.IDLE_WRITE_S / writability.WRITE_TEST_S)):
+                lab.clock.advance(writability.WRITE_TEST_S)
                 await tester.look()
                 assert tester.reason == ""
             return used_bytes(tmp_path) - before[0], await member.engine.barrier() - before[1]

@@ -8,7 +8,7 @@ from unittest import mock
 
 import pytest
 
-from strongroom.cluster.control.operations.enrolment import PER_LIFE, ServiceCertificates
+from strongroom.cluster.control.operations.service_certificates import PER_LIFE, ServiceCertificates
 from tests.harness.clusters.running import wait_until
 from tests.harness.simulation.network import MEMBER
 from tests.harness.simulation.processes import simulated_cluster

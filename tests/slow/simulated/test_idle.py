@@ -2,8 +2,8 @@
 
 import asyncio
 
-from strongroom.cluster.manager.duties import WRITE_TEST_S
 from strongroom.cluster.manager.storage import compaction
+from strongroom.cluster.manager.writability import WRITE_TEST_S
 from tests.harness.simulation.cluster import MANAGERS, Cluster, simulate
 from tests.harness.simulation.deliveries import deliver_everywhere
 

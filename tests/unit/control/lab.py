@@ -20,7 +20,8 @@ from strongroom.cluster.control.operations.secrets import Secrets, SecretVersion
 from strongroom.cluster.control.operations.services import Services
 from strongroom.cluster.control.operations.tokens import Tokens
 from strongroom.cluster.control.policy import Principal, Role
-from strongroom.cluster.control.requests import Refusals, RequestContext, Requests
+from strongroom.cluster.control.refusals import Refusals
+from strongroom.cluster.control.requests import RequestContext, Requests
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.ca import trust_anchor
 from strongroom.cluster.pki.join_token import JoinToken

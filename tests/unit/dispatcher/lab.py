@@ -7,7 +7,7 @@ from typing import TypeVar
 
 import msgspec
 
-from strongroom.cluster.control.operations.enrolment import ServiceCertificates
+from strongroom.cluster.control.operations.service_certificates import ServiceCertificates
 from strongroom.cluster.dispatcher.assignments import assignments_of
 from strongroom.cluster.dispatcher.issue import Issue
 from strongroom.cluster.dispatcher.presence import Presence

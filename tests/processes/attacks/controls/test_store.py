@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
-from strongroom.cluster.control.requests import ENTRIES_PER_MINUTE, Refusals
+from strongroom.cluster.control.refusals import ENTRIES_PER_MINUTE, Refusals
 from strongroom.cluster.engine.interface import Put
 from strongroom.cluster.engine.sqlite import SqliteEngine
 from strongroom.cluster.host.system import Entropy
@@ -141,7 +141,7 @@ async def test_older_state_is_noticed(stores: StoreLab, monkeypatch: pytest.Monk
     assert node_of(await put_back(stores, "b2")).record.revoked_at is None
 
 
-@pytest.mark.control("T-14", without="cluster/control/requests.py::Refusals")
+@pytest.mark.control("T-14", without="cluster/control/refusals.py::Refusals")
 def test_refusals_are_coalesced_and_bounded(
     clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -4,7 +4,7 @@ import pytest
 
 from strongroom.cluster.control import policy
 from strongroom.cluster.control.operations import teams
-from strongroom.cluster.control.operations.teams import Projects
+from strongroom.cluster.control.operations.projects import Projects
 from strongroom.cluster.control.rules.rights import write_checks
 from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.projects import ProjectDraft

@@ -10,7 +10,8 @@ import pytest
 from strongroom.cluster.control.operations.managers import ManagerRemoval
 from strongroom.cluster.control.operations.upgrade import ALIVE_PREFIX
 from strongroom.cluster.control.policy import Principal, Role
-from strongroom.cluster.control.requests import Refusals, Requests
+from strongroom.cluster.control.refusals import Refusals
+from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.manager.membership.admission import MemberRemoval
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import ManagerId

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from strongroom.cluster.control.duties.authorities import AuthorityDuty
 from strongroom.cluster.control.operations.authorities import Authorities
-from strongroom.cluster.control.operations.enrolment import PER_LIFE, ServiceCertificates
+from strongroom.cluster.control.operations.service_certificates import PER_LIFE, ServiceCertificates
 from strongroom.cluster.control.rules.identity import authorities
 from strongroom.cluster.control.rules.identity import authorities as rules
 from strongroom.cluster.control.rules.identity.authorities import WORKLOAD, find_rotation

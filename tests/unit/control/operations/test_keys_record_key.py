@@ -6,7 +6,8 @@ import pytest
 
 from strongroom.cluster.control.operations import keys
 from strongroom.cluster.control.operations.keys import Keys
-from strongroom.cluster.control.requests import Refusals, RequestContext, Requests
+from strongroom.cluster.control.refusals import Refusals
+from strongroom.cluster.control.requests import RequestContext, Requests
 from strongroom.cluster.store.key_epochs import BATCH, record_epochs
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Write

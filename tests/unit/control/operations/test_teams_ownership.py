@@ -3,8 +3,9 @@
 import pytest
 
 from strongroom.cluster.control.operations import teams as team_operations
+from strongroom.cluster.control.operations.projects import Projects
 from strongroom.cluster.control.operations.scheduled import Scheduled
-from strongroom.cluster.control.operations.teams import Projects, Teams
+from strongroom.cluster.control.operations.teams import Teams
 from strongroom.cluster.control.rules.rights import write_checks
 from strongroom.cluster.control.rules.secrets.generators import recipe
 from strongroom.cluster.hook.directory import HookDirectory

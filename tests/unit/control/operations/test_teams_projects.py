@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from strongroom.cluster.control.operations.teams import Projects
+from strongroom.cluster.control.operations.projects import Projects
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.projects import ProjectDraft, ProjectLimits

@@ -22,12 +22,13 @@ from strongroom.cluster.control.operations.authorities import Authorities
 from strongroom.cluster.control.operations.image_signatures import ImageSignatures
 from strongroom.cluster.control.operations.keys import RootKey, UnlockKeys
 from strongroom.cluster.control.operations.leftovers import Leftovers
+from strongroom.cluster.control.operations.projects import Projects
 from strongroom.cluster.control.operations.restrictions import Restrictions
 from strongroom.cluster.control.operations.scheduled import Scheduled
 from strongroom.cluster.control.operations.services import ServiceIds
 from strongroom.cluster.control.operations.signing_keys import SigningKeys
 from strongroom.cluster.control.operations.signing_policies import SigningPolicies
-from strongroom.cluster.control.operations.teams import Projects, Teams
+from strongroom.cluster.control.operations.teams import Teams
 from strongroom.cluster.control.rules.formats import require_service_format
 from strongroom.cluster.features.backup_schedule.schedule import Schedule, ScheduledBackups
 from strongroom.cluster.features.imports.manager.operations import Imports

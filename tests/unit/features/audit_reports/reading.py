@@ -9,7 +9,8 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from strongroom.cluster.control.duties.audit_expiry import AuditExpiry
 from strongroom.cluster.control.policy import Principal, Role
-from strongroom.cluster.control.requests import Refusals, Requests
+from strongroom.cluster.control.refusals import Refusals
+from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.features.audit_reports.operations import (
     AuditArchives,
     AuditFilter,

@@ -21,7 +21,8 @@ from strongroom.cluster.features.metrics.gauges import (
 )
 from strongroom.cluster.features.metrics.measured_engine import measured
 from strongroom.cluster.host.system import Clock
-from strongroom.cluster.manager.duties import DUTY, Writability
+from strongroom.cluster.manager.duties import DUTY
+from strongroom.cluster.manager.writability import Writability
 from strongroom.cluster.pki.ca import INTERMEDIATE_LIFE, ROOT_LIFE
 from strongroom.cluster.protocol.admin import State
 from strongroom.cluster.protocol.errors import NoQuorum

@@ -1,6 +1,7 @@
 """The audit says what changed in teams, projects and labels."""
 
-from strongroom.cluster.control.operations.teams import Projects, Teams
+from strongroom.cluster.control.operations.projects import Projects
+from strongroom.cluster.control.operations.teams import Teams
 from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.api.projects import ProjectDraft, ProjectLimits

@@ -5,7 +5,7 @@ from datetime import timedelta
 
 import pytest
 
-from strongroom.cluster.control.requests import (
+from strongroom.cluster.control.refusals import (
     ENTRIES_PER_MINUTE,
     SUMMARY_ACTION,
     TABLE_SIZE,

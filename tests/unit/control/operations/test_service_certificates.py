@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import replace
 
 from strongroom.cluster.control.operations.authorities import Authorities
-from strongroom.cluster.control.operations.enrolment import PER_LIFE, ServiceCertificates
+from strongroom.cluster.control.operations.service_certificates import PER_LIFE, ServiceCertificates
 from strongroom.cluster.control.rules.delivery.delivery import AgentFacts
 from strongroom.cluster.engine.interface import Compare, Engine, Operation, Outcome
 from strongroom.cluster.pki import csr
@@ -144,7 +144,9 @@ async def test_not_placed_here_not_there_and_no_certificate_read_the_same(lab: C
     assert len(await audit(lab)) == 1
 
 
-@pytest.mark.control("T-30", without="cluster/control/operations/enrolment.py::ServiceCertificates")
+@pytest.mark.control(
+    "T-30", without="cluster/control/operations/service_certificates.py::ServiceCertificates"
+)
 async def test_node_has_anybodys_certificate_where_placement_is_not_looked_at(
     lab: ControlLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -156,7 +158,7 @@ async def test_node_has_anybodys_certificate_where_placement_is_not_looked_at(
     stored = lab.view.services.get(victim)
     assert stored is not None
     monkeypatch.setattr(
-        "strongroom.cluster.control.operations.enrolment._placement",
+        "strongroom.cluster.control.operations.service_certificates._placement",
         lambda *_: (stored.record, ()),
     )
     assert (await certificates(lab).issue(thief, victim, request)).service_id == victim

@@ -1,0 +1,142 @@
+"""Creates, changes, lists and removes projects.
+
+A project limits what carries a label. The limits are enforced by `cluster.control.requests`, in the
+transaction of each operator's write. What managers do by themselves, such as a scheduled rotation,
+counts but is never refused.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+
+from strongroom.cluster.control.policy import Action, Principal, Resource
+from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
+from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.rights.write_checks import sees_project
+from strongroom.cluster.host.system import iso_time
+from strongroom.cluster.protocol.api import projects as project_api
+from strongroom.cluster.protocol.api.declaration import UNSET
+from strongroom.cluster.protocol.errors import AlreadyExists, InvalidRequest, NotFound
+from strongroom.cluster.protocol.ids import check_name
+from strongroom.cluster.protocol.labels import check_labels
+from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import ProjectRecord
+from strongroom.cluster.store.steps import Create, Remove, Replace
+from strongroom.cluster.store.view import Stored, View
+
+MOST: Final = 2**53
+"""JSON numbers are exact up to here."""
+Limits = Mapping[str, int | None]
+"""By `secrets`, `bytes` or `services`; None: no limit."""
+
+
+class Projects:
+    """Operations on projects."""
+
+    def __init__(self, requests: Requests) -> None:
+        self._requests = requests
+
+    async def create(
+        self, context: RequestContext, body: project_api.ProjectDraft
+    ) -> Result[project_api.ProjectName]:
+        """Create a project for one label. Raises AlreadyExists if another has its name or label."""
+        name = body.name
+        check_name(name)
+        limits = _checked_limits(body)
+        if len(body.label) != 1:
+            raise InvalidRequest("a project is for exactly one label KEY=VALUE")
+        ((key, value),) = check_labels(body.label).items()
+
+        def decide(view: View) -> Decision[project_api.ProjectName]:
+            require_format(view, FORMAT_2, "a project")
+            if any(name.lower() == known.lower() for known in view.projects):
+                raise AlreadyExists(f"there is already a project named {name!r} (case is ignored)")
+            same = view.project_use.project_with((key, value))
+            if same is not None:
+                raise AlreadyExists(f"project {same!r} has the label {key}={value} already")
+            project = ProjectRecord(
+                id=name, label=f"{key}={value}", created_at=self._requests.clock.now_s()
+            )
+            project = _changed_project(view, project, limits, body.closed)
+            return Decision([Create(project)], {"name": name}, status=201)
+
+        resource = Resource(Kind.PROJECT.value, name)
+        return await self._requests.run_once(context, Action.PROJECT_CREATE, resource, decide)
+
+    async def update(
+        self, context: RequestContext, name: str, body: project_api.ProjectLimits
+    ) -> Result[project_api.Project]:
+        """Change limits. One below the present use removes nothing, and refuses more."""
+        limits = _checked_limits(body)
+
+        def decide(view: View) -> Decision[project_api.Project]:
+            stored = _get_project(view, name)
+            after = _changed_project(view, stored.record, limits, body.closed)
+            return Decision([Replace(stored, after)], _project_response(view, after))
+
+        resource = Resource(Kind.PROJECT.value, name[:64])
+        return await self._requests.run_once(context, Action.PROJECT_UPDATE, resource, decide)
+
+    async def remove(self, context: RequestContext, name: str) -> Result[project_api.ProjectName]:
+        """Remove a project, and so its limits; what carries its label stays."""
+
+        def decide(view: View) -> Decision[project_api.ProjectName]:
+            return Decision([Remove(_get_project(view, name))], {"name": name})
+
+        resource = Resource(Kind.PROJECT.value, name[:64])
+        return await self._requests.run_once(context, Action.PROJECT_REMOVE, resource, decide)
+
+    def list(self, principal: Principal) -> project_api.ProjectList:
+        """Return the projects whose label is in the caller's reach, with their use, by name."""
+        self._requests.check(principal, Action.PROJECT_LIST, Resource(Kind.PROJECT.value))
+        view = self._requests.store.view
+        projects = (stored.record for stored in view.projects.values())
+        visible = [
+            _project_response(view, project)
+            for project in sorted(projects, key=lambda project: project.id)
+            if sees_project(principal, project)
+        ]
+        return {"projects": visible}
+
+
+def _get_project(view: View, name: str) -> Stored[ProjectRecord]:
+    stored = view.projects.get(name)
+    if stored is None:
+        raise NotFound(f"there is no project {name[:64]!r}; see `strongroom project ls`")
+    return stored
+
+
+def _checked_limits(body: project_api.ProjectLimits) -> Limits:
+    fields = {"secrets": body.max_secrets, "bytes": body.max_bytes, "services": body.max_services}
+    limits = {what: limit for what, limit in fields.items() if limit is not UNSET}
+    if any(limit is not None and not 0 <= limit <= MOST for limit in limits.values()):
+        raise InvalidRequest("a limit is a whole number from 0, or none")
+    return limits
+
+
+def _changed_project(
+    view: View, project: ProjectRecord, limits: Limits, closed: bool | None
+) -> ProjectRecord:
+    if closed:
+        require_format(view, FORMAT_3, "a closed project")
+    if closed is not None:
+        project = msgspec.structs.replace(project, closed=closed)
+    return msgspec.structs.replace(project, **{f"max_{what}": n for what, n in limits.items()})
+
+
+def _project_response(view: View, project: ProjectRecord) -> project_api.Project:
+    use = view.project_use.of(project)
+    return {
+        "name": project.id,
+        "label": project.label,
+        "secrets": use.secrets,
+        "bytes": use.bytes,
+        "services": use.services,
+        "max_secrets": project.max_secrets,
+        "max_bytes": project.max_bytes,
+        "max_services": project.max_services,
+        "closed": project.closed,
+        "created_at": iso_time(project.created_at),
+    }

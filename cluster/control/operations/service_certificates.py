@@ -1,0 +1,170 @@
+"""Issues a node the certificates of the services that are placed on it.
+
+A service's key is made on the node and stays there. Only the public key is taken from the request;
+every name in the certificate comes from the service's record. The serial is audited before the
+certificate is sent. That transaction requires the node, the task and the service to be unchanged,
+so a manager whose view lags behind a removal issues nothing. Source:
+docs/design/adr/0007-ca-and-join-tokens.md#how-a-certificate-is-issued.
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+import msgspec
+
+from strongroom.cluster.control import issuing
+from strongroom.cluster.control.policy import Action, Principal, Resource, Role, authorize
+from strongroom.cluster.control.requests import (
+    Requests,
+)
+from strongroom.cluster.control.rules.delivery.delivery import AgentFacts, Path, find_refusals
+from strongroom.cluster.control.rules.identity import authorities
+from strongroom.cluster.pki.ca import LEAF_BACKDATE
+from strongroom.cluster.protocol import errors
+from strongroom.cluster.protocol.identity import Kind as IdentityKind
+from strongroom.cluster.protocol.identity import SpiffeId
+from strongroom.cluster.protocol.ids import NodeId, ServiceId, TaskId
+from strongroom.cluster.protocol.wire import ServiceCertificate
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.services import ServiceRecord, TaskRecord, TaskState, task_id
+from strongroom.cluster.store.steps import Replace, Require, Step, Write
+from strongroom.cluster.store.view import Stored, View
+
+PER_LIFE: Final = 20
+"""Certificates that one manager issues for a task within one certificate's lifetime. A task needs
+two, and one more for each start of its agent; each makes an audit entry.
+"""
+
+
+class ServiceCertificates:
+    """Issues certificates for services."""
+
+    def __init__(self, requests: Requests, issuer: issuing.Issuer) -> None:
+        self._requests = requests
+        self._issuer = issuer
+        self._issued_at_s: dict[TaskId, tuple[float, ...]] = {}
+        """By task: when the last certificates were issued, at most `PER_LIFE` of them."""
+        self._counted_ttl_s = 0.0
+        """The lifetime of those certificates."""
+
+    async def issue(
+        self, node_id: NodeId, service_id: ServiceId, csr: bytes, agent: AgentFacts | None = None
+    ) -> ServiceCertificate:
+        """Return a certificate for the key in `csr` (DER), once its record is committed.
+
+        Raises PermissionDenied with one message for a service that is not placed on the node, has
+        no certificate, is refused by a delivery rule or does not exist; InvalidRequest for a bad
+        request; TooManyRequests; and Unavailable if the record cannot be written.
+        """
+        request, agent = issuing.Request.of(csr), agent or AgentFacts(checks_images=False)
+        store = self._requests.store
+        identity = SpiffeId(
+            issuing.get_cluster(store.view).trust_domain, IdentityKind.NODE, node_id
+        )
+        principal = Principal(identity, str(identity), Role.NODE)
+        try:
+            service, _ = _placement(store.view, node_id, service_id, agent)
+            task = task_id(service_id, node_id)
+            self._check_rate(store.view, task)
+            issued, anchors = await self._record(principal, node_id, service_id, request, agent)
+            # Failed attempts do not count: nodes repeat their request while the store is read-only.
+            now_s = self._requests.clock.monotonic_s()
+            self._issued_at_s[task] = (*self._issued_at_s.get(task, ()), now_s)[-PER_LIFE:]
+        except errors.PermissionDenied:
+            resource = Resource(Kind.SERVICE.value)
+            self._requests.note_refusal(principal, Action.SERVICE_CERTIFICATE, resource)
+            raise
+        life_s = issued.not_after_s - self._requests.clock.now_s()
+        return ServiceCertificate(service.id, issued.chain, anchors, life_s)
+
+    def would_fit(self, node_time_s: float, share: float) -> bool:
+        """Return whether a node would find a new certificate within this share of its life."""
+        age_s = node_time_s - self._requests.clock.now_s()
+        life_s = issuing.get_cluster(self._requests.store.view).service_ttl_s
+        return -LEAF_BACKDATE.total_seconds() <= age_s <= share * life_s
+
+    def to_renew(self, node_id: NodeId) -> frozenset[ServiceId]:
+        """Return the services on a node that the rotation of the workload authority waits for."""
+        return authorities.services_to_renew(self._requests.store.view, node_id)
+
+    def certified_on(self, node_id: NodeId) -> frozenset[ServiceId]:
+        """Return the services on a node that have a certificate."""
+        return authorities.certified_services(self._requests.store.view, node_id)
+
+    async def _record(
+        self,
+        principal: Principal,
+        node_id: NodeId,
+        service_id: ServiceId,
+        request: issuing.Request,
+        agent: AgentFacts,
+    ) -> tuple[issuing.Issued, tuple[bytes, ...]]:
+        """Commit the audit entry that names the serial; return the certificate that it names, and
+        the anchors of the same moment."""
+        issued: issuing.Issued | None = None
+        anchors: tuple[bytes, ...] = ()
+
+        def write(view: View) -> Write:
+            nonlocal issued, anchors
+            service, steps = _placement(view, node_id, service_id, agent)
+            anchors = issuing.workload_anchors(view)
+            if not anchors:
+                raise errors.Conflict(
+                    "the cluster has no workload authority for services' certificates"
+                )
+            resource = Resource(Kind.SERVICE.value, service.name, owner=node_id)
+            now = self._requests.clock.now()
+            entry = authorize(principal, Action.SERVICE_CERTIFICATE, resource, now)
+            issued = self._issuer.service(view, service.name, request)
+            entry = msgspec.structs.replace(entry, detail=_detail(issued))
+            return Write((*steps, Require(issued.signer)), (entry,))
+
+        await self._requests.store.update(write)
+        if issued is None:
+            raise errors.Unavailable("the certificate was not issued; try again")
+        return issued, anchors
+
+    def _check_rate(self, view: View, task: TaskId) -> None:
+        """Raise TooManyRequests if the task was issued far more certificates than it needs.
+
+        Only existing tasks are remembered, so their number bounds the memory.
+        """
+        for gone in [known for known in self._issued_at_s if view.tasks.get(known) is None]:
+            del self._issued_at_s[gone]
+        ttl_s = issuing.get_cluster(view).service_ttl_s
+        if ttl_s != self._counted_ttl_s:
+            # The ordinary renewals of a short lifetime would use up the limit of a long one.
+            self._issued_at_s, self._counted_ttl_s = {}, ttl_s
+        since_s = self._requests.clock.monotonic_s() - ttl_s
+        if sum(at > since_s for at in self._issued_at_s.get(task, ())) >= PER_LIFE:
+            raise errors.TooManyRequests(
+                "this service got too many certificates lately; try again later"
+            )
+
+
+def _placement(
+    view: View, node_id: NodeId, service_id: ServiceId, agent: AgentFacts
+) -> tuple[ServiceRecord, Iterable[Step]]:
+    """Return the service and the steps that require it, its node and its task to be unchanged."""
+    node = view.nodes.get(node_id)
+    task = view.tasks.get(task_id(service_id, node_id))
+    service = view.services.get(service_id)
+    if node is None or task is None or service is None:
+        raise errors.PermissionDenied
+    if task.record.state is not TaskState.RUNNING or not service.record.spec.certificate:
+        raise errors.PermissionDenied
+    if find_refusals(view, Path.CERTIFICATE, node_id, agent, [task.record]):
+        raise errors.PermissionDenied
+    return service.record, (Require(node), _renewed(view, task), Require(service))
+
+
+def _renewed(view: View, task: Stored[TaskRecord]) -> Step:
+    """Return the step that requires the task to be unchanged, and marks it in a rotation."""
+    mark = authorities.step_mark(view, authorities.WORKLOAD)
+    if not mark or task.record.renewed_in == mark:
+        return Require(task)
+    return Replace(task, msgspec.structs.replace(task.record, renewed_in=mark))
+
+
+def _detail(issued: issuing.Issued) -> str:
+    return f"serial {issued.serial} until {issued.not_after_s:.0f}"
