@@ -3,19 +3,16 @@
 Text from a manager passes through `printable` before it reaches a terminal, so that a compromised
 node cannot send control sequences to the operator's terminal. No response contains a secret's
 value.
-
-The layouts in this module are those that programs read, and stay as released. A person at a
-terminal gets those of the modules `terminal*`, which a command in a pipe does not load.
 """
 
 import io
 import os
 import sys
 from argparse import Namespace
-from collections.abc import Callable, Container, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from enum import IntEnum
-from typing import Final, TextIO, TypeAlias, TypeVar
+from typing import Final, TextIO
 
 from strongroom.cluster.protocol.printable import printable
 
@@ -34,11 +31,6 @@ class ExitCode(IntEnum):
     STOPPED = 6
     """A change was paused or rolled back, so not every node has it."""
     INTERRUPTED = 130
-
-
-Row = TypeVar("Row", bound=Mapping[str, object])
-Columns: TypeAlias = Sequence[tuple[str, Callable[[Row], object]]]
-"""For each column its heading, and the function that reads its field from a row."""
 
 
 def open_streams(*, needs_output: bool) -> None:
@@ -79,16 +71,6 @@ def say(line: str) -> None:
     clear_progress()
     sys.stdout.write(f"{printable(line)}\n")
     sys.stdout.flush()
-
-
-def tell(args: Namespace, sentence: str) -> None:
-    """Print a sentence of the result; for a person, wrapped to the screen."""
-    if is_for_people(args):
-        from strongroom.cluster.client.terminal import write_wrapped
-
-        write_wrapped(sentence, indent="  ")
-    else:
-        say(sentence)
 
 
 def show_progress(*lines: str) -> None:
@@ -157,58 +139,6 @@ def print_json(content: object) -> None:
     sys.stdout.write(json.dumps(content, indent=2) + "\n")
 
 
-def print_rows(
-    args: Namespace,
-    rows: Sequence[Row],
-    columns: Columns[Row],
-    key: Callable[[Row], object] | None = None,
-    *,
-    for_people: Columns[Row] = (),
-    exact: bool = False,
-) -> None:
-    """Print a list in the requested format; `-q` prints `key` of each row, or its first column.
-
-    On a terminal, `for_people` replaces the columns with the same headings and adds the others.
-    `exact`: see `print_fitted`.
-    """
-    if args.quiet:
-        key = key or columns[0][1]
-        for row in rows:
-            say(cell(key(row)))
-    elif args.format == "json":
-        print_json(rows)
-    elif is_for_people(args):
-        from strongroom.cluster.client.terminal_table import print_fitted
-
-        readers = dict([*columns, *for_people])
-        values = [[read(row) for read in readers.values()] for row in rows]
-        print_fitted(list(readers), values, exact=exact)
-    else:
-        print_table(
-            [heading for heading, _ in columns],
-            [[cell(read(row)) for _, read in columns] for row in rows],
-        )
-
-
-def print_object(
-    args: Namespace, content: Mapping[str, object], *, name: object, newer: Container[str] = ()
-) -> None:
-    """Print one object: as JSON, `name` with `-q`, or each field on a line and lists as tables.
-
-    `newer`: fields and columns that the released layout lacks. A pipe does not get them.
-    """
-    if args.quiet:
-        say(cell(name))
-    elif args.format == "json":
-        print_json(content)
-    elif is_for_people(args):
-        from strongroom.cluster.client.terminal_fields import print_fields
-
-        print_fields(content)
-    else:
-        _print_fields({key: content[key] for key in content if key not in newer}, newer=newer)
-
-
 def print_result(
     args: Namespace, content: Mapping[str, object], line: str, *, name: object
 ) -> None:
@@ -251,24 +181,3 @@ def cell(value: object) -> str:
             return ",".join(cell(item) for item in value)
         case _:
             return str(value)
-
-
-def _print_fields(
-    content: Mapping[str, object], indent: str = "", newer: Container[str] = ()
-) -> None:
-    for key, value in content.items():
-        heading = f"{indent}{printable(key.replace('_', ' '))}:"
-        if isinstance(value, list) and value and all(isinstance(row, dict) for row in value):
-            sys.stdout.write(f"{heading}\n")
-            columns = list(dict.fromkeys(name for row in value for name in row))
-            columns = [name for name in columns if name not in newer]
-            print_table(
-                [name.replace("_", " ").upper() for name in columns],
-                [[cell(row.get(name)) for name in columns] for row in value],
-                indent + "  ",
-            )
-        elif isinstance(value, dict) and len(value) > 1:
-            sys.stdout.write(f"{heading}\n")
-            _print_fields(value, indent + "  ")
-        else:
-            sys.stdout.write(f"{heading} {printable(cell(value))}\n")

@@ -1,7 +1,6 @@
-"""No circle of imports leads through the manager, not even for types or inside a function."""
+"""The modules have no import cycle, not even for types or inside a function."""
 
 import ast
-import re
 from collections.abc import Mapping
 from graphlib import CycleError, TopologicalSorter
 
@@ -28,10 +27,8 @@ def find_circle(modules: Mapping[str, ast.Module]) -> list[str]:
     return []
 
 
-def test_modules_of_the_manager_form_no_circle(modules):
-    """The layers keep lower packages from importing these. `adopt` is only a command."""
-    checked = re.compile("cluster/(manager/|features/(?!adopt/))")
-    circle = find_circle({path: modules[path] for path in modules if checked.match(path)})
+def test_modules_form_no_circle(modules):
+    circle = find_circle(modules)
     assert not circle, " <- ".join(circle)
 
 

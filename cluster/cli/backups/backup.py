@@ -15,7 +15,7 @@ from strongroom.cluster.cli.backups.backup_rights import add_rights_verbs
 from strongroom.cluster.cli.shared import arguments
 from strongroom.cluster.cli.shared.backup_advice import ask_for_backup
 from strongroom.cluster.cli.shared.features import add_feature_verbs
-from strongroom.cluster.client import output
+from strongroom.cluster.client import layouts, output
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.protocol.api import recovery_keys as api
 from strongroom.cluster.protocol.api.checked import present
@@ -35,7 +35,7 @@ _FILES: Final = (
     ("CONTINUES", "continues"),
     ("PROBLEM", "problem"),
 )
-_KEYS: output.Columns[api.RecoveryKeyState] = (
+_KEYS: layouts.Columns[api.RecoveryKeyState] = (
     ("ID", lambda key: key.get("id")),
     ("CREATED", lambda key: key.get("created_at")),
     ("BY", lambda key: key.get("created_by")),
@@ -272,7 +272,7 @@ def _verify_files(args: Namespace, paths: list[Path]) -> int:
         if args.format == "json":
             # Whom a restore lists; too long for people.
             shown |= {"nodes": verification.nodes, "operators": verification.operators}
-    output.print_object(args, shown, name=None)
+    layouts.print_object(args, shown, name=None)
     if key is None:
         output.warn(
             "the file is complete, but its records were not decrypted; to verify them, pass "
@@ -296,7 +296,7 @@ def _list(args: Namespace) -> None:
             row["problem"] = listed.problem
         rows.append(row)
     rows.sort(key=lambda row: str(row.get("as_of", "")), reverse=True)
-    output.print_rows(
+    layouts.print_rows(
         args, rows, [(heading, methodcaller("get", field)) for heading, field in _FILES]
     )
 
@@ -433,7 +433,7 @@ def _create_key(args: Namespace) -> None:
 
 def _list_keys(args: Namespace) -> None:
     keys = connect(args).send(api.list_recovery_keys())["recovery_keys"]
-    output.print_rows(args, keys, _KEYS)
+    layouts.print_rows(args, keys, _KEYS)
 
 
 def _remove_key(args: Namespace) -> None:

@@ -9,15 +9,8 @@ from typing import Final
 from strongroom.cluster.cli.backups.restore_report import advise_on_old_passwords
 from strongroom.cluster.cli.shared.arguments import Parser, set_api_handler
 from strongroom.cluster.client.connection import Connection, connect
-from strongroom.cluster.client.output import (
-    Columns,
-    cell,
-    print_json,
-    print_result,
-    print_rows,
-    say,
-    warn,
-)
+from strongroom.cluster.client.layouts import Columns, print_rows
+from strongroom.cluster.client.output import cell, print_json, print_result, say, warn
 from strongroom.cluster.protocol.api import lost as api
 from strongroom.cluster.protocol.errors import (
     REVERTED_PAGE,

@@ -18,19 +18,16 @@ from typing import Final
 from strongroom.cluster.cli.shared.arguments import Verbs, add_waiting, positive, set_api_handler
 from strongroom.cluster.client import cautions
 from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
+from strongroom.cluster.client.layouts import Columns, Row, print_rows, tell
 from strongroom.cluster.client.output import (
-    Columns,
     ExitCode,
-    Row,
     cell,
     clear_progress,
     complain,
     is_for_people,
     print_json,
-    print_rows,
     say,
     show_progress,
-    tell,
     waiting_for,
     warn,
 )

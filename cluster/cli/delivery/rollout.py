@@ -23,16 +23,14 @@ from typing import Final, NamedTuple
 
 from strongroom.cluster.cli.shared import arguments
 from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
+from strongroom.cluster.client.layouts import Columns, print_object, print_rows
 from strongroom.cluster.client.output import (
-    Columns,
     ExitCode,
     clear_progress,
     complain,
     is_for_people,
     print_json,
-    print_object,
     print_result,
-    print_rows,
     say,
     show_progress,
     waiting_for,

@@ -7,7 +7,7 @@ from typing import Final
 from strongroom.cluster.cli.delivery.signing_preview import confirm
 from strongroom.cluster.cli.shared.arguments import Parser, Verbs, duration, set_api_handler
 from strongroom.cluster.cli.shared.backup_advice import ask_for_backup
-from strongroom.cluster.client import output, readable
+from strongroom.cluster.client import layouts, output, readable
 from strongroom.cluster.client.connection import OLDER_MANAGER, Connection, connect
 from strongroom.cluster.protocol.api import authorities as api
 from strongroom.cluster.protocol.errors import InvalidRequest, NotFound, Unavailable
@@ -88,7 +88,7 @@ def add_commands(parser: Parser) -> None:
 
 def _list(args: Namespace) -> None:
     rows = connect(args).send(api.list_authorities())["authorities"]
-    output.print_rows(args, rows, _COLUMNS, lambda row: row.get("id"))
+    layouts.print_rows(args, rows, _COLUMNS, lambda row: row.get("id"))
 
 
 def _update(args: Namespace) -> None:
@@ -234,7 +234,7 @@ def _waits_for(row: api.AuthorityState) -> str:
     return ", ".join([*named[:_NAMED], *more])
 
 
-_COLUMNS: output.Columns[api.AuthorityState] = (
+_COLUMNS: layouts.Columns[api.AuthorityState] = (
     ("ROLE", lambda row: row.get("role")),
     ("SIGNS", lambda row: row.get("signs")),
     ("EXPIRES", lambda row: row.get("expires_at")),

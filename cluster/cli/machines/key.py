@@ -10,7 +10,7 @@ from typing import Final
 
 from strongroom.cluster.cli.shared.arguments import Parser, Verbs, add_connection, set_api_handler
 from strongroom.cluster.cli.shared.backup_advice import ask_for_backup, fetch_ready_managers
-from strongroom.cluster.client import output
+from strongroom.cluster.client import layouts, output
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.protocol.api import keys as api
 from strongroom.cluster.protocol.api.declaration import ApiRequest
@@ -203,7 +203,7 @@ def _follow(connection: Connection, *, tells: bool) -> api.RootKeyState:
 WAIT_S: Final = 5
 """How long a change waits for the managers; those that are down take it when they are back."""
 MARGIN_S: Final = 10.0
-_COLUMNS: output.Columns[api.UnlockKeyState] = (
+_COLUMNS: layouts.Columns[api.UnlockKeyState] = (
     ("NAME", lambda key: key.get("name")),
     ("ID", lambda key: key.get("id")),
     ("CREATED", lambda key: key.get("created_at")),
@@ -381,7 +381,7 @@ def _list(args: Namespace) -> None:
     if args.format == "json":
         output.print_json({"unlock_keys": keys, "waiting": list(waiting)})
         return
-    output.print_rows(args, keys, _COLUMNS)
+    layouts.print_rows(args, keys, _COLUMNS)
     if waiting and not args.quiet:
         output.warn(
             f"without the last change: {', '.join(waiting)}; start and unlock it with a key that "

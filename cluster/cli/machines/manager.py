@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from strongroom.cluster.cli.shared.arguments import Parser, Verbs, duration, set_api_handler
-from strongroom.cluster.client import output
+from strongroom.cluster.client import layouts, output
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.protocol.api import managers as api
 from strongroom.cluster.protocol.errors import Unavailable
@@ -67,7 +67,7 @@ def _is_gone(connection: Connection, manager_id: str, timeout_s: float) -> bool:
 
 REMOVAL_TIMEOUT_S: Final = 60.0
 
-_COLUMNS: output.Columns[api.Manager] = (
+_COLUMNS: layouts.Columns[api.Manager] = (
     ("NAME", lambda manager: manager.get("name")),
     ("STATE", lambda manager: manager.get("state")),
     ("LEADER", lambda manager: manager.get("leader")),
@@ -170,7 +170,7 @@ def _run(args: Namespace) -> int:
 
 def _list(args: Namespace) -> None:
     managers = connect(args).send(api.list_managers())["managers"]
-    output.print_rows(args, managers, _COLUMNS)
+    layouts.print_rows(args, managers, _COLUMNS)
 
 
 def _refuse_role(args: Namespace) -> int:

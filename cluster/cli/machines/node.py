@@ -6,9 +6,11 @@ from argparse import Namespace
 from strongroom.cluster.cli.delivery.exposure import add_node_verbs
 from strongroom.cluster.cli.machines.node_admission import add_admission_verbs
 from strongroom.cluster.cli.shared import arguments
-from strongroom.cluster.cli.shared.bulk import add_filter, for_each, inspect_each, matches
+from strongroom.cluster.cli.shared.bulk import add_filter, for_each, matches
+from strongroom.cluster.cli.shared.inspecting import inspect_each
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import Columns, print_result, print_rows, warn
+from strongroom.cluster.client.layouts import Columns, print_rows
+from strongroom.cluster.client.output import print_result, warn
 from strongroom.cluster.protocol.api import nodes as api
 from strongroom.cluster.protocol.errors import IntegrityError, InvalidRequest
 from strongroom.cluster.protocol.printable import printable

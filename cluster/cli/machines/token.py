@@ -9,7 +9,8 @@ from strongroom.cluster.cli.shared import arguments
 from strongroom.cluster.cli.shared.bulk import for_each
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.credentials import deliver_token
-from strongroom.cluster.client.output import Columns, print_result, print_rows, warn
+from strongroom.cluster.client.layouts import Columns, print_rows
+from strongroom.cluster.client.output import print_result, warn
 from strongroom.cluster.protocol.api import tokens as api
 
 _COLUMNS: Columns[api.Token] = (

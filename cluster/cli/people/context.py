@@ -7,7 +7,8 @@ from operator import itemgetter
 from strongroom.cluster.cli.shared.arguments import Parser, Verbs, add_format
 from strongroom.cluster.cli.shared.features import add_feature_verbs
 from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
-from strongroom.cluster.client.output import print_object, print_rows, say, warn
+from strongroom.cluster.client.layouts import print_object, print_rows
+from strongroom.cluster.client.output import say, warn
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.addresses import api_address
 from strongroom.cluster.protocol.parsing import flag

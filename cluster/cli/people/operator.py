@@ -13,7 +13,8 @@ from strongroom.cluster.cli.shared import arguments
 from strongroom.cluster.cli.shared.bulk import for_each
 from strongroom.cluster.cli.shared.features import add_feature_verbs
 from strongroom.cluster.client.connection import Connection, connect
-from strongroom.cluster.client.output import Columns, print_result, print_rows, say, warn
+from strongroom.cluster.client.layouts import Columns, print_rows
+from strongroom.cluster.client.output import print_result, say, warn
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import operators as api
 

@@ -6,7 +6,8 @@ from typing import Final
 from strongroom.cluster.cli.shared.arguments import Parser, Verbs, count, label, set_api_handler
 from strongroom.cluster.cli.shared.bulk import for_each
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import Columns, print_result, print_rows
+from strongroom.cluster.client.layouts import Columns, print_rows
+from strongroom.cluster.client.output import print_result
 from strongroom.cluster.protocol.api import projects as api
 from strongroom.cluster.protocol.api.declaration import UNSET
 

@@ -6,9 +6,11 @@ from typing import Final, TypeAlias
 
 from strongroom.cluster.cli.shared import changes
 from strongroom.cluster.cli.shared.arguments import Parser, Verbs, describe_absent, set_api_handler
-from strongroom.cluster.cli.shared.bulk import for_each, inspect_each
+from strongroom.cluster.cli.shared.bulk import for_each
+from strongroom.cluster.cli.shared.inspecting import inspect_each
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import Columns, cell, print_result, print_rows, warn
+from strongroom.cluster.client.layouts import Columns, print_rows
+from strongroom.cluster.client.output import cell, print_result, warn
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import teams as api
 from strongroom.cluster.protocol.api.directory import review_directory_group

@@ -6,10 +6,11 @@ from base64 import b64decode
 from binascii import Error as NotBase64
 from functools import partial
 
-from strongroom.cluster.cli.shared import arguments, bulk
+from strongroom.cluster.cli.shared import arguments, bulk, inspecting
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.credentials import read_value
-from strongroom.cluster.client.output import Columns, print_object, print_result, print_rows, say
+from strongroom.cluster.client.layouts import Columns, print_object, print_rows
+from strongroom.cluster.client.output import print_result, say
 from strongroom.cluster.protocol.api import configs as api
 from strongroom.cluster.protocol.errors import InvalidRequest, MalformedMessage
 from strongroom.cluster.protocol.printable import printable
@@ -109,7 +110,7 @@ def _list(args: Namespace) -> None:
 
 def _inspect(args: Namespace) -> int:
     if not (args.content or args.pretty):
-        return bulk.inspect_each(args, args.names, api.inspect_config)
+        return inspecting.inspect_each(args, args.names, api.inspect_config)
     connection = connect(args)
     return bulk.for_each(args.names, lambda name: _print_content(args, connection, name))
 

@@ -5,10 +5,10 @@ from argparse import Namespace
 from collections import Counter
 from functools import partial
 
-from strongroom.cluster.cli.shared import bulk
+from strongroom.cluster.cli.shared import bulk, inspecting
 from strongroom.cluster.cli.shared.arguments import Parser, Verbs, add_label_change, set_api_handler
 from strongroom.cluster.cli.shared.features import add_feature_verbs
-from strongroom.cluster.client import cautions, output
+from strongroom.cluster.client import cautions, layouts, output
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.protocol.api import secrets as api
 from strongroom.cluster.protocol.errors import NotFound
@@ -28,7 +28,7 @@ def _state(secret: api.Secret) -> str:
     return "failing" if rotation is not None and rotation.get("failing") else ""
 
 
-_COLUMNS: output.Columns[api.Secret] = (
+_COLUMNS: layouts.Columns[api.Secret] = (
     ("NAME", lambda secret: secret.get("name")),
     ("VERSION", lambda secret: (primary := _primary(secret)) and primary.get("number")),
     ("SIZE", lambda secret: (primary := _primary(secret)) and primary.get("size")),
@@ -37,7 +37,9 @@ _COLUMNS: output.Columns[api.Secret] = (
     ("EXPIRES", lambda secret: secret.get("expires_at")),
     ("UPDATED", lambda secret: secret.get("updated_at")),
 )
-_CONFINED: output.Columns[api.Secret] = (("CONFINED TO", lambda secret: secret.get("confined_to")),)
+_CONFINED: layouts.Columns[api.Secret] = (
+    ("CONFINED TO", lambda secret: secret.get("confined_to")),
+)
 
 
 def add_commands(parser: Parser) -> None:
@@ -95,7 +97,7 @@ def _list(args: Namespace) -> None:
     ]
     has_confined = any(secret.get("confined_to") for secret in secrets)
     columns = (*_COLUMNS, *_CONFINED) if has_confined else _COLUMNS
-    output.print_rows(
+    layouts.print_rows(
         args, secrets, columns, for_people=[("USED BY", bulk.list_users), ("STATE", _state)]
     )
     if is_summarised := output.is_for_people(args):
@@ -117,7 +119,7 @@ def _list(args: Namespace) -> None:
 def _inspect(args: Namespace) -> int:
     if args.public_key:
         return _print_public_keys(args)
-    return bulk.inspect_each(args, args.names, api.inspect_secret)
+    return inspecting.inspect_each(args, args.names, api.inspect_secret)
 
 
 def _print_public_keys(args: Namespace) -> int:

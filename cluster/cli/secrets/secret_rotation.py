@@ -12,13 +12,13 @@ from typing import Final
 
 from strongroom.cluster.client import cautions, rollout_report, rotation_report
 from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
+from strongroom.cluster.client.layouts import print_object
 from strongroom.cluster.client.output import (
     ExitCode,
     cell,
     clear_progress,
     complain,
     print_json,
-    print_object,
     print_result,
     say,
     show_progress,

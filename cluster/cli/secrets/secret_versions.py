@@ -20,7 +20,7 @@ from strongroom.cluster.cli.secrets.new_versions import (
 )
 from strongroom.cluster.cli.shared import arguments
 from strongroom.cluster.cli.shared.bulk import names_cell, with_others
-from strongroom.cluster.client import cautions, output
+from strongroom.cluster.client import cautions, layouts, output
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import rotations
@@ -47,7 +47,7 @@ def _nodes_cell(version: api.VersionUse) -> list[str]:
     return [*nodes[:_NAMED], f"and {more} more"] if more > 0 else nodes
 
 
-_COLUMNS: output.Columns[api.VersionUse] = (
+_COLUMNS: layouts.Columns[api.VersionUse] = (
     ("VERSION", lambda version: version.get("number")),
     ("STATE", _state_cell),
     ("VALUE", lambda version: version.get("value")),
@@ -62,7 +62,7 @@ _COLUMNS: output.Columns[api.VersionUse] = (
     ("NODES", _nodes_cell),
     ("REVOCATION", lambda version: version.get("revocation")),
 )
-_WHOLE_LISTS: output.Columns[api.VersionUse] = (
+_WHOLE_LISTS: layouts.Columns[api.VersionUse] = (
     ("PINNED BY", lambda row: with_others(row.get("pinned_by", ()), row.get("pinned_by_others"))),
     ("NODES", lambda version: version["nodes"]),
 )
@@ -138,7 +138,7 @@ def add_version_verbs(verbs: arguments.Verbs) -> None:
 def _list_versions(args: Namespace) -> None:
     versions = connect(args).send(api.list_versions(args.name))["versions"]
     has_hook = any(version.get("revocation") for version in versions)
-    output.print_rows(
+    layouts.print_rows(
         args, versions, _COLUMNS if has_hook else _COLUMNS[:-1], for_people=_WHOLE_LISTS
     )
 

@@ -12,11 +12,13 @@ from strongroom.cluster.cli.services.service_spec import (
 )
 from strongroom.cluster.cli.services.service_tasks import show_tasks
 from strongroom.cluster.cli.shared import arguments
-from strongroom.cluster.cli.shared.bulk import add_filter, for_each, inspect_each, matches
+from strongroom.cluster.cli.shared.bulk import add_filter, for_each, matches
 from strongroom.cluster.cli.shared.features import add_feature_verbs
-from strongroom.cluster.client import output
+from strongroom.cluster.cli.shared.inspecting import inspect_each
+from strongroom.cluster.client import layouts, output
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import Columns, ExitCode
+from strongroom.cluster.client.layouts import Columns
+from strongroom.cluster.client.output import ExitCode
 from strongroom.cluster.protocol.api import services as api
 from strongroom.cluster.protocol.api.previews import ServicePlan, preview_service
 from strongroom.cluster.protocol.dev_paths import SECRETS, get_dev_directory
@@ -155,7 +157,7 @@ def _create(args: Namespace) -> int:
     if is_delivered and output.is_for_people(args) and not args.volume:
         where = "" if get_dev_directory() else " on its node, as root,"
         command = f"strongroom-agent exec --service {args.name} -- PROGRAM"
-        output.tell(args, f"start its program{where} with `{command}`")
+        layouts.tell(args, f"start its program{where} with `{command}`")
     return code
 
 
@@ -188,7 +190,7 @@ def _list(args: Namespace) -> None:
         if matches(args.filter, one.get("name"), one["spec"].get("labels"))
     ]
     has_configs = any(_sources(one, config=True) for one in services)
-    output.print_rows(
+    layouts.print_rows(
         args, services, [one for one in _COLUMNS if has_configs or one[0] != "CONFIGS"]
     )
 
@@ -226,7 +228,7 @@ def _names(args: Namespace) -> None:
     connection = connect(args)
     if not args.give_up:
         pages = connection.pages(api.list_service_names())
-        output.print_rows(args, [one for page in pages for one in page["names"]], _NAME_COLUMNS)
+        layouts.print_rows(args, [one for page in pages for one in page["names"]], _NAME_COLUMNS)
         return
     for name in args.give_up:
         response = connection.send(api.release_service_name(name))

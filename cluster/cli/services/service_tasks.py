@@ -7,7 +7,8 @@ from typing import Final, NotRequired, TypedDict
 from strongroom.cluster.cli.delivery.exposure import print_files
 from strongroom.cluster.cli.shared.bulk import for_each
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import Columns, cell, print_json, say
+from strongroom.cluster.client.layouts import Columns
+from strongroom.cluster.client.output import cell, print_json, say
 from strongroom.cluster.protocol.api import services as api
 
 

@@ -93,34 +93,6 @@ def for_each(names: Sequence[str], act: Callable[[str], object]) -> int:
     return codes[0] if codes else output.ExitCode.DONE
 
 
-def inspect_each(
-    args: Namespace, names: Sequence[str], request_for: Callable[[str], ApiRequest[_Named]]
-) -> int:
-    """Print the object of each name. Several objects are one list in JSON."""
-    connection = connect(args)
-    found: list[_Named] = []
-    code = for_each(names, lambda name: found.append(connection.send(request_for(name))))
-    if args.format == "json" and len(names) > 1:
-        output.print_json(found)
-        return code
-    for number, content in enumerate(found):
-        if number and not args.quiet:
-            output.say("")
-        print_inspected(args, request_for, content)
-    return code
-
-
-def print_inspected(args: Namespace, operation: object, content: Mapping[str, object]) -> None:
-    """Print the response of an `inspect`; on a terminal, in the view of its operation."""
-    if output.is_for_people(args):
-        from strongroom.cluster.cli.shared.inspect_views import VIEWS
-
-        if operation in VIEWS:
-            VIEWS[operation](content)
-            return
-    output.print_object(args, content, name=content.get("name"), newer={"imported"})
-
-
 def change_labels(
     args: Namespace, noun: str, request_for: Callable[[LabelChange], ApiRequest[LabelsChanged]]
 ) -> int:

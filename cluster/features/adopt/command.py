@@ -25,7 +25,6 @@ from msgspec.structs import replace
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import ExitCode, complain, warn
 from strongroom.cluster.features.adopt import merging, restarts, storing
-from strongroom.cluster.features.adopt.compose import await_files
 from strongroom.cluster.features.adopt.credentials import Resolved, resolve_project
 from strongroom.cluster.features.adopt.engine import inspect_image, list_containers
 from strongroom.cluster.features.adopt.guard import GUARD_VOLUME
@@ -84,6 +83,7 @@ from strongroom.cluster.features.adopt.report import (
 )
 from strongroom.cluster.features.adopt.rotation import Rotation, list_rotations
 from strongroom.cluster.features.adopt.suspects import find_suspects
+from strongroom.cluster.features.adopt.waiting import await_files
 from strongroom.cluster.host import durable
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, NotFound
 from strongroom.cluster.protocol.ids import check_name

@@ -9,7 +9,6 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from msgspec.structs import replace
 
 from strongroom.cluster.client.connection import Connection
-from strongroom.cluster.features.adopt.compose import is_complete
 from strongroom.cluster.features.adopt.credentials import Credential, Resolved
 from strongroom.cluster.features.adopt.engine import list_containers, read_container_file
 from strongroom.cluster.features.adopt.evidence import containers_of
@@ -19,6 +18,7 @@ from strongroom.cluster.features.adopt.naming import find_selector
 from strongroom.cluster.features.adopt.originals import Original
 from strongroom.cluster.features.adopt.project import environment_of, mapping
 from strongroom.cluster.features.adopt.storing import fetch_own_secrets
+from strongroom.cluster.features.adopt.waiting import is_complete
 from strongroom.cluster.features.imports.marked_values import MarkedValues
 from strongroom.cluster.features.imports.patterns import PLACEHOLDER
 from strongroom.cluster.protocol.api import services

@@ -13,7 +13,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from strongroom.cluster.client.output import Columns, is_for_people, print_json, print_rows, say
+from strongroom.cluster.client.layouts import Columns, print_rows
+from strongroom.cluster.client.output import is_for_people, print_json, say
 from strongroom.cluster.features.adopt.credentials import Credential, Resolved
 from strongroom.cluster.features.adopt.moves import WORD_FIELDS, Insert, Move, secrets_of
 from strongroom.cluster.features.adopt.naming import object_name

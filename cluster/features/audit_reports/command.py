@@ -21,14 +21,13 @@ from strongroom.cluster.cli.shared import arguments
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
+from strongroom.cluster.client.layouts import Columns, print_rows
 from strongroom.cluster.client.output import (
-    Columns,
     ExitCode,
     cell,
     complain,
     is_for_people,
     print_json,
-    print_rows,
     say,
     show_progress,
     waiting_for,

@@ -7,14 +7,13 @@ from typing import Final
 from strongroom.cluster.cli.delivery import signing_preview
 from strongroom.cluster.cli.shared.arguments import Parser, Verbs, add_consent, set_api_handler
 from strongroom.cluster.client.connection import Connection, connect
+from strongroom.cluster.client.layouts import Columns, print_rows
 from strongroom.cluster.client.output import (
-    Columns,
     ExitCode,
     cell,
     complain,
     print_json,
     print_result,
-    print_rows,
     say,
     warn,
 )

@@ -4,7 +4,8 @@ from argparse import Namespace
 
 from strongroom.cluster.cli.shared.arguments import Verbs, set_api_handler
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import Columns, print_result, print_rows, warn
+from strongroom.cluster.client.layouts import Columns, print_rows
+from strongroom.cluster.client.output import print_result, warn
 from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.errors import NotFound
 

@@ -8,7 +8,8 @@ from typing import Final
 from strongroom.cluster.cli.shared.arguments import Parser, Verbs, count, duration, set_api_handler
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.credentials import credential_text, read_value
-from strongroom.cluster.client.output import print_object, print_result, say, warn
+from strongroom.cluster.client.layouts import print_object
+from strongroom.cluster.client.output import print_result, say, warn
 from strongroom.cluster.features.sign_on.authorities import select_certificates
 from strongroom.cluster.features.sign_on.ldap import command as directory
 from strongroom.cluster.pki.ca_files import CA_FILE_BYTES

@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Final
 from strongroom.cluster.cli.shared.arguments import Parser, Verbs, count, set_api_handler
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.credentials import read_password
-from strongroom.cluster.client.output import ExitCode, print_object, say
+from strongroom.cluster.client.layouts import print_object
+from strongroom.cluster.client.output import ExitCode, say
 from strongroom.cluster.protocol.api import directory as api
 from strongroom.cluster.protocol.api.sign_on import LoginEnrolment, SignOnSettings
 from strongroom.cluster.protocol.errors import InvalidRequest, OutcomeUnknown

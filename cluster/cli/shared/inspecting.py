@@ -1,0 +1,40 @@
+"""The verb `inspect`: fetches each named object, and prints it."""
+
+from argparse import Namespace
+from collections.abc import Callable, Mapping, Sequence
+
+from strongroom.cluster.cli.shared.bulk import (
+    Named,
+    for_each,
+)
+from strongroom.cluster.client import layouts, output
+from strongroom.cluster.client.connection import connect
+from strongroom.cluster.protocol.api.declaration import ApiRequest
+
+
+def inspect_each(
+    args: Namespace, names: Sequence[str], request_for: Callable[[str], ApiRequest[Named]]
+) -> int:
+    """Print the object of each name. Several objects are one list in JSON."""
+    connection = connect(args)
+    found: list[Named] = []
+    code = for_each(names, lambda name: found.append(connection.send(request_for(name))))
+    if args.format == "json" and len(names) > 1:
+        output.print_json(found)
+        return code
+    for number, content in enumerate(found):
+        if number and not args.quiet:
+            output.say("")
+        print_inspected(args, request_for, content)
+    return code
+
+
+def print_inspected(args: Namespace, operation: object, content: Mapping[str, object]) -> None:
+    """Print the response of an `inspect`; on a terminal, in the view of its operation."""
+    if output.is_for_people(args):
+        from strongroom.cluster.cli.shared.inspect_views import VIEWS
+
+        if operation in VIEWS:
+            VIEWS[operation](content)
+            return
+    layouts.print_object(args, content, name=content.get("name"), newer={"imported"})

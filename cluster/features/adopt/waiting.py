@@ -1,0 +1,55 @@
+"""Waits until a node has all files of a service, for `compose up` and `compose adopt`."""
+
+import time
+
+from strongroom.cluster.client.connection import PAUSE_S, Connection
+from strongroom.cluster.client.output import ExitCode, complain, say
+from strongroom.cluster.protocol.api import services as api
+
+
+def await_files(
+    connection: Connection, name: str, node: str, spec_number: int, timeout_s: float
+) -> int:
+    """Wait until the node has every file of the spec. After a start, it may need a moment."""
+    began_s = connection.clock.monotonic_s()
+    while True:
+        response = connection.send(api.list_tasks(name))
+        here = next((one for one in response["tasks"] if one.get("node") == node), None)
+        if here is not None and is_complete(here, spec_number):
+            say(f"the files of {name} are on {node}")
+            return ExitCode.DONE
+        if connection.clock.monotonic_s() - began_s >= timeout_s:
+            reason = _obstacle(response, here, node)
+            return complain(
+                f"the files of {name} are not on {node} after {timeout_s:g} s: {reason}",
+                ExitCode.STILL_WAITING,
+            )
+        time.sleep(PAUSE_S)
+
+
+def is_complete(task: api.Task, spec_number: int) -> bool:
+    """Return whether the node has every file, by its last report. A node that is down has none."""
+    if task.get("node_state") != "ready" or task.get("spec_number") != spec_number:
+        return False
+    # A failed update leaves the older files, which may be the same versions under other names.
+    if task.get("files_error"):
+        return False
+    # The desired version of a damaged secret is not known.
+    return all(
+        one.get("version_mounted") is not None
+        and one.get("version_mounted") == one.get("version_desired")
+        for one in task["references"]
+    )
+
+
+def _obstacle(response: api.TaskList, here: api.Task | None, node: str) -> str:
+    if here is None:
+        elsewhere = [str(one.get("node")) for one in response["tasks"]]
+        return str(
+            response.get("waiting")
+            or f"the service is on {', '.join(elsewhere) or 'no node'}; is {node} this machine's "
+            "name in `strongroom node ls`?"
+        )
+    if here.get("node_state") != "ready":
+        return f"the node is {here.get('node_state')}; is strongroom-agent running?"
+    return str(here.get("error") or "see `strongroom service ps`")
