@@ -289,7 +289,6 @@ class Action(StrEnum):
     UNLOCK_KEY_VERIFY = "unlock-key.verify", ADMIN, AUDITOR
     AUDIT_READ = "audit.read", ADMIN, AUDITOR, ROOT
     EVENT_LIST = "event.list", ADMIN, AUDITOR, FILTERED
-    STORE_MAINTAIN = "store.maintain", ADMIN, ROOT
     STORE_MIGRATE = "store.migrate", ROOT
     UPGRADE_FINISH = "upgrade.finish", ADMIN
     BACKUP_CREATE = "backup.create", ADMIN, BACKUP, ROOT

@@ -48,7 +48,6 @@ from tests.harness.clusters.running import (
     RunningCluster,
     credential_of,
     node_id_of,
-    wait_until,
 )
 from tests.harness.documentation.api_schema import validate_in_tests
 
@@ -334,15 +333,6 @@ def hello(**changed: object) -> wire.Hello:
         "envelope_keys": _KEYS.public_keys(),
     }
     return wire.Hello(**cast("dict[str, Any]", {**fields, **changed}))
-
-
-def still_serves(cluster: RunningCluster) -> None:
-    """Fail unless every manager that runs answers its operator."""
-    for manager in cluster.managers:
-        wait_until(
-            lambda m=manager: cluster.call("GET", "/v1/status", managers=[m]).status == 200,  # type: ignore[misc]  # mypy cannot infer a lambda with a default
-            f"{manager.name} serves on",
-        )
 
 
 def open_files(pid: int) -> int:

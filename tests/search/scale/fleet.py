@@ -190,10 +190,6 @@ class SimulatedFleet:
 
     # --- looking --------------------------------------------------------------------------------
 
-    def wait_synced(self, patience_s: float = PATIENCE_S) -> None:
-        """Return once every running agent is in session and has its assignments."""
-        self._call(self._until(self._unsynced, "agents in session", patience_s), patience_s * 2)
-
     def wait_applied(
         self, secret: str, version: int, since_s: float, patience_s: float = PATIENCE_S
     ) -> dict[str, Latency]:

@@ -62,7 +62,7 @@ FOR_ROOT = """
     node.admit node.trust token.create token.list token.remove operator.add operator.list
     operator.remove operator.renew operator.admit waiting-right.list waiting-right.admit
     waiting-right.discard sign-on.read sign-on.remove manager.list manager.remove status.read
-    key.rotate root-key.inspect root-key.rotate authority.renew audit.read store.maintain
+    key.rotate root-key.inspect root-key.rotate authority.renew audit.read
     store.migrate backup.create backup.restore quorum.recover
 """
 FOR_MANAGERS = """
