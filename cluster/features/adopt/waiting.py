@@ -14,12 +14,12 @@ def await_files(
     began_s = connection.clock.monotonic_s()
     while True:
         response = connection.send(api.list_tasks(name))
-        here = next((one for one in response["tasks"] if one.get("node") == node), None)
-        if here is not None and is_complete(here, spec_number):
+        local_task = next((task for task in response["tasks"] if task.get("node") == node), None)
+        if local_task is not None and is_complete(local_task, spec_number):
             say(f"the files of {name} are on {node}")
             return ExitCode.DONE
         if connection.clock.monotonic_s() - began_s >= timeout_s:
-            reason = _obstacle(response, here, node)
+            reason = _describe_obstacle(response, local_task, node)
             return complain(
                 f"the files of {name} are not on {node} after {timeout_s:g} s: {reason}",
                 ExitCode.STILL_WAITING,
@@ -36,15 +36,16 @@ def is_complete(task: api.Task, spec_number: int) -> bool:
         return False
     # The desired version of a damaged secret is not known.
     return all(
-        one.get("version_mounted") is not None
-        and one.get("version_mounted") == one.get("version_desired")
-        for one in task["references"]
+        reference.get("version_mounted") is not None
+        and reference.get("version_mounted") == reference.get("version_desired")
+        for reference in task["references"]
     )
 
 
-def _obstacle(response: api.TaskList, here: api.Task | None, node: str) -> str:
+def _describe_obstacle(response: api.TaskList, here: api.Task | None, node: str) -> str:
+    """Return why the node does not have the service's files yet."""
     if here is None:
-        elsewhere = [str(one.get("node")) for one in response["tasks"]]
+        elsewhere = [str(task.get("node")) for task in response["tasks"]]
         return str(
             response.get("waiting")
             or f"the service is on {', '.join(elsewhere) or 'no node'}; is {node} this machine's "
