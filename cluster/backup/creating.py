@@ -24,7 +24,7 @@ from strongroom.cluster.backup.export_copies import ExportCopies, stream_pieces
 from strongroom.cluster.backup.file import INCREMENT, LISTED_AT_ONCE, WHOLE, BackupWriter, Head
 from strongroom.cluster.backup.keys import check_public_key, seal_root_key
 from strongroom.cluster.control.callers import LOCAL_ROOT
-from strongroom.cluster.control.operations.keys import check_room_for_recovery_key, half_of
+from strongroom.cluster.control.operations.keys import check_room_for_recovery_key, get_public_part
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role, authorize
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.formats import require_format
@@ -262,7 +262,7 @@ class Backups:
                 export_bytes=sum(export.size for export in exports),
             )
         )
-        unlock_keys = [half_of(key) for key in cluster.unlock_keys] or self.seal_key
+        unlock_keys = [get_public_part(key) for key in cluster.unlock_keys] or self.seal_key
         slots = seal_root_key(root_key, unlock_keys, snapshot.recovery_keys(), head, self.entropy)
         writer = BackupWriter(snapshot.keyring, self.entropy)
         wrapped = snapshot.keyring.wrap(root_key, self.entropy)

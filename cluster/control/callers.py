@@ -23,10 +23,13 @@ from strongroom.cluster.store.records.members import Level, OperatorRecord, Oper
 from strongroom.cluster.store.view import Stored, View
 
 MOST_TEAMS: Final = 32
-"""The most teams that count for one operator: each of their writes requires that these are
-unchanged, and a transaction has a limited size."""
+"""The most teams from which one operator can get rights.
+
+Each of the operator's writes checks that their teams are unchanged, and a transaction has a limited
+size.
+"""
 TEAM_ROLES: Final = frozenset({OperatorRole.DEPLOYER, OperatorRole.MEMBER})
-"""Operators whose rights depend on labels; for the others a team would change nothing."""
+"""The roles that can get rights from a team; the other roles' rights do not depend on labels."""
 LOCAL_ROOT: Final = Principal(None, LOCAL_ROOT_NAME, Role.LOCAL_ROOT)
 """A caller on the admin socket: root, or the manager's own user, which also runs the hooks."""
 
@@ -40,21 +43,21 @@ _OPERATOR_ROLES: Final = {
 
 
 def teams_of(view: View, operator: OperatorRecord) -> tuple[Stored[TeamRecord], ...]:
-    """Return the teams that give an operator rights, by name."""
+    """Return the teams that give an operator rights, sorted by name."""
     if operator.role not in TEAM_ROLES:
         return ()
     return view.teams_with(operator.id, operator.groups)[:MOST_TEAMS]
 
 
 def grants_of(view: View, operator: OperatorRecord) -> Mapping[tuple[str, str], Level]:
-    """Return what all teams of an operator grant them, by label."""
+    """Return the access level that an operator's teams grant them for each label."""
     return granted((stored.record for stored in teams_of(view, operator)), operator)
 
 
 def granted(
     teams: Iterable[TeamRecord], operator: OperatorRecord
 ) -> Mapping[tuple[str, str], Level]:
-    """Return what some teams grant an operator: of several levels for a label, the highest."""
+    """Return the highest level that these teams grant an operator for each label."""
     grants: dict[tuple[str, str], Level] = {}
     for team in teams:
         groups = (team.groups.get(name, Level.NONE) for name in operator.groups)

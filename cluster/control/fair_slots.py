@@ -20,10 +20,10 @@ class FairSlots:
     """Counts slots by identity, not by certificate: an identity can have many certificates."""
 
     total: int
-    kept: int = 0
+    reserved: int = 0
     """Slots reserved for preferred identities."""
     each: int = sys.maxsize
-    """The most slots of one identity, however many are free."""
+    """The most slots that one identity may have, however many are free."""
     _taken: dict[str, int] = field(default_factory=dict)
     _together: int = 0
     _plain: int = 0
@@ -34,7 +34,7 @@ class FairSlots:
         own = self._taken.get(who, 0)
         free = self.total - self._together
         if not preferred:
-            free = min(free, self.total - self.kept - self._plain)
+            free = min(free, self.total - self.reserved - self._plain)
         if own >= free or own >= self.each:
             return False
         self._taken[who] = own + 1
@@ -43,7 +43,7 @@ class FairSlots:
         return True
 
     def free(self, who: str, *, preferred: bool = False) -> None:
-        """Release a slot; `preferred` as when it was taken."""
+        """Release a slot. Pass the same value for `preferred` as to `take`."""
         self._together -= 1
         self._plain -= not preferred
         left = self._taken[who] - 1
@@ -64,7 +64,7 @@ class FairSlots:
 
     @contextmanager
     def occupy(self, principal: Principal, busy: str) -> Iterator[None]:
-        """Hold a slot for an operator within the block; raises as `acquire`."""
+        """Hold a slot for an operator during a `with` block. Raises TooManyRequests."""
         release = self.acquire(principal, busy)
         try:
             yield

@@ -23,7 +23,7 @@ class GeneratorPool:
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def make(self, made: Recipe, caller: str) -> SecretBytes:
-        """Return a new value. Each caller gets one at a time, so one caller cannot block others."""
+        """Generate a value. A caller's requests run one at a time, so it cannot block others."""
         turn = self._turns.setdefault(caller, asyncio.Lock())
         async with turn:
             loop = asyncio.get_running_loop()

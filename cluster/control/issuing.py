@@ -52,18 +52,21 @@ class Issued:
     """A new certificate, with the serial and expiry that its record stores."""
 
     chain: tuple[bytes, ...]
-    """DER, leaf first."""
+    """The certificate chain in DER, with the leaf first."""
     serial: str
     not_after_s: float
     signer: Stored[AuthorityRecord] = field(repr=False)
-    """To be required unchanged in the transaction that records the certificate."""
+    """The signing authority; the write that records the certificate must check it is unchanged."""
     renewed_in: str
-    """For the holder's record: the step of a rotation in which it was issued, or ""."""
+    """The step of an authority's rotation during which the certificate was issued, or ""."""
 
 
 @dataclass(frozen=True, slots=True)
 class Issuer:
-    """Issues leaves: the workload authority signs services', the control authority all others."""
+    """Issues leaf certificates.
+
+    The workload authority signs those of services, and the control authority all others.
+    """
 
     clock: Clock
     entropy: Entropy
@@ -74,29 +77,31 @@ class Issuer:
     def node(self, view: View, node_id: str, request: Request) -> Issued:
         """Return a node's certificate."""
         cluster = get_cluster(view)
-        return self._leaf(view, Kind.NODE, node_id, request, cluster.node_ttl_s)
+        return self._issue_leaf(view, Kind.NODE, node_id, request, cluster.node_ttl_s)
 
     def operator(
         self, view: View, name: str, request: Request, ttl_s: float | None = None
     ) -> Issued:
-        """Return an operator's certificate; `ttl_s`: its life, if it is not the cluster's."""
+        """Return an operator's certificate. `ttl_s` overrides the cluster's default lifetime."""
         life_s = get_cluster(view).operator_ttl_s if ttl_s is None else ttl_s
-        return self._leaf(view, Kind.OPERATOR, name, request, life_s)
+        return self._issue_leaf(view, Kind.OPERATOR, name, request, life_s)
 
     def manager(
         self, view: View, manager_id: str, request: Request, hosts: Sequence[str]
     ) -> Issued:
-        """Return a manager's certificate, which also serves on `hosts` (names or addresses)."""
+        """Return a manager's certificate, also valid for `hosts` (names or IP addresses)."""
         cluster = get_cluster(view)
-        return self._leaf(view, Kind.MANAGER, manager_id, request, cluster.manager_ttl_s, hosts)
+        return self._issue_leaf(
+            view, Kind.MANAGER, manager_id, request, cluster.manager_ttl_s, hosts
+        )
 
     def service(self, view: View, name: str, request: Request) -> Issued:
         """Return a service's certificate, which is valid for the service's own name only."""
         cluster = get_cluster(view)
         hosts = (name, f"{name}.{cluster.trust_domain}")
-        return self._leaf(view, Kind.SERVICE, name, request, cluster.service_ttl_s, hosts)
+        return self._issue_leaf(view, Kind.SERVICE, name, request, cluster.service_ttl_s, hosts)
 
-    def _leaf(
+    def _issue_leaf(
         self,
         view: View,
         kind: Kind,
@@ -106,7 +111,7 @@ class Issuer:
         hosts: Sequence[str] = (),
     ) -> Issued:
         role = authorities.WORKLOAD if kind is Kind.SERVICE else authorities.CONTROL
-        stored = _active(view, role)
+        stored = _get_active_authority(view, role)
         signer = self._authority(stored.record)
         leaf = issue_leaf(
             signer,
@@ -164,7 +169,7 @@ def enrolment_reply(view: View, chain: Sequence[bytes]) -> Enrolment:
     managers = active_managers(view)
     return {
         "trust_domain": get_cluster(view).trust_domain,
-        "certificate_chain": _texts(chain),
+        "certificate_chain": _to_base64(chain),
         "bundle": bundle_response(trust_bundle(view)),
         "managers": [manager.api_address for manager in managers],
         "join_addresses": [manager.join_address for manager in managers],
@@ -175,9 +180,9 @@ def bundle_response(bundle: TrustBundle) -> Bundle:
     """Return a trust bundle with its certificates in base64."""
     return {
         "format": bundle.format,
-        "roots": _texts(bundle.roots),
-        "control": _texts(bundle.control),
-        "workload": _texts(bundle.workload),
+        "roots": _to_base64(bundle.roots),
+        "control": _to_base64(bundle.control),
+        "workload": _to_base64(bundle.workload),
     }
 
 
@@ -186,7 +191,7 @@ def newest_two(known: tuple[str, ...], new: str) -> tuple[str, ...]:
     return (new, *known[:1])
 
 
-def _active(view: View, role: str) -> Stored[AuthorityRecord]:
+def _get_active_authority(view: View, role: str) -> Stored[AuthorityRecord]:
     found = authorities.list_for_role(view, role)
     if not found or not found[0].record.active:
         raise Conflict(f"the cluster has no active {role} authority; see `strongroom status`")
@@ -197,7 +202,7 @@ def _certificates(view: View, role: str) -> tuple[bytes, ...]:
     return tuple(stored.record.certificate for stored in authorities.list_for_role(view, role))
 
 
-def _texts(ders: Sequence[bytes]) -> list[str]:
+def _to_base64(ders: Sequence[bytes]) -> list[str]:
     return [base64.b64encode(der).decode() for der in ders]
 
 

@@ -144,7 +144,7 @@ class Requests:
             raise
         return found[0]
 
-    def answered(self, context: RequestContext) -> Result[Any] | None:
+    def get_stored_response(self, context: RequestContext) -> Result[Any] | None:
         """Return the response to an earlier attempt of a request, if this manager's view has one.
 
         Saves expensive work before `run_once`, which checks by itself. Raises RequestIdReused.

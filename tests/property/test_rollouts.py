@@ -124,7 +124,7 @@ class Fleet:
             secret={SECRET: secret(self.primary)},
             running={TaskId(self.task(node).id): self.task(node) for node in self.nodes},
             status={TaskId(self.task(node).id): self._status(node) for node in self.nodes},
-            settled=frozenset({SERVICE}),
+            fully_placed=frozenset({SERVICE}),
             ready=frozenset(node for node in self.nodes if node not in self.down),
             holds=RolloutHolds([self.rollout]),
         )

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from strongroom.cluster.control.rules.secrets.versions import (
-    DESTROYED_KEPT,
+    MAX_DESTROYED_VERSIONS,
     first_version,
     made_primary,
     may_retire,
@@ -158,7 +158,7 @@ class Versions(RuleBasedStateMachine):
         assert {v.number for v in self.secret.versions if not v.destroyed} == self.values
         destroyed = [v for v in self.secret.versions if v.destroyed]
         assert all(v.state is VersionState.RETIRED for v in destroyed)
-        assert len(destroyed) <= DESTROYED_KEPT
+        assert len(destroyed) <= MAX_DESTROYED_VERSIONS
 
     @invariant()
     def the_last_one_left_is_known(self) -> None:
@@ -196,10 +196,10 @@ def test_what_was_taken_back_is_no_version_to_go_back_to_and_pushes_none_out() -
 def test_more_destroyed_versions_than_are_remembered_do_not_disturb_the_rest() -> None:
     """A record stays small however often its secret is rotated."""
     machine = Versions()
-    for _ in range(3 * DESTROYED_KEPT):
+    for _ in range(3 * MAX_DESTROYED_VERSIONS):
         machine.rotate(overlap_s=0.0)
         machine.wait(by_s=0.0)
         for check in (machine.exactly_one_is_primary, machine.values_are_where_the_record_says):
             check()
     machine.roll_back()
-    assert VersionNumber(machine.primary) == 3 * DESTROYED_KEPT
+    assert VersionNumber(machine.primary) == 3 * MAX_DESTROYED_VERSIONS

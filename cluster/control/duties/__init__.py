@@ -1,1 +1,1 @@
-"""Background duties: one manager at a time performs them, under a campaign in the engine."""
+"""Duties: the background jobs of a cluster. One elected manager at a time runs them."""

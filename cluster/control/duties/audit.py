@@ -1,8 +1,8 @@
 """The audit duty: keeps the audit from filling the store.
 
 Decides when `store.audit_trim` trims the chains: when they have grown too long, or when only audit
-links still use an old key epoch. Destroys key epochs that nothing uses. The manager that holds the
-placement duty runs it. Source: ADR 0011.
+records still use an old key epoch. Destroys key epochs that nothing uses. The manager that holds
+the placement duty runs it. Source: ADR 0011.
 """
 
 import asyncio
@@ -31,10 +31,10 @@ POLL_S: Final = 30.0
 class TrimLimits:
     """The size at which the audit is trimmed."""
 
-    links: int = 100_000
-    """A manager verifies all of them at each start."""
+    records: int = 100_000
+    """The number of audit records; it is limited because a manager verifies all at start."""
     share: float = 0.25
-    """Part of the engine's quota."""
+    """The audit's size as a fraction of the storage engine's quota."""
 
 
 class AuditDuty:
@@ -48,7 +48,7 @@ class AuditDuty:
         guards: tuple[Compare, ...],
         limits: TrimLimits | None = None,
     ) -> None:
-        """`principal`: this manager; `guards`: compares that fail when the campaign is lost."""
+        """`principal` is this manager. `guards` make its writes fail once it loses the duty."""
         self._trim = trim
         self._store = trim.store
         self._clock = clock
@@ -59,7 +59,7 @@ class AuditDuty:
         self._soon = asyncio.Event()
 
     def look_soon(self) -> None:
-        """Do not wait for the next regular look."""
+        """Run the next check now instead of after `POLL_S`."""
         self._soon.set()
 
     async def run(self) -> None:
@@ -76,7 +76,7 @@ class AuditDuty:
         await self._trim.clean(self._guards)
         growth = await self._trim.measure()
         if await self._is_due(growth):
-            await self._trim.trim(self._guards, partial(self._entry, Action.AUDIT_TRIM))
+            await self._trim.trim(self._guards, partial(self._make_audit_entry, Action.AUDIT_TRIM))
             growth = await self._trim.measure()
         await self._drop_epochs(growth)
 
@@ -102,19 +102,19 @@ class AuditDuty:
     async def _is_due(self, growth: Growth) -> bool:
         quota_bytes = (await self._store.engine.status()).quota_bytes
         return (
-            growth.links >= self._limits.links
+            growth.links >= self._limits.records
             or growth.size_bytes >= quota_bytes * self._limits.share
-            or bool(self._resealed() & growth.epochs)
+            or bool(self._find_resealed_epochs() & growth.epochs)
         )
 
-    def _resealed(self) -> frozenset[int]:
-        """Return the old epochs that no record uses, except perhaps audit links."""
+    def _find_resealed_epochs(self) -> frozenset[int]:
+        """Return the old key epochs that no record uses, except perhaps audit records."""
         old = self._store.old_key_epochs
         return old - record_epochs(self._store.view) if old else old
 
     async def _drop_epochs(self, growth: Growth) -> None:
-        for epoch in sorted(self._resealed() - growth.epochs):
-            entry = self._entry(Action.KEY_DROP, str(epoch))
+        for epoch in sorted(self._find_resealed_epochs() - growth.epochs):
+            entry = self._make_audit_entry(Action.KEY_DROP, str(epoch))
             try:
                 await drop_epoch(self._store, epoch, (entry,))
             except errors.Conflict as conflict:
@@ -122,6 +122,6 @@ class AuditDuty:
             else:
                 log.info("keys.epoch_dropped", epoch=epoch)
 
-    def _entry(self, action: Action, detail: str) -> AuditEntry:
+    def _make_audit_entry(self, action: Action, detail: str) -> AuditEntry:
         resource = Resource(action.value.partition(".")[0])
         return authorize(self._principal, action, resource, self._clock.now(), detail)

@@ -26,7 +26,7 @@ class AuditExpiry:
     requests: Requests
     directory: Path
     own: Principal
-    """This manager itself, which deletes old files."""
+    """The principal of this manager, which the audit names for each deletion."""
     keep_s: float | None
     """How much older than the newest file a file may get; None: nothing is deleted."""
 
@@ -49,7 +49,7 @@ class AuditExpiry:
         Age is measured from the newest file, not from now: otherwise a clock that jumps ahead
         would delete the whole audit.
         """
-        old = await asyncio.to_thread(self._old)
+        old = await asyncio.to_thread(self._list_old_files)
         for path in old:
             now = self.requests.clock.now()
             entry = authorize(self.own, Action.AUDIT_EXPIRE, Resource("audit"), now, path.name)
@@ -58,7 +58,7 @@ class AuditExpiry:
             log.info("audit.archive_removed", archive=path.name)
         return [path.name for path in old]
 
-    def _old(self) -> list[Path]:
+    def _list_old_files(self) -> list[Path]:
         times = [(path, path.stat().st_mtime) for path in archive_paths(self.directory)]
         if self.keep_s is None or not times:
             return []

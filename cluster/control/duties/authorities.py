@@ -1,4 +1,4 @@
-"""The duty that carries a rotation of an authority from step to step.
+"""The duty that advances the rotation of a certificate authority through its steps.
 
 Runs on the manager that holds the duties. Each step is one write, decided from the records, so the
 next holder continues where this one stopped. `rules.identity.authorities` has the steps.
@@ -19,14 +19,17 @@ log = structlog.get_logger(__name__)
 
 RECHECK_S: Final = 60.0
 BETWEEN_S: Final = 0.5
-"""The pause after each round: it looks at every task and node, and every renewal changes one."""
+"""The pause between two rounds.
+
+It limits the load: a round reads every task and node, and every renewal triggers a round.
+"""
 _CONCERNED: Final = (
     Kind.AUTHORITY, Kind.TASK, Kind.MANAGER, Kind.NODE, Kind.NODE_STATUS, Kind.OPERATOR,
 )  # fmt: skip
 
 
 class AuthorityDuty:
-    """The rotations of authorities; create one whenever this manager takes the duties."""
+    """Advances the rotations of authorities; create one each time this manager takes the duties."""
 
     def __init__(self, holder: reconcile_loop.DutyHolder) -> None:
         self._holder = holder
@@ -35,14 +38,14 @@ class AuthorityDuty:
             holder.store.view, reconcile_loop.changes_of(*_CONCERNED), self._reconcile
         )
         self._renewed: dict[str, float] = {}
-        """The steps in which nobody is waited for any more, and the monotonic time since then."""
+        """Rotation step -> the monotonic time since which it has not waited for any renewal."""
 
     async def run(self) -> None:
         """Run until cancelled. Raises Conflict if the campaign was lost."""
         await self._loop.run()
 
     async def round(self) -> float:
-        """End the steps that are over; return in how many seconds to look again."""
+        """Finish the rotation steps that are complete; return the seconds until the next check."""
         return min(
             [await self._advance(role) for role in (authorities.WORKLOAD, authorities.CONTROL)]
         )

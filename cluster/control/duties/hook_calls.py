@@ -21,7 +21,7 @@ CUSTOM_HOOK: Final = "a custom hook reports only its success"
 
 @dataclass(frozen=True, slots=True)
 class CallRequest:
-    """A call of a hook, by version numbers."""
+    """The arguments for a call of a hook, with version numbers in place of the values."""
 
     hook: str
     operation: str
@@ -37,7 +37,7 @@ class CallRequest:
 
 @dataclass(frozen=True, slots=True)
 class CallOutcome:
-    """What a successful call found; all empty if it was left out."""
+    """The result of a successful call of a hook; all fields are empty if the call was skipped."""
 
     check: HookCheck | None = None
     revoked: Revoked | None = None
@@ -46,7 +46,7 @@ class CallOutcome:
 
 @dataclass(frozen=True, slots=True)
 class HookCaller:
-    """Calls hooks for the holder of the rotation duty."""
+    """Calls hooks on the manager that runs the rotation duty."""
 
     holder: DutyHolder
     hooks: HookDirectory
@@ -94,7 +94,7 @@ class HookCaller:
             secret=secret.name,
             new=new,
             previous=previous,
-            active=tuple(one for one in active if one.value is not None),
+            active=tuple(credential for credential in active if credential.value is not None),
         )
 
     def _is_value_in_use(self, secret: SecretRecord, request: CallRequest, call: HookCall) -> bool:
@@ -104,7 +104,7 @@ class HookCaller:
         primary = self._open(secret, secret.primary.number)
         try:
             return revoked.value is not None and any(
-                one.value == revoked.value for one in (primary, *call.active)
+                credential.value == revoked.value for credential in (primary, *call.active)
             )
         finally:
             _wipe(primary)

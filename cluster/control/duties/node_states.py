@@ -1,4 +1,4 @@
-"""The state of a node, as placement sees it.
+"""Decides whether placement treats a node as ready, unknown or down.
 
 A status record names the manager that had the node's session. That manager marks its nodes down
 when they do not return, but it cannot if it has failed itself. So a node of a failed manager
@@ -18,10 +18,10 @@ DOWN_AFTER_S: Final = 60.0
 
 
 class NodeStates:
-    """Remembers since when nodes are silent; create a new instance each time the duty is taken."""
+    """Tracks how long each node has been silent; create one each time the duty is taken."""
 
     def __init__(self, started_s: float) -> None:
-        """`started_s`: monotonic time, as `now_s` in `judge`."""
+        """`started_s` is the monotonic time at which this manager took the duty."""
         self._started_s = started_s
         self._silent_since: dict[str, float] = {}
         self._were_waiting: set[str] = set()
@@ -44,11 +44,11 @@ class NodeStates:
                 self._were_waiting.add(status.id)
                 judged[status.id] = NodeState.UNKNOWN
             else:
-                judged[status.id] = self._one(status, status.manager_id in alive, now_s)
+                judged[status.id] = self._judge_node(status, status.manager_id in alive, now_s)
         return judged
 
     def counting(self) -> set[str]:
-        """Return the nodes whose state may change with time alone."""
+        """Return the silent nodes, whose state may change merely because time passes."""
         return set(self._silent_since)
 
     def forget(self, node_ids: Iterable[str]) -> None:
@@ -63,7 +63,7 @@ class NodeStates:
         waiting = [end - now_s for end in ends if end > now_s]
         return min(waiting, default=None)
 
-    def _one(self, status: NodeStatusRecord, manager_alive: bool, now_s: float) -> NodeState:
+    def _judge_node(self, status: NodeStatusRecord, manager_alive: bool, now_s: float) -> NodeState:
         if status.state is NodeState.READY and manager_alive:
             self._silent_since.pop(status.id, None)
             self._were_waiting.discard(status.id)

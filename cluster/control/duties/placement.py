@@ -44,16 +44,21 @@ log = structlog.get_logger(__name__)
 T = TypeVar("T")
 
 DEBOUNCE_S: Final = 0.01
-"""One round handles the changes within this time."""
+"""How long to wait after a change, so that one round handles changes that arrive together."""
 DEBOUNCE_PER_TARGET_S: Final = 0.0001
-"""Added for each target of an open rollout that is written whole, as before store format 3: a large
-one should collect more reports per write."""
+"""An addition to `DEBOUNCE_S` for each target of a rollout that is rewritten at every step.
+
+All rollouts are written in that way before store format 3. Such a write is expensive for a large
+rollout, so it should cover more reports.
+"""
 PAUSE_PER_ROUND: Final = 4.0
-"""Pause of placement, and of rollouts, as a multiple of their last computing time: each may use at
-most a fifth of a manager's time."""
+"""How long placement and rollouts pause, as a multiple of their last computing time.
+
+This limits each of them to a fifth of a manager's time.
+"""
 BACK_OFF_S: Final = 0.2
 HEARTBEAT_PERIOD: Final = timedelta(minutes=5)
-OUTAGES_KEPT: Final = 32
+MAX_OUTAGES: Final = 32
 SWEEP_PERIOD: Final = timedelta(seconds=30)
 TASKS_PER_WRITE: Final = 30
 PAUSE_PER_WRITE: Final = 3.0
@@ -90,7 +95,7 @@ class PlacementDuty:
         """Check everything that is due once, and write the differences."""
         skip_if_damaged = self._store.view.suspensions.skip_if_damaged
         with skip_if_damaged("heartbeat"):
-            await self._beat()
+            await self._record_heartbeat()
         self._place_due |= self._planner.is_due()
         if self._place_due and self._clock.monotonic_s() >= self._place_after_s:
             with skip_if_damaged("placement"):
@@ -105,7 +110,7 @@ class PlacementDuty:
         skip_if_damaged = view.suspensions.skip_if_damaged
         with skip_if_damaged("rollouts"):
             await self._rollouts.round(
-                LiveRecords(self._planner.settled_at, view.services.__iter__)
+                LiveRecords(self._planner.get_placed_generation, view.services.__iter__)
             )
         self._is_retirement_suspended = True
         with skip_if_damaged("retirement"):
@@ -120,7 +125,7 @@ class PlacementDuty:
         self._repeat()
 
     def _repeat(self) -> None:
-        """Have another round follow, for what a failed write left undone."""
+        """Schedule another round, to finish the work of a failed write."""
         self._place_due = self._rollouts.is_due = True
         self._retirement.look_again()
         self._loop.wake()
@@ -145,8 +150,8 @@ class PlacementDuty:
             self._rollouts.next_look_s(),
             RECHECK_S,
         )
-        settle_s = DEBOUNCE_S + self._rollouts.open_targets * DEBOUNCE_PER_TARGET_S
-        return Pause(wait_s, settle_s + _rest_s(self._rollouts.judging_s))
+        debounce_s = DEBOUNCE_S + self._rollouts.open_targets * DEBOUNCE_PER_TARGET_S
+        return Pause(wait_s, debounce_s + _pause_after_s(self._rollouts.judging_s))
 
     def _concerns(self, change: ViewChange) -> bool:
         kinds = {changed.kind for changed in change.changed}
@@ -160,8 +165,10 @@ class PlacementDuty:
         try:
             check_sessions_possible(self._store.view)
             changes = await self._planner.plan()
-            self._place_after_s = self._clock.monotonic_s() + _rest_s(self._planner.computing_s)
-            self._rollouts.is_due = True  # a rollout may wait until its service is settled
+            self._place_after_s = self._clock.monotonic_s() + _pause_after_s(
+                self._planner.computing_s
+            )
+            self._rollouts.is_due = True  # a rollout may wait until its service is placed
             await self._write(changes)
             await self._mark_overdue_nodes(self._planner.down)
         except BaseException:
@@ -180,17 +187,20 @@ class PlacementDuty:
                 await asyncio.sleep(written_s + pause_s - self._clock.monotonic_s())
 
     def _writes(self, changes: Changes) -> Iterator[tuple[Iterable[Step], str]]:
-        """Yield the steps of each write, from the view at that time, and a word for the audit."""
+        """Yield the steps of each write, with "removed" or "placed" for its audit entry.
+
+        The steps are built from the view as it is when they are yielded.
+        """
         view = self._store.view
         # Removals first: a node must never hold two services with the same uid.
-        for endings in _pieces(changes.endings, TASKS_PER_WRITE):
-            yield _removals(view, endings, self._clock.now_s()), "removed"
-        for tasks in _pieces(changes.create, TASKS_PER_WRITE):
+        for endings in _split_into_batches(changes.endings, TASKS_PER_WRITE):
+            yield _removal_steps(view, endings, self._clock.now_s()), "removed"
+        for tasks in _split_into_batches(changes.create, TASKS_PER_WRITE):
             current = filter(self._planner.is_current, tasks)
-            yield [step for task in current for step in _creation(view, task)], "placed"
+            yield [step for task in current for step in _creation_steps(view, task)], "placed"
 
     async def _advance_between_writes(self) -> None:
-        """Give rollouts one turn. Their conflicts do not end the placement."""
+        """Advance the rollouts once. A write conflict in them does not abort the placement."""
         if self._clock.monotonic_s() < self._advance_after_s:
             return
         self._rollouts.judging_s = 0.0
@@ -198,16 +208,15 @@ class PlacementDuty:
             await self._advance()
         except (StaleVersion, AlreadyExists):
             self._repeat()
-        self._advance_after_s = self._clock.monotonic_s() + _rest_s(self._rollouts.judging_s)
+        self._advance_after_s = self._clock.monotonic_s() + _pause_after_s(self._rollouts.judging_s)
 
     async def _mark_overdue_nodes(self, down: Sequence[str]) -> None:
-        """Record the awaited nodes that missed their grace period as down: nothing waits for them
-        any longer."""
+        """Mark awaited nodes as down after their grace period, so that nothing waits for them."""
         view = self._store.view
-        for node_ids in _pieces(down, TASKS_PER_WRITE):
-            overdue_ones = [view.node_statuses[i] for i in node_ids if is_awaited(view, i)]
+        for node_ids in _split_into_batches(down, TASKS_PER_WRITE):
+            overdue = [view.node_statuses[i] for i in node_ids if is_awaited(view, i)]
             steps = [
-                Replace(one, _as_down(one.record, self._clock.now_s())) for one in overdue_ones
+                Replace(status, _as_down(status.record, self._clock.now_s())) for status in overdue
             ]
             if steps:
                 detail = f"{len(steps)} nodes did not return"
@@ -220,12 +229,12 @@ class PlacementDuty:
             detail = f"{word} {len(ids)}: {' '.join(ids[:4])}"
             await self._commit(distinct, Action.PLACEMENT_CHANGE, detail)
 
-    async def _beat(self) -> None:
+    async def _record_heartbeat(self) -> None:
         """Record a heartbeat of the cluster; a long gap before it is recorded as an outage."""
         stored = self._store.view.cluster.get(CLUSTER_ID)
         if stored is None or self._clock.monotonic_s() < self._next_beat_s:
             return
-        alive = _alive(stored, self._clock.now_s())
+        alive = _with_heartbeat(stored, self._clock.now_s())
         await self._commit([Replace(stored, alive)], Action.CLUSTER_ALIVE)
         self._next_beat_s = self._clock.monotonic_s() + HEARTBEAT_PERIOD.total_seconds()
 
@@ -252,14 +261,17 @@ class PlacementDuty:
         await self._store.commit(self._holder.write(steps, action, resource, detail))
 
 
-def _rest_s(computing_s: float) -> float:
-    """Return the pause for some computing time. It is limited, because the measured time includes a
-    stop of the process or the machine."""
+def _pause_after_s(computing_s: float) -> float:
+    """Return how long to pause after computing for `computing_s` seconds.
+
+    The pause is capped, because the process or machine may have been suspended during the
+    measurement.
+    """
     return min(computing_s * PAUSE_PER_ROUND, RECHECK_S)
 
 
-def _alive(stored: Stored[ClusterRecord], now_s: float) -> ClusterRecord:
-    outages = with_current_outage(stored.record, now_s).outages[-OUTAGES_KEPT:]
+def _with_heartbeat(stored: Stored[ClusterRecord], now_s: float) -> ClusterRecord:
+    outages = with_current_outage(stored.record, now_s).outages[-MAX_OUTAGES:]
     return msgspec.structs.replace(stored.record, alive_at=now_s, outages=outages)
 
 
@@ -267,7 +279,7 @@ def _as_down(status: NodeStatusRecord, now_s: float) -> NodeStatusRecord:
     return msgspec.structs.replace(status, state=NodeState.DOWN, since=now_s)
 
 
-def _creation(view: View, task: TaskRecord) -> list[Step]:
+def _creation_steps(view: View, task: TaskRecord) -> list[Step]:
     """Return the steps that place a task, or none if its service or node is gone."""
     service, node = view.services.get(task.service_id), view.nodes.get(task.node_id)
     if service is None or node is None or view.tasks.get(task.id) is not None:
@@ -275,7 +287,7 @@ def _creation(view: View, task: TaskRecord) -> list[Step]:
     return [Require(service), Require(node), Create(task)]
 
 
-def _removals(view: View, endings: Iterable[Ending], now_s: float) -> list[Step]:
+def _removal_steps(view: View, endings: Iterable[Ending], now_s: float) -> list[Step]:
     """Return the steps that remove existing tasks and add them to their service's history."""
     found = [(ending, view.tasks.get(ending.task.id)) for ending in endings]
     there = [(ending, stored) for ending, stored in found if stored is not None]
@@ -308,5 +320,5 @@ def _distinct(steps: Iterable[Step]) -> list[Step]:
     return distinct
 
 
-def _pieces(items: Sequence[T], size: int) -> Iterable[Sequence[T]]:
+def _split_into_batches(items: Sequence[T], size: int) -> Iterable[Sequence[T]]:
     return (items[start : start + size] for start in range(0, len(items), size))

@@ -48,7 +48,10 @@ LOOKS_PER_TURN: Final = 2_000
 
 @dataclass(slots=True)
 class _Changed:
-    """What changed since the last plan, by id; also what a plan is to judge, its *scope*."""
+    """The ids of the nodes and services that changed since the last plan.
+
+    The same class describes a plan's *scope*: the nodes and services that it has to evaluate.
+    """
 
     everything: bool = False
     nodes: set[str] = field(default_factory=set)
@@ -74,7 +77,7 @@ class Planner:
         self.computing_s = 0.0
         """How long the last plan took, without its pauses."""
         self.down: list[str] = []
-        """The nodes that the last plan judged, and found down."""
+        """The ids of the nodes that the last plan evaluated and found to be down."""
         self._changed = _Changed(everything=True)
         self._full_at_s = 0.0
         self._managers: frozenset[ManagerId] = frozenset()
@@ -83,10 +86,10 @@ class Planner:
         self._to_move: Mapping[str, str] = {}
         """Task id -> why it should move, for unhealthy tasks."""
         self._waiting: dict[str, str] = {}
-        """Why services wait, as logged last."""
+        """Service id -> the last logged reason why the service cannot be placed."""
         self._short: set[str] = set()
         """The replicated services that wait for a node."""
-        self._unsettled: Collection[str] = ()
+        self._pending_services: Collection[str] = ()
         """The services for which the last plan had something to place, move or remove."""
         self._generations: dict[str, int] = {}
         """Service id -> the generation of its record when it was last judged on all nodes."""
@@ -111,24 +114,24 @@ class Planner:
         return matters
 
     def is_due(self) -> bool:
-        """Return whether a plan may find something although no record changed."""
+        """Return whether a new plan is needed because time has passed or a task is unhealthy."""
         has_silent_nodes = self.node_states.next_look_s(self._clock.monotonic_s()) is not None
         return has_silent_nodes or self.unhealthy.is_due(self._clock.now_s())
 
     def look_again(self) -> None:
-        """Make the next plan judge everything."""
+        """Make the next plan evaluate all services and nodes."""
         self._changed.everything = True
 
-    def settled_at(self, service_id: str) -> int | None:
+    def get_placed_generation(self, service_id: str) -> int | None:
         """Return a service's generation if placement has nothing left to do for it."""
         stored = self._view.services.get(service_id)
-        if stored is None or service_id in self._unsettled or service_id in self._short:
+        if stored is None or service_id in self._pending_services or service_id in self._short:
             return None
         is_judged = self._generations.get(service_id) == stored.generation
         return stored.generation if is_judged and not self._awaits_node(stored.record) else None
 
     def _awaits_node(self, service: ServiceRecord) -> bool:
-        """Return whether a global service lacks a node that is on its way from a failed manager.
+        """Return whether a global service waits for a node whose manager has just failed.
 
         Such a node is still recorded as ready. It soon has another manager, or counts as down.
         """
@@ -320,7 +323,7 @@ class Planner:
 
         `generations`: those of the services that were judged on all nodes; None for a removed one.
         """
-        self._unsettled = changes.unsettled()
+        self._pending_services = changes.pending_services()
         reasons = {str(skipped.service_id): skipped.reason for skipped in changes.skipped}
         for service_id, reason in reasons.items():
             if self._waiting.get(service_id) != reason:
@@ -337,7 +340,7 @@ class Planner:
 
 
 class _Nodes:
-    """What placement knows of each node, by id."""
+    """The planner's copy of each node's record, state and tasks, by node id."""
 
     def __init__(self) -> None:
         self.records: dict[str, NodeRecord] = {}
@@ -394,8 +397,8 @@ class _Services:
     def refresh(self, view: View, service_ids: Iterable[str]) -> set[str]:
         """Update these services, and those whose tasks' earlier uids changed during a rollout.
 
-        Returns them with the services that had a uid in common with them, for which a node may be
-        free now.
+        Returns the updated services and those that shared a uid with them, because a node may now
+        be free for the latter.
         """
         earlier_uids = view.holds.earlier_uids()
         changed = {
@@ -415,7 +418,7 @@ class _Services:
         return any(len(self._by_uid[uid]) > 1 for uid in self._uids.get(service_id, ()))
 
     def with_same_uids(self, service_ids: Iterable[str]) -> set[str]:
-        """Return these services and all that share a uid with them, also by way of a third."""
+        """Return these services and all that share a uid with them, directly or transitively."""
         related, seen = set(service_ids), set[int]()
         unread = list(related)
         while unread:

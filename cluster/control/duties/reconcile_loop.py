@@ -1,4 +1,4 @@
-"""The loop of a level-triggered duty, the writes of its holder, and the clock by which it waits.
+"""The parts that all duties share: their loop, their guarded writes, and clocks for their waits.
 
 Every pass compares the records as they are with what they should be. A change that was missed or a
 write that failed therefore costs nothing but another pass.
@@ -31,17 +31,17 @@ class Pause(NamedTuple):
     """The time between two passes."""
 
     wait_s: float
-    """For a change; the next pass begins without one afterwards."""
-    settle_s: float = 0.0
-    """After the wait, so that one pass handles changes that come together."""
+    """The longest time to wait for a change before the next pass begins anyway."""
+    debounce_s: float = 0.0
+    """An extra delay after the wait, so that one pass handles changes that arrive together."""
 
 
-SUSPENDED: Final = Pause(RETRY_S, settle_s=0.5)
-"""After a pass that needed a damaged record."""
+SUSPENDED: Final = Pause(RETRY_S, debounce_s=0.5)
+"""The pause after a pass that was abandoned because it needed a damaged record."""
 
 
 class ReconcileLoop:
-    """Calls `reconcile`, which returns the pause before the next call."""
+    """Calls `reconcile` repeatedly; each call returns how long to pause before the next."""
 
     def __init__(
         self,
@@ -58,8 +58,7 @@ class ReconcileLoop:
         """Whether the last pause ended without a change."""
 
     async def run(self) -> None:
-        """Reconcile until cancelled, or until `reconcile` raises another error than
-        IntegrityError."""
+        """Reconcile until cancelled. Any error other than IntegrityError ends the loop."""
         unsubscribe = self._view.subscribe(self._notice)
         try:
             while True:
@@ -68,12 +67,12 @@ class ReconcileLoop:
                 with self._view.suspensions.skip_if_damaged():
                     pause = await self._reconcile()
                 self.timed_out = not await self._wait(pause.wait_s)
-                await asyncio.sleep(pause.settle_s)
+                await asyncio.sleep(pause.debounce_s)
         finally:
             unsubscribe()
 
     def wake(self) -> None:
-        """End the pause; during a pass, skip the wait after it."""
+        """Start the next pass without waiting for a change, once the current pass has ended."""
         self._changed.set()
 
     def _notice(self, change: ViewChange) -> None:
@@ -89,19 +88,19 @@ class ReconcileLoop:
 
 
 def changes_of(*kinds: Kind) -> Callable[[ViewChange], bool]:
-    """Return a test for changes of records of these kinds."""
-    return lambda change: any(one.kind in kinds for one in change.changed)
+    """Return a predicate that is true if a change affects a record of one of these kinds."""
+    return lambda change: any(changed.kind in kinds for changed in change.changed)
 
 
 @dataclass(frozen=True, slots=True)
 class DutyHolder:
-    """This manager, while it holds the duties."""
+    """The store, clock and identity that a duty uses on the manager that was elected to run it."""
 
     store: SealedStore
     clock: Clock
     principal: Principal
     guarded: Callable[[Write], Write]
-    """Adds the campaign's guard to a write, which then fails once the campaign is lost."""
+    """Adds a condition to a write, so that it fails once this manager has lost the duties."""
     alive: Callable[[], Collection[ManagerId]]
     """Returns the managers that are running."""
 
@@ -113,8 +112,10 @@ class DutyHolder:
         detail: str = "",
         request_id: str = "",
     ) -> Write:
-        """Return a write with the guard and an audit entry. `request_id`: of the request that led
-        to it."""
+        """Return an audited write that succeeds only while this manager holds the duties.
+
+        `request_id` identifies the operator's request that caused the write, if any.
+        """
         entry = authorize(self.principal, action, resource, self.clock.now(), detail)
         entry = msgspec.structs.replace(entry, request_id=request_id)
         return self.guarded(Write(tuple(steps), (entry,)))
@@ -122,14 +123,14 @@ class DutyHolder:
 
 @dataclass(slots=True)
 class RecordClocks:
-    """The clocks of records, kept by one holder of a duty."""
+    """Gives each record a clock that advances even if its timestamps are in the future."""
 
     clock: Clock
     _ahead: dict[str, tuple[float, float]] = field(default_factory=dict)
     """Record id -> the time returned last, and the monotonic time of that call."""
 
     def now_s(self, record_id: str, newest_s: float | None) -> float:
-        """Return the current time of a record; `newest_s`: its newest timestamp, unix seconds."""
+        """Return the time on a record's clock, given its newest timestamp in Unix seconds."""
         calendar_s, monotonic_s = self.clock.now_s(), self.clock.monotonic_s()
         if newest_s is None or newest_s <= calendar_s:
             self._ahead.pop(record_id, None)
@@ -142,5 +143,7 @@ class RecordClocks:
         return own_s
 
     def keep_only(self, record_ids: Collection[str]) -> None:
-        """Forget the clocks of all other records."""
-        self._ahead = {one: at for one, at in self._ahead.items() if one in record_ids}
+        """Forget the clocks of all records that are not in `record_ids`."""
+        self._ahead = {
+            record_id: at for record_id, at in self._ahead.items() if record_id in record_ids
+        }

@@ -1,4 +1,4 @@
-"""The part of the rotation duty that carries out revocations which no open rotation owns.
+"""Calls hooks for pending revocations that are not part of an unfinished rotation.
 
 As in a rotation, each call is recorded before it is made, and is repeated with the same operation
 id until it succeeds. `rules.rotations.revocations` decides when. Source:
@@ -26,7 +26,7 @@ from strongroom.cluster.store.view import Stored, View
 
 @dataclass(frozen=True, slots=True)
 class Revoker:
-    """Makes single attempts of owed revocations."""
+    """Carries out pending revocations, one attempt for each call."""
 
     holder: DutyHolder
     caller: HookCaller
@@ -38,8 +38,8 @@ class Revoker:
         begun = msgspec.structs.replace(owed, attempts=attempts, next_try_at=next_try_at)
         request = _call_request(owed)
         steps = [Replace(stored, with_revocation(secret, begun))]
-        told = f"hook {owed.hook} is told to revoke version {owed.version}"
-        await self.holder.store.commit(self._write(secret, owed, steps, told))
+        detail = f"hook {owed.hook} is told to revoke version {owed.version}"
+        await self.holder.store.commit(self._write(secret, owed, steps, detail))
         try:
             outcome = await self.caller.call(secret, request)
         except (HookFailed, IntegrityError) as error:
@@ -57,7 +57,7 @@ class Revoker:
     ) -> Write | None:
         current = view.secrets.get(secret.id)
         owed = current.record.revocations if current is not None else ()
-        if current is None or all(one.operation != failed.operation for one in owed):
+        if current is None or all(revocation.operation != failed.operation for revocation in owed):
             return None  # abandoned, or primary again
         steps = [Replace(current, with_revocation(current.record, failed))]
         return self._write(secret, failed, steps, f"version {failed.version} is not revoked")

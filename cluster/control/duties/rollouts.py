@@ -53,30 +53,30 @@ Commit = Callable[[Sequence[Step], Action, str], Awaitable[None]]
 
 @dataclass(slots=True)
 class RolloutDuty:
-    """The rounds of the placement duty that concern rollouts."""
+    """The part of the placement duty that advances rollouts."""
 
     store: SealedStore
     clock: Clock
     commit: Commit
     is_due: bool = True
     open_targets: int = 0
-    """The number of targets of the open rollouts that each step writes whole."""
+    """The total number of targets in the open rollouts that are rewritten at every step."""
     judging_s: float = 0.0
     """How long the last round took to decide; `PlacementDuty` pauses accordingly and resets it."""
     _look_at_s: float | None = None
-    """Monotonic time."""
+    """The monotonic time at which the next round is due, even if nothing changes."""
     _times: RecordClocks = field(init=False)
     _windows: dict[str, RolloutWindow] = field(default_factory=dict)
-    """Of the large rollouts, by id."""
+    """Rollout id -> the window of targets that the next step evaluates, for large rollouts."""
     _changed: Changed = field(default_factory=Changed)
-    """Since the last round; noted only while there is a window."""
+    """The records that changed since the last round; tracked only while `_windows` has entries."""
 
     def __post_init__(self) -> None:
         self._times = RecordClocks(self.clock)
 
     def notice(self, change: ViewChange) -> None:
         """Note which records changed."""
-        self.is_due = self.is_due or any(one.kind in _JUDGED for one in change.changed)
+        self.is_due = self.is_due or any(changed.kind in _JUDGED for changed in change.changed)
         if self._windows:
             self._changed.add(change.changed)
 
@@ -91,29 +91,32 @@ class RolloutDuty:
             return RECHECK_S
         return min(max(self._look_at_s - self.clock.monotonic_s(), 0.0), RECHECK_S)
 
-    async def round(self, settled: Container[str]) -> None:
-        """Take every step that is due; `settled`: services with nothing left to place or move."""
+    async def round(self, fully_placed: Container[str]) -> None:
+        """Take every rollout step that is due.
+
+        `fully_placed` contains the services that have no task left to place or move.
+        """
         monotonic_s = self.clock.monotonic_s()
         if not self.is_due and (self._look_at_s is None or monotonic_s < self._look_at_s):
             return
         self.is_due = False
         self._look_at_s = None
         view = self.store.view
-        open_ones = view.open_rollouts()
-        whole = (s.record for s in open_ones if not _is_journalled(view, s.record))
+        open_rollouts = view.open_rollouts()
+        whole = (s.record for s in open_rollouts if not _is_journalled(view, s.record))
         self.open_targets = sum(len(rollout.targets) for rollout in whole)
-        # A window is kept only if this round brings it up to date.
+        # A window is retained only if this round brings it up to date.
         windows, self._windows = self._windows, {}
         changed, self._changed = self._changed, Changed()
-        self._times.keep_only({stored.record.id for stored in open_ones})
-        if not open_ones:
+        self._times.keep_only({stored.record.id for stored in open_rollouts})
+        if not open_rollouts:
             return
         # A task that gets nothing because of damage must not fail its rollout.
         check_sessions_possible(view)
         started_s = self.clock.monotonic_s()
-        facts = facts_of(view, settled)
+        facts = facts_of(view, fully_placed)
         after: list[tuple[Stored[RolloutRecord], RolloutRecord]] = []
-        for stored in open_ones:
+        for stored in open_rollouts:
             if view.services_with_damage(target.service_id for target in stored.record.targets):
                 continue
             with view.suspensions.skip_if_damaged("rollouts"):
@@ -142,7 +145,7 @@ class RolloutDuty:
             due_at = window.due_s
         if after is not None:
             self._windows[rollout.id] = window
-            self._look_by(due_at, now_s)
+            self._schedule_round(due_at, now_s)
         return after
 
     def _step_all(self, rollout: RolloutRecord, facts: Facts) -> RolloutRecord:
@@ -150,7 +153,7 @@ class RolloutDuty:
         after = step(rollout, facts, now_s)
         if has_journal(after) and after.state is rollout.state:
             self._windows[rollout.id] = RolloutWindow(after, facts, now_s, self.clock.monotonic_s())
-        self._look_by(due_s(after, now_s), now_s)
+        self._schedule_round(due_s(after, now_s), now_s)
         return after
 
     async def _write(
@@ -168,7 +171,11 @@ class RolloutDuty:
                 plain.append(_replacement(view, stored, rollout))
                 _log_state(stored.record, rollout)
         for start in range(0, len(plain), ROLLOUTS_PER_WRITE):
-            steps = [one for some in plain[start : start + ROLLOUTS_PER_WRITE] for one in some]
+            steps = [
+                write_step
+                for group in plain[start : start + ROLLOUTS_PER_WRITE]
+                for write_step in group
+            ]
             await self.commit(steps, Action.ROLLOUT_UPDATE, "")
 
     async def _roll_back(
@@ -189,8 +196,8 @@ class RolloutDuty:
         await self.commit(steps, Action.ROLLOUT_UPDATE, detail)
         _log_state(stored.record, after)
 
-    def _look_by(self, due_at: float | None, now_s: float) -> None:
-        """Have a round at `due_at` at the latest; both times are by a rollout's clock."""
+    def _schedule_round(self, due_at: float | None, now_s: float) -> None:
+        """Schedule a round for `due_at` or earlier. Both times are on the rollout's own clock."""
         if due_at is not None:
             at_s = self.clock.monotonic_s() + due_at - now_s
             self._look_at_s = at_s if self._look_at_s is None else min(self._look_at_s, at_s)
@@ -213,7 +220,7 @@ def _begins_rollback(before: RolloutRecord, after: RolloutRecord) -> bool:
 
 
 def _log_state(before: RolloutRecord, after: RolloutRecord) -> None:
-    """Log a change of a rollout's state; its record holds the steps."""
+    """Log a change of a rollout's state. Single steps are only stored, not logged."""
     if after.state is before.state:
         return
     log.info(

@@ -46,7 +46,7 @@ log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class RotationMoves:
-    """Carries out single moves of rotations: writes and calls of hooks.
+    """Carries out the *moves* of rotations: single writes, and single calls of a hook.
 
     Every write carries the campaign's guard. A hook cannot be fenced, so each call is recorded
     before it is made, and the next holder of the duty repeats it with the same operation id.
@@ -60,7 +60,7 @@ class RotationMoves:
     async def carry_out(
         self, stored: Stored[secrets.RotationRecord], move: rotation_rules.Move
     ) -> None:
-        """Make one move. Raises StaleVersion and AlreadyExists if another write came first."""
+        """Carry out a move. Raises StaleVersion or AlreadyExists if another write came first."""
         match move:
             case rotation_rules.Generate():
                 await self._generate(stored)
@@ -78,7 +78,10 @@ class RotationMoves:
                 assert_never(move)
 
     async def _generate(self, stored: Stored[secrets.RotationRecord]) -> None:
-        """Generate and store the value; nothing refers to it yet. Its number is never reused."""
+        """Generate and store the new value, under a version number that is never reused.
+
+        Nothing refers to the value yet.
+        """
         rotation = stored.record
         secret = self._secret(rotation)
         made = recipe(rotation.generator, rotation.length)
@@ -165,8 +168,8 @@ class RotationMoves:
     async def _call(self, stored: Stored[secrets.RotationRecord], action: HookAction) -> None:
         """Record the attempt, call the hook, and record the result."""
         begun = rotation_rules.with_attempt(stored.record, self.holder.clock.now_s())
-        told = f"hook {begun.hook} is told {action.value} of version {begun.version}"
-        await self.commit([Replace(stored, begun)], begun, told)
+        detail = f"hook {begun.hook} is told {action.value} of version {begun.version}"
+        await self.commit([Replace(stored, begun)], begun, detail)
         new = begun.version or VersionNumber(0)
         request = CallRequest(begun.hook, begun.id, action, new, begun.previous)
         outcome: CallOutcome | errors.HookFailed
@@ -270,7 +273,7 @@ RECHECK_S: Final = 15.0
 DEBOUNCE_S: Final = 0.01
 BACK_OFF_S: Final = 0.2
 MAX_OPEN: Final = 8
-"""The most scheduled rotations at work, and the most moves of each `_Lane`, at the same time."""
+"""The limit on concurrent scheduled rotations, and on concurrent moves in each `_Lane`."""
 WORKING_S: Final = 60.0
 """How long a rotation counts towards `MAX_OPEN`; one that takes longer is waiting for something."""
 OVERDUE_S: Final = 60.0
@@ -279,7 +282,7 @@ SPREAD_S: Final = 30.0
 CLOCK_MARGIN_S: Final = 10.0
 """How far the clock of the manager that planned a rotation may be ahead of this one."""
 STALE_READY_S: Final = 25.0
-"""How long after the duty is taken a node without a session may still be recorded as ready."""
+"""How long a disconnected node may still be recorded as ready after this manager takes the duty."""
 
 _CONCERNS: Final = reconcile_loop.changes_of(
     Kind.SECRET, Kind.ROTATION, Kind.ROLLOUT, Kind.SERVICE, Kind.NODE_STATUS, Kind.NAME
@@ -287,7 +290,7 @@ _CONCERNS: Final = reconcile_loop.changes_of(
 
 
 class _Lane(Enum):
-    """Moves that share a limit, so that hooks that hang in one lane do not delay the others."""
+    """A kind of work with its own concurrency limit, so that hanging hooks delay no other kind."""
 
     URGENT = auto()
     ROTATION = auto()
@@ -308,9 +311,9 @@ class RotationDuty:
         self._revoker = Revoker(holder, caller)
         self._loop = reconcile_loop.ReconcileLoop(holder.store.view, _CONCERNS, self._reconcile)
         self._running: dict[str, asyncio.Task[None]] = {}
-        """Secret id -> its move in progress."""
+        """Secret id -> the asyncio task that carries out the secret's current move."""
         self._lanes: dict[str, _Lane] = {}
-        """Secret id -> the lane of that move."""
+        """Secret id -> the lane of the secret's running move."""
         self._starts_at: dict[str, float] = {}
         """Secret id -> when its overdue rotation starts."""
         self._broken: set[str] = set()
@@ -325,20 +328,20 @@ class RotationDuty:
         try:
             await self._loop.run()
         finally:
-            await self._end_all()
+            await self._cancel_moves()
 
     async def round(self) -> None:
         """Begin all moves that are due and wait until they are finished."""
-        await self._look()
+        await self._start_due_work()
         if self._running:
             await asyncio.wait(self._running.values())
-        self._collect()
+        self._collect_finished()
 
     # --- rounds ---------------------------------------------------------------------------------
 
     async def _reconcile(self) -> reconcile_loop.Pause:
         try:
-            await self._look()
+            await self._start_due_work()
         except (errors.StaleVersion, errors.AlreadyExists, errors.Unavailable) as error:
             log.info("rotation.again", code=error.code)
             await asyncio.sleep(BACK_OFF_S)
@@ -346,9 +349,9 @@ class RotationDuty:
         left_s = self._next_look_s - self._clock.now_s()
         return reconcile_loop.Pause(min(max(left_s, 0.0), RECHECK_S), DEBOUNCE_S)
 
-    async def _look(self) -> None:
+    async def _start_due_work(self) -> None:
         """Start the rotations that are due, and begin the next move of every unfinished one."""
-        self._collect()
+        self._collect_finished()
         now_s = self._clock.now_s()
         self._next_look_s = now_s + RECHECK_S
         # A damaged record must stop only the secrets that need it.
@@ -372,7 +375,7 @@ class RotationDuty:
             return
         move = self._next_move(rotation)
         if isinstance(move, rotation_rules.Wait):
-            self._look_by(move.until)
+            self._schedule_round(move.until)
             return
         lane = _Lane.URGENT if rotation.overlap_s == 0 else _Lane.ROTATION
         work = partial(self._moves.carry_out, stored, move)
@@ -390,13 +393,15 @@ class RotationDuty:
     def _next_revocation(
         self, secret: secrets.SecretRecord, now_s: float
     ) -> secrets.OwedRevocation | None:
-        """Return a revocation that is due and not the open rotation's own, or None.
+        """Return a revocation that is due and is not part of the open rotation, or None.
 
-        A first attempt goes before that rotation's next move, a repeated one after it.
+        A revocation's first attempt has priority over the rotation's next move; a retry does not.
         """
         view = self._store.view
         running = rotation_rules.get_open(view, SecretId(secret.id))
-        for owed in sorted(revocations.list_owed(view, secret), key=lambda one: one.attempts):
+        for owed in sorted(
+            revocations.list_owed(view, secret), key=lambda revocation: revocation.attempts
+        ):
             if running is not None and running.record.id == owed.operation:
                 continue
             if (
@@ -411,7 +416,7 @@ class RotationDuty:
             # A later time was written by a clock that was ahead.
             if not now_s < owed.next_try_at <= now_s + rotation_rules.LONGEST_BACK_OFF_S:
                 return owed
-            self._look_by(owed.next_try_at)
+            self._schedule_round(owed.next_try_at)
         return None
 
     def _begin_move(
@@ -421,26 +426,26 @@ class RotationDuty:
         lane: _Lane,
         work: Callable[[], Coroutine[None, None, None]],
     ) -> None:
-        if sum(one is lane for one in self._lanes.values()) == MAX_OPEN:
+        if sum(running_lane is lane for running_lane in self._lanes.values()) == MAX_OPEN:
             return  # the end of a move begins the next round
-        task = asyncio.create_task(self._make(operation, work), name="rotation")
+        task = asyncio.create_task(self._run_move(operation, work), name="rotation")
         task.add_done_callback(lambda _: self._loop.wake())
         self._running[secret_id], self._lanes[secret_id] = task, lane
 
-    def _collect(self) -> None:
-        """Remove the finished moves. Raises the exception that ended one."""
+    def _collect_finished(self) -> None:
+        """Forget the finished moves. If a move failed, re-raise its exception."""
         done = [key for key, task in self._running.items() if task.done()]
         self._lanes = {key: lane for key, lane in self._lanes.items() if key not in done}
         for task in [self._running.pop(key) for key in done]:
             task.result()
 
-    async def _end_all(self) -> None:
+    async def _cancel_moves(self) -> None:
         tasks = list(self._running.values())
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    def _look_by(self, at_s: float | None) -> None:
+    def _schedule_round(self, at_s: float | None) -> None:
         if at_s is not None:
             self._next_look_s = min(self._next_look_s, at_s)
 
@@ -459,7 +464,7 @@ class RotationDuty:
     async def _start_queued(self, secret_id: str, now_s: float) -> None:
         if self._is_queued_in_backup_waiting(secret_id):
             return
-        stored = await self._free_secret(secret_id, now_s, is_scheduled=False)
+        stored = await self._get_idle_secret(secret_id, now_s, is_scheduled=False)
         if stored is None or stored.record.queued is None:
             return
         after, rotation = dequeue(stored.record, stored.record.queued, now_s)
@@ -479,7 +484,7 @@ class RotationDuty:
         )
 
     async def _start_due(self, now_s: float) -> None:
-        room = MAX_OPEN - sum(_is_working(one.record, now_s) for one in self._unfinished())
+        room = MAX_OPEN - sum(_is_working(stored.record, now_s) for stored in self._unfinished())
         for found in self._store.view.secrets_scheduled():
             schedule = found.record.schedule
             if schedule is None or schedule.next_at is None:
@@ -488,19 +493,19 @@ class RotationDuty:
                 with self._store.view.suspensions.skip_if_damaged("rotations"):
                     await self._plan_again(found, schedule, now_s)
             elif now_s < schedule.next_at:
-                self._look_by(schedule.next_at)
+                self._schedule_round(schedule.next_at)
             elif room > 0 and revocations.has_room_to_fail(found.record):
                 with self._store.view.suspensions.skip_if_damaged("rotations"):
                     if self._must_wait(found.record, now_s):
                         continue
-                    free = await self._free_secret(found.record.id, now_s, is_scheduled=True)
+                    free = await self._get_idle_secret(found.record.id, now_s, is_scheduled=True)
                     if free and free.record.schedule == schedule and free.record.queued is None:
                         room -= await self._start(free, schedule, now_s)
 
     async def _plan_again(
         self, stored: Stored[secrets.SecretRecord], schedule: secrets.RotationSchedule, now_s: float
     ) -> None:
-        """Replace a time that is more than a period away: a clock that was ahead has written it."""
+        """Reschedule a rotation that a wrong clock planned more than one period ahead."""
         planned = self._with_next_time(stored.record, schedule, now_s).schedule
         steps = [Replace(stored, msgspec.structs.replace(stored.record, schedule=planned))]
         resource = Resource(Kind.SECRET.value, stored.record.name)
@@ -510,7 +515,7 @@ class RotationDuty:
         )
 
     def _must_wait(self, secret: secrets.SecretRecord, now_s: float) -> bool:
-        """Return whether a due schedule waits, after a restore or for a node.
+        """Return whether a due rotation must be postponed, after a restore or for a node.
 
         A store that was stopped or reverted still records its nodes as ready. So until the absent
         ones have been marked down, only a session that opened after the duty was taken counts.
@@ -520,14 +525,18 @@ class RotationDuty:
             taken_s, taken_monotonic_s = self._taken_at
             if (left_s := taken_monotonic_s + STALE_READY_S - self._clock.monotonic_s()) > 0:
                 ready_since_s = taken_s
-                self._look_by(now_s + left_s)
+                self._schedule_round(now_s + left_s)
         waits_for_restore = bool(restored.explain_automatic_wait(view, secret))
         return waits_for_restore or schedules.waits_for_node(view, secret, ready_since_s)
 
-    async def _free_secret(
+    async def _get_idle_secret(
         self, secret_id: str, now_s: float, *, is_scheduled: bool
     ) -> Stored[secrets.SecretRecord] | None:
-        """Return the secret if it has no open rotation; first end one that need not be awaited."""
+        """Return the secret if a new rotation can start, or else None.
+
+        If its open rotation need not be awaited, end that rotation, so that the next round can
+        start.
+        """
         view = self._store.view
         stored, running = (
             view.secrets.get(secret_id),
@@ -554,9 +563,9 @@ class RotationDuty:
     ) -> bool:
         """Start a scheduled rotation; if it is long overdue, wait a random time first."""
         secret = stored.record
-        begins_at = self._starts_at.setdefault(secret.id, self._begin(schedule, now_s))
+        begins_at = self._starts_at.setdefault(secret.id, self._choose_start_time(schedule, now_s))
         if now_s < begins_at <= now_s + SPREAD_S:  # a later time is of a clock that was ahead
-            self._look_by(begins_at)
+            self._schedule_round(begins_at)
             return False
         del self._starts_at[secret.id]
         after = self._with_next_time(secret, schedule, now_s)
@@ -570,15 +579,17 @@ class RotationDuty:
         )
         return True
 
-    def _begin(self, schedule: secrets.RotationSchedule, now_s: float) -> float:
+    def _choose_start_time(self, schedule: secrets.RotationSchedule, now_s: float) -> float:
         if schedule.next_at is None or now_s - schedule.next_at < OVERDUE_S:
             return now_s
         return now_s + self._entropy.uniform(0.0, SPREAD_S)
 
     # --- moves ----------------------------------------------------------------------------------
 
-    async def _make(self, operation: str, work: Callable[[], Coroutine[None, None, None]]) -> None:
-        """Make one move; if another write came first, the next round decides again."""
+    async def _run_move(
+        self, operation: str, work: Callable[[], Coroutine[None, None, None]]
+    ) -> None:
+        """Run one move; if another write came first, the next round decides again."""
         try:
             await work()
         except errors.IntegrityError as error:
@@ -590,7 +601,7 @@ class RotationDuty:
 
 
 def _is_working(rotation: secrets.RotationRecord, now_s: float) -> bool:
-    """Return whether a rotation is not just waiting: for its overlap, a node or an operator."""
+    """Return whether a rotation is active, not waiting for its overlap, a node or an operator."""
     return (
         rotation.step is not secrets.RotationStep.RETIRE
         and 0 <= now_s - rotation.started_at < WORKING_S

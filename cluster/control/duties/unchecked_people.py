@@ -1,7 +1,7 @@
-"""Ends the access of a directory's people on a manager that cannot check them.
+"""Ends the access of operators from an LDAP directory if this manager cannot check the directory.
 
-Whoever leaves a connected directory loses access at its next check, which a feature performs. This
-duty runs in its place if that feature was deleted, so that no leaver retains access unnoticed.
+Normally the sign-on feature checks regularly who has left the directory, and ends their access. If
+that feature was deleted, this duty runs instead, so that nobody who left retains access unnoticed.
 """
 
 from typing import Final

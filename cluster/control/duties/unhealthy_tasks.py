@@ -28,7 +28,7 @@ class UnhealthyTasks:
 
     def __init__(self) -> None:
         self._due_at: float | None = None
-        self._asking: set[str] = set()
+        self._opted_in: set[str] = set()
         """The services that set `replace_after_s`."""
         self._is_outdated = True
 
@@ -41,14 +41,14 @@ class UnhealthyTasks:
     def _depends_on(self, changed: RecordChange) -> bool:
         if changed.kind is Kind.SERVICE:
             return True
-        if not self._asking:
+        if not self._opted_in:
             return False
         if isinstance(task := changed.after or changed.before, TaskRecord):
-            return task.service_id in self._asking
+            return task.service_id in self._opted_in
         return _condition(changed.before) != _condition(changed.after)
 
     def look_again(self) -> None:
-        """Make `judge` due."""
+        """Make `is_due` return True until `judge` is called again."""
         self._is_outdated = True
 
     def is_due(self, now_s: float) -> bool:
@@ -62,23 +62,23 @@ class UnhealthyTasks:
         return min(self._due_at - now_s, RECHECK_S)
 
     def judge(self, view: View, now_s: float) -> dict[str, str]:
-        """Return the tasks that should move: the reason by task id."""
+        """Return task id -> reason for each task that should move."""
         found: dict[str, str] = {}
         pending: list[float] = []
-        asking = {
+        opted_in = {
             stored.record.id: health.replace_after_s
             for stored in view.services.values()
             if (health := stored.record.spec.health) is not None and health.replace_after_s
         }
-        self._asking, self._is_outdated = set(asking), False
-        busy = _under_change(view) if asking else set()
-        for service_id in sorted(asking.keys() - busy):
-            results_by = _results_by(view, ServiceId(service_id), asking[service_id])
+        self._opted_in, self._is_outdated = set(opted_in), False
+        busy = _services_in_rollout(view) if opted_in else set()
+        for service_id in sorted(opted_in.keys() - busy):
+            results_by = _health_results_deadline(view, ServiceId(service_id), opted_in[service_id])
             if results_by > now_s:
                 pending.append(results_by)
                 continue
-            for task, status, since in _failing(view, ServiceId(service_id)):
-                ends_at = since + asking[service_id]
+            for task, status, since in _list_movable_tasks(view, ServiceId(service_id)):
+                ends_at = since + opted_in[service_id]
                 if ends_at <= now_s:
                     found[task.id] = _reason(status, now_s - since)
                 else:
@@ -87,7 +87,9 @@ class UnhealthyTasks:
         return found
 
 
-def _failing(view: View, service_id: ServiceId) -> list[tuple[TaskRecord, TaskStatusRecord, float]]:
+def _list_movable_tasks(
+    view: View, service_id: ServiceId
+) -> list[tuple[TaskRecord, TaskStatusRecord, float]]:
     """Return the unhealthy tasks that may move, each with the time since when it is unhealthy."""
     tasks = [stored.record for stored in view.tasks_of_service(service_id)]
     statuses = [(task, view.task_statuses.get(task.id)) for task in tasks]
@@ -101,13 +103,13 @@ def _failing(view: View, service_id: ServiceId) -> list[tuple[TaskRecord, TaskSt
     return failing if healthy or len(tasks) == 1 else []
 
 
-def _results_by(view: View, service_id: ServiceId, patience_s: float) -> float:
+def _health_results_deadline(view: View, service_id: ServiceId, timeout_s: float) -> float:
     """Return until when to wait for the first health results of new tasks."""
     tasks = [stored.record for stored in view.tasks_of_service(service_id)]
     statuses = [(task, view.task_statuses.get(task.id)) for task in tasks]
     return max(
         (
-            task.created_at + patience_s
+            task.created_at + timeout_s
             for task, stored in statuses
             if stored is None
             or stored.record.healthy is None
@@ -117,7 +119,7 @@ def _results_by(view: View, service_id: ServiceId, patience_s: float) -> float:
     )
 
 
-def _under_change(view: View) -> set[str]:
+def _services_in_rollout(view: View) -> set[str]:
     """Return the services that an open rollout changes."""
     rollouts = (stored.record for stored in view.rollouts.values())
     return {

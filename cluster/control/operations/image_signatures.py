@@ -81,7 +81,7 @@ class ImageSignatures:
         principal, signer = context.principal, operator_name(context.principal)
         unread = Resource(Kind.IMAGE_SIGNATURE.value, owner=signer)
         self._requests.check(principal, Action.IMAGE_SIGN, unread)
-        if (result := self._requests.answered(context)) is not None:
+        if (result := self._requests.get_stored_response(context)) is not None:
             return result
         require_format(self._requests.store.view, FORMAT_3, "a signature")
         verified = self._verify(principal, body.document)

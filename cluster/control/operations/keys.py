@@ -173,7 +173,7 @@ def _root_key_response(view: View) -> api.RootKeyState:
         "waiting": [*managers_without_new_key(view)],
         "removals_since": not cluster.root_key_fresh,
         "unlock_keys": [
-            {"id": half_of(key).id, "name": key.name, "created_by": key.created_by}
+            {"id": get_public_part(key).id, "name": key.name, "created_by": key.created_by}
             for key in cluster.unlock_keys
         ],
         "recovery_keys": [
@@ -184,7 +184,7 @@ def _root_key_response(view: View) -> api.RootKeyState:
     }
 
 
-def half_of(key: UnlockKeyEntry) -> UnlockKeyHalf:
+def get_public_part(key: UnlockKeyEntry) -> UnlockKeyHalf:
     """Return what seals to a key."""
     return UnlockKeyHalf(key.public_key, key.verifier)
 
@@ -307,7 +307,7 @@ class UnlockKeys:
         name: str,
         half: UnlockKeyHalf,
     ) -> UnlockKeyEntry:
-        if any(half_of(key).id == half.id for key in keys):
+        if any(get_public_part(key).id == half.id for key in keys):
             raise AlreadyExists("the cluster has this unlock key already")
         now = self._requests.clock.now_s()
         return unlock_key_entry(name, half, now, context.principal.name)
@@ -379,11 +379,11 @@ def _rows(view: View) -> list[api.UnlockKeyState]:
     managers = _managers(view)
     rows: list[api.UnlockKeyState] = [
         {
-            "id": half_of(key).id,
+            "id": get_public_part(key).id,
             "name": key.name,
             "created_at": iso_time(key.created_at),
             "created_by": key.created_by,
-            "opens": [one.name for one in managers if half_of(key).id in one.unlock_keys],
+            "opens": [one.name for one in managers if get_public_part(key).id in one.unlock_keys],
             "removed": False,
         }
         for key in cluster.unlock_keys
@@ -411,7 +411,7 @@ def _rows(view: View) -> list[api.UnlockKeyState]:
 
 def key_names(keys: Iterable[UnlockKeyEntry]) -> dict[str, str]:
     """Return id -> name, as managers report the keys of their seal file."""
-    return {half_of(key).id: key.name for key in keys}
+    return {get_public_part(key).id: key.name for key in keys}
 
 
 def _managers(view: View) -> list[ManagerRecord]:

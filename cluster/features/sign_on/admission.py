@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from strongroom.cluster.control.callers import anonymous, teams_of
 from strongroom.cluster.control.issuing import Issuer, Request, enrolment_reply
 from strongroom.cluster.control.operations.contents import check_name_free
-from strongroom.cluster.control.operations.enrolment import REPLY_KEPT, same_join
+from strongroom.cluster.control.operations.enrolment import REPLY_RETENTION, same_join
 from strongroom.cluster.control.policy import Action, Resource
 from strongroom.cluster.control.requests import Decision, Requests
 from strongroom.cluster.control.rules.rights.leftovers import choose_creator
@@ -118,7 +118,7 @@ class Admission:
                 token_id=token_id,
                 public_key_digest=request.digest,
                 reply=msgspec.json.encode(reply),
-                expires_at=(now + REPLY_KEPT).timestamp(),
+                expires_at=(now + REPLY_RETENTION).timestamp(),
             ),
         )
         steps: list[Step] = [Require(sign_on), Require(issued.signer)]

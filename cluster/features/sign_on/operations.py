@@ -53,7 +53,7 @@ class SignOn:
     ) -> Result[api.SignOnSettings]:
         """Connect a provider, or replace the present one, if this manager reaches it."""
         self._requests.check(context.principal, Action.SIGN_ON_SET, _RESOURCE)
-        known = self._requests.answered(context)
+        known = self._requests.get_stored_response(context)
         if known is not None:
             return known
         _check(sign_on)

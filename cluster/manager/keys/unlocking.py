@@ -22,7 +22,7 @@ import structlog
 from strongroom.cluster.config import Config, passed_credential
 from strongroom.cluster.control.operations.keys import (
     FIRST,
-    half_of,
+    get_public_part,
     is_unlock_key,
     key_names,
     unlock_key_entry,
@@ -177,7 +177,7 @@ class UnlockKeyFollower:
         keys = self._store.cluster.unlock_keys
         names = key_names(keys)
         if keys and self._file.seal_key.key_ids != names.keys():
-            await self._file.seal_to(half_of(key) for key in keys)
+            await self._file.seal_to(get_public_part(key) for key in keys)
             log.info("unlock_keys.taken_over", names=sorted(names.values()))
         await self._read_source(names)
 

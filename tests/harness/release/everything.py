@@ -3,7 +3,7 @@
 import json
 from typing import Any, Final
 
-from strongroom.cluster.control.rules.rollouts.rollouts import KEPT_ROLLOUTS
+from strongroom.cluster.control.rules.rollouts.rollouts import MAX_FINISHED_ROLLOUTS
 from tests.harness.clusters.running import wait_until
 from tests.harness.release.releases import V1, V2, V3, V4, V5, V6, Release, Site
 
@@ -92,6 +92,6 @@ def _lasting_rollouts(rollouts: list[dict[str, Any]]) -> list[dict[str, Any]]:
     A sweep keeps those that ended last. Times are rounded, so the last place may be tied.
     """
     ends = sorted(one["finished_at"] for one in rollouts if one["finished_at"])
-    last_place = ends[-KEPT_ROLLOUTS] if len(ends) >= KEPT_ROLLOUTS else ""
+    last_place = ends[-MAX_FINISHED_ROLLOUTS] if len(ends) >= MAX_FINISHED_ROLLOUTS else ""
     finished = [one for one in rollouts if (one["finished_at"] or "") > last_place]
     return [*finished, *(one | {"elapsed_s": 0} for one in rollouts if not one["finished_at"])]

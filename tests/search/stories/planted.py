@@ -68,7 +68,13 @@ BUGS: Final = {
     # Rotations that only wait for their overlap use up the room for scheduled ones.
     "overlaps-stop-schedules": Bug(
         "rotation-not-started",
-        (("cluster/control/duties/rotations.py", "_is_working(one.record, now_s) for", "1 for"),),
+        (
+            (
+                "cluster/control/duties/rotations.py",
+                "_is_working(stored.record, now_s) for",
+                "1 for",
+            ),
+        ),
         first=6,
     ),
     # A revocation does not tell which other passwords the account accepts.

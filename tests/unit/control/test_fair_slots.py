@@ -23,7 +23,7 @@ def test_one_gets_half_and_the_next_half_of_the_rest() -> None:
 
 
 def test_what_is_kept_is_for_the_preferred_and_for_no_single_one_of_them() -> None:
-    places = FairSlots(512, kept=128)
+    places = FairSlots(512, reserved=128)
     assert sum(taken(places, f"n{number}") for number in range(1_000)) == 384
     assert [taken(places, who, preferred=True) for who in ("eve", "ada")] == [64, 32]
 
@@ -36,7 +36,7 @@ def test_one_identity_has_its_limit_however_many_are_free() -> None:
 @given(st.lists(st.tuples(st.integers(0, 9), st.booleans()), max_size=200))
 def test_places_are_never_given_twice_and_all_come_back(steps: list[tuple[int, bool]]) -> None:
     """Some take, some free; odd ones are preferred."""
-    places, held = FairSlots(16, kept=4), [0] * 10
+    places, held = FairSlots(16, reserved=4), [0] * 10
     for who, frees in steps:
         preferred = who % 2 == 1
         if frees and held[who]:
@@ -50,4 +50,4 @@ def test_places_are_never_given_twice_and_all_come_back(steps: list[tuple[int, b
     for who, count in enumerate(held):
         for _ in range(count):
             places.free(str(who), preferred=who % 2 == 1)
-    assert places == FairSlots(16, kept=4)
+    assert places == FairSlots(16, reserved=4)

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from strongroom.cluster.control.rules.placement import placement, returned_nodes
-from strongroom.cluster.control.rules.placement.task_history import KEPT_TASKS
+from strongroom.cluster.control.rules.placement.task_history import MAX_ENDED_TASKS
 from strongroom.cluster.control.rules.services import blocked_containers
 from strongroom.cluster.control.rules.services.blocked_containers import without_files_findings
 from strongroom.cluster.pki.node_envelope import NodeKeys
@@ -98,7 +98,7 @@ async def test_claim_from_before_a_restore_neither_gives_nor_takes(lab):
 
 
 async def test_each_of_many_nodes_has_its_own_replacement(lab):
-    count = KEPT_TASKS + 1
+    count = MAX_ENDED_TASKS + 1
     nodes = await move(lab, count)
     found = [returned_nodes.list_of_node(lab.view, home)[0] for home in nodes[:count]]
     tasks = [task for claim in found for task in returned_nodes.find_replacements(lab.view, claim)]

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from strongroom.cluster.control.duties.sweep import unneeded_receipts
-from strongroom.cluster.control.rules.delivery.receipts import KEPT_S
+from strongroom.cluster.control.rules.delivery.receipts import RECEIPT_RETENTION_S
 from strongroom.cluster.dispatcher import receipts as written
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.secrets import Rollback
@@ -218,7 +218,7 @@ async def test_receipts_of_one_record_end_version_by_version(lab: DispatchLab) -
         await lab.store.commit(Write(steps))
 
     await sweep()
-    lab.clock.advance(timedelta(seconds=KEPT_S - 1))
+    lab.clock.advance(timedelta(seconds=RECEIPT_RETENTION_S - 1))
     await sweep()
     marked = {one.record.secret_name: one.record.orphaned_at for one in lab.view.receipts.values()}
     assert marked["db"] is not None
@@ -229,7 +229,7 @@ async def test_receipts_of_one_record_end_version_by_version(lab: DispatchLab) -
     assert len(lab.view.receipts) == COUNT
     await lab.secrets.remove(lab.context(), "key")
     await sweep()
-    lab.clock.advance(timedelta(seconds=KEPT_S))
+    lab.clock.advance(timedelta(seconds=RECEIPT_RETENTION_S))
     await sweep()
     assert len(lab.view.deliveries) == len(lab.view.receipts) == 0
 

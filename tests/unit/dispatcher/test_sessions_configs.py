@@ -2,7 +2,7 @@
 
 import pytest
 
-from strongroom.cluster.control.rules.delivery.receipts import KEPT_S, held_versions
+from strongroom.cluster.control.rules.delivery.receipts import RECEIPT_RETENTION_S, held_versions
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.exposure import Eviction
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
@@ -110,5 +110,5 @@ async def test_receipt_of_a_config_outlives_it_and_is_no_trace_of_a_secret(
     assert (row["version_state"], row["live"], row["config"]) == ("removed", False, True)
     for _ in range(2):
         await lab.settle(lab.duty(), rounds=1)
-        lab.clock.advance(KEPT_S)
+        lab.clock.advance(RECEIPT_RETENTION_S)
     assert lab.view.receipts_of_secret(config_id) == ()

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from strongroom.cluster.control.duties.sweep import unneeded_receipts
-from strongroom.cluster.control.rules.delivery.receipts import KEPT_S
+from strongroom.cluster.control.rules.delivery.receipts import RECEIPT_RETENTION_S
 from strongroom.cluster.store import receipt_ages
 from strongroom.cluster.store.records.deliveries import ReceiptRecord, delivery_records, receipt_id
 from strongroom.cluster.store.records.kinds import Kind
@@ -66,7 +66,7 @@ def marks_after_reading_all(view: View, now_s: float) -> dict[str, float | None]
         source, at = view.source(receipt.secret_id), receipt.orphaned_at
         if source and any(one.number == receipt.version for one in source.record.versions):
             after[receipt.id] = at
-        elif at is None or at + KEPT_S > now_s:
+        elif at is None or at + RECEIPT_RETENTION_S > now_s:
             after[receipt.id] = now_s if at is None else at
     return after
 
@@ -84,7 +84,9 @@ def test_sweep_marks_and_removes_what_reading_all_receipts_would(seed: int) -> N
             case 2 | 3:
                 deliver(view, f"n{turn}", draw.sample(keys, 3), together=draw.random() < 0.7)
             case _:
-                now_s += draw.choice([0, 1, 1_799, KEPT_S / 2, KEPT_S / 2 - 1])
+                now_s += draw.choice(
+                    [0, 1, 1_799, RECEIPT_RETENTION_S / 2, RECEIPT_RETENTION_S / 2 - 1]
+                )
                 expected = marks_after_reading_all(view, now_s)
                 list(unneeded_receipts(view, now_s))  # a write that failed
                 sweep(view, now_s)
@@ -108,4 +110,4 @@ def test_sweep_reads_only_the_unmarked_receipts_of_a_changed_secret(
     put_source(view, "a", [99, 100])
     assert len(list(unneeded_receipts(view, 90.0))) == 1
     assert sorted(read) == ["a98", "a99"]
-    assert list(view.receipt_ages.marked_until(90.0 - KEPT_S)) == []
+    assert list(view.receipt_ages.marked_until(90.0 - RECEIPT_RETENTION_S)) == []

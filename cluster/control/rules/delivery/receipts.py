@@ -27,7 +27,7 @@ from strongroom.cluster.store.view import View
 # time after their version left the secret's record (the secret was removed, or the value destroyed
 # long ago). Otherwise a secret that rotates every hour would fill the store.
 
-KEPT_S: Final = 90 * 86_400.0
+RECEIPT_RETENTION_S: Final = 90 * 86_400.0
 """How long a receipt is kept after its version left the secret's record."""
 
 LIVE: Final = frozenset({secrets.VersionState.PRIMARY, secrets.VersionState.ACTIVE})

@@ -8,11 +8,11 @@ receipt and no certificate for a node without a session. Source: ADR 0034.
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
-from strongroom.cluster.control.rules.delivery.receipts import KEPT_S
+from strongroom.cluster.control.rules.delivery.receipts import RECEIPT_RETENTION_S
 from strongroom.cluster.control.rules.recovery.admission import NodeCertificate, with_current_outage
 from strongroom.cluster.control.rules.recovery.nodes_ahead import Evidence, get_report, get_revert
 from strongroom.cluster.control.rules.recovery.restored import is_copy, is_inherited
-from strongroom.cluster.control.rules.secrets.versions import DESTROYED_KEPT
+from strongroom.cluster.control.rules.secrets.versions import MAX_DESTROYED_VERSIONS
 from strongroom.cluster.protocol.ids import Incarnation, NodeId, SecretId
 from strongroom.cluster.protocol.wire import RevisionPair, VersionKey
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
@@ -107,10 +107,10 @@ def _may_be_swept(view: View, node: NodeRecord, key: VersionKey, now_s: float) -
     """Return whether a receipt may have been removed for its age; see `duties.sweep`."""
     stored = view.source(SecretId(key.secret_id))
     if stored is None:
-        return last_seen_s(view, node, now_s) - MARGIN_S <= now_s - KEPT_S
+        return last_seen_s(view, node, now_s) - MARGIN_S <= now_s - RECEIPT_RETENTION_S
     numbers = {version.number for version in stored.record.versions}
     later = sum(number > key.version for number in numbers)
-    return key.version not in numbers and later >= DESTROYED_KEPT
+    return key.version not in numbers and later >= MAX_DESTROYED_VERSIONS
 
 
 def _may_be_inherited(view: View, node: NodeRecord, key: VersionKey) -> bool:

@@ -332,7 +332,7 @@ class Changes:
     endings: tuple[task_history.Ending, ...] = ()
     """Why each task in `remove` ends, in the same order."""
 
-    def unsettled(self) -> frozenset[ServiceId]:
+    def pending_services(self) -> frozenset[ServiceId]:
         """Return the services with a task left to place, move or remove."""
         tasks = (*self.create, *self.remove)
         short = {skipped.service_id for skipped in self.skipped if skipped.is_short}

@@ -20,9 +20,9 @@ from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.steps import Create, Replace, Require, Step
 from strongroom.cluster.store.view import View
 
-KEPT_TASKS: Final = 20
+MAX_ENDED_TASKS: Final = 20
 """The most ended tasks kept for each service."""
-KEPT_FORMER_TASKS: Final = 200
+MAX_FORMER_TASKS: Final = 200
 """The most ended tasks that are kept beyond those, because their nodes may return with programs."""
 AVOID_S: Final = 3600.0
 """How long placement avoids a node where a service was unhealthy."""
@@ -117,10 +117,10 @@ def _kept(
 ) -> tuple[services.EndedTask, ...]:
     """Return the entries to keep: those that placement uses, the newest, and open former tasks."""
     by_worth = sorted(range(len(ended)), key=lambda place: not _is_used(ended[place], now_s))
-    still_open = [place for place in by_worth[KEPT_TASKS:] if ended[place] in former_tasks][
-        :KEPT_FORMER_TASKS
+    still_open = [place for place in by_worth[MAX_ENDED_TASKS:] if ended[place] in former_tasks][
+        :MAX_FORMER_TASKS
     ]
-    return tuple(ended[place] for place in sorted((*by_worth[:KEPT_TASKS], *still_open)))
+    return tuple(ended[place] for place in sorted((*by_worth[:MAX_ENDED_TASKS], *still_open)))
 
 
 def _is_used(ended: services.EndedTask, now_s: float) -> bool:

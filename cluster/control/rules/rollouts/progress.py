@@ -748,7 +748,7 @@ def _is_placement_settled(rollout: deliveries.RolloutRecord, facts: rollouts.Fac
     """Return whether an updated service has all its tasks; those still to come are targets too."""
     if rollout.what is deliveries.RolloutKind.ROTATE or rollout.service_id not in facts.service:
         return True
-    return rollout.service_id in facts.settled
+    return rollout.service_id in facts.fully_placed
 
 
 def _describe_failures(failed: list[deliveries.RolloutTarget], facts: rollouts.Facts) -> str:

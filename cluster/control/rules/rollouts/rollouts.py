@@ -90,7 +90,7 @@ class LiveRecords(Mapping[str, V]):
 
 R = TypeVar("R", bound=Record)
 
-KEPT_ROLLOUTS: Final = 20
+MAX_FINISHED_ROLLOUTS: Final = 20
 """The most finished rollouts kept."""
 NO_ROLLOUT: Final = (
     "there is no such rollout; finished ones are kept for a while only; `strongroom rollout ls` "
@@ -110,7 +110,7 @@ class Facts:
     """The tasks that are meant to run, by id."""
     status: Mapping[str, TaskStatusRecord]
     """The last report of each task's agent, by task id."""
-    settled: Container[str]
+    fully_placed: Container[str]
     """Services for which placement is complete."""
     ready: Container[str] = frozenset()
     """Nodes with a session."""
@@ -147,8 +147,8 @@ class Facts:
         return service.spec if service is not None else None
 
 
-def facts_of(view: View, settled: Container[str] = frozenset()) -> Facts:
-    """Return the facts as the view has them. `settled` comes from placement; see `Facts`."""
+def facts_of(view: View, fully_placed: Container[str] = frozenset()) -> Facts:
+    """Return the facts as the view has them. `fully_placed` comes from placement; see `Facts`."""
     return Facts(
         service=LiveRecords(lambda key: _record_of(view.services.get(key)), view.services.__iter__),
         secret=LiveRecords(
@@ -159,7 +159,7 @@ def facts_of(view: View, settled: Container[str] = frozenset()) -> Facts:
         status=LiveRecords(
             lambda key: _record_of(view.task_statuses.get(key)), view.task_statuses.__iter__
         ),
-        settled=settled,
+        fully_placed=fully_placed,
         ready=LiveRecords(
             lambda key: _if_ready(view.node_statuses.get(key)), view.node_statuses.__iter__
         ),
@@ -241,7 +241,7 @@ def supersede(view: View, by: deliveries.RolloutRecord) -> list[Replace]:
 def outdated(
     rollouts: Iterable[Stored[deliveries.RolloutRecord]],
 ) -> list[Stored[deliveries.RolloutRecord]]:
-    """Return the finished rollouts except the `KEPT_ROLLOUTS` that ended last.
+    """Return the finished rollouts except the `MAX_FINISHED_ROLLOUTS` that ended last.
 
     The end counts, not the start: a client that waits for a long rollout must still find it after
     its end, even if many others began and ended in the meantime.
@@ -252,7 +252,7 @@ def outdated(
         if (at := stored.record.finished_at) is not None
     ]
     ended.sort(key=lambda entry: entry[:2])
-    return [stored for _, _, stored in ended[:-KEPT_ROLLOUTS]]
+    return [stored for _, _, stored in ended[:-MAX_FINISHED_ROLLOUTS]]
 
 
 def desired_version(

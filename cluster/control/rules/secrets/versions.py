@@ -147,7 +147,7 @@ def _parse_time(text: str) -> float:
 
 
 MAX_KEEP: Final = 50
-DESTROYED_KEPT: Final = 50
+MAX_DESTROYED_VERSIONS: Final = 50
 """The most versions without a value whose metadata stays in the record."""
 _WITH_VALUE: Final = frozenset({secrets.VersionState.ACTIVE, secrets.VersionState.RETIRED})
 
@@ -545,8 +545,8 @@ def _select_beyond_keep(versions: Iterable[secrets.SecretVersion], keep: int) ->
 def _forget_oldest_destroyed(
     versions: list[secrets.SecretVersion],
 ) -> tuple[secrets.SecretVersion, ...]:
-    """Keep `DESTROYED_KEPT` destroyed versions, so that the record does not grow for ever."""
+    """Drop the destroyed versions beyond `MAX_DESTROYED_VERSIONS`, to limit the record's size."""
     destroyed = [version for version in versions if version.destroyed]
     destroyed.sort(key=lambda version: (version.left_turn, version.number))
-    forgotten = {version.number for version in destroyed[:-DESTROYED_KEPT]}
+    forgotten = {version.number for version in destroyed[:-MAX_DESTROYED_VERSIONS]}
     return tuple(version for version in versions if version.number not in forgotten)

@@ -79,7 +79,7 @@ class DirectorySignOn:
         The reader's password comes with each request, so the stored one never goes to a new server.
         """
         self._requests.check(context.principal, Action.SIGN_ON_SET, _RESOURCE)
-        if (known := self._requests.answered(context)) is not None:
+        if (known := self._requests.get_stored_response(context)) is not None:
             return known
         view, now_s = self._requests.store.view, self._requests.clock.now_s()
         require_format(view, FORMAT_3, "sign-on at a directory")

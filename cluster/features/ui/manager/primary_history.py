@@ -20,7 +20,7 @@ from strongroom.cluster.control.operations.secrets import SECRETS
 from strongroom.cluster.control.policy import Action, Principal
 from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.control.rules.recovery.restored import may_lack_receipts
-from strongroom.cluster.control.rules.secrets.versions import DESTROYED_KEPT
+from strongroom.cluster.control.rules.secrets.versions import MAX_DESTROYED_VERSIONS
 from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api.timeline import PrimaryHistory
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
@@ -99,7 +99,7 @@ class _Turns:
         self._versions = [v for v in secret.versions if v.left_turn or v is primary]
         self._by_last_turn = {self._last(version): version for version in self._versions}
         destroyed = [version.left_turn for version in secret.versions if version.destroyed]
-        self._forgotten_before = min(destroyed) if len(destroyed) >= DESTROYED_KEPT else 0
+        self._forgotten_before = min(destroyed) if len(destroyed) >= MAX_DESTROYED_VERSIONS else 0
         self._first = self._find_first_turns()
 
     def list_creations(self) -> Iterator[Change]:
@@ -156,7 +156,7 @@ class _Turns:
             return [last]  # not begun by a rollback
         # The one assumption: of the versions that are older than a forgotten turn, fewer than
         # half a full list were rolled back to after it.
-        start = 1 if index < DESTROYED_KEPT // 2 else max(self._forgotten_before, 1)
+        start = 1 if index < MAX_DESTROYED_VERSIONS // 2 else max(self._forgotten_before, 1)
         for other in self._versions[:index]:
             if other.retire_at is not None and other.retire_at < version.created_at:
                 start = max(start, other.left_turn)

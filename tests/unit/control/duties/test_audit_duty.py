@@ -22,7 +22,7 @@ from strongroom.cluster.store.steps import Create, Replace, Write
 from tests.harness.components.stores import StoreLab, node
 from tests.unit.control.lab import MANAGER, TRUST_DOMAIN
 
-NEVER = TrimLimits(links=1_000_000, share=1.0)
+NEVER = TrimLimits(records=1_000_000, share=1.0)
 
 
 @pytest.fixture
@@ -68,7 +68,7 @@ async def faults(stores: StoreLab) -> set[str]:
 async def test_many_transactions_keep_the_links_bounded(
     stores: StoreLab, store: SealedStore, tmp_path: Path
 ) -> None:
-    duty = duty_of(stores, store, tmp_path, TrimLimits(links=40))
+    duty = duty_of(stores, store, tmp_path, TrimLimits(records=40))
     most = 0
     for _ in range(60):
         await write(store, 10)
@@ -155,7 +155,7 @@ async def test_a_store_with_a_fault_is_left_as_it_is(
     await write(store, 20)
     await stores.write_raw(Delete(stores.key(Kind.NODE, "n1")))
     await store.barrier()
-    duty = duty_of(stores, store, tmp_path, TrimLimits(links=1))
+    duty = duty_of(stores, store, tmp_path, TrimLimits(records=1))
     with pytest.raises(IntegrityError):
         await duty.look()
     assert [kind for kind, _ in store.view.faults] == [Kind.NODE]
@@ -168,7 +168,7 @@ async def test_the_duty_outlives_a_store_with_a_fault_and_a_disk_in_the_way(
 ) -> None:
     await write(store, 20)
     (tmp_path / "audit").write_text("in the way")
-    duty = duty_of(stores, store, tmp_path, TrimLimits(links=1))
+    duty = duty_of(stores, store, tmp_path, TrimLimits(records=1))
     await duty._try_look()
     assert checkpoint_of(store) is None
     (tmp_path / "audit").unlink()
@@ -190,7 +190,7 @@ async def test_the_duty_ends_where_another_holds_it(
     await write(store, 20)
     leadership = await stores.engine.campaign("placement", MANAGER, 5.0)
     await leadership.resign()
-    duty = duty_of(stores, store, tmp_path, TrimLimits(links=1), (leadership.guard,))
+    duty = duty_of(stores, store, tmp_path, TrimLimits(records=1), (leadership.guard,))
     with pytest.raises(Conflict):
         await duty._try_look()
     assert checkpoint_of(store) is None

@@ -12,7 +12,7 @@ from strongroom.cluster.control.duties.placement import (
     RECHECK_S,
     PlacementDuty,
 )
-from strongroom.cluster.control.rules.rollouts.rollouts import KEPT_ROLLOUTS
+from strongroom.cluster.control.rules.rollouts.rollouts import MAX_FINISHED_ROLLOUTS
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.ids import ManagerId
@@ -157,7 +157,7 @@ async def test_rest_counts_what_judging_rollouts_took(lab: ControlLab) -> None:
     await lab.settle(duty)
     duty.look_again()
     pause = await duty._reconcile()
-    assert pause.settle_s > PAUSE_PER_ROUND * duty._rollouts.judging_s > 0.0
+    assert pause.debounce_s > PAUSE_PER_ROUND * duty._rollouts.judging_s > 0.0
 
 
 async def test_silence_of_the_cluster_is_recorded_as_an_outage(lab: ControlLab) -> None:
@@ -182,7 +182,7 @@ async def test_what_has_had_its_time_is_swept(lab: ControlLab) -> None:
     node_id = await lab.join("n1")
     await lab.token()
     await lab.secret("db")
-    for number in range(KEPT_ROLLOUTS + 3):
+    for number in range(MAX_FINISHED_ROLLOUTS + 3):
         await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"%d" % number))
     await lab.nodes.remove(lab.context(), "n1")
     duty = lab.duty()
@@ -190,7 +190,7 @@ async def test_what_has_had_its_time_is_swept(lab: ControlLab) -> None:
     lab.clock.advance(timedelta(hours=3))
     await lab.settle(duty, rounds=3)
     assert (len(lab.view.requests), len(lab.view.join_tokens)) == (0, 0)
-    assert len(lab.view.rollouts) == KEPT_ROLLOUTS
+    assert len(lab.view.rollouts) == MAX_FINISHED_ROLLOUTS
     assert lab.view.nodes.get(node_id) is not None
     lab.clock.advance(timedelta(days=9))
     await lab.settle(lab.duty(), rounds=1)

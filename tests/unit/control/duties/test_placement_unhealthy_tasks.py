@@ -8,7 +8,7 @@ import pytest
 from strongroom.cluster.control.duties.placement import PlacementDuty
 from strongroom.cluster.control.rules.placement.task_history import (
     AVOID_S,
-    KEPT_TASKS,
+    MAX_ENDED_TASKS,
     MAX_NODES_TRIED,
     nodes_to_avoid,
 )
@@ -126,7 +126,7 @@ async def test_where_it_was_tried_is_not_tried_again_soon(lab: ControlLab) -> No
 
 async def test_a_service_that_is_broken_itself_does_not_tour_the_cluster(lab: ControlLab) -> None:
     """However many nodes there are: each move hands its secrets to one more of them."""
-    duty = await started(lab, KEPT_TASKS + 5)
+    duty = await started(lab, MAX_ENDED_TASKS + 5)
     moves = list[float]()
     for _ in range(200):
         before = elsewhere(lab)
@@ -153,7 +153,7 @@ async def test_why_a_node_is_avoided_is_forgotten_last(lab: ControlLab) -> None:
     lab.clock.advance(AFTER_S)
     await lab.settle(duty, rounds=1)
     others = {"n1", "n2", "n3"} - {first}
-    for _ in range(KEPT_TASKS + 2):
+    for _ in range(MAX_ENDED_TASKS + 2):
         there = elsewhere(lab)
         assert there != first
         for name in others:
@@ -161,7 +161,7 @@ async def test_why_a_node_is_avoided_is_forgotten_last(lab: ControlLab) -> None:
             await lab.nodes.update(lab.context(), name, NodeChange(availability=drain.value))
         await lab.settle(duty, rounds=1)
     rows = lab.services.list_tasks(AUDITOR, "web")["ended"]
-    assert (len(rows), rows[-1]["node"]) == (KEPT_TASKS, first)
+    assert (len(rows), rows[-1]["node"]) == (MAX_ENDED_TASKS, first)
     (nodes,) = nodes_to_avoid(lab.view, lab.clock.now_s(), lab.view.services).values()
     assert nodes == {left.record.id}
     # In an hour it teaches nothing any more, and goes as the oldest.
@@ -169,7 +169,7 @@ async def test_why_a_node_is_avoided_is_forgotten_last(lab: ControlLab) -> None:
     await lab.nodes.update(lab.context(), elsewhere(lab), NodeChange(availability="drain"))
     await lab.settle(duty)
     rows = lab.services.list_tasks(AUDITOR, "web")["ended"]
-    assert len(rows) == KEPT_TASKS
+    assert len(rows) == MAX_ENDED_TASKS
     assert first not in {row["node"] for row in rows}
 
 

@@ -142,8 +142,12 @@ async def test_plans_are_those_of_a_look_at_everything(seed):
         changes = await cluster.step()
         assert Counter(changes.create) == Counter(whole.create)
         assert Counter(changes.endings) == Counter(whole.endings)
-        unsettled = {i for i in cluster.view.services if cluster.planner.settled_at(i) is None}
-        assert unsettled == (whole.unsettled() | awaiting) & set(cluster.view.services)
+        pending_services = {
+            i for i in cluster.view.services if cluster.planner.get_placed_generation(i) is None
+        }
+        assert pending_services == (whole.pending_services() | awaiting) & set(
+            cluster.view.services
+        )
 
 
 async def filled(nodes):

@@ -17,7 +17,7 @@ from strongroom.cluster.control.duties.sweep import (
 )
 from strongroom.cluster.control.policy import Action
 from strongroom.cluster.control.requests import REQUEST_TTL
-from strongroom.cluster.control.rules.rollouts.rollouts import KEPT_ROLLOUTS, outdated
+from strongroom.cluster.control.rules.rollouts.rollouts import MAX_FINISHED_ROLLOUTS, outdated
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.api.enrolment import EnrolRequest
@@ -159,7 +159,7 @@ async def test_rollout_that_ended_last_is_remembered_though_it_began_first(lab: 
     )
     short = [
         msgspec.structs.replace(long, id=f"r{n:02}", started_at=1.0 + n, finished_at=2.0 + n)
-        for n in range(KEPT_ROLLOUTS + 2)
+        for n in range(MAX_FINISHED_ROLLOUTS + 2)
     ]
     for rollout in (*short, msgspec.structs.replace(long, finished_at=90.0)):
         lab.view.put(Stored(rollout, 1, 1))

@@ -147,4 +147,4 @@ async def test_certificate_stays_valid_while_the_responses_to_its_returns_are_lo
 async def test_returns_with_the_same_key_do_not_grow_the_record(node):
     for _ in range(8):
         await node.call(next_key=node.key)
-    assert len(node.record.serials) == enrolment.REPEATS_KEPT + 2
+    assert len(node.record.serials) == enrolment.MAX_REPEATED_CERTIFICATES + 2

@@ -6,7 +6,11 @@ import pytest
 
 from strongroom.cluster.control.operations.exposure import ROWS
 from strongroom.cluster.control.policy import Role
-from strongroom.cluster.control.rules.delivery.receipts import KEPT_S, held_versions, must_rotate
+from strongroom.cluster.control.rules.delivery.receipts import (
+    RECEIPT_RETENTION_S,
+    held_versions,
+    must_rotate,
+)
 from strongroom.cluster.dispatcher.assignments import assignments_of
 from strongroom.cluster.features.ui.manager import deliveries
 from strongroom.cluster.features.ui.manager.deliveries import Deliveries
@@ -180,7 +184,7 @@ async def test_a_removed_secret_is_still_told_of_until_its_age(lab: DispatchLab)
     assert (row["version_state"], row["live"], row["service_gone"]) == ("removed", False, True)
     assert rows(lab.exposure.where(AUDITOR, str(answer["id"]))) == [row]
     await lab.settle(lab.duty(), rounds=1)
-    lab.clock.advance(KEPT_S - 60)
+    lab.clock.advance(RECEIPT_RETENTION_S - 60)
     await lab.settle(lab.duty(), rounds=1)
     assert len(lab.view.receipts) == 1
     lab.clock.advance(60)

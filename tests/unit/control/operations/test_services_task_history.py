@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 
 from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
-from strongroom.cluster.control.rules.placement.task_history import KEPT_TASKS
+from strongroom.cluster.control.rules.placement.task_history import MAX_ENDED_TASKS
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.store.records.members import Availability, NodeState
@@ -109,7 +109,7 @@ async def test_the_newest_stand_first_and_old_ones_go(lab: ControlLab) -> None:
     await lab.join("n2")
     await lab.service("web")
     await lab.settle(lab.duty())
-    for _ in range(KEPT_TASKS + 2):
+    for _ in range(MAX_ENDED_TASKS + 2):
         (there,) = lab.placed("web")
         for name in ("n1", "n2"):
             drain = Availability.DRAIN if name == there else Availability.ACTIVE
@@ -118,7 +118,7 @@ async def test_the_newest_stand_first_and_old_ones_go(lab: ControlLab) -> None:
         await lab.settle(lab.duty(), rounds=1)
         assert ended(lab)[0][0] == there
     rows = lab.services.list_tasks(AUDITOR, "web")["ended"]
-    assert len(rows) == KEPT_TASKS
+    assert len(rows) == MAX_ENDED_TASKS
     assert [row["since"] for row in rows] == sorted((str(r["since"]) for r in rows), reverse=True)
 
 

@@ -4,13 +4,13 @@ import msgspec
 import pytest
 
 from strongroom.cluster.control.duties.sweep import unneeded_receipts
-from strongroom.cluster.control.rules.delivery.receipts import KEPT_S
+from strongroom.cluster.control.rules.delivery.receipts import RECEIPT_RETENTION_S
 from strongroom.cluster.control.rules.exposure.lost_writes import (
     find_in_certificate,
     find_in_holdings,
 )
 from strongroom.cluster.control.rules.recovery.admission import NodeCertificate
-from strongroom.cluster.control.rules.secrets.versions import DESTROYED_KEPT
+from strongroom.cluster.control.rules.secrets.versions import MAX_DESTROYED_VERSIONS
 from strongroom.cluster.protocol.wire import RevisionPair, VersionKey
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.members import LostVersion, NodeState
@@ -71,7 +71,7 @@ async def node(stores):
 
 
 async def test_version_without_a_receipt_is_evidence_however_quiet_the_cluster_was(node):
-    node.lab.clock.advance(2 * KEPT_S)
+    node.lab.clock.advance(2 * RECEIPT_RETENTION_S)
     await node.beat()
     await node.lab.state(node.id, NodeState.READY)
     assert node.shows(node.key) is None
@@ -86,7 +86,7 @@ async def test_receipt_that_was_swept_while_the_node_was_away_is_not_missed(node
     assert node.shows(node.key) is None
     if not was_off:
         await node.lab.state(node.id, NodeState.DOWN)
-    node.lab.clock.advance(KEPT_S)
+    node.lab.clock.advance(RECEIPT_RETENTION_S)
     await (node.lab.state(node.id, NodeState.DOWN) if was_off else node.beat())
     await node.sweep()
     assert not node.lab.view.receipts_of_node(node.id)
@@ -96,11 +96,13 @@ async def test_receipt_that_was_swept_while_the_node_was_away_is_not_missed(node
 async def test_version_that_its_secret_has_forgotten_is_not_missed(node):
     await node.lab.remove_service("red")
     secret = node.lab.view.secret_by_name("db").record
-    newer = (msgspec.structs.replace(secret.primary, number=2 + n) for n in range(DESTROYED_KEPT))
+    newer = (
+        msgspec.structs.replace(secret.primary, number=2 + n) for n in range(MAX_DESTROYED_VERSIONS)
+    )
     await node.lab.write(msgspec.structs.replace(secret, versions=tuple(newer)))
     for _ in range(2):
         await node.sweep()
-        node.lab.clock.advance(KEPT_S)
+        node.lab.clock.advance(RECEIPT_RETENTION_S)
     await node.beat()
     await node.lab.state(node.id, NodeState.READY)
     assert not node.lab.view.receipts_of_node(node.id)
