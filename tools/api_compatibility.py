@@ -76,7 +76,9 @@ class _Comparison:
         for option in _options(self.sender, sent):
             candidates = _options(self.receiver, accepted)
             attempts = [
-                list(self._option(option, one, at)) for one in candidates if _fits(option, one)
+                list(self._option(option, candidate, at))
+                for candidate in candidates
+                if _fits(option, candidate)
             ]
             yield from min(attempts, key=len, default=[f"the type of {at} changed"])
 

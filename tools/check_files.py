@@ -12,8 +12,8 @@ from pathlib import Path
 
 PACKAGES = frozenset({"cluster", "agent"})
 LONG_MODULE_LINES, MAX_MODULE_LINES = 600, 900
-"""Lines of a module of the two packages. Beyond the first it says so: a second idea may have grown
-inside. Beyond the second it is refused. No module is split for its length alone."""
+"""Limits for a module's length. Above the first, a warning asks whether it has a second job.
+Above the second, the check fails. No module is split for its length alone."""
 
 GENERATED = re.compile(r"_pb2(_grpc)?\.pyi?$")
 BINARY_SUFFIXES = frozenset({".bin", ".png", ".db"})

@@ -20,7 +20,7 @@ from tests.processes.attacks.authorisation_table import DOCKER_TABLE, TABLE
 _SUMMARY = re.compile(r"[^;]+?(?=;|\.( |$))")
 _ROLES = {"blue-deployer": "deployer", "red-deployer": "deployer", "other-node": "node",
     "red-member": "member", "viewer": "member", "newcomer": "member"}  # fmt: skip
-"""The role of those callers in the tests' table that are not called by it."""
+"""Maps callers in the authorisation test's table to their roles, where the names differ."""
 
 _INTRODUCTION = """\
 # HTTP API
@@ -96,8 +96,10 @@ def openapi_file() -> str:
 
 def api_page() -> str:
     """Return the API reference."""
-    docker = [one for one in declared_operations() if one.name.startswith("docker_")]
-    own = [one for one in declared_operations() if one not in docker]
+    docker = [
+        operation for operation in declared_operations() if operation.name.startswith("docker_")
+    ]
+    own = [operation for operation in declared_operations() if operation not in docker]
     lines = [_INTRODUCTION]
     for heading, operations, note in (
         ("7443: a certificate is required", _served_by("api", own), _SESSION_NOTE),
@@ -113,11 +115,11 @@ def api_page() -> str:
 def _served_by(
     listener: str, operations: Iterable[Operation[..., object]]
 ) -> list[Operation[..., object]]:
-    return [one for one in operations if one.listener == listener]
+    return [operation for operation in operations if operation.listener == listener]
 
 
 def _list_operations(operations: Sequence[Operation[..., object]]) -> Iterator[str]:
-    """Yield the operations, each group under those who may call it."""
+    """Yield the operations, grouped by the roles that may call them."""
     groups: defaultdict[str, list[str]] = defaultdict(list)
     for operation in operations:
         summary = _SUMMARY.match(_described(operation)["description"])
@@ -139,7 +141,7 @@ def _callers(operation: Operation[..., object]) -> str:
     for row in (*TABLE, *DOCKER_TABLE):
         if (row.method, row.route) == (operation.method, operation.path):
             callers = reversed(row.allowed.split())
-            return ", ".join(dict.fromkeys(_ROLES.get(one, one) for one in callers))
+            return ", ".join(dict.fromkeys(_ROLES.get(caller, caller) for caller in callers))
     raise LookupError(f"no row in tests/processes/attacks/authorisation_table.py: {operation.name}")
 
 
@@ -187,7 +189,7 @@ def _fields(schema: Schema) -> Iterator[str]:
 
 
 def _type(schema: Schema) -> str:
-    """Return a type without spaces; a string is the empty text."""
+    """Return a compact name for a schema's type, or "" for a string."""
     if "$ref" in schema:
         return str(schema["$ref"]).rpartition("/")[2]
     if "anyOf" in schema:
@@ -195,7 +197,7 @@ def _type(schema: Schema) -> str:
     if "enum" in schema:
         return "|".join(map(str, schema["enum"]))
     if "prefixItems" in schema:
-        return f"[{','.join(_type(one) or 'string' for one in schema['prefixItems'])}]"
+        return f"[{','.join(_type(item) or 'string' for item in schema['prefixItems'])}]"
     if "items" in schema:
         item = _type(schema["items"])
         return f"({item})[]" if "|" in item else f"{item}[]"
@@ -207,7 +209,7 @@ def _type(schema: Schema) -> str:
 
 
 def _wrapped(start: str, text: str) -> list[str]:
-    """Return a text that continues below its own start."""
+    """Return a text wrapped with a hanging indent."""
     indent = " " * (len(start) + 2)
     lines = textwrap.wrap(text, 116 - len(indent), break_on_hyphens=False, break_long_words=False)
     return [f"{start}  {lines[0]}", *(f"{indent}{line}" for line in lines[1:])]
@@ -238,7 +240,7 @@ def _rights() -> list[str]:
 
 
 def _reach(role: Role, action: Action) -> str | None:
-    """Return on what a role may do an action: "" is everything, None is nothing."""
+    """Return the objects on which a role may perform an action: "" for all, None for none."""
     labels = {} if role is Role.MEMBER else {"scope": "x"}
     identity = SpiffeId("example", Kind.OPERATOR, "me")
     me = partial(Principal, identity, "me", role, labels)

@@ -41,7 +41,7 @@ AGENT_EXIT_CODES = {
 _REPEATED = re.compile(r"(\S+) \[\1 \.\.\.\]")
 """`NAME [NAME ...]`, which takes one or more."""
 _MANY_FLAGS = 12
-"""More than this many shared flags are listed once."""
+"""If two commands share more flags than this, the second refers to the first."""
 
 Tree = Iterator[tuple[argparse.ArgumentParser, str]]
 
@@ -75,7 +75,7 @@ def commands_page() -> str:
     for title, parsers in _sections():
         lines += ["", f"## {title}", "", "```text"]
         before: dict[str, list[str]] = {}
-        for leaf, help_text in (one for pair in parsers for one in leaves(*pair)):
+        for leaf, help_text in (command for pair in parsers for command in leaves(*pair)):
             lines += _entry(title, leaf, help_text, _optional(leaf, common), before)
         lines.append("```")
     lines += [
@@ -95,10 +95,10 @@ def commands_page() -> str:
 def _sections() -> Iterator[tuple[str, list[tuple[argparse.ArgumentParser, str]]]]:
     """Yield the title of each table with its parsers: a noun's verbs, or all that have no noun."""
     found = list(operator_parsers())
-    nouns = [one for one in found if list(leaves(*one)) != [one]]
-    yield "strongroom", [one for one in found if one not in nouns]
-    for one in nouns:
-        yield one[0].prog, [one]
+    nouns = [command for command in found if list(leaves(*command)) != [command]]
+    yield "strongroom", [command for command in found if command not in nouns]
+    for noun in nouns:
+        yield noun[0].prog, [noun]
     yield "strongroom-agent", list(agent_parsers())
 
 
@@ -109,11 +109,11 @@ def _entry(
     flags: list[str],
     before: dict[str, list[str]],
 ) -> Iterator[str]:
-    """Yield a command with what it needs and does, and its other flags below.
+    """Yield a command's required arguments and summary, and then its optional flags.
 
     `before` has the flags of the commands above; one that repeats most of another's names it.
     """
-    needed = [one for one in actions_of(leaf) if one.required or not one.option_strings]
+    needed = [action for action in actions_of(leaf) if action.required or not action.option_strings]
     call = _REPEATED.sub(r"\1...", usage(leaf.prog, needed).removeprefix(title).strip())
     yield f"{call:<34}  {help_text}"
     name, listed = leaf.prog.removeprefix(title).strip(), " ".join(flags)
@@ -129,7 +129,7 @@ def _entry(
 
 
 def _optional(leaf: argparse.ArgumentParser, common: set[str]) -> list[str]:
-    """Return the flags that a command can do without, less those that all with a context have."""
+    """Return a command's optional flags, except those common to all commands that use a context."""
     actions = [action for action in actions_of(leaf) if action.option_strings]
     uses_context = common <= {action.dest for action in actions}
     return [
@@ -170,7 +170,7 @@ def agent_parsers() -> Tree:
 
 
 def _codes() -> list[str]:
-    """Return the codes of both programs; what the agent's mean, only where it is something else."""
+    """Return the exit codes of both programs, with the agent's meaning only where it differs."""
     own = {int(code): meaning for code, meaning in EXIT_CODES.items()}
     rows = [f"| {code} | {meaning} |" for code, meaning in own.items()]
     others = [
@@ -205,7 +205,7 @@ def leaves(parser: argparse.ArgumentParser, summary: str) -> Tree:
 
 
 def usage(prog: str, actions: list[argparse.Action]) -> str:
-    """Return a command with what it takes, in a line; flags by name only if it needs them."""
+    """Return a command's usage line, which names only the required flags."""
     flags = [action for action in actions if action.option_strings]
     needed = [named(action) for action in flags if action.required]
     others = ["[flags]"] * (len(needed) < len(flags))

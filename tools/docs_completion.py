@@ -1,7 +1,7 @@
 """Completion for bash, zsh and fish, from the parsers: commands, flags, and the choices of flags.
 
 In the commands of objects, the scripts ask `strongroom completion SHELL --names` for names. They
-give it the typed words on standard input, and less than a second. Its answer is never expanded.
+give it the typed words on standard input, and less than a second. Its output is never expanded.
 Where nothing of ours fits, the shell completes file names: values, tokens and keys come from files.
 Source: bash(1) "Programmable Completion", zshcompsys(1),
 fish's complete(1).

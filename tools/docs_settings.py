@@ -81,7 +81,7 @@ def _default(field: "dataclasses.Field[object]") -> str:
 
 
 def _docstrings(config: type) -> dict[str, str]:
-    """Return the texts that stand under the fields, joined into one line each."""
+    """Return the fields' docstrings, each joined into one line."""
     source = Path(inspect.getsourcefile(config) or "").read_text()
     (body,) = (
         node.body

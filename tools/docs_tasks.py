@@ -11,5 +11,7 @@ _PAGE = Path(__file__).resolve().parent.parent / "docs" / "tutorial" / "lab.md"
 def lab_page() -> str:
     """Return the lab's page, with one row a task in its list."""
     rows = ["| exercise | title | difficulty | minutes |", "|---|---|---|--:|"]
-    rows += [f"| `{one.name}` | {one.title} | {one.difficulty} | {one.minutes} |" for one in TASKS]
+    rows += [
+        f"| `{task.name}` | {task.title} | {task.difficulty} | {task.minutes} |" for task in TASKS
+    ]
     return replaced(_PAGE.read_text(), "tasks", "\n".join(rows))

@@ -42,10 +42,12 @@ def _tests_of_threats() -> dict[str, set[str]]:
     tests = ROOT / "tests"
     found: dict[str, set[str]] = defaultdict(set)
     controlled = set()
-    for one in controls(tests):
-        removed = one.without.symbol or one.without.path
-        found[one.threat_id].add(f"`{one.test.path}::{one.test.symbol}` without `{removed}`")
-        controlled.add((one.threat_id, one.test.path))
+    for control in controls(tests):
+        removed = control.without.symbol or control.without.path
+        found[control.threat_id].add(
+            f"`{control.test.path}::{control.test.symbol}` without `{removed}`"
+        )
+        controlled.add((control.threat_id, control.test.path))
     for threat_id, paths in marks(tests).items():
         found[threat_id] |= {f"`{path}`" for path in paths if (threat_id, path) not in controlled}
     return found

@@ -23,7 +23,7 @@ from strongroom.cluster.protocol.errors import ClusterError, HookFailed
 from strongroom.cluster.protocol.ids import check_name
 
 Fields = Mapping[str, str]
-"""Of a description."""
+"""The size limit of a hook's description."""
 
 POSTGRESQL: Final = "postgresql-client"
 CLIENTS: Final = {"postgresql": POSTGRESQL, ONE_ROLE: POSTGRESQL, "mariadb": "mariadb-client"}
@@ -83,7 +83,7 @@ def _check_file_name(field: str, name: str) -> None:
 
 
 def plan_files(description: Path, directory: Path) -> tuple[Server, dict[str, bytes], str]:
-    """Return what `read_hook` does, fitted to the hooks that are installed in `directory`."""
+    """Return the result of `read_hook`, adjusted to the hooks already installed in `directory`."""
     server, files, generated = read_hook(description)
     installed = {
         path.name: tomllib.loads(path.read_text("utf-8-sig")) for path in directory.glob("*.toml")
