@@ -37,10 +37,15 @@ from strongroom.cluster.store.records import cluster, members, secrets, services
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Replace, Write
 
-clock, entropy = Clock(), Entropy()  # the product's modules are handed time and randomness
+# The product's modules are handed time and randomness.
+clock = Clock()
+entropy = Entropy()
 cleanup = AsyncExitStack()  # what to stop and to remove at the end
-NOW, DOMAIN, WEB_UID = clock.now_s(), "example", 20_001
-DB, WEB = ids.SecretId(entropy.id()), ids.ServiceId(entropy.id())
+NOW = clock.now_s()
+DOMAIN = "example"
+WEB_UID = 20_001
+DB = ids.SecretId(entropy.id())
+WEB = ids.ServiceId(entropy.id())
 
 
 async def put(engine: interface.Engine, key: bytes, value: bytes) -> str:
@@ -51,25 +56,37 @@ async def put(engine: interface.Engine, key: bytes, value: bytes) -> str:
 
 async def show_raft(program: Path, disk: Path, run: Path) -> etcd.EtcdEngine:
     """Start three members of etcd, of which any two can commit a write."""
-    authority, peer_pem, ca_pem = ca.new_engine_authority(clock, entropy), run / "peer", run / "ca"
+    authority = ca.new_engine_authority(clock, entropy)
+    peer_pem = run / "peer"
+    ca_pem = run / "ca"
     peer_pem.write_bytes(b"".join(ca.issue_engine_certificate(authority, "any", hosts=())))
     ca_pem.write_bytes(authority.certificate.public_bytes(Encoding.PEM))  # for the members' own TLS
+
     ports = {name: socket.create_server(("127.0.0.1", 0)) for name in ("m1", "m2", "m3")}
     peers = {name: f"127.0.0.1:{port.getsockname()[1]}" for name, port in ports.items()}
     started = []
     for name, peer in peers.items():
         ports[name].close()  # it only reserved a free port
         settings = etcd_member.MemberSettings(
-            name, program, data_dir=disk / name, run_dir=run, peer_listen=peer, peer_advertise=peer,
-            cluster_token=DOMAIN, peer_pem=peer_pem, peer_ca_pem=ca_pem,
-        )  # fmt: skip
+            name,
+            program,
+            data_dir=disk / name,
+            run_dir=run,
+            peer_listen=peer,
+            peer_advertise=peer,
+            cluster_token=DOMAIN,
+            peer_pem=peer_pem,
+            peer_ca_pem=ca_pem,
+        )
         started.append(etcd_member.EtcdMember(settings))
         cleanup.push_async_callback(started[-1].stop)
         await started[-1].start(peers, "new")
+
     m1, m2, m3 = started
     engine = await etcd.EtcdEngine.connect(m1.settings.socket_path, clock, entropy, give_up_s=60)
     hasty = await etcd.EtcdEngine.connect(m1.settings.socket_path, clock, entropy, give_up_s=3)
     cleanup.push_async_callback(engine.close)
+
     print("  a write with three members:", await put(engine, b"a", b"written-in-clear"))
     await m3.stop()
     print("  a write with two members:", await put(engine, b"b", b""))
@@ -96,21 +113,30 @@ async def put_secret(store: SealedStore, secret_id: ids.SecretId, name: str, val
 
 async def show_encryption(engine: interface.Engine, disk: Path) -> SealedStore:
     """Open a store on etcd, which encrypts each record before etcd sees it."""
-    keyring, root_key = new_keyring(entropy), SecretBytes(entropy.token(32))
+    keyring = new_keyring(entropy)
+    root_key = SecretBytes(entropy.token(32))
     record = cluster.ClusterRecord(  # idea 3 reads the trust domain; the other fields are filler
-        id=cluster.CLUSTER_ID, cluster_id=entropy.id(), trust_domain=DOMAIN, created_at=NOW,
-        incarnation_counter=1, incarnation_unique="", unlock_verifier=SecretBytes(b""),
-    )  # fmt: skip
+        id=cluster.CLUSTER_ID,
+        cluster_id=entropy.id(),
+        trust_domain=DOMAIN,
+        created_at=NOW,
+        incarnation_counter=1,
+        incarnation_unique="",
+        unlock_verifier=SecretBytes(b""),
+    )
     await bootstrap_store(engine, keyring, keyring.wrap(root_key, entropy), [record], entropy)
     store = await SealedStore.open(
         engine, keyring, manager_id=ids.ManagerId("m1"), boot="first", clock=clock, entropy=entropy
     )
     cleanup.push_async_callback(store.close)
+
     await put_secret(store, DB, "db-password", b"first-value")
     log = b"".join(path.read_bytes() for path in disk.glob("m1/member/wal/*.wal"))
     for text in ("written-in-clear", "db-password", "first-value"):  # the first must be found
         print(f"  {text} is on etcd's disk:", text.encode() in log)
-    await put_secret(store, victim := ids.SecretId(entropy.id()), "victim", b"another-value")
+
+    victim = ids.SecretId(entropy.id())
+    await put_secret(store, victim, "victim", b"another-value")
     if entry := await engine.read(keyring.engine_key("secret", victim)):  # its description
         await put(engine, entry.key, entry.value[:-1] + bytes([entry.value[-1] ^ 1]))  # one bit
     await store.mark()  # waits until this manager has read all earlier writes
@@ -123,7 +149,8 @@ async def show_encryption(engine: interface.Engine, disk: Path) -> SealedStore:
 
 def issue(authority: ca.Authority, kind: identity.Kind, subject: str) -> tuple[bytes, bytes, str]:
     """Return a machine's certificate, its key and the serial. Only the request would travel."""
-    key, name = csr.new_key(), identity.SpiffeId(DOMAIN, kind, subject)
+    key = csr.new_key()
+    name = identity.SpiffeId(DOMAIN, kind, subject)
     public_key = csr.check_csr(csr.make_csr(key))
     leaf = ca.issue_leaf(authority, public_key, name, timedelta(days=1), clock, entropy)
     serial = callers.serial_text(leaf.serial_number)
@@ -132,16 +159,19 @@ def issue(authority: ca.Authority, kind: identity.Kind, subject: str) -> tuple[b
 
 async def join(store: SealedStore, authority: ca.Authority, token: JoinToken) -> ids.NodeId:
     """Exchange a token for a certificate, connect with it, and return whom the manager sees."""
-    stored, node_id = store.view.join_tokens[token.token_id], entropy.id()
+    stored = store.view.join_tokens[token.token_id]
+    node_id = entropy.id()
     if not token.matches(stored.record.digest):
         raise errors.TokenRefused
     spent = join_tokens.spend(stored.record, clock.now_s(), name="", address="127.0.0.1")
     certificate, key, serial = issue(authority, identity.Kind.NODE, node_id)
     node = members.NodeRecord(id=node_id, name=node_id, created_at=NOW, serials=(serial,))
     await store.commit(Write((Replace(stored, spent), Create(node))))  # both, or neither
+
     trusted = [authority.certificate.public_bytes(Encoding.DER)]  # a real node checks this first
     manager_tls = tls.server_context(*issue(authority, identity.Kind.MANAGER, "m1")[:2], trusted)
-    node_tls, (near, far) = tls.client_context(trusted, certificate, key), socket.socketpair()
+    node_tls = tls.client_context(trusted, certificate, key)
+    near, far = socket.socketpair()
     accept = asyncio.to_thread(manager_tls.wrap_socket, near, server_side=True)
     at_manager, at_node = await asyncio.gather(accept, asyncio.to_thread(node_tls.wrap_socket, far))
     with at_manager, at_node:
@@ -158,9 +188,14 @@ async def show_identity(store: SealedStore) -> list[ids.NodeId]:
     authority = ca.new_intermediate(root, "control", DOMAIN, clock, entropy)
     token = JoinToken.new(root_digest="00" * 32, entropy=entropy)  # see `trusted` in `join`
     invitation = members.JoinTokenRecord(
-        id=token.token_id, role=members.TokenRole.WORKER, digest=token.secret_digest(),
-        expires_at=NOW + 3600, uses_left=2, created_at=NOW, created_by="admin",
-    )  # fmt: skip
+        id=token.token_id,
+        role=members.TokenRole.WORKER,
+        digest=token.secret_digest(),
+        expires_at=NOW + 3600,
+        uses_left=2,
+        created_at=NOW,
+        created_by="admin",
+    )
     await store.commit(Write((Create(invitation),)))
     nodes = [await join(store, authority, token) for _ in range(2)]
     try:
@@ -172,7 +207,9 @@ async def show_identity(store: SealedStore) -> list[ids.NodeId]:
 
 def deliver(store: SealedStore, node_id: ids.NodeId) -> list[File]:
     """Return the files that a node gets: encrypted for it by the manager, and opened there."""
-    node_keys, session_id, files = node_envelope.NodeKeys.generate(node_id), entropy.id(), []
+    node_keys = node_envelope.NodeKeys.generate(node_id)
+    session_id = entropy.id()
+    files = []
     recipient = node_envelope.Recipient.choose(node_keys.public_keys(), node_id, session_id)
     refused = delivery.find_refusals(store.view, delivery.Path.SESSION, node_id)
     for service in assignments.assignments_of(store.view, node_id, refused=refused).values():
@@ -199,9 +236,15 @@ async def show_least_privilege(store: SealedStore, first: ids.NodeId, second: id
 def read(path: Path, uid: int | None) -> str:
     """Return what `cat` prints when it runs as a user; None: as the user of this program."""
     done = subprocess.run(
-        ["/bin/cat", path], user=uid, group=uid, extra_groups=[] if uid else None, env={},
-        capture_output=True, text=True, check=False,
-    )  # fmt: skip
+        ["/bin/cat", path],
+        user=uid,
+        group=uid,
+        extra_groups=[] if uid else None,
+        env={},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     return done.stdout or done.stderr.rpartition(": ")[2].strip()
 
 
@@ -209,9 +252,11 @@ async def show_memory(store: SealedStore, node_id: ids.NodeId, run: Path) -> Non
     """Write the service's file to a tmpfs that only its user can read, and rotate it there."""
     uid: int | None
     try:
-        mount, uid = ServiceMount.create_kernel(run, "web", WEB_UID, WEB_UID, 1 << 20, 64), WEB_UID
+        mount = ServiceMount.create_kernel(run, "web", WEB_UID, WEB_UID, 1 << 20, 64)
+        uid = WEB_UID
     except (errors.MountRefused, OSError):  # no right to mount: a directory in /dev/shm instead
-        mount, uid = ServiceMount.create_unisolated(run / "web", "web"), None
+        mount = ServiceMount.create_unisolated(run / "web", "web")
+        uid = None
     cleanup.callback(mount.revoke)
     mount.publish(deliver(store, node_id))
     print("  the service reads:", read(mount.path / "password", uid))
@@ -230,7 +275,9 @@ async def main(program: Path) -> None:
         disk = Path(cleanup.enter_context(TemporaryDirectory()))
         memory = Path(cleanup.enter_context(TemporaryDirectory(dir="/dev/shm")))
         memory.chmod(0o711)  # the service's user must reach its mount
-        (run := memory / "run").mkdir(mode=0o700)
+        run = memory / "run"
+        run.mkdir(mode=0o700)
+
         print("1. Replication by Raft")
         engine = await show_raft(program, disk, run)
         print("2. Encryption of the store")
