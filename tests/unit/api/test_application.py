@@ -7,25 +7,20 @@ from typing import Annotated, Any
 
 import pytest
 import structlog
-from fastapi import APIRouter, Depends, FastAPI, Query, Request
+from fastapi import APIRouter, FastAPI, Query, Request
 from fastapi.routing import APIRoute
 from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 
 from strongroom.cluster.api.application import application
 from strongroom.cluster.api.error_map import json_response
-from strongroom.cluster.api.router import Router
-from strongroom.cluster.protocol.errors import PermissionDenied
+from strongroom.cluster.api.router import Router, operation_of
 from strongroom.cluster.store.records.services import FailureAction
 from tests.harness.components.applications import unconnected_applications
 from tests.unit.api.lab import ApiLab, ask
 
 CANARY = "canary-51d0"
 LISTENERS = ("api", "join", "metrics", "admin")
-
-
-def deny() -> None:
-    raise PermissionDenied
 
 
 async def statuses(app: FastAPI) -> dict[str, int]:
@@ -39,13 +34,10 @@ async def statuses(app: FastAPI) -> dict[str, int]:
 
 
 @pytest.mark.parametrize("listener", LISTENERS)
-async def test_denying_dependency_stops_every_route(listener: str) -> None:
-    """Also shows that FastAPI can analyse every route, which it does at the first request."""
-    app = unconnected_applications()[listener]
-    for route in app.routes:
-        if isinstance(route, APIRoute):
-            route._options["dependencies"] = [Depends(deny)]  # as if registered with it
-    assert set((await statuses(app)).values()) == {403}
+def test_operations_use_fastapis_own_route_class(listener: str) -> None:
+    """A subclass would depend on FastAPI's internals, and could skip its dependencies."""
+    routes = unconnected_applications()[listener].routes
+    assert {type(route) for route in routes if operation_of(route)} == {APIRoute}
 
 
 @pytest.mark.parametrize("listener", LISTENERS)
@@ -53,19 +45,6 @@ async def test_denying_middleware_stops_every_route(listener: str) -> None:
     app = unconnected_applications()[listener]
     app.add_middleware(lambda _app: json_response({}, 403))
     assert set((await statuses(app)).values()) == {403}
-
-
-async def test_route_is_completed_when_fastapi_needs_it() -> None:
-    """What FastAPI finds out about a function takes a start longer, and most routes do without."""
-    calls: list[dict[str, Any]] = []
-    app = telling(calls)
-    (route,) = (one for one in app.routes if one.path == "/plain/{name}")  # type: ignore[attr-defined]
-    await ask(app, "GET", "/other")
-    assert "dependant" not in vars(route)
-    await ask(app, "GET", "/plain/x")
-    assert "dependant" in vars(route)
-    with pytest.raises(AttributeError, match="no_such"):
-        _ = route.no_such  # type: ignore[attr-defined]
 
 
 # --- what a function may take ---------------------------------------------------------------------

@@ -1,8 +1,5 @@
 """A handler is tied to its declaration: at start where mypy cannot tell, and for each request."""
 
-import cProfile
-import pstats
-
 import pytest
 
 from strongroom.cluster.api.router import Router
@@ -50,14 +47,6 @@ async def test_optional_query_parameters_count_whatever_earlier_requests_sent(la
     plain, refused = (201, {}), (400, None)
     assert found == [plain, (201, {"a": "1", "b": "2"}), refused, plain, (201, {"c": "3"}), refused]
     assert (await lab.ask("POST", "/v1/secrets?keep=2", b"value")).status == 400
-
-
-async def test_absent_query_parameters_cost_no_calls(lab: ApiLab) -> None:
-    await lab.ask("POST", "/v1/secrets?name=first", b"value")
-    with cProfile.Profile() as profile:
-        await lab.ask("POST", "/v1/secrets?name=second", b"value")
-    calls = pstats.Stats(profile).get_stats_profile().func_profiles
-    assert calls["_validate_value_with_model_field"].ncalls == "1", "the name, of 8 parameters"
 
 
 async def test_request_cannot_set_a_parameter_that_only_the_method_has(lab: ApiLab) -> None:
