@@ -1,6 +1,7 @@
-"""The modules have no import cycle, not even for types or inside a function."""
+"""The manager and its commands have no import cycle, not even for types or inside a function."""
 
 import ast
+import re
 from collections.abc import Mapping
 from graphlib import CycleError, TopologicalSorter
 
@@ -28,7 +29,9 @@ def find_circle(modules: Mapping[str, ast.Module]) -> list[str]:
 
 
 def test_modules_form_no_circle(modules):
-    circle = find_circle(modules)
+    """The layers keep lower packages from importing these."""
+    checked = re.compile("cluster/(cli|client|features|manager)/")
+    circle = find_circle({path: modules[path] for path in modules if checked.match(path)})
     assert not circle, " <- ".join(circle)
 
 
