@@ -68,6 +68,10 @@ print_lab_pins() {
         chosen' "$lock"
 }
 
+# A stamp lists the installed versions, because uv or pip may replace a package afterwards.
+list_installed() { printf '%s\n' "$venv"/lib/*/site-packages/*.dist-info | LC_ALL=C sort; }
+is_unchanged_since() { [[ -e $1 && $(<"$1") == "$(list_installed)" ]]; } # stamp
+
 python=${2:-$(choose_python)}
 check_python
 
@@ -79,7 +83,7 @@ key=$({
     sed -n '/^\[project.scripts\]/,/^$/p' pyproject.toml
 } | sha256sum | cut -c1-32)
 stamp=$venv/.strongroom-$key
-[[ -e $stamp-all || -e $stamp-$scope ]] && runs "$venv/bin/python" '' && exit 0
+{ is_unchanged_since "$stamp-all" || is_unchanged_since "$stamp-$scope"; } && runs "$venv/bin/python" '' && exit 0
 
 # pip is missing where an earlier run was interrupted.
 if [[ $(describe_python "$venv/bin/python") != "$(describe_python "$python")" ]] ||
@@ -100,4 +104,4 @@ else
     "$venv/bin/python" -m compileall -qq -j 0 "$venv/lib" || true
 fi
 pip_install --no-deps --no-build-isolation -e .
-touch "$stamp-$scope"
+list_installed >"$stamp-$scope"

@@ -64,6 +64,14 @@ def test_environment_keeps_its_python_until_another_is_named(checkout):
     assert list_work(checkout, "all", "second") == ["venv by second", "requirements-dev.lock"]
 
 
+def test_lock_is_installed_again_after_another_tool_replaced_a_package(checkout):
+    package = checkout / ".venv/lib/python3.11/site-packages/h11-0.16.dist-info"
+    package.mkdir(parents=True)
+    list_work(checkout, "all", "first")
+    package.rename(package.with_name("h11-0.17.dist-info"))
+    assert list_work(checkout, "all") == ["requirements-dev.lock"]
+
+
 def test_environment_without_pip_is_made_again(tmp_path):
     """Ctrl-C while it was made left one; each later try then failed for want of pip."""
     for empty in ("requirements-dev.lock", "strongroom/__init__.py", "pyproject.toml"):
