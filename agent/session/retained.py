@@ -80,7 +80,7 @@ def with_kept_files(
     return msgspec.structs.replace(assigned, files=tuple(files), labels=mounted.labels)
 
 
-def _with_lease(source: Leased, kept: Mapping[tuple[str, int], wire.KeptVersion]) -> Leased:
+def _with_lease(source: Leased, kept: Mapping[tuple[str, int], wire.FormerTaskVersion]) -> Leased:
     now = kept.get((source.secret_id, source.version))
     if now is None:
         return source

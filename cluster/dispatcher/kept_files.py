@@ -33,7 +33,7 @@ from strongroom.cluster.dispatcher.receipts import CHANGES_PER_WRITE
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
-from strongroom.cluster.protocol.wire import KeptVersion, ServiceAssignment, Use, VersionKey
+from strongroom.cluster.protocol.wire import FormerTaskVersion, ServiceAssignment, Use, VersionKey
 from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.services import FormerTaskState, LeaseLoss, task_id
 from strongroom.cluster.store.sealed_store import SealedStore
@@ -194,7 +194,7 @@ def _list_issued(view: View, former: returned_nodes.FormerTask) -> list[VersionK
     return [VersionKey(stored.record.secret_id, stored.record.version) for stored in receipts]
 
 
-def _select_kept(view: View, former: returned_nodes.FormerTask) -> tuple[KeptVersion, ...]:
+def _select_kept(view: View, former: returned_nodes.FormerTask) -> tuple[FormerTaskVersion, ...]:
     """Return the versions with an open receipt whose secrets the service still refers to."""
     earlier = view.holds.spec(former.as_task())
     references = (*former.service.spec.references, *(earlier.spec.references if earlier else ()))
@@ -205,5 +205,5 @@ def _select_kept(view: View, former: returned_nodes.FormerTask) -> tuple[KeptVer
         leases = [ref.lease_s for ref in of_secret if ref.on_lease_loss is LeaseLoss.WIPE]
         if of_secret:
             lease_s = min(filter(None, leases), default=None)
-            kept.append(KeptVersion(key.secret_id, key.version, bool(leases), lease_s))
+            kept.append(FormerTaskVersion(key.secret_id, key.version, bool(leases), lease_s))
     return tuple(kept)

@@ -1,4 +1,4 @@
 """What clients and servers share: messages, ids, identities and errors.
 
-Imports no other room of Strongroom.
+This package imports no other package of Strongroom.
 """

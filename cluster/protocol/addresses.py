@@ -121,7 +121,7 @@ class LoopbackUrl(NamedTuple):
     """The parts of a URL: `target` is for the request line, `authority` for the Host header."""
 
     addresses: tuple[str, ...]
-    """Tried in this order."""
+    """The IP addresses to try, in order."""
     port: int
     authority: str
     target: str

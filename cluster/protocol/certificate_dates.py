@@ -20,7 +20,10 @@ _LIMIT_S: Final = 2.0
 
 
 def describe_dates(begins_s: float, ends_s: float, now_s: float | None) -> str:
-    """Return a certificate's validity and the time, all Unix seconds; None: OpenSSL's time."""
+    """Return a text with a certificate's validity period and the current time.
+
+    All arguments are Unix seconds. If `now_s` is None, the system clock is used, as by OpenSSL.
+    """
     begins, ends, now = (
         time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(at_s)) for at_s in (begins_s, ends_s, now_s)
     )
@@ -33,10 +36,11 @@ def is_out_of_time(error: Exception) -> bool:
 
 
 def fetch_dates(endpoint: str, refusing: ssl.SSLContext) -> str:
-    """Describe the dates of a manager's certificate that a context has refused for them.
+    """Describe the dates of a manager's certificate that was expired or not yet valid.
 
-    A failed handshake does not give the certificate. So this makes another, with the same
-    authorities, which ignores dates. It shows no certificate and sends no request.
+    A failed handshake does not return the certificate. So this function makes another handshake,
+    which trusts the same authorities as `refusing` but ignores dates. It sends no client
+    certificate and no request.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False

@@ -12,7 +12,7 @@ import sys
 
 VARIABLE = "STRONGROOM_DEV"
 SERVICE_VARIABLE = "STRONGROOM_DEV_SERVICE"
-"""The service of a program that `exec` started without a mount namespace."""
+"""The variable that names a program's service when `exec` has no mount namespace."""
 # The name of the dev cluster's context, and then paths below its directory.
 CONTEXT = "strongroom-dev"
 CONTEXTS = "var/contexts"
@@ -26,7 +26,10 @@ PATHS_ONLY = "paths"
 """No isolation, but `exec` shows the files in /run/secrets."""
 NO_ISOLATION = "none"
 SWAP = "swap"
-"""Follows the level if only swap, on a system without `noswap`, prevents full isolation."""
+"""A word sent after the isolation level if only swap prevents full isolation.
+
+This happens on systems without the `noswap` mount option.
+"""
 
 
 def get_dev_directory() -> str:
@@ -36,7 +39,7 @@ def get_dev_directory() -> str:
 
 
 def find_directory_of_command() -> str:
-    """Return the dev cluster through whose link this command was started, or "".
+    """Return the dev cluster's directory if this command was started from its `bin`, else "".
 
     Tools such as tox remove the variable but pass on PATH. Their commands must stay inside.
     """

@@ -1,7 +1,7 @@
-"""The file names of an imported entry's parts.
+"""The file names of the secrets that an imported entry is split into.
 
 `secret import --templates` turns an entry such as a URL into a template, and stores the text around
-its variables as secrets. The managers recognise them by these names when they advise on one.
+its variables as secrets. Managers recognise such secrets by these names, to give suitable advice.
 """
 
 

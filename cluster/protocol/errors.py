@@ -129,7 +129,7 @@ class Unauthenticated(ClusterError):
 
 
 class PermissionDenied(ClusterError):
-    """Not allowed. Agents get the same answer for "not yours" and "not there"."""
+    """Not allowed. Agents get the same response for "not yours" and "not there"."""
 
     code = "permission_denied"
     status = 403
@@ -248,7 +248,7 @@ class StaleVersion(Conflict):
     def __init__(self, message: str | None = None, *, revision: int = 0) -> None:
         super().__init__(message)
         self.revision = revision
-        """A view at this revision or later shows the change; 0 if the store was not involved."""
+        """The revision from which a view shows the conflicting change; 0 if not from the store."""
 
 
 class SecretInUse(Conflict):

@@ -1,22 +1,25 @@
-"""The order in which the attempts of one request go to the managers."""
+"""Chooses which manager to try next when a request fails."""
 
 from collections.abc import Sequence
 
 
 class Failover:
-    """Each attempt goes to the first reachable address after the one that failed last."""
+    """The order in which one request tries the managers' addresses.
+
+    Each attempt goes to the first reachable address after the address that failed last.
+    """
 
     def __init__(self, endpoints: Sequence[str]) -> None:
         self.order = tuple(endpoints)
-        """For the present attempt."""
+        """The addresses in the order in which the current attempt tries them."""
         self.reached = ""
         """The address that got the present attempt; empty if none did."""
         self.passed = 0
-        """How often an address has failed or could not be reached."""
+        """The total number of times that any address has failed or was unreachable."""
 
     @property
     def untried(self) -> tuple[str, ...]:
-        """The addresses that have not had their first turn."""
+        """The addresses that have not been tried yet."""
         return self.order[: max(len(self.order) - self.passed, 0)]
 
     def note_reached(self, endpoint: str) -> None:
@@ -24,7 +27,7 @@ class Failover:
         self.reached = endpoint
 
     def move_on(self, known: Sequence[str] = ()) -> None:
-        """End an attempt that failed. `known` may have addresses that its response named."""
+        """Reorder the addresses after a failed attempt; new addresses in `known` come first."""
         count = self.order.index(self.reached) + 1 if self.reached else len(self.order)
         learnt = (endpoint for endpoint in known if endpoint not in self.order)
         self.passed += count if self.reached else len(self.untried) or count

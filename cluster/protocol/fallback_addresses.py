@@ -30,7 +30,7 @@ def has_manager_settings() -> bool:
 
 
 def list_loopback_addresses(advertised: Sequence[str]) -> tuple[str, ...]:
-    """Return loopback with each advertised port; nothing on a machine without a manager."""
+    """Return a loopback address for each advertised port, if this machine has a manager."""
     if not has_local_manager():
         return ()
     found = []

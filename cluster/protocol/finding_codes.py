@@ -5,7 +5,10 @@ from typing import Final
 
 
 class Code(StrEnum):
-    """What a finding is about. One that counts further objects has the code of the named ones."""
+    """The kind of problem that a finding reports.
+
+    A finding that only counts further objects has the same code as the findings that name them.
+    """
 
     # Managers and their store.
     STORE_UNWRITABLE = auto()
@@ -99,4 +102,4 @@ MAY_BEGIN_WITH_NAME: Final = frozenset(
         Code.DIRECTORY_UNCLEAR,
     }
 )
-"""Findings whose first letter must not be made a capital: `m1` is not `M1`."""
+"""Findings whose text may begin with a name such as `m1`, and so must not be capitalised."""

@@ -47,7 +47,7 @@ class Handshakes:
 
     def __init__(self) -> None:
         self.failures: dict[str, OSError] = {}
-        """By endpoint."""
+        """The error of each failed handshake, by endpoint."""
         self._attempts: list[_Attempt] = []
 
     def start(self, endpoint: str, context: ssl.SSLContext, limit_s: float) -> None:

@@ -1,6 +1,6 @@
 """A small blocking HTTPS client, for the command line, for joining and for hooks.
 
-Each call connects to the first manager that answers and checks that it is a manager: the SPIFFE id
+Each call connects to the first manager that replies and checks that it is a manager: the SPIFFE id
 in its certificate proves this, the host name does not count. It sends one request and reads the
 response within limits. It never repeats a request that may have arrived: the caller does, with the
 same request id. Imports little (no http.client, no logging), because every command loads it. The
@@ -29,14 +29,14 @@ LOCKED_ADVICE = (
     "otherwise check that it runs, and its address"
 )
 
-_NO_ANSWER = "no manager answers ("
+_NO_RESPONSE = "no manager answers ("
 
 CONNECT_TIMEOUT_S = 5.0
-"""For one manager, with the TLS handshake."""
+"""The timeout for connecting to one manager, including the TLS handshake."""
 HEAD_START_S = 2.0
 """After this time without a handshake, the next manager is tried too."""
 IDLE_LIMIT = 32 * 1024
-"""Limit of the bytes in a row that add nothing to the body: headers, trailers, chunk framing."""
+"""The maximum number of consecutive bytes that are headers, trailers or chunk framing."""
 
 _TARGET = re.compile(r"[!-~]+")
 _NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
@@ -55,7 +55,7 @@ CERTIFICATE_REFUSED = (
 
 
 class Deadline:
-    """Limits each wait, and with a clock also their sum."""
+    """A timeout that applies to each wait or, if a clock is given, to all waits together."""
 
     def __init__(self, timeout_s: float, monotonic_s: Callable[[], float] | None) -> None:
         self._timeout_s = timeout_s
@@ -96,11 +96,14 @@ def connect_any(
 
 
 def cause_of(error: errors.ClusterError) -> str:
-    """Return why a server that is no manager was not reached, without the advice on managers."""
+    """Return the cause of a connection error, without the advice about managers.
+
+    This is for connections to other servers, such as hooks.
+    """
     cause = error.message.removesuffix(f"); {LOCKED_ADVICE}")
     cause = cause.removesuffix(f"); {certificate_dates.CLOCK_ADVICE}")
-    if cause.startswith(_NO_ANSWER):
-        return cause.removeprefix(_NO_ANSWER)
+    if cause.startswith(_NO_RESPONSE):
+        return cause.removeprefix(_NO_RESPONSE)
     return cause.partition(";")[0].replace("the manager", "it")
 
 
@@ -126,12 +129,14 @@ def _connect_first(
     failures, advice = [], LOCKED_ADVICE
     for endpoint in endpoints:
         failure = handshakes.failures[endpoint]
-        failures.append(f"{endpoint}: {_reason(failure)}")
+        failures.append(f"{endpoint}: {_describe_failure(failure)}")
         # Only the servers that are no managers, such as hooks, are known by their host names.
         if context and not context.check_hostname and certificate_dates.is_out_of_time(failure):
             failures[-1] += f": {certificate_dates.fetch_dates(endpoint, context)}"
             advice = certificate_dates.CLOCK_ADVICE
-    raise errors.Unavailable(f"{_NO_ANSWER}{'; '.join(failures) or 'no address given'}); {advice}")
+    raise errors.Unavailable(
+        f"{_NO_RESPONSE}{'; '.join(failures) or 'no address given'}); {advice}"
+    )
 
 
 def _connect_locally(path: str, wait: Deadline) -> socket.socket:
@@ -146,7 +151,7 @@ def _connect_locally(path: str, wait: Deadline) -> socket.socket:
     return local
 
 
-def _reason(error: OSError) -> str:
+def _describe_failure(error: OSError) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"its certificate does not verify ({error.verify_message})"
     if isinstance(error, TimeoutError):
@@ -154,7 +159,7 @@ def _reason(error: OSError) -> str:
     return error.strerror or "connection failed"
 
 
-class BrokenAnswer(Exception):  # noqa: N818  # callers turn it into a ClusterError
+class BrokenResponse(Exception):  # noqa: N818  # callers turn it into a ClusterError
     """The data is not an HTTP response, or the response is incomplete."""
 
 
@@ -174,14 +179,14 @@ def request_bytes(
     return "\r\n".join([*lines, "", ""]).encode("ascii") + (body or b"")
 
 
-class AnswerParser:
+class ResponseParser:
     """Parses one response as it arrives. httptools calls the methods that begin with `on_`."""
 
     def __init__(self, method: str) -> None:
         self.status = 0
-        """0 until all headers have arrived."""
+        """The HTTP status, or 0 until all headers have arrived."""
         self.headers: dict[str, str] = {}
-        """By lower-case names."""
+        """The response's headers, by lower-case name."""
         self.done = False
         self._has_no_body = method == "HEAD"
         self._content: list[bytes] = []
@@ -191,7 +196,7 @@ class AnswerParser:
     def feed(self, data: bytes) -> list[bytes]:
         """Parse received data and return the parts of the body in it.
 
-        Empty `data` means that the connection ended. Raises BrokenAnswer.
+        Empty `data` means that the connection ended. Raises BrokenResponse.
         """
         if not data:
             self._end()
@@ -202,9 +207,9 @@ class AnswerParser:
         except (HttpParserError, HttpParserUpgrade):
             # Data after a complete response is ignored.
             if not self.done:
-                raise BrokenAnswer from None
+                raise BrokenResponse from None
         if self._idle > IDLE_LIMIT and not self.done:
-            raise BrokenAnswer
+            raise BrokenResponse
         content, self._content = self._content, []
         return content
 
@@ -240,7 +245,7 @@ class AnswerParser:
         if not self.done and (
             not self.status or self.headers.keys() & {"content-length", "transfer-encoding"}
         ):
-            raise BrokenAnswer
+            raise BrokenResponse
         self.done = True
 
 
@@ -259,8 +264,10 @@ class Response:
 
 
 class LineStream:
-    """A response as it arrives: `status`, `headers`, then one call of `chunks()`, `lines()` or
-    `read()`."""
+    """A response whose body is read as it arrives.
+
+    The body can be read only once, with `chunks()`, `lines()` or `read()`.
+    """
 
     __slots__ = ("_chunks", "headers", "status")
 
@@ -319,8 +326,8 @@ def request(
         timeout_s=timeout_s,
         monotonic_s=monotonic_s,
         on_connect=on_connect,
-    ) as answer:
-        return Response(answer.status, answer.headers, answer.read())
+    ) as response:
+        return Response(response.status, response.headers, response.read())
 
 
 @contextmanager
@@ -345,8 +352,8 @@ def stream_lines(
     `timeout_s` limits each wait, and with `monotonic_s` the whole exchange. `on_connect` is told
     the `host:port` that gets the request.
 
-    Raises Unavailable if no endpoint answers, PermissionDenied for a server that is not a manager,
-    Unauthenticated if every server that answers refuses the client's certificate, and
+    Raises Unavailable if no endpoint responds, PermissionDenied for a server that is not a manager,
+    Unauthenticated if every server that responds refuses the client's certificate, and
     OutcomeUnknown if the connection is lost after a request was sent that may change something.
     """
     wait = Deadline(timeout_s, monotonic_s)
@@ -358,12 +365,14 @@ def stream_lines(
             exchange = _Exchange(connection, wait, safe=method in _SAFE_METHODS)
             try:
                 exchange.send(method, path, [*{"host": host, **(headers or {})}.items()], body)
-                status, answer_headers = exchange.read_head()
+                status, response_headers = exchange.read_head()
             except errors.ClusterError:
-                if not (exchange.ended_unanswered and context and _is_refused(host, context, wait)):
+                if not (
+                    exchange.ended_without_response and context and _is_refused(host, context, wait)
+                ):
                     raise
             else:
-                yield LineStream(status, answer_headers, exchange.chunks())
+                yield LineStream(status, response_headers, exchange.chunks())
                 return
         # A manager with a wrong clock refuses a certificate that the others accept.
         endpoints = [other for other in endpoints if other != host]
@@ -388,7 +397,7 @@ def exchange_over(
 
 
 def _is_refused(endpoint: str, context: ssl.SSLContext, wait: Deadline) -> bool:
-    """Return whether the server also closes a second, harmless request without an answer.
+    """Return whether the server also closes a second, harmless request without a response.
 
     In TLS 1.3 a server checks the client's certificate after the client has finished its handshake,
     and asyncio does not send the alert. If this happens once, the manager may have died; if it
@@ -404,7 +413,7 @@ def _is_refused(endpoint: str, context: ssl.SSLContext, wait: Deadline) -> bool:
             probe.send("HEAD", "/", [("host", host)], None)
             probe.read_head()
         except errors.ClusterError:
-            return probe.ended_unanswered
+            return probe.ended_without_response
     return False
 
 
@@ -415,67 +424,71 @@ class _Exchange:
         self._socket = connection
         self._wait = wait
         self._safe = safe
-        self._answered = False
+        self._has_responded = False
         self._ended = False
-        self._answer = AnswerParser("")
+        self._parser = ResponseParser("")
         self._content: list[bytes] = []
 
     @property
-    def ended_unanswered(self) -> bool:
-        """Whether the server closed the connection without any answer, even a TLS alert."""
-        return self._ended and not self._answered
+    def ended_without_response(self) -> bool:
+        """Whether the server closed the connection without any response, even a TLS alert."""
+        return self._ended and not self._has_responded
 
     def send(
         self, method: str, path: str, headers: list[tuple[str, str]], body: bytes | None
     ) -> None:
         """Send the complete request."""
         content = request_bytes(method, path, headers, body)
-        self._answer = AnswerParser(method)
+        self._parser = ResponseParser(method)
         try:
             self._socket.settimeout(self._wait.left_s())
             self._socket.sendall(content)
         except (BrokenPipeError, ConnectionResetError):
-            # The server may have answered before it read everything: its answer is read next.
+            # The server may have responded before it read everything: its response is read next.
             return
         except OSError as error:
-            raise self._lost(error) from None
+            raise self._lost_connection_error(error) from None
 
     def read_head(self) -> tuple[int, dict[str, str]]:
         """Return status and headers."""
-        while not self._answer.status:
-            self._content += self._read_on()
-        return self._answer.status, self._answer.headers
+        while not self._parser.status:
+            self._content += self._read_more()
+        return self._parser.status, self._parser.headers
 
     def chunks(self) -> Iterator[bytes]:
         """Yield the body as it arrives."""
         content, self._content = self._content, []
         yield from content
-        while not self._answer.done:
-            yield from self._read_on()
+        while not self._parser.done:
+            yield from self._read_more()
 
-    def _read_on(self) -> list[bytes]:
+    def _read_more(self) -> list[bytes]:
         try:
-            return self._answer.feed(self._receive())
-        except BrokenAnswer:
-            # Also raised if the connection ended inside a response: another manager may answer.
-            raise (self._lost(None) if self._ended else self._broken()) from None
+            return self._parser.feed(self._receive())
+        except BrokenResponse:
+            # Also raised if the connection ended inside a response: another manager may respond.
+            raise (
+                self._lost_connection_error(None)
+                if self._ended
+                else self._malformed_response_error()
+            ) from None
 
     def _receive(self) -> bytes:
         try:
             self._socket.settimeout(self._wait.left_s())
             data = self._socket.recv(_READ_SIZE)
         except OSError as error:
-            raise self._lost(error) from None
-        self._answered |= bool(data)
+            raise self._lost_connection_error(error) from None
+        self._has_responded |= bool(data)
         self._ended |= not data
         return data
 
-    def _broken(self) -> errors.ClusterError:
+    def _malformed_response_error(self) -> errors.ClusterError:
         if not self._safe:
             return errors.OutcomeUnknown()
         return errors.MalformedMessage("the manager's answer is not HTTP; see its log")
 
-    def _lost(self, error: OSError | None) -> errors.ClusterError:
+    def _lost_connection_error(self, error: OSError | None) -> errors.ClusterError:
         """Return the error for a connection that failed at this point."""
         self._ended |= error is not None and not isinstance(error, TimeoutError)
         if not self._safe:

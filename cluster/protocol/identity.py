@@ -79,7 +79,7 @@ class Caller(NamedTuple):
     fingerprint: str
     """SHA-256 of the certificate, hex; selects the connections to close after a revocation."""
     not_after_s: float
-    """Unix seconds."""
+    """When the certificate expires, in Unix seconds."""
     key_digest: str = ""
     """SHA-256 of the public key, hex."""
     issuer: str = ""

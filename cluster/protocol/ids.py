@@ -27,7 +27,10 @@ ID_SIZE = 16
 """Random bytes in an id; its text has 26 characters."""
 
 FORMER_MANAGER = "former manager"
-"""Stands in place of a node's name for values from before `backup restore --new-authorities`."""
+"""The name shown as the source of an exposure after `backup restore --new-authorities`.
+
+It replaces a node's name for the values from before the restore.
+"""
 
 _BASE32 = "abcdefghijklmnopqrstuvwxyz234567"
 _ID = re.compile(r"[a-z2-7]{26}")
@@ -111,7 +114,7 @@ def check_target(text: str) -> str:
 
 
 class Incarnation(NamedTuple):
-    """One life of the store, within which revision numbers can be compared.
+    """A period of the store's history within which revision numbers can be compared.
 
     A migration, a restore or a quorum recovery copies the records into a new engine, whose
     revisions start again. To an agent that would look like a store that went back in time. So each

@@ -18,14 +18,14 @@ def without_labels(
 
     An entry is `KEY`, or `KEY=VALUE` for a label with this value only.
     """
-    kept, absent = dict(labels), []
+    remaining, absent = dict(labels), []
     for text in remove:
         key, equals, value = text.partition("=")
         if key in labels and (not equals or labels[key] == value):
-            kept.pop(key, None)
+            remaining.pop(key, None)
         else:
             absent.append(text)
-    return kept, absent
+    return remaining, absent
 
 
 def check_labels(labels: Mapping[str, str]) -> dict[str, str]:
@@ -49,8 +49,8 @@ def changed_labels(
     labels: Mapping[str, str], add: Mapping[str, str], remove: Collection[str]
 ) -> dict[str, str]:
     """Return `labels` with some added or overwritten and others removed."""
-    kept, _absent = without_labels(labels, remove)
-    return check_labels({**kept, **add})
+    remaining, _absent = without_labels(labels, remove)
+    return check_labels({**remaining, **add})
 
 
 def carries(labels: Mapping[str, str], filters: Collection[str]) -> bool:

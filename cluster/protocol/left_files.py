@@ -8,10 +8,15 @@ from strongroom.cluster.protocol.errors import REVERTED_PAGE
 
 
 def describe_left_files(mount_root: Path) -> str:
-    """Return the warning, or "" if no service has files there, or they cannot be listed."""
+    """Return a warning about services' files below `mount_root`.
+
+    Returns "" if there are no such files, or they cannot be listed.
+    """
     names: list[str] = []
     with suppress(OSError):
-        names = sorted(one.name for one in mount_root.iterdir() if os.path.lexists(one / "..data"))
+        names = sorted(
+            path.name for path in mount_root.iterdir() if os.path.lexists(path / "..data")
+        )
     if not names:
         return ""
     return (

@@ -13,14 +13,14 @@ from strongroom.cluster.protocol.api.lockouts import Lockout
 SHELL_FILE: Final = "strongroom.sh"
 """The file in an adopted service's volume that gives a shell the values."""
 EXEC_FILE: Final = "with-secrets"
-"""The script in that volume that runs any command with the moved variables."""
+"""The script in an adopted service's volume that runs a command with the secrets as variables."""
 _MAX_PROGRAMS: Final = 4
 _MAX_TARGETS: Final = 16
 _NAME_LENGTH: Final = 128
 
 
 def limit_programs(programs: Mapping[str, tuple[str, ...]]) -> dict[str, tuple[str, ...]]:
-    """Return as much of a task's `fixed_programs` as is sent and stored."""
+    """Return a task's `fixed_programs`, truncated to the limits for sending and storing."""
     return {
         name[:_NAME_LENGTH]: tuple(target[:_NAME_LENGTH] for target in lacking[:_MAX_TARGETS])
         for name, lacking in islice(programs.items(), _MAX_PROGRAMS)

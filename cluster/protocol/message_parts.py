@@ -15,9 +15,9 @@ from strongroom.cluster.protocol import wire
 T = TypeVar("T")
 
 PART_BYTES: Final = 256 * 1024
-"""A part ends before this size, unless it has a single service."""
+"""The maximum size of a part; only a part with a single service may be larger."""
 _HELD_BYTES: Final = wire.MAX_AGENT_MESSAGE_BYTES - 16 * 1024
-"""Leaves space for the other fields of a Hello."""
+"""The maximum size of a list in an agent's message; it leaves space for a Hello's other fields."""
 
 
 def encoded_bytes(item: object) -> int:
@@ -42,8 +42,8 @@ def split_ack(ack: wire.Ack) -> list[wire.Ack]:
     return [
         wire.Ack(
             ack.revision,
-            tuple(one for one in group if not isinstance(one, str)),
-            tuple(one for one in group if isinstance(one, str)),
+            tuple(item for item in group if not isinstance(item, str)),
+            tuple(item for item in group if isinstance(item, str)),
         )
         for group in _group(items, encoded_bytes, PART_BYTES)
     ]

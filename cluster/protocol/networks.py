@@ -1,10 +1,13 @@
-"""Names the sender of unauthenticated requests for the limits that count by address."""
+"""Groups client addresses for the limits on unauthenticated requests."""
 
 from ipaddress import IPv6Address, IPv6Network
 
 
 def network_of(host: str) -> str:
-    """Return the key for an unauthenticated host: with IPv6 its /64, which one host can use."""
+    """Return the key under which a host's requests are counted.
+
+    For IPv6 this is the /64 network, because a single host can use all of its addresses.
+    """
     try:
         address = IPv6Address(host)
     except ValueError:

@@ -1,4 +1,4 @@
-"""The notices of agents that managers and commands act on; any other is only shown.
+"""The agents' notices that managers and commands interpret; other notices are only displayed.
 
 A notice says why a task's programs do not use its present files yet. It can have several parts.
 These texts are sent and stored, so they never change. Source:
@@ -12,20 +12,23 @@ SIGNAL_WAITS: Final = "a container does not handle its volume's signal yet"
 RESTARTING: Final = "the program has not finished its restart"
 RESTART_FAILED: Final = "the program failed after its restart"
 UNPROVEN: Final = "the restarted program has run only for a short time"
-"""Only for rollouts: the program has the present files, but may still fail with them."""
+"""The notice that a restarted program has the current files, but may still fail with them.
+
+Only rollouts use it.
+"""
 OLD_ENVIRONMENT: Final = "the old value is still in the environment of"
-"""The names of the programs follow."""
+"""The start of the notice that lists the programs whose environment has an old value."""
 RESTART_ADVICE: Final = "restart it, or use `exec --restart-on-change`"
-"""The part after `OLD_ENVIRONMENT`."""
+"""The advice that follows an `OLD_ENVIRONMENT` notice."""
 NOT_RESTARTED: Final = "a container was not restarted"
-"""The report on its volume says why."""
+"""The notice that a container was not restarted; the volume's report has the reason."""
 
 UNDER_WAY: Final = frozenset({COMMAND_RUNS, SIGNAL_WAITS, RESTARTING})
 _SEPARATOR: Final = "; "
 
 
 def join_notices(*parts: str) -> str:
-    """Return one notice of the parts that are not empty."""
+    """Join the non-empty parts into one notice."""
     return _SEPARATOR.join(filter(None, parts))
 
 

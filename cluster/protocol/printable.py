@@ -1,4 +1,4 @@
-"""Makes text of others safe for a terminal."""
+"""Makes untrusted text safe to print on a terminal."""
 
 
 def printable(text: str) -> str:

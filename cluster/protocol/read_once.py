@@ -1,4 +1,4 @@
-"""The label of secrets that an application does not follow through a rotation.
+"""The label for secrets that an application reads only once, so that it misses rotations.
 
 `compose adopt` or an operator sets it. It causes a warning, and refuses nothing.
 """
@@ -10,9 +10,9 @@ from strongroom.cluster.protocol.api.labels import ReadOnceWarning
 
 LABEL: Final = "read-once"
 PASSWORD: Final = "password"  # noqa: S105  # a label's value
-"""A database or an account stored the value when it was created."""
+"""The label's value for a password that a database or account stored when it was created."""
 KEY: Final = "key"
-"""Stored data may be encrypted or hashed with the value."""
+"""The label's value for a key with which stored data may be encrypted or hashed."""
 
 
 def add_read_once_warning(response: ReadOnceWarning, labels: Mapping[str, str], hook: str) -> None:

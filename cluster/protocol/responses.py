@@ -30,7 +30,7 @@ _BY_STATUS: Final[dict[int, type[ClusterError]]] = {
     429: TooManyRequests,
     503: Unavailable,
 }
-"""For error codes of newer managers, which this version does not know."""
+"""The error class for each HTTP status, used if a newer manager sends an unknown error code."""
 
 
 def checked(response: Response) -> bytes:
@@ -57,7 +57,7 @@ def error_of(status: int, body: bytes) -> ClusterError | None:
 
 
 def stated_error(content: dict[str, object], status: int = 500) -> ClusterError:
-    """Return the error in `{"code", "message"}`; `status` selects one for an unknown code."""
+    """Return the error that a JSON error body describes; for an unknown code, use `status`."""
     message = content.get("message")
     known = _BY_STATUS.get(status, InternalFailure).code
     error = errors.error_of(content.get("code"), message) or errors.error_of(known, message)
@@ -78,8 +78,10 @@ def parse(body: bytes) -> dict[str, object]:
 
 
 def parse_line(line: bytes, what: str) -> dict[str, object]:
-    """Return the object in a line of a stream, or raise the error in it. `what`: the lines' name in
-    an error message."""
+    """Return the object in a line of a stream, or raise the error that the line reports.
+
+    `what` names the stream's content in error messages.
+    """
     try:
         content = json.loads(line)
     except (ValueError, RecursionError):

@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 
 
 def advise_on_root_key(waiting: Sequence[str], running: Collection[str]) -> str:
-    """Return the names of the managers, each with the next step; it follows "waiting for"."""
+    """Return the text after "waiting for": the managers' names, and what to do about them."""
     stopped = [name for name in waiting if name not in running]
     unable = [name for name in waiting if name in running]
     advice = []

@@ -10,7 +10,7 @@ from typing import Final
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 LOWEST: Final = 1_000
-"""Lower ids belong to accounts of the machine and of container images."""
+"""The lowest id for a service; lower ids belong to accounts of the machine and of images."""
 HIGHEST: Final = 2**31 - 1
 FIRST: Final = 20_000
 LAST: Final = 59_999

@@ -1,4 +1,4 @@
-"""What both programs say about an unknown flag or command: the likely one, or nothing.
+"""Suggests the intended flag or command when a user types an unknown one.
 
 People type a suggestion without reading its help, so a wrong one does harm: `--secret` in place of
 `--remove-secret` keeps that secret and detaches all others. Flags are therefore matched by noun and
@@ -63,15 +63,21 @@ _SAME: Final = {
     "-o": ("--output", "--format"),
     "-y": ("--yes",),
 }
-"""Words of other tools, with ours; the first that the command has is suggested."""
+"""Maps the commands and flags of other tools to ours; the first available match is suggested."""
 _FLAG: Final = re.compile(r"-[a-zA-Z]|--[a-z][a-z_-]{0,30}")
 _SHORTEST_WORD: Final = 4
-"""In a shorter word, a wrong letter makes another word: `get`, `set`."""
+"""The minimum length of a word in which a wrong letter counts as a typo.
+
+In a shorter word, a wrong letter often makes another word: `get`, `set`.
+"""
 _SHORTEST_ABBREVIATION: Final = 3
 
 
 def name_unknown_flag(flag: str) -> str:
-    """Return the error, with the word only if it looks like a flag: a value may start with -."""
+    """Return the error message for an unknown flag.
+
+    The word is quoted only if it looks like a flag, because a secret value may start with `-`.
+    """
     return f"unknown flag {flag}" if _FLAG.fullmatch(flag) else "unknown flag"
 
 
@@ -81,7 +87,7 @@ def suggest_command(word: str, known: Collection[str]) -> list[str]:
 
 
 def suggest_flags(flag: str, known: Collection[str]) -> list[str]:
-    """Return the flag that an unknown one stands for; if that is unclear, those of its noun."""
+    """Return the flag that the user probably meant or, if unclear, all flags with the same noun."""
     if same := _find_synonym(flag, known):
         return same
     meanings = {name: _read_meaning(name[2:].split("-")) for name in known if name[1] == "-"}
@@ -115,14 +121,18 @@ def _find_synonym(word: str, known: Collection[str]) -> list[str]:
 
 
 def _correct(word: str, known: Collection[str]) -> list[str]:
-    """Return the known word that is a slip away. Two more letters may be `un`, `de` or `rm`."""
+    """Return a list with the known word that differs from `word` by a typo, if there is one.
+
+    The lengths may differ by only one letter: two more, such as `un`, `de` or `rm`, could reverse
+    the meaning.
+    """
     of_like_length = [name for name in known if abs(len(name) - len(word)) <= 1]
     length = max(len(word), _SHORTEST_WORD)
     return get_close_matches(word, of_like_length, 1, cutoff=(length - 1) / length)
 
 
 def _correct_flag_word(word: str, vocabulary: Collection[str]) -> list[str]:
-    """Return a word of a flag as the command spells it; `unconfine` is two words."""
+    """Correct the spelling of one word of a flag, and split off a prefix, as in `unconfine`."""
     if word in vocabulary or word in _ADDING or word in _REMOVING:
         return [word]
     for prefix in ("un", "no"):

@@ -63,7 +63,7 @@ class Insert(NamedTuple):
     """A place where a secret or a config is inserted."""
 
     name: str
-    """The target of one of the service's secrets or configs, or else its name."""
+    """The file name of one of the service's secrets or configs, or else the object's own name."""
     escape: Escape
     config: bool = False
     """Whether it names a config; a secret may have the same name."""
@@ -73,7 +73,7 @@ class Insert(NamedTuple):
 Part = bytes | Insert
 
 MAX_TEMPLATE_BYTES: Final = 65_536
-"""Managers and agents read a template while others wait."""
+"""The maximum size of a template; parsing blocks other work in managers and agents."""
 _FORMATS: Final = [escape.value for escape in Escape if escape]
 CAPABILITIES: Final = frozenset(
     f"template:{word}"
@@ -82,7 +82,10 @@ CAPABILITIES: Final = frozenset(
         *FilterName,
     )
 )
-"""What some released agent cannot render. Agents announce these; they need store format 3."""
+"""The formats and filters that some released agents cannot render.
+
+Agents announce which of them they support. They need store format 3.
+"""
 _OPEN: Final = b"{{"
 _ACTION: Final = re.compile(
     rb"""\{\{[ \t]*+ (?:
@@ -118,7 +121,7 @@ _OUTSIDE_QUOTES: Final = "writes the value with quotes; put it outside of other 
 class _Places(NamedTuple):
     pattern: bytes
     advice: str
-    """Completes "`format` ..."."""
+    """The text that follows the format's name in the error message."""
 
 
 _PLACES: Final = {
@@ -182,7 +185,7 @@ def parse(text: bytes) -> tuple[Part, ...]:
     while (start := text.find(_OPEN, at)) >= 0:
         found = _ACTION.match(text, start)
         if found is None:
-            raise _refused(text, start, _LANGUAGE)
+            raise _error_at(text, start, _LANGUAGE)
         parts.append(text[at:start])
         at = found.end()
         if found["name"] is None:
@@ -198,7 +201,7 @@ def parse(text: bytes) -> tuple[Part, ...]:
 def names_in(parts: Iterable[Part], *, config: bool = False) -> tuple[str, ...]:
     """Return the names of secrets, or of configs, in a template, each once, in order."""
     inserts = (part for part in parts if isinstance(part, Insert))
-    return tuple(dict.fromkeys(one.name for one in inserts if one.config is config))
+    return tuple(dict.fromkeys(insert.name for insert in inserts if insert.config is config))
 
 
 def required_capabilities(parts: Iterable[Part]) -> frozenset[str]:
@@ -227,13 +230,13 @@ def _check_places(parts: Iterable[Part], escape: Escape) -> None:
     for found in re.finditer(places.pattern, marked, re.VERBOSE | re.DOTALL):
         if b"\0" in found[0] and found.lastgroup != "fits":
             at = marked.index(b"\0", found.start())
-            raise _refused(marked, at, f"`{escape}` {places.advice}")
+            raise _error_at(marked, at, f"`{escape}` {places.advice}")
 
 
 def _mark(insert: Insert, escape: Escape) -> bytes:
     return b"\0" if insert.escape is escape else b"x"
 
 
-def _refused(text: bytes, at: int, why: str) -> InvalidRequest:
+def _error_at(text: bytes, at: int, why: str) -> InvalidRequest:
     line = text.count(b"\n", 0, at) + 1
     return InvalidRequest(f"line {line}: {why}")

@@ -1,6 +1,6 @@
 """The messages of an agent's session, in msgpack over a WebSocket.
 
-The agent sends Hello. The manager answers with Welcome, then Values and a Snapshot, and after each
+The agent sends Hello. The manager replies with Welcome, then Values and a Snapshot, and after each
 change Values and a Delta. The agent acks each manifest. Values are always in envelopes, and sent
 before the manifest that needs them. If the `base` of a Delta is not the revision that the agent
 applied last, the agent sends Resync and gets a Snapshot. The order of fields is part of the format;
@@ -19,18 +19,21 @@ from strongroom.cluster.protocol.undecodable import UNDECODABLE
 
 FORMAT: Final = 1
 MAX_MESSAGE_BYTES: Final = 4 * 1024 * 1024
-"""Limit of a manager's messages; values are split into several messages."""
+"""The maximum size of a manager's message; values are split into several messages."""
 MAX_AGENT_MESSAGE_BYTES: Final = 1024 * 1024
-"""Limit of an agent's messages."""
+"""The maximum size of an agent's message."""
 LOG_LINES: Final = 1_000
 LOG_BYTES: Final = 131_072
-"""Limits of the lines and their text in one LogChunk."""
+"""The maximum size of the text in one LogChunk; `LOG_LINES` limits the number of lines."""
 VALUES_PER_MESSAGE_BYTES: Final = 1024 * 1024
 KEY_TARGET: Final = "tls.key"
 CERTIFICATE_TARGETS: Final = ("tls.crt", KEY_TARGET, "ca.crt")
 """The files of a service's certificate: chain, key, and the authorities for its peers."""
 CLOCK_DIFFERS: Final = "clock_differs"
-"""The code of a ServiceCertificateRefused if no certificate would meet the request's `fit`."""
+"""The error code for a service certificate whose dates would not suit the node's clock.
+
+It is sent in ServiceCertificateRefused; see `ServiceSigningRequest.fit`.
+"""
 NOT_ASKED: Final = "not asked: "
 """Prefix of a health report's detail if the node may not run the service's check."""
 REQUEST_IDS: Final = 128
@@ -44,11 +47,15 @@ ENGINE_REPORTS: Final = "engine-reports"
 INVENTORY: Final = "inventory"
 """Capability: an agent responds to InventoryRequest, and obeys `ServiceAssignment.retained`."""
 USE: Final = "use"
-"""Capability: an agent responds to UseRequest and obeys `kept`, a manager accepts UseReport."""
+"""The capability to report whether programs still use a service's files.
+
+Such an agent responds to UseRequest and obeys `ServiceAssignment.kept`. Such a manager accepts
+UseReport.
+"""
 MAJORITY: Final = "majority"
 """Capability: an agent accepts MajorityState, a manager sends it."""
 NOTICES: Final = "notices"
-"""Capability: a manager knows which parts of an OnChangeResult's error are no failure."""
+"""Capability: a manager distinguishes progress notices from failures in `OnChangeResult.error`."""
 MAX_INVENTORY_PARTS: Final = 128
 """Limit of the Inventory messages for one request."""
 MAX_BLOCKED_CONTAINERS: Final = 64
@@ -58,7 +65,7 @@ MAX_HELD_PARTS: Final = 64
 DEFERRED: Final = -1
 """The `spec_number` of a placeholder whose assignment follows in a later Delta."""
 RETAINED: Final = -2
-"""The `spec_number` of a service that is not assigned, and stays with its `retained` files."""
+"""The `spec_number` of an unassigned service whose `retained` files stay on the node."""
 KEPT: Final = -3
 """The `spec_number` of a placeholder for a service whose task moved while the node was down."""
 
@@ -82,12 +89,15 @@ class Inserted(msgspec.Struct, frozen=True, array_like=True):
     """A secret or config of the same service that a template inserts."""
 
     name: str
-    """Its name in the template's text."""
+    """The name by which the template refers to the secret or config."""
     secret_id: str
     version: int
     wipe_on_lease_loss: bool
     lease_s: float | None
-    """As in its own FileSpec: the rendered file ends with the first of these leases."""
+    """The lease of the inserted secret or config, as in its own FileSpec.
+
+    The rendered file expires as soon as the lease of any inserted value does.
+    """
     config: bool = False
     """Whether it is a config; a secret may have the same name."""
 
@@ -109,7 +119,7 @@ class FileSpec(msgspec.Struct, frozen=True, array_like=True):
     config: bool = False
     """Whether it is a config; a secret may have the same name."""
     template: tuple[Inserted, ...] | None = None
-    """What the node inserts into the content; None: it is not a template."""
+    """The secrets and configs to insert into the file, or None if it is not a template."""
 
 
 class TemplateText(msgspec.Struct, frozen=True, array_like=True):
@@ -129,33 +139,45 @@ class HealthCheck(msgspec.Struct, frozen=True, array_like=True):
     interval_s: float = 1.0
     timeout_s: float = 5.0
     retries: int = 3
-    """Failures in a row that make it unhealthy."""
+    """The number of consecutive failures after which the service is unhealthy."""
 
 
 class TeamSignatures(msgspec.Struct, frozen=True, array_like=True):
-    """What a designated team has signed, as sorted digests of the form `sha256:HEX`."""
+    """The images that a required team has signed, as sorted `sha256:HEX` digests."""
 
     team: str
     signed: tuple[str, ...]
     withdrawn: tuple[str, ...] = ()
     """The digests whose last signature was withdrawn; none of them is in `signed`."""
     is_complete: bool = False
-    """Whether no signature can have been lost, by a restore or damage, since the team was
-    designated. Only then does a digest that is merely absent take files from a container."""
+    """Whether the lists are known to include all of the team's signatures.
+
+    False if a restore or damage may have lost a signature since the team became required. In that
+    case a container does not lose its files merely because its digest is absent.
+    """
 
 
 class SigningPolicy(msgspec.Struct, frozen=True, array_like=True):
-    """Admits an image if each team has signed one of its digests, not necessarily the same."""
+    """The teams that must sign an image before its containers get a service's files.
+
+    Each team must sign one of the image's digests, not necessarily the same digest.
+    """
 
     teams: tuple[TeamSignatures, ...]
     fault: str = ""
-    """Why the policy is unknown. Then it admits no image, and takes no files away."""
+    """Why the policy could not be determined, or empty.
+
+    An unknown policy admits no image, but takes no files away.
+    """
     incarnation: str = ""
-    """The unique part of the incarnation whose store had this policy."""
+    """The `Incarnation.unique` of the store that this policy was read from."""
 
 
-class KeptVersion(msgspec.Struct, frozen=True, array_like=True):
-    """A version that stays on a node without a task, with its present lease as in FileSpec."""
+class FormerTaskVersion(msgspec.Struct, frozen=True, array_like=True):
+    """A version that may stay on a node after its task moved away.
+
+    The lease fields have the current settings, and mean the same as in FileSpec.
+    """
 
     secret_id: str
     version: int
@@ -177,30 +199,45 @@ class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True):
     on_change_timeout_s: float = 10.0
     health: HealthCheck | None = None
     certificate: bool = False
-    """Whether it also gets `tls.crt`, `tls.key` and `ca.crt`."""
+    """Whether the service also gets `tls.crt`, `tls.key` and `ca.crt`."""
     logs: bool = False
-    """Whether its last output is kept for `strongroom service logs`."""
+    """Whether the service's recent output is retained for `strongroom service logs`."""
     account: str = ""
-    """The node's account that it runs as, instead of `uid` and `gid`."""
+    """The account on the node that the service runs as, instead of `uid` and `gid`."""
     own_ids: bool = False
-    """Whether uid and gid were assigned to this service alone. Then an account of the node with the
-    same ids is a conflict. False: older ids, with which the files are mounted in any case."""
+    """Whether the uid and gid were assigned to this service alone.
+
+    If so, an account on the node with the same ids is a conflict. It is false for older ids, with
+    which the files are mounted in any case.
+    """
     fault: str = ""
-    """Why the node refuses the service, which keeps the files that it has. Set by the node itself,
-    or by a manager in a placeholder without files."""
+    """Why the node refuses this assignment; the service's existing files stay.
+
+    The node sets it, or a manager does in a placeholder without files.
+    """
     templates: tuple[TemplateText, ...] = ()
-    """Only in the manifest that the node keeps in a mount, where the files are rendered."""
+    """The source text of the service's templates.
+
+    It is set only in the manifest that the node saves in a mount, because the mounted files are
+    already rendered.
+    """
     signing: SigningPolicy | None = None
     """Which images may have its files; None: any. It changes without a new `spec_number`."""
     retained: tuple[str, ...] = ()
     """Ids of secrets and configs whose mounted files stay as they are, beside `files`."""
     labels: tuple[str, ...] = ()
     """The labels of the spec, each as `KEY=VALUE`. Managers up to 0.2.0 send none."""
-    kept: tuple[KeptVersion, ...] = ()
-    """With `KEPT`: the agent removes the files that have any other version."""
+    kept: tuple[FormerTaskVersion, ...] = ()
+    """The versions that may stay on the node after the task moved while the node was down.
+
+    It applies if `spec_number` is `FORMER_TASK`. The agent removes the files of all other versions.
+    """
     withheld: tuple[FileSpec, ...] | None = None
-    """In the placeholder of a service that does not fit: its files, without their inserts. The
-    agent erases the secrets that are not among them. Agents up to 0.6.0 ignore it."""
+    """The files of a service that is too large for the node, without their template inserts.
+
+    It is set only in that service's placeholder. The agent erases the secrets that are not among
+    these files. Agents up to 0.6.0 ignore it.
+    """
 
 
 # --- agent to manager ---
@@ -231,9 +268,9 @@ class Hello(msgspec.Struct, frozen=True, tag="hello"):
     knows_ids: bool = False
     """Whether the agent checks if ids are in use on its node, and finds accounts by name."""
     renders: bool = False
-    """Whether the agent renders templates; others would write their text."""
+    """Whether the agent renders templates; an older agent would write them unrendered."""
     renews_early: bool = False
-    """Whether the agent accepts RenewEarly; others would end the session."""
+    """Whether the agent accepts RenewEarly; an older agent would end the session."""
     names: dict[str, str] = msgspec.field(default_factory=dict)
     """The names of the secrets in `held`, by id. Configs have none. 0.1.0 ignores it."""
     capabilities: tuple[str, ...] = ()
@@ -241,13 +278,13 @@ class Hello(msgspec.Struct, frozen=True, tag="hello"):
     held_parts: int = 0
     """How many Held messages follow a Welcome that lists `PARTS`."""
     size_bytes: int = 0
-    """The size of a service's mount; 0: each has its own, as given volumes do."""
+    """The size of each service's mount, or 0 if the sizes differ, as with given volumes."""
     assignments_bytes: int = 0
-    """The agent's memory for the assignments themselves, without values; 0: not known."""
+    """How much memory the agent has for assignments, excluding values; 0 if unknown."""
 
 
 class Held(msgspec.Struct, frozen=True, tag="held"):
-    """Continues `held` and `names` of a Hello for which they are too large."""
+    """Carries the entries of `Hello.held` and `Hello.names` that did not fit into the Hello."""
 
     held: tuple[VersionKey, ...]
     names: dict[str, str]
@@ -295,10 +332,12 @@ class ServiceResult(msgspec.Struct, frozen=True, array_like=True):
     warning: str = ""
     """Why the next change will fail, although the files are in place now. 0.1.0 ignores it."""
     notice: str | None = None
-    """Why its programs do not use these files yet. Agents up to 0.3.0 send none."""
+    """Why the service's programs do not use these files yet. Agents up to 0.3.0 omit it."""
     fixed_programs: dict[str, tuple[str, ...]] = {}
-    """The programs that have the files as variables, and that nothing restarts; each with the
-    targets that it lacks. Agents up to 0.4.0 send none."""
+    """The programs that got the files as environment variables and are never restarted.
+
+    Each program's name maps to the targets that it lacks. Agents up to 0.4.0 omit this field.
+    """
 
 
 class Ack(msgspec.Struct, frozen=True, tag="ack"):
@@ -341,18 +380,18 @@ class OnChangeResult(msgspec.Struct, frozen=True, tag="on-change"):
 
     service_id: str
     mounted: tuple[VersionKey, ...]
-    """The mounted versions at the time."""
+    """The versions that were mounted at the time of the notification."""
     error: str = ""
-    """Why they were not notified; never output of the command."""
+    """Why the programs were not notified. It never contains the command's output."""
     fixed_programs: dict[str, tuple[str, ...]] = {}
-    """As in `ServiceResult`."""
+    """The programs that are never restarted; see `ServiceResult.fixed_programs`."""
 
 
 class ContainerImage(msgspec.Struct, frozen=True, array_like=True):
     """The image of a running container."""
 
     container: str
-    """As in `VolumeUse.containers`."""
+    """The container's id, as `docker ps` prints it."""
     digests: tuple[str, ...]
     """The image's id, then its other digests, each as `sha256:HEX`."""
 
@@ -364,11 +403,17 @@ class VolumeUse(msgspec.Struct, frozen=True, array_like=True):
     containers: tuple[str, ...]
     """The ids of the running containers that see it, as `docker ps` prints them."""
     error: str = ""
-    """Why it lacks files, or why a container was not notified."""
+    """Why the volume lacks files, or why a container was not notified."""
     images: tuple[ContainerImage, ...] = ()
-    """For previews of a withdrawal or a new signing policy; no decision depends on them."""
+    """The images of the running containers.
+
+    They only serve to preview a withdrawal or a new signing policy. No decision depends on them.
+    """
     is_fixed: bool | None = None
-    """Whether a wrapper reads it only at its start, and nothing restarts it; None: not known."""
+    """Whether a wrapper script reads the volume only at startup and is never restarted.
+
+    None means unknown.
+    """
     restarts_at_renewal: bool = False
     """Whether each renewal of the service's certificate restarts running containers."""
 
@@ -387,10 +432,10 @@ class BlockedContainer(msgspec.Struct, frozen=True, array_like=True):
     """A container that does not run because one of its volumes was refused."""
 
     container: str
-    """Its name; empty if the agent cannot ask the engine."""
+    """The container's name, or empty if the agent cannot query the container engine."""
     volume: str
     service: str
-    """The name in the volume's options; no such service need exist."""
+    """The service named in the volume's options, which may not exist."""
     reason: str
 
 
@@ -417,20 +462,23 @@ class ProgramWithoutFiles(msgspec.Struct, frozen=True, array_like=True, order=Tr
     """A running program whose service's files were removed from the node."""
 
     service: str
-    """Its name; the service may no longer exist."""
+    """The name of the service, which may no longer exist."""
     program: str
     """`process PID` or `container ID`."""
 
 
 class UseReport(msgspec.Struct, frozen=True, tag="use"):
-    """Responds to the UseRequest with the same `number`, 0 before any; sent again when it changes.
+    """Reports whether programs use the files of the services named in a UseRequest.
+
+    `number` is the request's number, or 0 before the first request. The report is sent again
+    whenever it changes.
 
     Sent only to a manager whose Welcome lists `USE`.
     """
 
     number: int
     uses: dict[str, Use]
-    """By service id."""
+    """Whether each service's files are in use, by service id."""
     without_files: tuple[ProgramWithoutFiles, ...] = ()
 
 
@@ -440,8 +488,11 @@ class ServiceSigningRequest(msgspec.Struct, frozen=True, omit_defaults=True, tag
     service_id: str
     csr: bytes
     fit: tuple[float, float] | None = None
-    """The node's time in Unix seconds, at which the certificate must have begun, and the share of
-    its life that may be over by then. None: the node takes any dates."""
+    """The node's conditions for the certificate's dates, or None if it accepts any dates.
+
+    The first number is the node's time in Unix seconds, at which the certificate must be valid. The
+    second is the largest fraction of its lifetime that may have passed by then.
+    """
 
 
 class LogLine(msgspec.Struct, frozen=True, array_like=True):
@@ -455,7 +506,7 @@ class LogLine(msgspec.Struct, frozen=True, array_like=True):
 
 
 class LogChunk(msgspec.Struct, frozen=True, tag="logs"):
-    """Answers the LogRequest with the same `number`."""
+    """The response to the LogRequest with the same `number`."""
 
     number: int
     lines: tuple[LogLine, ...]
@@ -485,7 +536,7 @@ class InventoryRequest(msgspec.Struct, frozen=True, tag="inventory?"):
 
 
 class Welcome(msgspec.Struct, frozen=True, tag="welcome"):
-    """Answers Hello."""
+    """The manager's response to Hello, which accepts the session."""
 
     format: int
     session_id: str
@@ -494,9 +545,9 @@ class Welcome(msgspec.Struct, frozen=True, tag="welcome"):
     managers: tuple[str, ...]
     """host:port of every manager's session listener, for failover."""
     join_addresses: tuple[str, ...]
-    """host:port of every manager's join listener, to return after the certificate expired."""
+    """The host:port of every manager's join listener, where an expired certificate is renewed."""
     suite: str
-    """The suite of the envelope key from the Hello that values are sealed to."""
+    """The cipher suite that the manager chose from `Hello.envelope_keys` for sealing values."""
     on_change_results: bool = False
     """Whether the manager accepts OnChangeResult and VolumeReport."""
     capabilities: tuple[str, ...] = ()
@@ -530,10 +581,13 @@ class Values(msgspec.Struct, frozen=True, tag="values"):
 
 
 class ManifestPart(msgspec.Struct, frozen=True, tag="part"):
-    """Services of the next Snapshot or Delta; nothing is applied before that has arrived."""
+    """Carries some of the services of a Snapshot or Delta that is too large for one message.
+
+    The agent applies nothing until the Snapshot or Delta itself has arrived.
+    """
 
     number: int
-    """Counts from 0 for each manifest."""
+    """The index of this part within its manifest, starting at 0."""
     services: tuple[ServiceAssignment, ...]
 
 
@@ -545,7 +599,7 @@ class Snapshot(msgspec.Struct, frozen=True, tag="snapshot", omit_defaults=True):
     request_ids: tuple[str, ...] = ()
     """Ids of the requests that caused the changes; only for the node's log."""
     parts: int = 0
-    """How many ManifestParts before it have the other services."""
+    """The number of preceding ManifestPart messages, which carry the other services."""
 
 
 class Delta(msgspec.Struct, frozen=True, tag="delta", omit_defaults=True):
@@ -556,9 +610,9 @@ class Delta(msgspec.Struct, frozen=True, tag="delta", omit_defaults=True):
     changed: tuple[ServiceAssignment, ...]
     removed: tuple[str, ...]
     request_ids: tuple[str, ...] = ()
-    """As in Snapshot."""
+    """Ids of the requests that caused the changes; only for the node's log."""
     parts: int = 0
-    """As in Snapshot."""
+    """The number of preceding ManifestPart messages, which carry the other changed services."""
 
 
 class Certificate(msgspec.Struct, frozen=True, tag="certificate"):
@@ -575,11 +629,11 @@ class ServiceCertificate(msgspec.Struct, frozen=True, tag="service-certificate")
 
     service_id: str
     chain: tuple[bytes, ...]
-    """DER, leaf first."""
+    """The certificate chain in DER, leaf first."""
     anchors: tuple[bytes, ...]
     """DER: the workload authorities as self-signed certificates."""
     life_s: float
-    """Life of the leaf, counted from its issue."""
+    """The lifetime of the leaf certificate, counted from when it was issued."""
 
 
 class ServiceCertificateRefused(msgspec.Struct, frozen=True, tag="service-certificate-refused"):
@@ -593,24 +647,27 @@ class RenewEarly(msgspec.Struct, frozen=True, tag="renew"):
     """Asks the agent to renew certificates soon, because an authority is replaced."""
 
     service_ids: tuple[str, ...]
-    """The services whose certificates it is about."""
+    """The services whose certificates must be renewed."""
     node: bool = False
-    """Whether it is about the node's own too."""
+    """Whether the node's own certificate must be renewed too."""
 
 
 class LogRequest(msgspec.Struct, frozen=True, tag="logs?"):
-    """Requests lines of a service's output; one LogChunk answers it."""
+    """Requests lines of a service's output; the agent responds with one LogChunk."""
 
     number: int
     service_id: str
     tail: int
-    """Limit of the lines."""
+    """The maximum number of lines to return."""
     after_s: float | None = None
     """The cursor of an earlier chunk, for the lines after it; None: the last lines."""
 
 
 class UseRequest(msgspec.Struct, frozen=True, tag="use?"):
-    """Replaces the services that UseReports are about. Sent only if the Hello lists `USE`."""
+    """Asks the agent to report whether these services' files are in use.
+
+    It replaces any earlier request, and is sent only if the Hello lists `USE`.
+    """
 
     number: int
     service_ids: tuple[str, ...]
@@ -634,7 +691,7 @@ class MajorityState(msgspec.Struct, frozen=True, tag="majority"):
 
 
 class Wipe(msgspec.Struct, frozen=True, tag="wipe"):
-    """Orders an evicted agent to wipe all files; it answers with an empty Ack."""
+    """Orders an evicted agent to wipe all files; the agent responds with an empty Ack."""
 
     reason: str
 

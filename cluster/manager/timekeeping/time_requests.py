@@ -15,7 +15,7 @@ from strongroom.cluster.host.system import Clock
 from strongroom.cluster.pki.tls import client_context, peer_identity_of_server
 from strongroom.cluster.protocol.addresses import JOIN_PORT, Address
 from strongroom.cluster.protocol.errors import ClusterError, PermissionDenied, Unavailable
-from strongroom.cluster.protocol.https_client import AnswerParser, BrokenAnswer, request_bytes
+from strongroom.cluster.protocol.https_client import BrokenResponse, ResponseParser, request_bytes
 from strongroom.cluster.protocol.identity import SpiffeId
 from strongroom.cluster.store.records.cluster import ManagerRecord
 from strongroom.cluster.store.view import View
@@ -23,7 +23,7 @@ from strongroom.cluster.store.view import View
 PATH: Final = "/healthz"
 TIME_HEADER: Final = "strongroom-time"
 """Unix time in milliseconds."""
-FAILURES: Final = (OSError, ClusterError, BrokenAnswer, ValueError, OverflowError)
+FAILURES: Final = (OSError, ClusterError, BrokenResponse, ValueError, OverflowError)
 _OK: Final = 200
 _NO_CHECK_TIME: Final = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which `ssl` has no name."""
@@ -57,7 +57,7 @@ async def fetch_time_s(view: View, manager: ManagerRecord) -> float:
             peer_identity_of_server(connection, get_cluster(view).trust_domain), manager
         )
         writer.write(request_bytes("GET", PATH, [("host", str(address))], None))
-        response = AnswerParser("GET")
+        response = ResponseParser("GET")
         while not response.done:
             response.feed(await reader.read(4_096))
     finally:

@@ -12,17 +12,23 @@ class Access(TypedDict):
     kind: Literal["operator", "group"]
     name: str
     can: Literal["get", "change"]
-    """`change` includes `get`. Whoever can give the secret to a service can get its value."""
+    """What the operator or group can do; `change` includes `get`.
+
+    Anyone who can give the secret to a service can get its value.
+    """
     by: Literal["role", "scope", "team", "service"]
-    """The role admin, a deployer's own labels, a team's grant, or control of a service that has the
-    secret."""
+    """Where the access comes from.
+
+    The sources are the admin role, a deployer's own labels, a team's grant, and control of a
+    service that has the secret.
+    """
     team: str
     group: str
     """The sign-on group that puts the operator into the team."""
     labels: dict[str, str]
     """The label of the grant, or the deployer's scope."""
     service: str
-    """Empty if the caller may not see the service."""
+    """The service that gives the access; empty if the caller may not see it."""
     waits_for: str
     """What must happen first: `admission` after a restore, `enrolment`, `login`, or a sign-on
     `provider`. Empty: the access is in force."""
@@ -34,7 +40,7 @@ class HoldingService(TypedDict):
     name: str
     labels: dict[str, str]
     nodes: list[str]
-    """The nodes of its tasks; root there can read the value."""
+    """The nodes that run the service's tasks; root on these nodes can read the value."""
 
 
 class SecretAccess(TypedDict):

@@ -1,4 +1,4 @@
-"""What nodes request with their certificate.
+"""The operations that nodes call, authenticated by their certificates.
 
 Their sessions use the WebSocket `/v1/session`, whose messages `protocol/wire.py` declares.
 """

@@ -6,7 +6,7 @@ from typing import Annotated, Final, Literal, NotRequired, TypedDict
 from strongroom.cluster.protocol.api.declaration import Bounds, operation
 
 MAX_ENTRIES: Final = 1_000
-"""Of one page."""
+"""The maximum number of audit entries on one page."""
 
 
 class DeliveredObject(TypedDict):
@@ -52,8 +52,11 @@ class AuditCheckpoint(TypedDict):
 
 
 class AuditPosition(TypedDict):
-    """Entries. `next` is the cursor of the next page, null at the end; an empty page may have a
-    next one. `up_to` is the position of the newest entry."""
+    """A page of audit entries, with its position in the log.
+
+    `next` is the cursor of the next page, or null at the end. Even an empty page may have a next
+    page. `up_to` is the position of the newest entry.
+    """
 
     entries: list[AuditLogEntry]
     next: int | None

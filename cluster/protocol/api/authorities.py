@@ -14,8 +14,11 @@ class AwaitedMember(TypedDict):
 
 
 class AuthorityProgress(TypedDict):
-    """The step of an authority's rotation; if it is null, the fields about it are absent. A new
-    root has no steps, but `waits_for_intermediates` until both have been replaced too."""
+    """The progress of a certificate authority's rotation.
+
+    If `step` is null, the other fields about the step are absent. A new root has no steps. Instead
+    it has `waits_for_intermediates` until both intermediate authorities have been replaced too.
+    """
 
     step: int | None
     steps: NotRequired[int]

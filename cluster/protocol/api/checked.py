@@ -68,7 +68,10 @@ def is_undeclared(response: object, key: str) -> bool:
 
 
 class _Declared:
-    """The types that a value may have. A long list checks thousands of values against one."""
+    """The types that a value may have.
+
+    They are prepared once, because a long list checks thousands of values against the same types.
+    """
 
     def __init__(self, hints: tuple[object, ...]) -> None:
         self._types = [kind for hint in hints for kind in _alternatives(hint)]
@@ -93,7 +96,7 @@ class _Declared:
 
     @cached_property
     def _fields(self) -> Mapping[str, "_Declared"] | None:
-        """The fields of all objects among the types; None if there is no object."""
+        """The merged fields of all allowed TypedDict types, or None if no TypedDict is allowed."""
         objects = [kind for kind in self._types if is_typeddict(kind)]
         fields: dict[str, list[object]] = {}
         for kind in objects:

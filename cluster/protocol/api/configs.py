@@ -16,7 +16,7 @@ class Config(Usage):
     name: str
     labels: dict[str, str]
     index: int
-    """Increases with every change."""
+    """A counter that increases with every change to the config."""
     size: int
     created_at: str
     created_by: str
@@ -31,7 +31,7 @@ class ConfigContent(Config):
     """A config with its content."""
 
     data: str
-    """In base64."""
+    """The config's content, in base64."""
 
 
 class ConfigList(Page):

@@ -71,7 +71,7 @@ class Bounds:
     """The limits of a field or query parameter: `Annotated[int, Bounds(ge=1)]`."""
 
     def __init__(self, **limits: float | str) -> None:
-        """`limits`: any of `ge`, `gt`, `le`, `max_length` and `pattern`."""
+        """Store the limits, which may be any of `ge`, `gt`, `le`, `max_length` and `pattern`."""
         self.limits: Mapping[str, Any] = limits
 
 
@@ -110,7 +110,7 @@ class Body:  # noqa: PLW1641  # compared by its fields, some of which have no ha
         return cls(**{name: value for name, value in fields if value != getattr(cls, name, UNSET)})
 
     def over(self, base: "Body | Mapping[str, object] | None") -> Self:
-        """Return a body to send, with the fields of `base` where this one has none.
+        """Return a copy of this body in which missing fields are filled in from `base`.
 
         `base` may be part of a response. Fields that only a newer manager knows are then sent back
         as they came, and so are not reset.
@@ -147,7 +147,10 @@ class Written(TypedDict):
 
 
 class Page(TypedDict):
-    """The base of lists with pages. With `limit`, `next` is the `after` of the following page."""
+    """The base class of paginated lists.
+
+    If the request had a `limit`, pass `next` as `after` to get the following page.
+    """
 
     next: NotRequired[str | None]
 

@@ -253,7 +253,7 @@ class DockerTaskStatus(TypedDict):
     Message: str
     Err: str
     ContainerStatus: dict[str, str]
-    """With an empty `ContainerID`, which Ansible requires."""
+    """An object with an empty `ContainerID`, present because Ansible requires it."""
 
 
 class DockerTask(DockerObject):

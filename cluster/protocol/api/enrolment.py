@@ -8,7 +8,10 @@ from typing import Annotated, Final, TypedDict
 from strongroom.cluster.protocol.api.declaration import Body, Bounds, Written, operation
 
 FORMAT_HEADER: Final = "x-strongroom-format"
-"""The newest store format that a joining manager reads; without the header, the first."""
+"""The header with the newest store format that a joining manager can read.
+
+Without the header, the first format is assumed.
+"""
 ETCD_HEADER: Final = "x-strongroom-etcd"
 """The version of a joining manager's etcd; earlier releases do not send it."""
 

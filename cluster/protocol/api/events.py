@@ -13,7 +13,7 @@ class EventLine(TypedDict):
 
     revision: str
     history_starts: NotRequired[bool]
-    """Events up to this revision existed, and can no longer be read."""
+    """True if there were events up to this revision that can no longer be read."""
     type: NotRequired[str]
     action: NotRequired[str]
     id: NotRequired[str]
@@ -21,7 +21,7 @@ class EventLine(TypedDict):
     at: NotRequired[str | None]
     by: NotRequired[str | None]
     cause: NotRequired[str | None]
-    """The action in the audit."""
+    """The action that caused the event, as the audit log names it."""
     request_id: NotRequired[str | None]
     attributes: NotRequired[Attributes]
     """What changed, as Swarm names it: `NAME.old` and `NAME.new`."""

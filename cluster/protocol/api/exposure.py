@@ -11,7 +11,7 @@ class Eviction(Body):
     """How to evict a node."""
 
     rotate: bool = False
-    """Whether to rotate or mark every live version that it held."""
+    """Whether to rotate, or mark as exposed, every live version that the node held."""
 
 
 class Receipt(TypedDict):
@@ -29,13 +29,13 @@ class Receipt(TypedDict):
     node_id: str
     node_state: str
     service: str
-    """Empty for a service that the caller may not see."""
+    """The service's name; empty if the caller may not see the service."""
     service_gone: bool
     since: str
     issued_at: str
     acked_at: str | None
     dropped_at: str | None
-    """By the node's own report."""
+    """When the node dropped the version, according to its own report."""
     held: bool
     volumes: NotRequired[list[Volume]]
 
@@ -52,7 +52,7 @@ class VersionCount(TypedDict):
 
 
 class NodePaging(TypedDict):
-    """Present if a page of the nodes was requested."""
+    """The pagination fields that a response has if a page of nodes was requested."""
 
     nodes_found: NotRequired[int]
     nodes_next: NotRequired[str | None]
@@ -93,7 +93,10 @@ class DeliveryMatrix(TypedDict):
     nodes_found: int
     nodes_next: str | None
     searched: NotRequired[bool]
-    """Absent if the manager is of a release that ignores `contains`, `label` and `delivered`."""
+    """Whether the manager supports the filters `contains`, `label` and `delivered`.
+
+    Older managers ignore these filters and omit this field.
+    """
     left_out: NotRequired[int]
     """The number of older receipts that did not fit."""
 
@@ -133,10 +136,10 @@ class NodeExposure(TypedDict):
     left_out: NotRequired[int]
     """With `max_bytes`: the number of older receipts that did not fit."""
     removed_left_out: NotRequired[list[str]]
-    """The names of the removed secrets of which no receipt fitted."""
+    """The names of removed secrets whose receipts were all omitted for lack of space."""
     eviction: NotRequired[list[EvictionPreview]]
     secrets: NotRequired[list[SecretOutcome]]
-    """Empty unless the node is evicted."""
+    """The eviction's outcome for each secret; empty unless the node is evicted."""
     incomplete: NotRequired[bool]
     """Whether a restore or recovery may have lost records of deliveries."""
 

@@ -31,11 +31,11 @@ class HookTested(HookTarget, LockoutWarnings):
     """The result of a hook's test."""
 
     problem: str
-    """Empty if the hook works."""
+    """Why the test failed; empty if the hook works."""
     not_checked: NotRequired[str]
     """Why no login was tried."""
     warning: NotRequired[str]
-    """Harm that a rotation may do, and that the hook's description allows; or empty."""
+    """A warning about harm that the hook's settings allow a rotation to do, or empty."""
 
 
 @operation("GET", "/v1/hooks")

@@ -1,4 +1,7 @@
-"""Values with a mark, by which their sender recognises them later. Source: ADR 0028.
+"""Operations that import secret values together with a *mark*.
+
+A mark is a keyed digest, with which the sender can later check whether a stored value is still the
+same. Source: ADR 0028.
 
 All operations need store format 3. No response contains a mark.
 """
@@ -11,7 +14,10 @@ from strongroom.cluster.protocol.api.secrets import SecretCreated, SecretRotated
 
 MARK_BYTES: Final = 32
 CREATED_AT_ONCE: Final = 32
-"""Each is three of the 128 operations of a transaction."""
+"""The maximum number of secrets that one request creates.
+
+Each secret takes three of the 128 operations that a transaction may have.
+"""
 ROTATED_AT_ONCE: Final = 16
 COMPARED_AT_ONCE: Final = 50
 
@@ -20,8 +26,11 @@ class WithNonce(Body):
     """The base of requests with marks."""
 
     nonce: bytes = b""
-    """Random bytes. Without them, a thief of the sender's key could repeat the request's id with a
-    guess, and the manager would tell whether it is the same request."""
+    """Random bytes that make the request impossible to guess.
+
+    Without them, a thief of the sender's key could reuse the request's id with a guessed value, and
+    the manager would reveal whether the two requests are the same.
+    """
 
 
 class MarkedName(Body):
@@ -42,7 +51,7 @@ class MarkedSecret(MarkedValue):
     """A new secret."""
 
     labels: Sequence[str] = ()
-    """Each as `KEY=VALUE`."""
+    """The secret's labels, each as `KEY=VALUE`."""
     confine: Sequence[str] = ()
     """Constraints that a node must satisfy to get the secret."""
 

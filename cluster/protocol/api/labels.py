@@ -12,8 +12,10 @@ class LabelChange(Body):
     add: Mapping[str, str] = {}
     remove: Sequence[str] = ()
     keep_services: bool = False
-    """Whether services still get it if their deployers lose access; if false, such a change is
-    refused."""
+    """Whether services keep the object even if their deployers lose access to it.
+
+    If false, such a change is refused.
+    """
 
 
 class LabelsChanged(Written):
@@ -26,16 +28,19 @@ class LabelsChanged(Written):
 
 
 class ReadOnceWarning(TypedDict):
-    """Present if a rotated secret has the label `read-once`, except for a password with a hook."""
+    """The warning fields in the response to a rotation of a secret labelled `read-once`.
+
+    They are absent for a password that a hook changes.
+    """
 
     read_once: NotRequired[str]
-    """`password` or `key`."""
+    """The value of the `read-once` label: `password` or `key`."""
     revokes_old_value: NotRequired[bool]
     """Present beside `read_once` if the rotation calls a hook, so that it cannot be undone."""
 
 
 class SignedBy(TypedDict):
-    """The signing policy of a secret or service; lists do not have it."""
+    """The signing policy of a secret or service, which list responses omit."""
 
     signed_by: NotRequired[list[str] | None]
     """The teams that must sign images: absent without a policy, null if a policy is damaged."""

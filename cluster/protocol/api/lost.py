@@ -1,4 +1,4 @@
-"""Requests about what nodes and databases have that a restored store lacks."""
+"""Operations on versions and database credentials that a restored backup does not contain."""
 
 from collections.abc import Sequence
 from typing import NotRequired, TypedDict

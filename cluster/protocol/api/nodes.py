@@ -24,17 +24,17 @@ class Node(TypedDict):
     labels: dict[str, str]
     availability: str
     reserved_for: NotRequired[list[str]]
-    """If present, it takes only services with one of these labels."""
+    """If present, the node accepts only services with one of these labels."""
     waits_for_admission: NotRequired[bool]
-    """Whether it is of a restored backup, and gets nothing until an admin admits it."""
+    """Whether the node comes from a restored backup and gets nothing until an admin admits it."""
     state: str
     state_since: str | None
     strength: str
-    """How well the memory of its files is protected."""
+    """How well the node protects the memory that holds the secret files."""
     mounts: str
     address: str
     rival_address: NotRequired[str]
-    """Of a second agent that runs as this node, or empty."""
+    """The address of a second agent that uses this node's identity, or empty."""
     agent_version: str
     manager: str | None
     """The id of the manager that it is connected to."""

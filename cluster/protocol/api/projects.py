@@ -13,7 +13,10 @@ class ProjectLimits(Body):
     max_bytes: int | Unset | None = UNSET
     max_services: int | Unset | None = UNSET
     closed: bool | None = None
-    """Whether deployers of other labels may not add the project's label; null: unchanged."""
+    """Whether deployers scoped to other labels are forbidden to add the project's label.
+
+    Null leaves the setting unchanged.
+    """
 
 
 class ProjectDraft(ProjectLimits):

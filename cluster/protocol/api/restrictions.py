@@ -12,7 +12,7 @@ class RestrictionChange(Body):
     add: Sequence[str] = ()
     remove: Sequence[str] = ()
     confirmed: bool = False
-    """Without it, a change whose preview `needs_confirmation` is refused."""
+    """Whether the operator confirmed the change; required if its preview `needs_confirmation`."""
 
 
 class AffectedTask(TypedDict):
@@ -21,17 +21,20 @@ class AffectedTask(TypedDict):
     service: str
     node: str
     is_connected: bool
-    """If not, the node has the files until it returns or their lease ends."""
+    """Whether the node is connected.
+
+    A disconnected node keeps the files until it reconnects or their lease ends.
+    """
 
 
 class RestrictionImpact(Written):
-    """What a change takes away, and what it leaves open."""
+    """The tasks that a change of restrictions ends, and the access that remains."""
 
     tasks: list[AffectedTask]
     hidden_tasks: int
     """The number of further tasks, whose services the caller may not see."""
     tagged_services: list[str]
-    """Services that have an added label, and that somebody without rights to it controls."""
+    """Services with a newly reserved label, controlled by someone with no rights to that label."""
     retaining_nodes: list[str]
     """Nodes that retain files which a restored backup lacks, until these are discarded."""
     needs_confirmation: bool

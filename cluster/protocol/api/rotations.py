@@ -12,11 +12,11 @@ class ScheduleDraft(Body):
     """A new or changed schedule; fields that are null stay as they are."""
 
     every_s: float | None = None
-    """0: only on request."""
+    """The time between rotations; 0 means that the secret rotates only on request."""
     generator: str | None = None
     length: int | None = None
     hook: str | None = None
-    """An empty text removes the hook."""
+    """The name of the hook; an empty string removes the hook."""
 
 
 class RotationDraft(Body):
@@ -25,7 +25,10 @@ class RotationDraft(Body):
     generator: str = ""
     length: int = 0
     overlap_s: float | None = None
-    """0 makes the rotation urgent: it also ends the overlaps that are running."""
+    """How long the previous version stays valid.
+
+    0 makes the rotation urgent: it also ends the overlaps of earlier rotations.
+    """
     on_failure: FailureActionName | None = None
 
 
@@ -62,7 +65,7 @@ class Rotation(TypedDict):
     step: str
     done: bool
     settled: bool
-    """Whether it is done, or only waits for the end of the overlap."""
+    """Whether the rotation is done, or only waits for the end of the overlap."""
     version: NotRequired[int | None]
     previous: NotRequired[int]
     hook: NotRequired[str]
@@ -82,11 +85,14 @@ class RotationStarted(Written, ReadOnceWarning, LockoutWarnings):
 
     name: str
     operation: str | None
-    """If the request is `queued`, this and `step` are of the rotation before it."""
+    """The rotation's id.
+
+    If the request is `queued`, this field and `step` describe the rotation that it waits for.
+    """
     step: str
     queued: bool
     requested_operation: NotRequired[str | None]
-    """The rotation that carries the request out; null: the next one of the schedule."""
+    """The id of the rotation that fulfils the request; null for the next scheduled rotation."""
     requested_at: NotRequired[str]
     urgent: NotRequired[bool]
 

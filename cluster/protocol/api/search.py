@@ -10,7 +10,10 @@ from strongroom.cluster.protocol.api.secrets import Secret
 from strongroom.cluster.protocol.api.services import Service
 
 MAX_RESULTS: Final = 50
-"""The most objects of a response: one secret with many versions and services can take 100 KB."""
+"""The maximum number of objects in a response.
+
+One secret with many versions and services can take 100 KB.
+"""
 
 SearchKind = Literal["secret", "config", "service", "node"]
 SearchOrder = Literal["name", "state", "changed", "expires"]
@@ -20,7 +23,7 @@ class SearchResult(TypedDict):
     """A page of the objects that match. Only the list of the requested kind is present."""
 
     found: int
-    """The number of all that match."""
+    """The total number of matching objects, on all pages."""
     attention: dict[str, str]
     """The names on this page that need attention, each with a few words on why."""
     secrets: NotRequired[list[Secret]]

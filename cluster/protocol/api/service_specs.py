@@ -12,7 +12,7 @@ from strongroom.cluster.protocol.api.declaration import Body
 from strongroom.cluster.protocol.api.rollouts import FailureActionName, UpdatePolicy
 
 MAX_REFERENCES: Final = 64
-"""The most secrets and configs of one service."""
+"""The maximum number of secrets and configs that one service refers to."""
 
 
 class ReferenceDraft(Body):
@@ -20,11 +20,11 @@ class ReferenceDraft(Body):
 
     source: str
     target: str = ""
-    """Empty: the name in `source`."""
+    """The file name; if empty, the name in `source` is used."""
     uid: int | None = None
     gid: int | None = None
     mode: int | str = "0440"
-    """A number (288), or octal text ("0440")."""
+    """The file mode, as a number (288) or as octal text ("0440")."""
     version: int | str = "primary"
     """"primary", which follows rotations, or a version's number."""
     on_lease_loss: Literal["keep", "wipe"] = "keep"
@@ -40,9 +40,9 @@ class OnChangeDraft(Body):
     """How the agent notifies a service of a changed file: a signal or a command."""
 
     signal: str = ""
-    """"HUP", "USR1", ...; sent to the process `exec` started."""
+    """The signal, such as "HUP" or "USR1", to send to the process that `exec` started."""
     command: Sequence[str] = ()
-    """Runs with the service's uid and gid."""
+    """The command to run, with the service's uid and gid."""
     timeout_s: float = 10.0
 
 
@@ -82,18 +82,18 @@ class ServiceDraft(Body):
     """A service as an operator describes it. The spec that the API shows is one too."""
 
     name: str = ""
-    """May be omitted where the path has it."""
+    """The service's name, which may be omitted if it is in the request's path."""
     references: Sequence[ReferenceDraft] = ()
     constraints: Sequence[str] = ()
     placement_prefs: Sequence[str] = ()
     replicas: int | None = 1
-    """Null only if the service is global."""
+    """The number of tasks; null only if the service is global."""
     global_: bool = False
     """One task on every node that fits; `replicas` is ignored."""
     uid: int | None = None
-    """Omitted: a new service gets one of its own, an existing one keeps its uid."""
+    """The service's uid; if omitted, a new service gets a unique uid and an existing uid stays."""
     gid: int | None = None
-    """Omitted: a new service gets its uid, an existing one keeps its gid."""
+    """The service's gid; if omitted, a new service uses its uid and an existing gid stays."""
     account: str | None = None
     """An existing account of the nodes to run as; only an admin may set it. Omitted: unchanged."""
     labels: Mapping[str, str] = {}

@@ -40,9 +40,12 @@ class Service(SignedBy):
     created_at: str
     updated_at: str
     waiting: NotRequired[str]
-    """Only for one service: why tasks have no node, or empty."""
+    """Why some tasks have no node, or empty. List responses omit it."""
     owner_labels: NotRequired[list[str]]
-    """Only for one service: the keys of its labels that a team, deployer or project goes by."""
+    """The keys of the labels by which a team, deployer or project selects this service.
+
+    List responses omit it.
+    """
 
 
 class ServiceList(Page):
@@ -58,7 +61,7 @@ class ServiceChanged(Written):
     name: str
     spec_number: int
     rollout: str | None
-    """Null if it is `unchanged`."""
+    """The id of the rollout; null if the spec is `unchanged`."""
     unchanged: NotRequired[bool]
 
 
@@ -107,7 +110,7 @@ class Task(TaskHealth):
     reason: str
     since: str | None
     placed_at: NotRequired[str]
-    """Only of an ended task, for which `since` is the end."""
+    """When the task was placed. Only an ended task has it, and `since` is then its end time."""
     spec_number: int | None
     """The last spec that its node applied."""
     error: str
@@ -165,7 +168,7 @@ class Logs(TypedDict):
 
     lines: list[LogLine]
     cursors: dict[str, float]
-    """By node id, for `after`."""
+    """Each node's log position, by node id. Pass it as `after` to get only newer lines."""
     elsewhere: list[NodeElsewhere]
     silent: list[SilentNode]
 

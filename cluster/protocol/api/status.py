@@ -13,7 +13,7 @@ class FindingObject(TypedDict):
     """`secret`, `service`, `node`, `rollout`, `team`, `operator`, or `cluster` for managers, keys
     and backups."""
     name: str
-    """Of a rollout, its id; empty: several objects of the kind."""
+    """The object's name, or a rollout's id; empty if several objects of this kind are meant."""
 
 
 class Fix(TypedDict):
@@ -40,7 +40,7 @@ class Finding(TypedDict):
     """A command that shows more."""
     objects: NotRequired[list[FindingObject]]
     fixes: NotRequired[list[Fix]]
-    """Beyond the commands in `why`; only for a caller who may run them."""
+    """Commands that fix the problem, other than those in `why`, if the caller may run them."""
 
 
 class EngineSpace(TypedDict):
@@ -71,10 +71,10 @@ class ExposedSecrets(TypedDict):
     """Secrets that must be replaced for the same reason and in the same way."""
 
     reason: str
-    """As `must_rotate` of each."""
+    """Why the secrets must be replaced; the same text as each secret's `must_rotate`."""
     secrets: list[str]
     fixes: list[Fix]
-    """For the first of them."""
+    """The commands that replace the first secret in `secrets`."""
 
 
 class Exposure(TypedDict):
@@ -82,9 +82,9 @@ class Exposure(TypedDict):
 
     groups: list[ExposedSecrets]
     more: int
-    """Secrets that the caller may see, beyond the first 1,000."""
+    """The number of exposed secrets that the caller may see, beyond the 1,000 that are listed."""
     hidden: int
-    """Secrets that the caller may not see."""
+    """The number of exposed secrets that the caller may not see."""
 
 
 class ClusterSummary(TypedDict):
@@ -114,7 +114,7 @@ class Status(ClusterSummary):
 
     expiring: list[ExpiringVersion]
     exposed: NotRequired[Exposure]
-    """Absent unless the caller may see a secret that is exposed."""
+    """The exposed secrets; absent unless the caller may see at least one."""
     advice: NotRequired[list[str]]
     """Optional settings that would make this cluster safer; nothing is wrong without them."""
 

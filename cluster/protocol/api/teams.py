@@ -51,15 +51,18 @@ class ReachedObject(TypedDict):
     kind: str
     name: str
     level: str
-    """What is still allowed."""
+    """The access level that remains."""
     through: dict[str, str]
     """The labels that give this level."""
     operators: list[str]
-    """Who has it through another team or as a deployer. Empty: the team itself has it."""
+    """The operators who still have access through another team or as deployers.
+
+    Empty if the team itself still has access.
+    """
 
 
 class RemainingReach(TypedDict):
-    """Present if a lost grant leaves objects in reach through other labels."""
+    """The objects that other labels still give access to after a grant was removed."""
 
     still_reached: NotRequired[list[ReachedObject]]
     still_reached_more: NotRequired[int]

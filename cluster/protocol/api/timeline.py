@@ -10,7 +10,7 @@ class PrimaryPeriod(TypedDict):
 
     since: str
     version: int | None
-    """Null: it is not known which versions were primary."""
+    """The primary version during the period, or null if it is unknown."""
 
 
 class PrimaryHistory(TypedDict):

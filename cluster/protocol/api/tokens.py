@@ -16,7 +16,7 @@ class TokenDraft(Body):
     networks: Sequence[str] = ()
     drained: bool = False
     reserved_for: Sequence[str] = ()
-    """Labels as `KEY=VALUE`; its nodes take only services with one of them."""
+    """The labels, as `KEY=VALUE`, for which nodes that join with this token are reserved."""
 
 
 class TrustTokenDraft(Body):
@@ -42,7 +42,10 @@ class Token(Written):
     drained: bool
     reserved_for: NotRequired[list[str]]
     tagged_services: NotRequired[list[str]]
-    """At creation: services with a reserved label that somebody without rights to it controls."""
+    """Services with a reserved label, controlled by someone with no rights to that label.
+
+    Present only when the token is created.
+    """
     uses_left: int
     expires_at: str
     created_at: str

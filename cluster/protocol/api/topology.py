@@ -31,7 +31,7 @@ class NotGiven(TypedDict):
     """The secrets of which no delivery is recorded, not even one that was dropped since."""
 
     names: list[str]
-    """Some of them: `secret`, then by name."""
+    """A sample of the secrets' names: the requested `secret` first, then others in name order."""
     found: int
     incomplete: bool
     """Whether a restore or recovery may have lost records of deliveries."""
@@ -56,7 +56,7 @@ class NodeGroup(TypedDict):
     manager: str | None
     nodes: int
     wanted: int
-    """Of them, those that the newest change is for."""
+    """The number of nodes in the group that should get the newest change."""
     reached: int
 
 
@@ -93,7 +93,7 @@ class Topology(TypedDict):
     """Some names of the services with tasks that have no node."""
     waiting_found: NotRequired[int]
     chosen: NotRequired[SecretSpread | None]
-    """Present if `secret` was given; null if there is no such secret."""
+    """How many nodes and services have the requested `secret`; null if it does not exist."""
     groups: NotRequired[list[NodeGroup]]
     away: NotRequired[list[str]]
     """Some names of the nodes without a connection."""
@@ -103,7 +103,7 @@ class Topology(TypedDict):
     """Some of the tasks that fail."""
     failing_found: NotRequired[int]
     not_given: NotRequired[NotGiven]
-    """What none of the nodes was given."""
+    """The secrets that were not sent to any of the nodes."""
     chosen_not_given: NotRequired[int]
     """The number of nodes that were not given `secret`."""
 

@@ -5,8 +5,8 @@ import pytest
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.https_client import (
     IDLE_LIMIT,
-    AnswerParser,
-    BrokenAnswer,
+    BrokenResponse,
+    ResponseParser,
     request_bytes,
 )
 
@@ -14,9 +14,9 @@ OK = b"HTTP/1.1 200 OK\r\n"
 CHUNKED = OK + b"transfer-encoding: chunked\r\n\r\n"
 
 
-def taken(raw: bytes, step: int, method: str = "GET") -> tuple[AnswerParser, bytes]:
+def taken(raw: bytes, step: int, method: str = "GET") -> tuple[ResponseParser, bytes]:
     """Feed it in pieces and then the end, unless the answer is over before."""
-    answer, body = AnswerParser(method), b""
+    answer, body = ResponseParser(method), b""
     for at in range(0, len(raw), step):
         body += b"".join(answer.feed(raw[at : at + step]))
     if not answer.done:
@@ -75,7 +75,7 @@ BROKEN = {
 @pytest.mark.parametrize("step", [1, 10_000])
 @pytest.mark.parametrize("raw", BROKEN.values(), ids=list(BROKEN))
 def test_what_is_no_whole_answer_is_refused(raw: bytes, step: int) -> None:
-    with pytest.raises(BrokenAnswer):
+    with pytest.raises(BrokenResponse):
         taken(raw, step)
 
 
@@ -91,7 +91,7 @@ ENDLESS = {
 @pytest.mark.parametrize(("start", "more"), ENDLESS.values(), ids=list(ENDLESS))
 def test_what_brings_the_answer_no_further_has_an_end(start: bytes, more: bytes) -> None:
     """Whoever answers, even one whose certificate nobody checked: our memory is not theirs."""
-    answer, fed = AnswerParser("GET"), 0
+    answer, fed = ResponseParser("GET"), 0
 
     def go_on() -> None:
         nonlocal fed
@@ -100,13 +100,13 @@ def test_what_brings_the_answer_no_further_has_an_end(start: bytes, more: bytes)
             answer.feed(more * 1000)
 
     answer.feed(start)
-    with pytest.raises(BrokenAnswer):
+    with pytest.raises(BrokenResponse):
         go_on()
     assert fed <= IDLE_LIMIT + len(more * 1000)
 
 
 def test_a_long_body_is_no_idling() -> None:
-    answer, size = AnswerParser("GET"), 0
+    answer, size = ResponseParser("GET"), 0
     answer.feed(CHUNKED)
     for _ in range(3 * IDLE_LIMIT // 10):
         size += len(b"".join(answer.feed(b"4\r\nabcd\r\n")))

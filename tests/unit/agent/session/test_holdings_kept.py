@@ -11,8 +11,8 @@ DB = wire.FileSpec("db", "id-db", "db", 1, None, None, 0o440, wipe_on_lease_loss
 INSERT = wire.Inserted("db", "id-db", 1, wipe_on_lease_loss=False, lease_s=None)
 CONF = replace(DB, target="conf", secret_id="id-conf", template=(INSERT,))
 MOUNTED = wire.ServiceAssignment("id", "web", 20_001, 20_001, 1, (CONF, DB), account="www")
-BOTH = tuple(wire.KeptVersion(one.secret_id, 1, False, None) for one in MOUNTED.files)
-KEPT = replace(MOUNTED, spec_number=wire.KEPT, files=(), fault="moved", kept=BOTH)
+BOTH = tuple(wire.FormerTaskVersion(one.secret_id, 1, False, None) for one in MOUNTED.files)
+KEPT = replace(MOUNTED, spec_number=wire.FORMER_TASK, files=(), fault="moved", kept=BOTH)
 
 
 @pytest.mark.parametrize(
