@@ -3,7 +3,7 @@
 The manager decides, in `cluster.dispatcher.lost_files`. The agent remembers nothing about it: the
 mounts are listed again in every session. Source: docs/design/internals.md#after-a-restore.
 
-Also selects the files that stay of a service whose task has moved (`dispatcher.kept_files`).
+Also selects the files that stay of a service whose task has moved (`dispatcher.former_tasks`).
 """
 
 from collections.abc import Iterable, Mapping, Sequence

@@ -63,7 +63,7 @@ I/O. Source: ADR 0006; the messages are in `cluster.protocol.wire`.
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, ClassVar, Final
 
-from strongroom.agent.session import effects, links
+from strongroom.agent.session import connections, effects
 from strongroom.agent.session.holdings import AssignmentState, Covers, Verdict
 from strongroom.agent.session.lapsed import LapsedFiles
 from strongroom.agent.session.lease import Grant, Lease
@@ -82,7 +82,7 @@ _INCOMPLETE: Final = "a manifest is incomplete"
 
 _Todo = list[effects.Effect]
 # Any: each handler takes its own message type.
-_Table = Mapping[type, Callable[["Session", links.Link, Any, float], _Todo]]
+_Table = Mapping[type, Callable[["Session", connections.Link, Any, float], _Todo]]
 
 
 class Session:
@@ -90,7 +90,7 @@ class Session:
 
     def __init__(
         self,
-        facts: links.HelloFacts,
+        facts: connections.HelloFacts,
         highest: RevisionPair | None,
         mounted: Iterable[ServiceAssignment],
         granted: Grant | None,
@@ -105,7 +105,7 @@ class Session:
         self._holdings.adopt_lapsed(lapsed or {})
         self._failed_since_s: float | None = None
         self._lease = Lease(granted)
-        self._links = links.SessionLinks(self._lease, draw)
+        self._links = connections.SessionLinks(self._lease, draw)
         self._wiped: frozenset[tuple[str, str]] = frozenset()
         """Files removed at the end of their lease and not restored yet."""
 
@@ -131,7 +131,9 @@ class Session:
     def synced_link(self) -> int | None:
         """The current link if it `is_synced`, else None."""
         link = self._links.current
-        return link.number if link is not None and link.phase is links.Phase.STREAMING else None
+        return (
+            link.number if link is not None and link.phase is connections.Phase.STREAMING else None
+        )
 
     @property
     def accepts_on_change_results(self) -> bool:
@@ -279,7 +281,7 @@ class Session:
         link = self._links.current
         if link is None or not self.is_synced or self.is_renewing:
             return []
-        self._links.renewal.asked_until_s = now_s + links.ANSWER_LIMIT_S
+        self._links.renewal.asked_until_s = now_s + connections.ANSWER_LIMIT_S
         return [effects.Send(link.number, wire.SigningRequest(csr))]
 
     def on_other_time(self) -> None:
@@ -293,13 +295,13 @@ class Session:
 
     # --- messages -------------------------------------------------------------------------------
 
-    def _take_welcome(self, link: links.Link, message: wire.Welcome, now_s: float) -> _Todo:
+    def _take_welcome(self, link: connections.Link, message: wire.Welcome, now_s: float) -> _Todo:
         if message.format != wire.FORMAT or not message.lease_s > 0:
             return self._links.leave(link, "unknown format", now_s)
         if message.suite not in {key.suite for key in self._facts.envelope_keys}:
             return self._links.leave(link, "unknown envelope", now_s)
-        link.phase = links.Phase.SYNCING
-        link.waits_until_s = now_s + links.ANSWER_LIMIT_S
+        link.phase = connections.Phase.SYNCING
+        link.waits_until_s = now_s + connections.ANSWER_LIMIT_S
         link.lease_s = message.lease_s
         link.manager_id = message.manager_id
         link.session_id, link.suite = message.session_id, message.suite
@@ -314,50 +316,56 @@ class Session:
         ]
 
     def _list_files(
-        self, link: links.Link, _message: wire.InventoryRequest, _now_s: float
+        self, link: connections.Link, _message: wire.InventoryRequest, _now_s: float
     ) -> _Todo:
         parts = split_inventory(self._holdings.inventory(), self._list_policies())
         return [effects.Send(link.number, part) for part in parts]
 
-    def _store_managers(self, _link: links.Link, message: wire.Managers, _now_s: float) -> _Todo:
+    def _store_managers(
+        self, _link: connections.Link, message: wire.Managers, _now_s: float
+    ) -> _Todo:
         return [effects.StoreManagers(message.managers, message.join_addresses)]
 
-    def _note_majority(self, link: links.Link, message: wire.MajorityState, now_s: float) -> _Todo:
+    def _note_majority(
+        self, link: connections.Link, message: wire.MajorityState, now_s: float
+    ) -> _Todo:
         link.is_cut_off = message.is_lost
         return [] if message.is_lost else [self._ask_lease(link, now_s)]
 
-    def _stage(self, link: links.Link, message: wire.Values, now_s: float) -> _Todo:
+    def _stage(self, link: connections.Link, message: wire.Values, now_s: float) -> _Todo:
         """Keep values, still encrypted, until a manifest says which files they belong in.
 
         There is no effect yet. The manager is making progress, so the wait for its manifest starts
         anew.
         """
-        link.waits_until_s = now_s + links.ANSWER_LIMIT_S
+        link.waits_until_s = now_s + connections.ANSWER_LIMIT_S
         self._holdings.stage(staged(message, link.suite, link.session_id))
         return []
 
-    def _collect_part(self, link: links.Link, message: wire.ManifestPart, now_s: float) -> _Todo:
+    def _collect_part(
+        self, link: connections.Link, message: wire.ManifestPart, now_s: float
+    ) -> _Todo:
         if message.number != len(link.parts):
             return self._links.leave(link, _INCOMPLETE, now_s)
-        link.waits_until_s = now_s + links.ANSWER_LIMIT_S
+        link.waits_until_s = now_s + connections.ANSWER_LIMIT_S
         link.parts.append(tuple(map(self._holdings.compact, message.services)))
         return []
 
     def _take_services(
-        self, link: links.Link, last: Iterable[ServiceAssignment]
+        self, link: connections.Link, last: Iterable[ServiceAssignment]
     ) -> dict[str, ServiceAssignment]:
         """Return the services of a manifest by id: those in the collected parts, and `last`."""
         parts, link.parts = [*link.parts, tuple(map(self._holdings.compact, last))], []
         services = {service.service_id: service for part in parts for service in part}
         return self._holdings.with_retained(services)
 
-    def _take_snapshot(self, link: links.Link, message: wire.Snapshot, now_s: float) -> _Todo:
+    def _take_snapshot(self, link: connections.Link, message: wire.Snapshot, now_s: float) -> _Todo:
         if message.parts != len(link.parts):
             return self._links.leave(link, _INCOMPLETE, now_s)
         desired = self._take_services(link, message.services)
         return self._accept(link, message, desired, now_s)
 
-    def _take_delta(self, link: links.Link, message: wire.Delta, now_s: float) -> _Todo:
+    def _take_delta(self, link: connections.Link, message: wire.Delta, now_s: float) -> _Todo:
         if message.parts != len(link.parts):
             return self._links.leave(link, _INCOMPLETE, now_s)
         changed = self._take_services(link, message.changed)
@@ -374,12 +382,12 @@ class Session:
             desired.pop(service_id, None)
         return self._accept(link, message, desired, now_s)
 
-    def _skip_delta(self, link: links.Link, _message: wire.Delta, _now_s: float) -> _Todo:
+    def _skip_delta(self, link: connections.Link, _message: wire.Delta, _now_s: float) -> _Todo:
         """Ignore a Delta that arrives before the awaited Snapshot, which includes it."""
         link.parts = []
         return []
 
-    def _take_lease(self, link: links.Link, message: wire.Lease, now_s: float) -> _Todo:
+    def _take_lease(self, link: connections.Link, message: wire.Lease, now_s: float) -> _Todo:
         granted = self._lease.grant(link.number, message.number, message.lease_s)
         if granted is None:
             return []
@@ -390,33 +398,37 @@ class Session:
             todo += self._apply_again(now_s)
         return todo
 
-    def _take_certificate(self, link: links.Link, message: wire.Certificate, now_s: float) -> _Todo:
+    def _take_certificate(
+        self, link: connections.Link, message: wire.Certificate, now_s: float
+    ) -> _Todo:
         if self._links.renewal.asked_until_s is None or not self._links.is_current(link):
             return []
-        self._links.renewal = links.Renewal(
-            successor_at_s=now_s + links.ANSWER_LIMIT_S, has_certificate=True
+        self._links.renewal = connections.Renewal(
+            successor_at_s=now_s + connections.ANSWER_LIMIT_S, has_certificate=True
         )
         return [effects.StoreCertificate(message), effects.OpenSuccessor()]
 
     def _take_service_certificate(
         self,
-        _link: links.Link,
+        _link: connections.Link,
         message: wire.ServiceCertificate | wire.ServiceCertificateRefused,
         _now_s: float,
     ) -> _Todo:
         return [effects.TakeServiceCertificate(message)]
 
-    def _renew_early(self, _link: links.Link, message: wire.RenewEarly, _now_s: float) -> _Todo:
+    def _renew_early(
+        self, _link: connections.Link, message: wire.RenewEarly, _now_s: float
+    ) -> _Todo:
         return [effects.RenewSoon(message.service_ids, message.node)]
 
-    def _wipe(self, link: links.Link, message: wire.Wipe, now_s: float) -> _Todo:
+    def _wipe(self, link: connections.Link, message: wire.Wipe, now_s: float) -> _Todo:
         revision = self._holdings.highest or RevisionPair(0, "", 0)
         todo = self._evict(message.reason)
         # An Ack without services confirms the wipe to the manager.
         todo.append(effects.Send(link.number, wire.Ack(revision, (), ())))
         return todo + self._links.leave(link, "evicted", now_s)
 
-    def _take_refusal(self, link: links.Link, message: wire.Refusal, now_s: float) -> _Todo:
+    def _take_refusal(self, link: connections.Link, message: wire.Refusal, now_s: float) -> _Todo:
         if message.code == Evicted.code:
             return self._evict("evicted") + self._links.leave(link, message.code, now_s)
         if self._links.renewal.asked_until_s is not None and self._links.is_current(link):
@@ -434,7 +446,7 @@ class Session:
 
     def _accept(
         self,
-        link: links.Link,
+        link: connections.Link,
         manifest: wire.Snapshot | wire.Delta,
         desired: Mapping[str, ServiceAssignment],
         now_s: float,
@@ -453,11 +465,11 @@ class Session:
         todo: _Todo = []
         if self._holdings.accept(revision, desired, manifest.request_ids):
             todo.append(effects.SaveHighest(revision))
-        link.phase, link.received, link.resyncs = links.Phase.STREAMING, revision, 0
+        link.phase, link.received, link.resyncs = connections.Phase.STREAMING, revision, 0
         self._links.backoff.reset()
         return [*todo, *self._links.promote(link), self._apply(revision, now_s)]
 
-    def _decline(self, link: links.Link, verdict: Verdict, now_s: float) -> _Todo:
+    def _decline(self, link: connections.Link, verdict: Verdict, now_s: float) -> _Todo:
         """Refuse a manifest that is older than `highest`, or from another history of the store."""
         if verdict is Verdict.FOREIGN:
             error = StoreRolledBack(
@@ -477,23 +489,23 @@ class Session:
     def _apply_again(self, now_s: float) -> _Todo:
         """Apply the current manifest again, or send Resync if values are missing."""
         link = self._links.current
-        if link is None or link.phase is not links.Phase.STREAMING or link.received is None:
+        if link is None or link.phase is not connections.Phase.STREAMING or link.received is None:
             return []  # a Snapshot will follow
         if self._holdings.lacks(self._holdings.desired.values(), self._covers(now_s)):
             return self._resync(link, now_s)
         return [self._apply(link.received, now_s)]
 
-    def _resync(self, link: links.Link, now_s: float) -> _Todo:
+    def _resync(self, link: connections.Link, now_s: float) -> _Todo:
         """Ask for a Snapshot and the missing values; leave a manager that was asked in vain."""
         if link.resyncs:
             return self._links.leave(link, "values are missing", now_s)
-        link.phase, link.resyncs = links.Phase.SYNCING, 1
-        link.waits_until_s = now_s + links.ANSWER_LIMIT_S
+        link.phase, link.resyncs = connections.Phase.SYNCING, 1
+        link.waits_until_s = now_s + connections.ANSWER_LIMIT_S
         return [effects.Send(link.number, wire.Resync(self._holdings.held()))]
 
     # --- the lease ------------------------------------------------------------------------------
 
-    def _ask_lease(self, link: links.Link, now_s: float) -> effects.Effect:
+    def _ask_lease(self, link: connections.Link, now_s: float) -> effects.Effect:
         return effects.Send(link.number, wire.LeaseRequest(self._lease.ask(link.number, now_s)))
 
     def _covers(self, now_s: float) -> Covers:
@@ -511,10 +523,10 @@ class Session:
 
     # --- links ----------------------------------------------------------------------------------
 
-    def _tick_link(self, link: links.Link, now_s: float) -> _Todo:
-        if link.phase is not links.Phase.STREAMING and now_s >= link.waits_until_s:
+    def _tick_link(self, link: connections.Link, now_s: float) -> _Todo:
+        if link.phase is not connections.Phase.STREAMING and now_s >= link.waits_until_s:
             return self._links.leave(link, "no answer in time", now_s)
-        if link.phase is links.Phase.OPENING:
+        if link.phase is connections.Phase.OPENING:
             return []
         lease_s = min(link.lease_s, self._holdings.shortest_lease_s())
         if wire.MAJORITY not in link.capabilities:
@@ -533,10 +545,10 @@ class Session:
         self._wiped = frozenset()
         return [effects.WipeAll(reason)]
 
-    def _read_logs(self, link: links.Link, message: wire.LogRequest, _now_s: float) -> _Todo:
+    def _read_logs(self, link: connections.Link, message: wire.LogRequest, _now_s: float) -> _Todo:
         return [effects.ReadLogs(link.number, message)]
 
-    def _report_use(self, link: links.Link, message: wire.UseRequest, _now_s: float) -> _Todo:
+    def _report_use(self, link: connections.Link, message: wire.UseRequest, _now_s: float) -> _Todo:
         return [effects.ReportUse(link.number, message)]
 
     _ALWAYS: ClassVar[_Table] = {wire.Wipe: _wipe, wire.Refusal: _take_refusal}
@@ -555,12 +567,12 @@ class Session:
         wire.ServiceCertificateRefused: _take_service_certificate,
         wire.RenewEarly: _renew_early,
     }
-    _HANDLERS: ClassVar[Mapping[links.Phase, _Table]] = {
-        links.Phase.OPENING: {
+    _HANDLERS: ClassVar[Mapping[connections.Phase, _Table]] = {
+        connections.Phase.OPENING: {
             **_ALWAYS,
             wire.Welcome: _take_welcome,
             wire.InventoryRequest: _list_files,
         },
-        links.Phase.SYNCING: {**_WELCOMED, wire.Delta: _skip_delta},
-        links.Phase.STREAMING: {**_WELCOMED, wire.Delta: _take_delta},
+        connections.Phase.SYNCING: {**_WELCOMED, wire.Delta: _skip_delta},
+        connections.Phase.STREAMING: {**_WELCOMED, wire.Delta: _take_delta},
     }

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Final
 
-from strongroom.cluster.dispatcher.link import Link
+from strongroom.cluster.dispatcher.connection import Link
 from strongroom.cluster.dispatcher.lost_files import LostFiles, select_unissued
 from strongroom.cluster.protocol import ids, wire
 from strongroom.cluster.protocol.errors import InvalidName, SessionExpired

@@ -11,7 +11,7 @@ import asyncio
 from dataclasses import dataclass, field
 from typing import Final
 
-from strongroom.cluster.dispatcher.link import Link
+from strongroom.cluster.dispatcher.connection import Link
 from strongroom.cluster.dispatcher.presence import Presence
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import SessionExpired, Unavailable

@@ -15,8 +15,8 @@ from strongroom.cluster.control.policy import Action
 from strongroom.cluster.control.rules.recovery import restored
 from strongroom.cluster.dispatcher import lost_files
 from strongroom.cluster.dispatcher.assignments import assignments_of
+from strongroom.cluster.dispatcher.connection import Link
 from strongroom.cluster.dispatcher.inventory import MAX_FILES_UNADMITTED, receive_inventory
-from strongroom.cluster.dispatcher.link import Link
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError

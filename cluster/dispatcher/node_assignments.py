@@ -15,8 +15,8 @@ from strongroom.cluster.control.rules.delivery.delivery import AgentFacts, Path,
 from strongroom.cluster.dispatcher.assignments import Assigned, Assignments, assignments_of
 from strongroom.cluster.dispatcher.capacity import Capacity
 from strongroom.cluster.dispatcher.confined_files import ConfinedFiles
+from strongroom.cluster.dispatcher.former_tasks import KeptFiles
 from strongroom.cluster.dispatcher.full_mounts import FullMounts
-from strongroom.cluster.dispatcher.kept_files import KeptFiles
 from strongroom.cluster.dispatcher.lost_files import LostFiles
 from strongroom.cluster.dispatcher.manifests import AgentAbilities, placeholder
 from strongroom.cluster.dispatcher.signing import SigningAssignments

@@ -10,7 +10,7 @@ from typing import Final
 
 from strongroom.cluster.control.rules.recovery import nodes_ahead
 from strongroom.cluster.control.rules.recovery.admission import NodeCertificate, trust_advice
-from strongroom.cluster.dispatcher.link import Link
+from strongroom.cluster.dispatcher.connection import Link
 from strongroom.cluster.dispatcher.sessions import SessionParts
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import ClusterError

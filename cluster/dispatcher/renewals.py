@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, Final
 
 from strongroom.cluster.control.rules.delivery.delivery import AgentFacts
-from strongroom.cluster.dispatcher.link import Link
+from strongroom.cluster.dispatcher.connection import Link
 from strongroom.cluster.pki.csr import OldLeaf
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import ClusterError, SessionExpired

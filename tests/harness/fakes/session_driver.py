@@ -11,8 +11,8 @@ import msgspec
 
 from strongroom.agent.session import effects
 from strongroom.agent.session.assignments import version_key
+from strongroom.agent.session.connections import HelloFacts
 from strongroom.agent.session.lease import Grant
-from strongroom.agent.session.links import HelloFacts
 from strongroom.agent.session.session import Session
 from strongroom.cluster.pki.node_envelope import EnvelopeSuite, NodeKeys
 from strongroom.cluster.protocol import wire

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from strongroom.agent.session import links
+from strongroom.agent.session import connections
 from strongroom.cluster.protocol.api import (
     docker,
     managers,
@@ -74,8 +74,8 @@ def test_nodes_leave_a_minority_with_their_leased_files(seed, size, fault) -> No
 
 
 def test_agent_without_the_capability_is_sent_away(seed, monkeypatch) -> None:
-    announced = SimpleNamespace(**vars(links.wire) | {"MAJORITY": "unknown"})
-    monkeypatch.setattr(links, "wire", announced)
+    announced = SimpleNamespace(**vars(connections.wire) | {"MAJORITY": "unknown"})
+    monkeypatch.setattr(connections, "wire", announced)
     simulate(lose_minority, seed)
 
 

@@ -12,7 +12,7 @@ from strongroom.agent.features.spiffe.server import SvidFeed
 from tests.harness.components.running_agent import running, until
 from tests.servers.agent.features.volume_plugin.engine import call
 from tests.servers.agent.features.volume_plugin.mounted_volumes import config, manager
-from tests.unit.agent.workload.kept_connections import get, keep_alive, run_loop, sockets
+from tests.unit.agent.workload.open_connections import get, keep_alive, run_loop, sockets
 
 __all__ = ["config", "keep_alive", "manager", "sockets"]
 

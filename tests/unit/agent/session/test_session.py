@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from strongroom.agent.session import effects
-from strongroom.agent.session.links import EVICTED_RETRY_S
+from strongroom.agent.session.connections import EVICTED_RETRY_S
 from strongroom.agent.session.session import RETRY_FAILED_S
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.wire import RevisionPair, VersionKey

@@ -7,7 +7,7 @@ import pytest
 
 from strongroom.agent.workload import connection, server
 from tests.harness.components.node import PYTHON
-from tests.unit.agent.workload.kept_connections import BOTH_MODES, POOLED, get, run_loop, sockets  # noqa: F401  # a fixture
+from tests.unit.agent.workload.open_connections import BOTH_MODES, POOLED, get, run_loop, sockets  # noqa: F401  # a fixture
 
 # ruff: noqa: F811  # the imported fixture is a parameter
 

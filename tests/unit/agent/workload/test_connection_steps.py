@@ -15,7 +15,7 @@ from strongroom.agent.workload.call import PROTOCOL_VERSION
 from strongroom.agent.workload.connection import REQUEST_TIMEOUT_S, Connection, Endpoint
 from strongroom.cluster.protocol.errors import ServiceNotFound
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.unit.agent.workload.kept_connections import get
+from tests.unit.agent.workload.open_connections import get
 
 LINE = json.dumps({"v": PROTOCOL_VERSION, "op": "get"}).encode() + b"\n"
 VALUE = b"the value"

@@ -14,7 +14,7 @@ import pytest
 from strongroom.agent.workload import connection, server
 from strongroom.agent.workload.call import call
 from tests.harness.components.node import PYTHON
-from tests.unit.agent.workload.kept_connections import (
+from tests.unit.agent.workload.open_connections import (
     BIG,
     BOTH_MODES,
     POOLED,

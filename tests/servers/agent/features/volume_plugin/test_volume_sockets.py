@@ -19,7 +19,7 @@ from tests.servers.agent.features.volume_plugin.signing_node import (  # noqa: F
     team,
 )
 from tests.unit.agent.features.vault_api.client import get
-from tests.unit.agent.workload.kept_connections import Client
+from tests.unit.agent.workload.open_connections import Client
 
 pytestmark = pytest.mark.needs_root
 # ruff: noqa: F811  # the imported fixtures are parameters

@@ -27,7 +27,7 @@ import msgspec
 from strongroom.cluster.control.policy import Action
 from strongroom.cluster.control.rules.delivery import delivery
 from strongroom.cluster.control.rules.placement import returned_nodes
-from strongroom.cluster.dispatcher.link import Link
+from strongroom.cluster.dispatcher.connection import Link
 from strongroom.cluster.dispatcher.manifests import placeholder
 from strongroom.cluster.dispatcher.receipts import CHANGES_PER_WRITE
 from strongroom.cluster.host.system import Clock
