@@ -15,6 +15,13 @@ def root() -> Path:
     return ROOT
 
 
+@pytest.fixture
+def git_clone() -> None:
+    """Skip the test in an unpacked archive, where nothing tells our files from the user's."""
+    if not (ROOT / ".git").exists():
+        pytest.skip("the checks of tracked files need a git clone")
+
+
 @pytest.fixture(scope="session")
 def modules() -> Mapping[str, ast.Module]:
     """Return every hand-written module of both packages by its path from the checkout."""

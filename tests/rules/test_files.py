@@ -20,6 +20,7 @@ def check(root: Path, where: Path, *names: str) -> subprocess.CompletedProcess[s
     )
 
 
+@pytest.mark.usefixtures("git_clone")
 def test_every_file_is_clean(root: Path) -> None:
     result = check(root, root)
     assert result.returncode == 0, result.stdout + result.stderr

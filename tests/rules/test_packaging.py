@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping
 from importlib import metadata
 from pathlib import Path
 
+import pytest
 from hatchling.builders.sdist import SdistBuilder
 from hatchling.builders.wheel import WheelBuilder
 from packaging.requirements import Requirement
@@ -22,6 +23,7 @@ SHIPPED = ("agent", "cluster", "docs", "lab", "packaging")
 CHECKOUT_ONLY = ("lab/README.md", "lab/compose/", "lab/raftos/requirements.in")
 
 
+@pytest.mark.usefixtures("git_clone")
 def test_archives_have_every_file_of_ours_and_no_other(root: Path, tmp_path: Path) -> None:
     """From a tree without .gitignore, as an unpacked release or a build context is."""
     tree = tmp_path / "tree"
