@@ -14,15 +14,27 @@ unexport PYTHONDONTWRITEBYTECODE
 # A file of tests stays on one worker: its tests may share a cluster. The long ones come first.
 WORKERS ?= auto
 PARALLEL = -n $(WORKERS) --maxprocesses 8 --dist loadfile --no-loadscope-reorder
-# The tests to run unless ARGS names a path. With ARGS=-x alone, pytest would run those of every tier.
+# The tests to run unless ARGS names a path. With ARGS=-x alone, pytest would run the quick tier.
 by_default = -o testpaths="$(1)"
+
+ifneq ($(shell [[ -f strongroom/cluster || -f tools/setup_venv.sh && ! -x tools/setup_venv.sh ]] && echo damaged),)
+$(error this copy has lost its symbolic links or file modes; on Linux, use `git clone`, or unpack it with unzip or tar)
+endif
+
+MAIN_TARGETS := lab five-ideas venv test format lint type docs test-all clean
 
 .PHONY: help
 help: ## List the targets
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-24s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' -v main='$(MAIN_TARGETS)' ' \
+		function show(name) { if (name in text) printf "  %-24s %s\n", name, text[name]; delete text[name] } \
+		/^[a-z0-9-]+:.*## / { all[++count] = $$1; text[$$1] = $$2 } \
+		END { \
+			print "Main targets:"; for (i = 1; i <= split(main, first, " "); i++) show(first[i]); \
+			print "\nOthers:"; for (i = 1; i <= count; i++) show(all[i]) \
+		}' $(MAKEFILE_LIST)
 
 .PHONY: venv
-venv: ## Make or refresh .venv from the hash-pinned lock
+venv: ## Create or repair .venv from the hash-pinned lock
 	@tools/keep_ownership.sh tools/setup_venv.sh all "$(PYTHON)"
 
 .PHONY: tools
@@ -50,12 +62,10 @@ five-ideas: ## Run docs/examples/five_ideas.py: the five ideas in one program, o
 	@etcd=$$(tools/find_etcd.sh) || { echo "this program needs etcd 3.4.22 to 3.6 on PATH" >&2; exit 1; }; \
 		tools/keep_ownership.sh $(PY) -u docs/examples/five_ideas.py "$$etcd"
 
-# The folder decides when a test runs: these here, the gate in .ci/run, and the long tier in tests/long.mk.
-QUICK := tests/main_job tests/rules tests/property tests/simulated tests/unit tests/vectors
-
+# The folder decides when a test runs: the quick tier is in pyproject.toml, the gate in .ci/run, the rest in tests/long.mk.
 .PHONY: test
 test: venv tools ## Run the quick tests, or with ARGS="PATH ..." any others; some need `make test-tools`
-	@$(PYTEST) -m "not long" $(call by_default,$(QUICK)) $(or $(ARGS),$(PARALLEL))
+	@$(PYTEST) -m "not long" $(or $(ARGS),$(PARALLEL))
 
 .PHONY: test-all
 test-all: ## Run the gate and the long parts below (PARTS="year releases" for some; needs root)
@@ -142,7 +152,7 @@ test-client: venv tools ## Generate a client from the OpenAPI file, and use it a
 
 .PHONY: coverage
 coverage: venv tools ## Run the quick tests and show which branches they miss
-	@tools/keep_ownership.sh $(PY) -m coverage run -m pytest -m "not long" $(call by_default,$(QUICK)) $(ARGS)
+	@tools/keep_ownership.sh $(PY) -m coverage run -m pytest -m "not long" $(ARGS)
 	@$(PY) -m coverage report
 
 .PHONY: test-wheel

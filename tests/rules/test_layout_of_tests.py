@@ -40,7 +40,10 @@ def test_unit_test_files_are_named_after_modules(root: Path) -> None:
 
 
 def test_every_folder_of_tests_is_run_by_a_tier(root: Path) -> None:
-    tiers = "".join((root / name).read_text() for name in ("Makefile", ".ci/run", "tests/long.mk"))
+    tiers = "".join(
+        (root / name).read_text()
+        for name in ("pyproject.toml", "Makefile", ".ci/run", "tests/long.mk")
+    )
     named = set(re.findall(r"tests/[\w/]+(?![\w/.*])", re.sub("#.*", "", tiers)))
     folders = {path.parent.relative_to(root) for path in (root / "tests").rglob("test_*.py")}
     assert {
