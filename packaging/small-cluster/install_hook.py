@@ -23,7 +23,7 @@ from strongroom.cluster.protocol.errors import ClusterError, HookFailed
 from strongroom.cluster.protocol.ids import check_name
 
 Fields = Mapping[str, str]
-"""The size limit of a hook's description."""
+"""The fields of a hook's description."""
 
 POSTGRESQL: Final = "postgresql-client"
 CLIENTS: Final = {"postgresql": POSTGRESQL, ONE_ROLE: POSTGRESQL, "mariadb": "mariadb-client"}
