@@ -35,6 +35,7 @@ class AccountEntries:
     """
 
     period_s = 2.0
+    is_idle = False
 
     def __init__(self, launch: Launch) -> None:
         """Call it as root in the program's namespace, with the private directory in place."""

@@ -23,6 +23,10 @@ class Watch(Protocol):
     def period_s(self) -> float:
         """The time between two calls of `look`."""
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether the next `look` can wait until a signal arrives or a mount changes."""
+
     def look(self, child: int, /) -> None:
         """Check once. SIGTERM to `child` stops the program in order, and SIGKILL at once."""
 

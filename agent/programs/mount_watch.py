@@ -23,6 +23,7 @@ class MountWatch:
     """Watches a service's mount. Create it before the process leaves its mount namespace."""
 
     period_s = 2.0
+    is_idle = False
 
     def __init__(self, path: Path) -> None:
         self._name = path.name
@@ -30,6 +31,8 @@ class MountWatch:
         self._parent = os.open(path.parent, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
         # A unit's own namespace would lose its mounts when this process, its only one, leaves it.
         self._namespace = os.open("/proc/self/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)
+        self.mount_table = os.open("/proc/self/mountinfo", os.O_RDONLY | os.O_CLOEXEC)
+        """Reports POLLPRI when a mount of that namespace is added or removed."""
         self._known = {path.stat().st_dev, os.fstat(self._parent).st_dev}
         self._looks = 0
         """How often `look` was called since it sent SIGTERM, which is the first time."""
@@ -58,6 +61,7 @@ class MountWatch:
         """Close the descriptors."""
         os.close(self._parent)
         os.close(self._namespace)
+        os.close(self.mount_table)
 
     def _is_replaced(self) -> bool:
         """Return whether another filesystem is mounted there. None is mounted on a drained node."""

@@ -107,7 +107,7 @@ def _run_supervisor(launch: Launch, cwd: str) -> int:
     os.close(alive_read)
     os.close(stops.writer)
     try:
-        code = supervision.supervise(init, watches, readers)
+        code = supervision.supervise(init, watches, readers, watch.mount_table)
         return REPLACED if watch.has_terminated_program else code
     finally:
         watch.close()

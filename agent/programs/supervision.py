@@ -28,13 +28,19 @@ class Interrupted(KeyboardInterrupt):
     """Ctrl-C has ended the program."""
 
 
-def supervise(child: int, watches: Sequence[Watch] = (), readers: Readers | None = None) -> int:
+def supervise(
+    child: int,
+    watches: Sequence[Watch] = (),
+    readers: Readers | None = None,
+    mount_table: int | None = None,
+) -> int:
     """Stand in for `child` until it ends; return a shell's exit code, or raise Interrupted.
 
-    Block `WAITED` before the fork.
+    Block `WAITED` before the fork. `mount_table`: an open /proc/PID/mountinfo, whose changes wake
+    idle watches; an unmount causes no event in a directory.
     """
     supervisor = _Supervisor(child, watches, job_control.suspend)
-    code = supervisor.run(readers or {})
+    code = supervisor.run(readers or {}, mount_table)
     if code == job_control.INTERRUPTED and signal.SIGINT in supervisor.not_forwarded:
         raise Interrupted
     return code
@@ -71,15 +77,19 @@ class _Supervisor:
         self._child = child
         self._on_stop = on_stop
         self._due_s = {watch: _now_s() + watch.period_s for watch in watches}
+        self._idle: set[Watch] = set()
 
-    def run(self, readers: Readers) -> int:
+    def run(self, readers: Readers, mount_table: int | None = None) -> int:
         with linux.closing(linux.open_signals(WAITED)) as signals:
             poller = select.poll()
             for descriptor in (signals, *readers):
                 poller.register(descriptor, select.POLLIN)
+            if mount_table is not None:
+                poller.register(mount_table, select.POLLPRI)
             code = None
             while code is None:
                 for descriptor, events in poller.poll(self._run_watches()):
+                    self._wake_watches()
                     if events & select.POLLHUP:
                         poller.unregister(descriptor)
                 self._forward(signals)
@@ -92,10 +102,24 @@ class _Supervisor:
     def _run_watches(self) -> float | None:
         """Run the watches that are due; return the milliseconds until the next one is."""
         for watch, due_s in self._due_s.items():
-            if due_s <= _now_s():
+            if watch not in self._idle and due_s <= _now_s():
                 watch.look(self._child)
                 self._due_s[watch] = _now_s() + watch.period_s
-        return max(0, min(self._due_s.values()) - _now_s()) * 1000 if self._due_s else None
+                if watch.is_idle:
+                    self._idle.add(watch)
+        pending_s = [due_s for watch, due_s in self._due_s.items() if watch not in self._idle]
+        return max(0, min(pending_s) - _now_s()) * 1000 if pending_s else None
+
+    def _wake_watches(self) -> None:
+        """Schedule each idle watch for the time at which it would run if it had never paused.
+
+        Running it at once would be slower: the first event comes before the agent has published
+        the new files, and the next check is a whole period later.
+        """
+        now_s = _now_s()
+        for watch in self._idle:
+            self._due_s[watch] = now_s + (self._due_s[watch] - now_s) % watch.period_s
+        self._idle.clear()
 
     def _forward(self, signals: int) -> None:
         for number in self._receive(signals):
@@ -106,6 +130,7 @@ class _Supervisor:
         """Note the pending signals, and return those that are to be forwarded."""
         for_child = []
         for number, code, sender in linux.read_signals(signals):
+            self._wake_watches()  # the signal may have come after `poll` timed out
             for watch in self._due_s:
                 watch.note_signal(number)
             if job_control.should_forward(number, code, sender):

@@ -15,6 +15,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
+from strongroom.agent.programs.directory_events import DirectoryEvents
 from strongroom.agent.programs.launch import Launch, complain
 from strongroom.agent.programs.mount_watch import REPLACED
 
@@ -48,11 +49,14 @@ class WipeWatch:
         self._mount = Path(mount.name)
         # Paths below this descriptor lead through the namespace in which it was opened.
         self._parent = os.open(mount.parent, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+        self._events = DirectoryEvents(self._mount, self._parent)
+        self.is_idle = False
         self._grace_left_s = _GRACE_S
         self.has_terminated_program = False
 
     def look(self, child: int) -> None:
         """Send SIGTERM to `child` if files were wiped, and SIGKILL after the grace period."""
+        is_subscribed = self._events.subscribe()
         with suppress(ProcessLookupError):
             if self.has_terminated_program:
                 self._grace_left_s -= self.period_s
@@ -65,12 +69,14 @@ class WipeWatch:
                     "ending the program, because files that it has as variables were wiped; see "
                     f"`strongroom service ps {self._mount.name}`"
                 )
+        self.is_idle = is_subscribed and not self.has_terminated_program
 
     def note_signal(self, number: int) -> None:
         """Do nothing: no signal extends a lease."""
 
     def close(self) -> None:
-        """Close the descriptor."""
+        """Close the descriptors."""
+        self._events.close()
         os.close(self._parent)
 
 

@@ -112,6 +112,23 @@ def test_restart_is_proven_by_readiness_or_by_time(tmp_path, monkeypatch, messag
     assert [start.state for start in load_starts(tmp_path)] == [state]
 
 
+def test_watch_is_idle_only_while_no_deadline_is_pending(tmp_path):
+    def count_seconds_until_idle(watch):
+        for looks in range(1, 1_000):
+            watch.look(None)
+            if watch.is_idle:
+                return round(looks * watch.period_s)
+        return None
+
+    def run(watch):
+        assert count_seconds_until_idle(watch) == restart.PROBATION_S
+        watch.note_signal(signal.SIGQUIT)
+        assert count_seconds_until_idle(watch) == restart.STOP_TIMEOUT_S
+        return 0
+
+    assert run_with(tmp_path, run) == (0, [b"one"])
+
+
 def test_program_that_ignores_its_stop_is_killed(tmp_path):
     def stubborn(watch):
         command = ["sh", "-c", "trap '' TERM; echo; read line"]
