@@ -82,6 +82,13 @@ def test_a_get_that_nobody_answers() -> None:
     keeps_to(found, others=0, standard=13)
 
 
+def test_exec_loads_no_library_for_archives_or_dates() -> None:
+    words = ("exec", "--service=web", "--run-dir=/nothing", "--timeout=0s", "true")
+    found = list_loaded("agent", *words)
+    assert "strongroom.agent.cli.exec" in found
+    assert {"shutil", "datetime"}.isdisjoint(found)
+
+
 def test_what_is_counted_is_there() -> None:
     """The control: the probe sees what a command with everything loads."""
     found = loaded("cluster", "manager", "run", "--config", "/nothing")
