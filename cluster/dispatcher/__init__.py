@@ -1,7 +1,7 @@
 """The manager's side of delivery: gets each node the files of its tasks, and nothing else.
 
 Operators change only records in the store. Each agent keeps a connection to one manager, its
-*session*, and that manager turns the records into messages for it. A change takes this way:
+*session*, and that manager turns the records into messages for it. A change passes through:
 
     presence        hears of the change, and wakes the sessions of the nodes in `affected_nodes`
     sessions        runs one session, and takes the next three steps in a safe order; begin here
@@ -17,10 +17,10 @@ The other modules can wait for a second reading:
     adapting to an agent   node_assignments, which applies capacity, confined_files, full_mounts,
                            signing and template_support
     large deliveries       rounds, batcher, ack_groups
-    a node was down        kept_files
+    a node was down        former_tasks
     after a restore        inventory, lost_files, lost_policies, lost_reports, refused_nodes
     agents' reports        health_notes, engine_reports, unacknowledged
-    other messages         link, renewals, log_calls
+    other messages         connection, renewals, log_calls
 
 Source: docs/design/internals.md#sessions.
 """

@@ -1,11 +1,11 @@
-"""The port through which a manager talks to one agent."""
+"""The interface through which a manager exchanges messages with one agent."""
 
 from typing import Protocol
 
 from strongroom.cluster.protocol import wire
 
 
-class Link(Protocol):
+class AgentConnection(Protocol):
     """A connection to one agent."""
 
     async def send(self, message: wire.FromManager) -> None:

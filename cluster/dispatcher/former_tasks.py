@@ -10,7 +10,7 @@ the agent reconnects. So the managers first ask both agents whether a program us
    `control.rules.placement.returned_nodes`.
 
 The two sessions may be at different managers, so they talk only through the store. Each session has
-one `KeptFiles`, which plays both parts.
+one `FormerTaskResolver`, which plays both parts.
 
 While a former task is open, its service is sent as a placeholder, with which the agent keeps the
 files that it has. A placeholder names no file, so a node cannot get a receipt or a value by
@@ -27,7 +27,7 @@ import msgspec
 from strongroom.cluster.control.policy import Action
 from strongroom.cluster.control.rules.delivery import delivery
 from strongroom.cluster.control.rules.placement import returned_nodes
-from strongroom.cluster.dispatcher.connection import Link
+from strongroom.cluster.dispatcher.connection import AgentConnection
 from strongroom.cluster.dispatcher.manifests import placeholder
 from strongroom.cluster.dispatcher.receipts import CHANGES_PER_WRITE
 from strongroom.cluster.host.system import Clock
@@ -49,7 +49,7 @@ _STATES: Final = {
 
 
 @dataclass(slots=True)
-class KeptFiles:
+class FormerTaskResolver:
     """What one session has asked its agent about the use of files, and the responses."""
 
     store: SealedStore
@@ -71,7 +71,7 @@ class KeptFiles:
         if report.number == self._number:
             self._uses = {i: report.uses.get(i, Use.UNKNOWN) for i, _ in self._asked}
 
-    async def settle(self, link: Link) -> bool:
+    async def resolve(self, connection: AgentConnection) -> bool:
         """Write what follows from the agent's reports, and ask it about any new former task.
 
         Returns False while the node's next manifest must wait for a response. Raises what the store
@@ -93,7 +93,9 @@ class KeptFiles:
             for service_id, _ in asked ^ self._asked:
                 self._uses.pop(service_id, None)
             self._asked, self._number = asked, self._number + 1
-            await link.send(wire.UseRequest(self._number, tuple(sorted({i for i, _ in asked}))))
+            await connection.send(
+                wire.UseRequest(self._number, tuple(sorted({i for i, _ in asked})))
+            )
         return all(former.service.id in self._uses for former in own)
 
     def placeholders(self, view: View, agent: delivery.AgentFacts) -> dict[str, ServiceAssignment]:
@@ -129,11 +131,11 @@ class KeptFiles:
             use = self._uses.get(former.service.id) if is_asked else None
             return None if use is None else _STATES[use]
         # An older agent keeps all files or none, and applies no new policy or lease to them.
-        issued, kept = _list_issued(view, former), _select_kept(view, former)
+        issued, retained = _list_issued(view, former), _select_retained(view, former)
         may_keep = (
             not self.held.isdisjoint(issued)
-            and len(kept) == len(issued)
-            and not any(version.wipe_on_lease_loss for version in kept)
+            and len(retained) == len(issued)
+            and not any(version.wipe_on_lease_loss for version in retained)
             and not delivery.needs_of(view, former.service).has_policy
         )
         return FormerTaskState.UNKNOWN if may_keep else FormerTaskState.CLOSED
@@ -144,7 +146,7 @@ class KeptFiles:
         service, spec = former.service, former.service.spec
         empty = ServiceAssignment(service.id, service.name, spec.uid, spec.gid, wire.KEPT, ())
         return msgspec.structs.replace(
-            placeholder(empty, _REASON), account=spec.account, kept=_select_kept(view, former)
+            placeholder(empty, _REASON), account=spec.account, kept=_select_retained(view, former)
         )
 
     def _is_current(self, view: View) -> bool:
@@ -194,16 +196,18 @@ def _list_issued(view: View, former: returned_nodes.FormerTask) -> list[VersionK
     return [VersionKey(stored.record.secret_id, stored.record.version) for stored in receipts]
 
 
-def _select_kept(view: View, former: returned_nodes.FormerTask) -> tuple[FormerTaskVersion, ...]:
+def _select_retained(
+    view: View, former: returned_nodes.FormerTask
+) -> tuple[FormerTaskVersion, ...]:
     """Return the versions with an open receipt whose secrets the service still refers to."""
     earlier = view.holds.spec(former.as_task())
     references = (*former.service.spec.references, *(earlier.spec.references if earlier else ()))
-    kept = []
+    retained = []
     for key in _list_issued(view, former):
         of_secret = [ref for ref in references if ref.secret_id == key.secret_id]
         # If several references have a lease, the shortest counts. None stands for the node's.
         leases = [ref.lease_s for ref in of_secret if ref.on_lease_loss is LeaseLoss.WIPE]
         if of_secret:
             lease_s = min(filter(None, leases), default=None)
-            kept.append(FormerTaskVersion(key.secret_id, key.version, bool(leases), lease_s))
-    return tuple(kept)
+            retained.append(FormerTaskVersion(key.secret_id, key.version, bool(leases), lease_s))
+    return tuple(retained)

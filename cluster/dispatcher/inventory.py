@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Final
 
-from strongroom.cluster.dispatcher.connection import Link
+from strongroom.cluster.dispatcher.connection import AgentConnection
 from strongroom.cluster.dispatcher.lost_files import LostFiles, select_unissued
 from strongroom.cluster.protocol import ids, wire
 from strongroom.cluster.protocol.errors import InvalidName, SessionExpired
@@ -24,7 +24,7 @@ _MAX_VERSION: Final = 2**62
 
 
 async def receive_inventory(
-    link: Link, view: View, node_id: ids.NodeId, hello: wire.Hello, limit: int
+    connection: AgentConnection, view: View, node_id: ids.NodeId, hello: wire.Hello, limit: int
 ) -> LostFiles:
     """Return up to `limit` of the node's files that lack a receipt. Raises SessionExpired."""
     if wire.INVENTORY not in hello.capabilities:
@@ -32,11 +32,11 @@ async def receive_inventory(
         _add_part(lost, view, _files_in(hello), limit)
         return lost
     lost = LostFiles(node_id)
-    await link.send(wire.InventoryRequest())
+    await connection.send(wire.InventoryRequest())
     with suppress(TimeoutError):
         async with asyncio.timeout(TIMEOUT_S):
             for _ in range(wire.MAX_INVENTORY_PARTS):
-                part = await link.receive()
+                part = await connection.receive()
                 if not isinstance(part, wire.Inventory):
                     break
                 _add_part(lost, view, filter(_has_service, part.files), limit)

@@ -1,7 +1,7 @@
 """The connection to one agent, and requests over it for lines of a service's output.
 
-`Link` is a Protocol, because its implementation is a WebSocket of `api.routes_agent`, in a layer
-above this one. Tests run sessions over a connection in memory.
+`AgentConnection` is a Protocol, because its implementation is a WebSocket of `api.routes_agent`, in
+a layer above this one. Tests run sessions over a connection in memory.
 
 Each request for lines gets one chunk, limited in time and size. A node can answer only for its own
 task, and the lines are not stored. Source: docs/how-to/troubleshoot.md#logs.
@@ -11,13 +11,13 @@ import asyncio
 from dataclasses import dataclass, field
 from typing import Final
 
-from strongroom.cluster.dispatcher.connection import Link
+from strongroom.cluster.dispatcher.connection import AgentConnection
 from strongroom.cluster.dispatcher.presence import Presence
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import SessionExpired, Unavailable
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 
-ANSWER_S: Final = 5.0
+RESPONSE_TIMEOUT_S: Final = 5.0
 PENDING: Final = 16
 """Limit of the requests to one node that wait at the same time."""
 _REASONS: Final = frozenset({"service_not_found", "too_many_requests", "unavailable"})
@@ -26,25 +26,25 @@ _REASONS: Final = frozenset({"service_not_found", "too_many_requests", "unavaila
 
 @dataclass(slots=True)
 class LogCalls:
-    """The requests of one session that wait for an answer."""
+    """The requests of one session that wait for a response."""
 
     _waiting: dict[int, asyncio.Future[wire.LogChunk]] = field(default_factory=dict)
     _count: int = 0
 
     async def ask(
-        self, link: Link, service_id: ServiceId, tail: int, after_s: float | None
+        self, connection: AgentConnection, service_id: ServiceId, tail: int, after_s: float | None
     ) -> wire.LogChunk:
-        """Return the agent's answer, cut to the limits. Raises Unavailable, SessionExpired."""
+        """Return the agent's response, cut to the limits. Raises Unavailable, SessionExpired."""
         if len(self._waiting) >= PENDING:
             raise Unavailable("too many log requests wait for this node; try again")
         self._count += 1
         number = self._count
-        answer: asyncio.Future[wire.LogChunk] = asyncio.get_running_loop().create_future()
-        self._waiting[number] = answer
+        response: asyncio.Future[wire.LogChunk] = asyncio.get_running_loop().create_future()
+        self._waiting[number] = response
         try:
-            async with asyncio.timeout(ANSWER_S):
-                await link.send(wire.LogRequest(number, service_id, tail, after_s))
-                return _bounded(await answer)
+            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+                await connection.send(wire.LogRequest(number, service_id, tail, after_s))
+                return _bounded(await response)
         except TimeoutError:
             raise Unavailable("the node does not answer") from None
         finally:
@@ -52,15 +52,15 @@ class LogCalls:
 
     def take(self, chunk: wire.LogChunk) -> None:
         """Pass a chunk to the request that waits for it; drop it if there is none."""
-        answer = self._waiting.get(chunk.number)
-        if answer is not None and not answer.done():
-            answer.set_result(chunk)
+        response = self._waiting.get(chunk.number)
+        if response is not None and not response.done():
+            response.set_result(chunk)
 
     def end(self) -> None:
         """Fail all waiting requests because the session ended."""
-        for answer in self._waiting.values():
-            if not answer.done():
-                answer.set_exception(SessionExpired("the session ended"))
+        for response in self._waiting.values():
+            if not response.done():
+                response.set_exception(SessionExpired("the session ended"))
 
 
 @dataclass(frozen=True, slots=True)

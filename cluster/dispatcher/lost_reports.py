@@ -15,7 +15,7 @@ from strongroom.cluster.control.policy import Action
 from strongroom.cluster.control.rules.recovery import restored
 from strongroom.cluster.dispatcher import lost_files
 from strongroom.cluster.dispatcher.assignments import assignments_of
-from strongroom.cluster.dispatcher.connection import Link
+from strongroom.cluster.dispatcher.connection import AgentConnection
 from strongroom.cluster.dispatcher.inventory import MAX_FILES_UNADMITTED, receive_inventory
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import wire
@@ -51,7 +51,9 @@ class LostReports:
     _hellos: dict[str, int] = field(default_factory=dict)
     """A hash of the Hello with which an unadmitted node reported; it calls every few seconds."""
 
-    async def receive_unadmitted(self, node_id: NodeId, link: Link, hello: wire.Hello) -> None:
+    async def receive_unadmitted(
+        self, node_id: NodeId, connection: AgentConnection, hello: wire.Hello
+    ) -> None:
         """Take the report of a node that waits for admission, before its session is refused."""
         if not self._waits(node_id):
             return
@@ -60,7 +62,7 @@ class LostReports:
             if self._hellos.get(node_id) == state:
                 return
             view = self.store.view
-            lost = await receive_inventory(link, view, node_id, hello, MAX_FILES_UNADMITTED)
+            lost = await receive_inventory(connection, view, node_id, hello, MAX_FILES_UNADMITTED)
             if self._waits(node_id) or restored.is_awaited(view, node_id):
                 self._files[node_id], self._hellos[node_id] = lost, state
 

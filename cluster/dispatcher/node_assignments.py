@@ -15,7 +15,7 @@ from strongroom.cluster.control.rules.delivery.delivery import AgentFacts, Path,
 from strongroom.cluster.dispatcher.assignments import Assigned, Assignments, assignments_of
 from strongroom.cluster.dispatcher.capacity import Capacity
 from strongroom.cluster.dispatcher.confined_files import ConfinedFiles
-from strongroom.cluster.dispatcher.former_tasks import KeptFiles
+from strongroom.cluster.dispatcher.former_tasks import FormerTaskResolver
 from strongroom.cluster.dispatcher.full_mounts import FullMounts
 from strongroom.cluster.dispatcher.lost_files import LostFiles
 from strongroom.cluster.dispatcher.manifests import AgentAbilities, placeholder
@@ -46,10 +46,10 @@ class NodeAssignments:
         caches: AssignmentCaches,
         hello: Hello,
         lost: LostFiles,
-        kept: KeptFiles,
+        former_tasks: FormerTaskResolver,
     ) -> None:
         self._store, self._caches, self._node_id = store, caches, lost.node_id
-        self.lost, self.kept = lost, kept
+        self.lost, self.former_tasks = lost, former_tasks
         self.checks_images = SIGNED_IMAGES in hello.capabilities
         self.abilities = AgentAbilities.of(hello)
         self.full_mounts = FullMounts.of(hello)
@@ -116,7 +116,7 @@ class NodeAssignments:
             raise IntegrityError("a service of the node needs a damaged record")
         assigned = assignments_of(view, node_id, self._caches.assigned, refusals)
         assigned = self._confined_files.withhold(view, node_id, assigned)
-        unchanged |= self.kept.placeholders(view, agent)
+        unchanged |= self.former_tasks.placeholders(view, agent)
         if unchanged or has_policies(view):
             assigned = self._caches.signing.add_policies(view, node_id, assigned, agent)
             unchanged = self._caches.signing.add_policies(view, node_id, unchanged, agent)

@@ -279,7 +279,7 @@ class Presence:
             elif was_contested:
                 session.repeat()  # its earlier acks did not count
 
-    async def _settle_rivals(self) -> None:
+    async def _clear_departed_rivals(self) -> None:
         """Clear the rivals of nodes where one of the two agents has left this manager."""
         for stored in list(self.store.view.node_statuses.values()):
             status = stored.record
@@ -313,7 +313,7 @@ class Presence:
             try:
                 await self._mark_silent_nodes_down()
                 await self._correct_statuses()
-                await self._settle_rivals()
+                await self._clear_departed_rivals()
                 await self.lost.resume_rotations()
                 await self.record_image_checks()
                 await self.acks.write_changes(self._sessions.keys())
@@ -424,8 +424,8 @@ def _without_rival(view: View, status: NodeStatusRecord) -> Write | None:
     stored = view.node_statuses.get(status.id)
     if stored is None or stored.record.rival != status.rival:
         return None
-    settled = msgspec.structs.replace(stored.record, rival="", rival_address="")
-    return Write(steps=(Replace(stored, settled),))
+    uncontested = msgspec.structs.replace(stored.record, rival="", rival_address="")
+    return Write(steps=(Replace(stored, uncontested),))
 
 
 def _with_image_check(session: "AgentSession", view: View) -> Write | None:

@@ -10,7 +10,7 @@ from typing import Final
 
 from strongroom.cluster.control.rules.recovery import nodes_ahead
 from strongroom.cluster.control.rules.recovery.admission import NodeCertificate, trust_advice
-from strongroom.cluster.dispatcher.connection import Link
+from strongroom.cluster.dispatcher.connection import AgentConnection
 from strongroom.cluster.dispatcher.sessions import SessionParts
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import ClusterError
@@ -25,7 +25,11 @@ NOT_ACCEPTED: Final = (
 
 
 async def hear_refused(
-    parts: SessionParts, node_id: NodeId, presented: NodeCertificate, link: Link, address: str
+    parts: SessionParts,
+    node_id: NodeId,
+    presented: NodeCertificate,
+    connection: AgentConnection,
+    address: str,
 ) -> str:
     """Take what the node has to show, and return why it is refused."""
     view = parts.store.view
@@ -36,11 +40,11 @@ async def hear_refused(
     parts.renewal.note_waiting(node_id, presented, address)
     if stored.record.waits or presented.not_after_s > stored.record.not_after:
         with suppress(TimeoutError, ClusterError):
-            hello = await asyncio.wait_for(link.receive(), HELLO_TIMEOUT_S)
+            hello = await asyncio.wait_for(connection.receive(), HELLO_TIMEOUT_S)
             if isinstance(hello, wire.Hello):
                 if not (stored.record.waits or _obeys_later_incarnation(parts, node_id, hello)):
                     await parts.renewal.suspend_if_renewed(node_id, presented)
-                await parts.presence.lost.receive_unadmitted(node_id, link, hello)
+                await parts.presence.lost.receive_unadmitted(node_id, connection, hello)
     node = (view.nodes.get(node_id) or stored).record
     return (
         NOT_ACCEPTED

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, Final
 
 from strongroom.cluster.control.rules.delivery.delivery import AgentFacts
-from strongroom.cluster.dispatcher.connection import Link
+from strongroom.cluster.dispatcher.connection import AgentConnection
 from strongroom.cluster.pki.csr import OldLeaf
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import ClusterError, SessionExpired
@@ -25,10 +25,15 @@ class Renewals:
         nodes: "Enrolment",
         services: "ServiceCertificates",
         node_id: NodeId,
-        link: Link,
+        connection: AgentConnection,
         serial: str,
     ) -> None:
-        self._nodes, self._services, self._node_id, self._link = nodes, services, node_id, link
+        self._nodes, self._services, self._node_id, self._link = (
+            nodes,
+            services,
+            node_id,
+            connection,
+        )
         self.own_serials = {serial} if serial else set()
         """Of the certificate that the agent showed, and of those issued in this session."""
         self.is_from_other_incarnation = False

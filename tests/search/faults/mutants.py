@@ -80,9 +80,9 @@ MUTANTS: Final = (
                 "cluster/dispatcher/sessions.py",
                 (
                     "            await self.parts.receipts.ensure(self.node_id, assignments)\n"
-                    "            async with self._settling:\n"
+                    "            async with self._ack_lock:\n"
                 ),
-                "            async with self._settling:\n",
+                "            async with self._ack_lock:\n",
             ),
             (
                 "cluster/dispatcher/sessions.py",
@@ -154,8 +154,8 @@ MUTANTS: Final = (
         (
             (
                 "cluster/store/batcher.py",
-                "                return link, request_id\n",
-                "                self._finish_batch(batch, link, 0)\n",
+                "                return audit_record, request_id\n",
+                "                self._finish_batch(batch, audit_record, 0)\n",
             ),
         ),
         "leader-alone,pause-engine",
@@ -170,7 +170,7 @@ MUTANTS: Final = (
                 "                    case interface.Cancelled():\n",
                 (
                     "                    case interface.Cancelled():\n"
-                    "                        self.head = self.head.after(link)\n"
+                    "                        self.head = self.head.after(audit_record)\n"
                 ),
             ),
         ),

@@ -38,7 +38,7 @@ async def test_neither_of_two_agents_acks_for_the_other(lab: DispatchLab) -> Non
             await copy.link.next(wire.Delta)
             copy.link.say(SessionExpired())
             await copy.ended()
-            await lab.presence._settle_rivals()
+            await lab.presence._clear_departed_rivals()
             assert not rival(lab, node_id)
             await original.carry_out(await original.link.next(wire.Snapshot))
             assert is_acked(lab, node_id, 2)
@@ -81,7 +81,7 @@ async def test_two_agents_of_one_machine_are_found_on_different_managers(
             await original.carry_out(await original.link.next(wire.Snapshot))
             assert rival(lab, node_id) == f"m1/{original.session.session_id}"
         await other.store.barrier()  # in a manager, the next sweep makes up for a view that lags
-        await other.presence._settle_rivals()
+        await other.presence._clear_departed_rivals()
     stream = await events.open(lambda: ADMIN, EventFilter(types=frozenset({"node"})), since=since)
     told = [line["attributes"] async for line in stream if "type" in line]
     assert {"rival.old": None, "rival.new": "127.0.0.1"} in told

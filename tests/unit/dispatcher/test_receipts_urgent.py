@@ -53,7 +53,7 @@ async def test_a_rotation_is_sent_although_another_service_of_the_node_changed_m
     await lab.settle(lab.duty())
     async with lab.talk(node_id) as talk:
         await talk.carry_out(await talk.link.next(wire.Snapshot))
-        async with talk.session._settling:  # as while an ack is written
+        async with talk.session._ack_lock:  # as while an ack is written
             await lab.rotate("db", b"db 2")
             while lab.receipt(node_id, "db", 2) is None:
                 await lab.view.wait_for(lab.view.revision + 1, 20)

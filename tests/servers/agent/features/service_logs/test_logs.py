@@ -138,7 +138,7 @@ async def test_a_keeper_that_does_not_answer_takes_its_time_and_no_more(node: No
         mute.bind(address)
         mute.listen()
         assert service_logs._asked(path, 0.0, LogRequest(5, WEB, 10), 0.01) is None
-    assert service_logs.KEEPER_S < service_logs.READ_S < log_calls.ANSWER_S
+    assert service_logs.KEEPER_S < service_logs.READ_S < log_calls.RESPONSE_TIMEOUT_S
     assert path.exists()
 
 
