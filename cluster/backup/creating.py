@@ -37,11 +37,11 @@ from strongroom.cluster.protocol.api import recovery_keys as api
 from strongroom.cluster.protocol.api.backup_files import BackupsDue, StoredBackup
 from strongroom.cluster.protocol.ids import Revision
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal import aead, kept_key
+from strongroom.cluster.seal import aead, offline_key
 from strongroom.cluster.seal.envelope import seal_record
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3, Keyring
 from strongroom.cluster.seal.unlock import SealKey
-from strongroom.cluster.store.audit_chain import links_in_commit_order
+from strongroom.cluster.store.audit_chain import read_in_commit_order
 from strongroom.cluster.store.records.audit import CHECKPOINT_ID, AuditCheckpointRecord
 from strongroom.cluster.store.records.cluster import RecoveryKeyRecord, RootKeyStep
 from strongroom.cluster.store.records.codec import encode
@@ -305,16 +305,16 @@ class Backups:
                 yield writer.listed(some)
         for key, sealed in snapshot.entries(self.entropy, since):
             yield writer.record(key, sealed)
-        links = links_in_commit_order(
+        audit_records = read_in_commit_order(
             store.engine,
             snapshot.keyring,
             snapshot.chains,
             snapshot.revision,
             linearizable=is_confirmed,
         )
-        async for link in links:
-            if link.mod_revision > since:
-                yield writer.link(link.key, link.value)
+        async for entry in audit_records:
+            if entry.mod_revision > since:
+                yield writer.audit_record(entry.key, entry.value)
         # Links are deleted only after a checkpoint is committed, so a barrier shows a new one.
         if is_confirmed:
             await store.barrier()
@@ -375,7 +375,7 @@ class RecoveryKeys:
         check_public_key(body.public_key)
         if len(body.proof_key) != aead.KEY_SIZE:
             raise errors.InvalidRequest("the proof key has 32 bytes")
-        key_id = kept_key.key_id(body.public_key)
+        key_id = offline_key.key_id(body.public_key)
 
         def decide(view: View) -> Decision[api.RecoveryKeyState]:
             require_format(view, FORMAT_2, "a recovery key")

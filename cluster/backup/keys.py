@@ -1,8 +1,8 @@
 """What opens a backup: an unlock key of the cluster, or a recovery key that was made beforehand.
 
-A backup contains the store's root key, sealed to each of them by `cluster.seal.kept_key`: managers
-have neither. In a cluster without a list of unlock keys (before `strongroom upgrade finish`) they
-use the slot of their seal file, which its one unlock key opens.
+A backup contains the store's root key, sealed to each of them by `cluster.seal.offline_key`.
+Managers have neither key. In a cluster without a list of unlock keys (before `strongroom upgrade
+finish`) they use the slot of their seal file, which its one unlock key opens.
 
     recovery key  32 random bytes, written as SRRECV-1- and 8 groups of 7 base32 characters
     X25519, proof HKDF-SHA256(recovery key, purpose)
@@ -19,8 +19,8 @@ from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyDraft
 from strongroom.cluster.protocol.errors import OpenFailed, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal import aead, kept_key
-from strongroom.cluster.seal.kept_key import KeyText
+from strongroom.cluster.seal import aead, offline_key
+from strongroom.cluster.seal.offline_key import KeyText
 from strongroom.cluster.seal.unlock import (
     SealKey,
     UnlockKey,
@@ -73,7 +73,7 @@ class RecoveryKey:
 
     def open(self, slot: KeySlot, bound: bytes) -> SecretBytes:
         """Return the root key in a slot. Raises OpenFailed."""
-        return kept_key.open_sealed(
+        return offline_key.open_sealed(
             self._private_key, self.proof_key, _PURPOSE, _SLOT_INFO, slot.sealed, bound
         )
 
@@ -120,7 +120,7 @@ def seal_root_key(
             for half in unlock_keys
         ]
     for record in recovery_keys:
-        sealed = kept_key.seal(
+        sealed = offline_key.seal(
             record.public_key, record.proof_key, _PURPOSE, _SLOT_INFO, root_key, head, entropy
         )
         slots.append(KeySlot(record.id, sealed))
@@ -133,7 +133,7 @@ def open_root_key(key: OpeningKey, slots: Iterable[KeySlot], head: bytes) -> Sec
     with suppress(OpenFailed):
         for slot in slots:
             if isinstance(key, RecoveryKey):
-                if slot.key_id == kept_key.key_id(key.public_key):
+                if slot.key_id == offline_key.key_id(key.public_key):
                     return key.open(slot, head)
             elif slot.key_id == UNLOCK + key.half.id:
                 return key.open(_PURPOSE, _SLOT_INFO, slot.sealed, head)

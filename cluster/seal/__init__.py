@@ -4,9 +4,9 @@ To *seal* is to encrypt and authenticate; to *open* is to check and decrypt. A p
 opens the manager's seal file, the root key in that file opens the keyring, and the keyring opens
 the records. docs/design/keys.md has the whole hierarchy.
 
-    aead      the ciphers and hashes that the others use
-    envelope  the format of one sealed record; begin here
-    keyring   the keys that seal records and hide their names
-    unlock    the unlock key, and the seal file on a manager's disk
-    kept_key  what unlock keys and recovery keys have in common
+    aead         the ciphers and hashes that the others use
+    envelope     the format of one sealed record; begin here
+    keyring      the keys that seal records and hide their names
+    unlock       the unlock key, and the seal file on a manager's disk
+    offline_key  what unlock keys and recovery keys have in common
 """

@@ -22,7 +22,7 @@ its managers write format 2, with a slot for each key. They have only the keys' 
 they can seal to a key and not open with it. Source: ADR 0019.
 
     file   magic "SRSEAL" | format u16 = 2 | number of slots u8 | slots | body | SHA-256 as above
-    slot   id of the unlock key 5 | the seal key, sealed by `cluster.seal.kept_key`, 140
+    slot   id of the unlock key 5 | the seal key, sealed by `cluster.seal.offline_key`, 140
 """
 
 from collections.abc import Iterable
@@ -38,8 +38,8 @@ from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api.keys import UnlockKeyDraft
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
-from strongroom.cluster.seal import aead, kept_key
-from strongroom.cluster.seal.kept_key import KeyText
+from strongroom.cluster.seal import aead, offline_key
+from strongroom.cluster.seal.offline_key import KeyText
 
 SIZE_LIMIT = 1_048_576
 """Maximum size of a seal file, in bytes."""
@@ -58,7 +58,7 @@ MOST_KEYS: Final = 32
 _HEADER_2 = _MAGIC + (2).to_bytes(2)
 _HEADERS = (_HEADER, _HEADER_2)
 _SLOT_PURPOSE = "strongroom seal file slot 2"
-_SLOT_SIZE_2 = kept_key.ID_SIZE + aead.KEY_SIZE + kept_key.OVERHEAD
+_SLOT_SIZE_2 = offline_key.ID_SIZE + aead.KEY_SIZE + offline_key.OVERHEAD
 
 _TEXT = KeyText(b"SRUNLK-1-", b"strongroom unlock key 1", "an", "unlock key")
 
@@ -70,12 +70,15 @@ class UnlockKeyHalf:
     public_key: bytes
     """X25519, 32 bytes."""
     verifier: SecretBytes
-    """32 bytes derived from the key. It recognises the key, and is the proof key of `kept_key`."""
+    """32 bytes derived from the unlock key, by which the cluster recognises that key.
+
+    They are also the proof key of `offline_key`.
+    """
 
     @property
     def id(self) -> str:
         """The key's id, which people can compare: 8 characters of base32."""
-        return kept_key.key_id(self.public_key)
+        return offline_key.key_id(self.public_key)
 
     def check(self) -> None:
         """Raise InvalidRequest for a half to which nothing could be sealed."""
@@ -89,7 +92,9 @@ class UnlockKeyHalf:
         self, purpose: str, info: bytes, secret: SecretBytes, bound: bytes, entropy: Entropy
     ) -> bytes:
         """Seal a secret for the unlock key; `UnlockKey.open` requires the same arguments."""
-        return kept_key.seal(self.public_key, self.verifier, purpose, info, secret, bound, entropy)
+        return offline_key.seal(
+            self.public_key, self.verifier, purpose, info, secret, bound, entropy
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,7 +134,7 @@ class UnlockKey:
     def open(self, purpose: str, info: bytes, sealed: bytes, bound: bytes) -> SecretBytes:
         """Return the secret of `UnlockKeyHalf.seal`. Raises OpenFailed."""
         proof = SecretBytes(unlock_verifier(self))
-        return kept_key.open_sealed(self._private_key, proof, purpose, info, sealed, bound)
+        return offline_key.open_sealed(self._private_key, proof, purpose, info, sealed, bound)
 
     @property
     def _private_key(self) -> SecretBytes:
@@ -177,7 +182,7 @@ class SealKey:
         if self.start.startswith(_HEADER):
             return frozenset({self.opener.id})
         return frozenset(
-            kept_key.id_text(slot[: kept_key.ID_SIZE]) for slot in _split_slots(self.start)
+            offline_key.id_text(slot[: offline_key.ID_SIZE]) for slot in _split_slots(self.start)
         )
 
     def for_keys(self, halves: Iterable[UnlockKeyHalf], entropy: Entropy) -> "SealKey":
@@ -187,7 +192,7 @@ class SealKey:
         """
         key = SecretBytes(entropy.token(aead.KEY_SIZE))
         slots = [
-            kept_key.id_bytes(half.public_key)
+            offline_key.id_bytes(half.public_key)
             + half.seal(_SLOT_PURPOSE, _SLOT_INFO, key, _HEADER_2, entropy)
             for half in halves
         ]
@@ -293,7 +298,7 @@ def _open_start(unlock_key: UnlockKey, start: bytes) -> SecretBytes:
     """Return the seal key in the first part of a file. Raises OpenFailed."""
     if start.startswith(_HEADER):
         return _open_slot(unlock_key, start.removeprefix(_HEADER))
-    own = kept_key.id_bytes(unlock_key.half.public_key)
+    own = offline_key.id_bytes(unlock_key.half.public_key)
     for slot in _split_slots(start):
         if slot.startswith(own):
             sealed = slot.removeprefix(own)

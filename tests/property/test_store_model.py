@@ -19,7 +19,7 @@ from strongroom.cluster.store.records.members import NameRecord
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step, Write
 from strongroom.cluster.store.view import Stored
-from tests.harness.components.audit_links import verify_chain
+from tests.harness.components.audit_chains import verify_chain
 from tests.harness.components.stores import sqlite_lab
 
 IDS = ("secret/a", "secret/b", "secret/c")

@@ -74,7 +74,7 @@ MAY_REVEAL = {
     "cluster/host/written_files.py": "removes from tokens and keys what copying added",
     "cluster/seal/aead.py": "hands keys and plaintext to the cipher",
     "cluster/seal/keyring.py": "encodes the epoch keys before they are wrapped",
-    "cluster/seal/kept_key.py": "reads and shows the keys that people keep, and seals for them",
+    "cluster/seal/offline_key.py": "reads and shows the keys that people keep, and seals for them",
     "cluster/seal/unlock.py": "encodes the seal file before it is sealed",
     "cluster/features/sign_on/ldap/connection.py": (
         "sends a password to a verified directory server"

@@ -24,7 +24,7 @@ from strongroom.cluster.protocol.errors import (
     PermissionDenied,
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal import aead, kept_key
+from strongroom.cluster.seal import aead, offline_key
 from strongroom.cluster.seal.keyring import new_keyring
 from strongroom.cluster.store.records.audit import AuditEntry
 from tests.harness.fakes.clock import ManualClock
@@ -104,7 +104,7 @@ async def test_cut_or_changed_file_is_refused(lab: BackupLab) -> None:
     with pytest.raises(IntegrityError):
         verified(path, key)
     path.write_bytes(content)
-    assert verified(path, key).links
+    assert verified(path, key).audit_record_count
 
 
 @pytest.mark.control("T-84", without="cluster/backup/file.py::check_end")
@@ -113,7 +113,7 @@ async def test_record_cannot_be_left_out(lab: BackupLab, monkeypatch: pytest.Mon
     await lab.add_secret("db")
     path = await lab.create()
     parts = parts_of(path)
-    last = max(at for at, part in enumerate(parts) if part.type is PartType.LINK)
+    last = max(at for at, part in enumerate(parts) if part.type is PartType.AUDIT_RECORD)
     path.write_bytes(joined(part for at, part in enumerate(parts) if at != last))
     backup = OpenBackup.open(path, lab.founded.unlock_key)
     with pytest.raises(IntegrityError, match="was changed"):
@@ -145,7 +145,7 @@ async def test_public_key_alone_makes_no_backup(
     entropy = lab.founded.entropy
     root_key, keyring = SecretBytes(entropy.token(32)), new_keyring(entropy)
     sealed = aead.hpke_seal(key.public_key, keys._PURPOSE, head, root_key)
-    slot = KeySlot(kept_key.key_id(key.public_key), sealed)
+    slot = KeySlot(offline_key.key_id(key.public_key), sealed)
     writer = BackupWriter(keyring, entropy)
     path = lab.directory / "forged"
     path.write_bytes(writer.head(head, (slot,), keyring.wrap(root_key, entropy)) + writer.end())

@@ -12,7 +12,7 @@ from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.manager.membership import admission as admission_module
 from strongroom.cluster.protocol.errors import IntegrityError, OpenFailed, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal import aead, kept_key, unlock
+from strongroom.cluster.seal import aead, offline_key, unlock
 from strongroom.cluster.seal.aead import hpke_keypair
 from strongroom.cluster.seal.unlock import (
     SealKey,
@@ -73,7 +73,7 @@ def test_removed_key_opens_no_later_seal_file(
 
 
 @pytest.mark.threat("T-91")
-@pytest.mark.control("T-91", without="cluster/seal/kept_key.py::open_sealed")
+@pytest.mark.control("T-91", without="cluster/seal/offline_key.py::open_sealed")
 def test_public_half_makes_no_seal_file(
     tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -94,7 +94,7 @@ def test_public_half_makes_no_seal_file(
         guessed = SecretBytes(bytes(32))
         return SecretBytes(aead.open_salted(guessed, info, inner.reveal(), bound))
 
-    monkeypatch.setattr(kept_key, "open_sealed", without_proof)
+    monkeypatch.setattr(offline_key, "open_sealed", without_proof)
     assert open_seal_file(path, key)[0] == CONTENTS
 
 

@@ -19,7 +19,7 @@ _SESSION: Final = (
 TESTS: Final = {
     "cluster/seal/aead.py": ("unit/seal/test_aead*.py", _SEAL),
     "cluster/seal/envelope.py": ("unit/seal/test_envelope*.py", _SEAL),
-    "cluster/seal/kept_key.py": ("unit/seal/test_unlock*.py", _SEAL),
+    "cluster/seal/offline_key.py": ("unit/seal/test_unlock*.py", _SEAL),
     "cluster/seal/keyring.py": ("unit/seal/test_keyring*.py", _SEAL),
     "cluster/seal/unlock.py": ("unit/seal/test_unlock*.py", _SEAL),
     "cluster/control/policy.py": ("unit/control/test_policy*.py", "property/test_policy.py"),

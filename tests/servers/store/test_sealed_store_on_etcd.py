@@ -8,7 +8,7 @@ from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Replace, Write
 from strongroom.cluster.store.view import View
-from tests.harness.components.audit_links import verify_chain
+from tests.harness.components.audit_chains import verify_chain
 from tests.harness.components.stores import StoreLab, initialised, node, secret, value
 from tests.harness.servers.etcd_cluster import etcd_cluster, leader_of
 

@@ -14,7 +14,7 @@ from strongroom.cluster.control.refusals import (
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.store.audit_chain import read_chain
 from strongroom.cluster.store.records.audit import AuditEntry, audit_stream
-from tests.harness.components.audit_links import verify_chain
+from tests.harness.components.audit_chains import verify_chain
 from tests.harness.fakes.clock import ManualClock
 from tests.unit.control.lab import AUDITOR, ControlLab
 

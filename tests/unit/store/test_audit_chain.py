@@ -14,7 +14,7 @@ from strongroom.cluster.store.records.audit import AuditEntry, AuditRecord
 from strongroom.cluster.store.records.codec import encode
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Write
-from tests.harness.components.audit_links import verify_chain
+from tests.harness.components.audit_chains import verify_chain
 from tests.harness.components.stores import StoreLab, node
 
 START = ChainHead(ManagerId("m1"), "b1", 0)
@@ -29,7 +29,7 @@ def entry(resource: str, *writes: tuple[bytes, int]) -> AuditEntry:
 def chain(length: int) -> list[AuditRecord]:
     head, records = START, []
     for number in range(length):
-        record = head.link((entry(str(number)),), ())
+        record = head.build_next_record((entry(str(number)),), ())
         records.append(record)
         head = head.after(record)
     return records
@@ -81,7 +81,7 @@ def test_links_of_an_older_format_keep_their_digest() -> None:
 
 
 def test_a_link_tells_all_that_was_written() -> None:
-    one = START.link((entry("x", (b"a", 1), (b"b", 2)),), ((b"c", 4),))
+    one = START.build_next_record((entry("x", (b"a", 1), (b"b", 2)),), ((b"c", 4),))
     assert sorted(writes_of(one)) == [(b"a", 1), (b"b", 2), (b"c", 4)]
 
 

@@ -17,7 +17,7 @@ from strongroom.cluster.store.audit_chain import read_chain
 from strongroom.cluster.store.records.audit import AuditEntry, AuditRecord
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Replace, Write
-from tests.harness.components.audit_links import verify_chain
+from tests.harness.components.audit_chains import verify_chain
 from tests.harness.components.stores import StoreLab, UnreliableEngine, node
 
 
@@ -100,7 +100,7 @@ async def test_a_lost_transaction_is_sent_again(lab: StoreLab) -> None:
 async def test_an_outcome_that_stays_unknown_is_told_and_the_chain_goes_on(
     lab: StoreLab, monkeypatch: pytest.MonkeyPatch, *, applied: bool
 ) -> None:
-    monkeypatch.setattr(batcher, "SETTLE_RETRY_S", 0.01)
+    monkeypatch.setattr(batcher, "RESOLVE_RETRY_S", 0.01)
     engine, store = await flaky(lab)
     engine.lose_next, engine.drop_next = (1, 0) if applied else (0, 1)
     engine.unsettled = 5

@@ -25,8 +25,8 @@ from msgspec.structs import replace
 
 from strongroom.cluster.control.rules.identity.trust_tokens import trusted_node_id
 from strongroom.cluster.protocol.api.rights import Leftover
-from strongroom.cluster.seal.kept_key import key_id
 from strongroom.cluster.seal.keyring import FORMAT_3, FORMAT_5
+from strongroom.cluster.seal.offline_key import key_id
 from strongroom.cluster.store.records import members
 from strongroom.cluster.store.records.cluster import (
     CLUSTER_ID,

@@ -27,8 +27,8 @@ from strongroom.cluster.control.callers import TEAM_ROLES
 from strongroom.cluster.control.rules.rights import waiting_rights_format2
 from strongroom.cluster.control.rules.rights.leftovers import describe_origin
 from strongroom.cluster.protocol.api.rights import Right
-from strongroom.cluster.seal.kept_key import key_id
 from strongroom.cluster.seal.keyring import FORMAT_3
+from strongroom.cluster.seal.offline_key import key_id
 from strongroom.cluster.store.records.cluster import (
     CLUSTER_ID,
     SIGN_ON_ID,

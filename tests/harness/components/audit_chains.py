@@ -1,4 +1,4 @@
-"""Checks the links of one audit chain by themselves, without a store."""
+"""Checks the records of one audit chain by themselves, without a store."""
 
 from collections.abc import Iterable
 
@@ -7,7 +7,7 @@ from strongroom.cluster.store.records.audit import AuditRecord
 
 
 def verify_chain(records: Iterable[AuditRecord], checkpoint: ChainHead | None = None) -> None:
-    """Raise AuditChainBroken unless the links follow each other, from link 1 or `checkpoint` on."""
+    """Raise AuditChainBroken unless the records form a chain, from its start or `checkpoint`."""
     head = checkpoint
     for record in records:
         if head is None:
