@@ -1,8 +1,8 @@
 """Pagination of lists, sorted by name.
 
-Limits the size of an answer. A list is never cut silently: an answer is the whole list, a page that
-names where the next one begins, or an error. Filters apply first, so a page counts and names only
-what its reader may see.
+Pages limit the size of a response. A list is never cut silently: a response is the whole list, a
+page that says where the next one begins, or an error. Filters apply first, so a page counts and
+names only what its reader may see.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -21,12 +21,17 @@ from strongroom.cluster.store.view import Stored, Table
 
 MAX_LIMIT: Final = 1_000
 WHOLE_ENTRIES: Final = 10_000
-"""The most entries of an answer without pagination."""
+"""The most entries in a response without pagination."""
 WHOLE_BYTES: Final = 7 * 1024 * 1024
-"""The largest such answer: clients read 8 MiB (`cluster.protocol.https_client.RESPONSE_LIMIT`)."""
+"""The size limit of a response without pagination.
+
+Clients read at most 8 MiB (`cluster.protocol.https_client.RESPONSE_LIMIT`).
+"""
 PAGE_BYTES: Final = 4 * 1024 * 1024
-"""A page that would be larger ends before its limit: one secret with many versions and services can
-take 100 KB."""
+"""The size limit of a page, which may end it before it has the requested number of entries.
+
+One secret with many versions and services can take 100 KB.
+"""
 
 _TOO_LONG: Final = (
     "the list is too long for one answer; ask for pages of it with `limit` and `after`"
@@ -34,7 +39,7 @@ _TOO_LONG: Final = (
 
 R = TypeVar("R", bound=Record)
 Entry: TypeAlias = "Mapping[str, object] | msgspec.Raw"
-"""What is shown of an object, or its JSON where that is known already."""
+"""One item of a list response: a mapping, or its JSON if that is already encoded."""
 E = TypeVar("E", bound=Entry)
 
 
@@ -48,7 +53,7 @@ class Paging:
     """The last name of the page before."""
 
     def check(self) -> None:
-        """Raise InvalidRequest for values that are invalid for every list."""
+        """Raise InvalidRequest if `limit` is out of range, or `after` is invalid or lacks it."""
         if self.limit is not None and not 1 <= self.limit <= MAX_LIMIT:
             raise InvalidRequest(f"`limit` takes 1 to {MAX_LIMIT:,}")
         if self.after and self.limit is None:
@@ -84,11 +89,14 @@ def page_of(
 ) -> Page[E]:
     """Return a page of the records for which `seen` is true, sorted by name.
 
-    `scopes`: sets of labels, of which each such record has one; others are skipped unread. Raises
-    InvalidRequest for an invalid page and for a whole list that is too long.
+    `shown` turns a record into an entry. `scopes` are sets of labels; a record that matches none of
+    these sets is skipped without being read. Raises InvalidRequest for an invalid page and for a
+    whole list that is too long.
     """
     paging.check()
-    found = (one for one in table.by_name(paging.after, prefix, scopes) if seen(one.record))
+    found = (
+        stored for stored in table.by_name(paging.after, prefix, scopes) if seen(stored.record)
+    )
     return page_through(found, paging, shown)
 
 

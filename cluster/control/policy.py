@@ -58,7 +58,7 @@ class Principal:
     grants: Mapping[tuple[str, str], Level] = field(default_factory=dict)
     """The level that the teams of a deployer or member grant, for each label (key, value)."""
     caller: Caller | None = field(default=None, compare=False, repr=False)
-    """An operator's certificate, with which a waiting request reads their rights again."""
+    """An operator's certificate; a long-running request uses it to check their rights again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,8 +75,11 @@ class Resource:
     owner: str = ""
     """Id of the node, manager or operator that owns it, if only the owner may act on it."""
     is_outcome: bool = False
-    """Whether the labels are those that the object would have after the action. The object as it is
-    was authorised before, so a denial need not hide that it exists."""
+    """Whether `labels` are those that the object would have after the action.
+
+    The caller is then already authorised for the present object, so a denial may reveal that it
+    exists.
+    """
 
     def __str__(self) -> str:
         return f"{self.kind}/{self.name}" if self.name else self.kind
@@ -116,9 +119,9 @@ class Allowed:
 
     roles: Collection[Role]
     level: Level | None = None
-    """The level that they need on the object's labels."""
+    """The access level that the caller needs for the object's labels."""
     only_own: bool = False
-    """Whether they must be the object's owner."""
+    """Whether the caller must be the object's owner."""
 
 
 _BY_LABEL: Final = (Role.DEPLOYER, Role.MEMBER)
@@ -129,7 +132,7 @@ BACKUP: Final = Allowed({Role.BACKUP})
 VIEW: Final = Allowed(_BY_LABEL, Level.VIEW)
 CONTROL: Final = Allowed(_BY_LABEL, Level.CONTROL)
 FILTERED: Final = Allowed(_BY_LABEL)
-"""The operation filters its results with `in_reach`."""
+"""Allows all deployers and members; the operation must filter its results with `in_reach`."""
 OWNER: Final = Allowed({Role.ADMIN, *_BY_LABEL}, only_own=True)
 SAME_OPERATOR: Final = Allowed({Role.ADMIN, Role.AUDITOR, Role.BACKUP, *_BY_LABEL}, only_own=True)
 SAME_NODE: Final = Allowed({Role.NODE}, only_own=True)
@@ -137,9 +140,9 @@ SAME_MANAGER: Final = Allowed({Role.MANAGER}, only_own=True)
 JOINING_MANAGER: Final = Allowed({Role.JOINING_MANAGER}, only_own=True)
 MANAGER: Final = Allowed({Role.MANAGER})
 ROOT: Final = Allowed({Role.LOCAL_ROOT})
-"""Root on a manager's machine, for when no operator can connect or all wait for admission."""
+"""Allows root on a manager's machine, in case no operator can connect or is admitted."""
 ANONYMOUS: Final = Allowed({Role.ANONYMOUS})
-"""The operation checks the caller's token, password or old key."""
+"""Allows callers without a certificate; the operation checks their token, password or old key."""
 
 
 class Action(StrEnum):
@@ -159,7 +162,7 @@ class Action(StrEnum):
     SECRET_INSPECT = "secret.inspect", ADMIN, AUDITOR, VIEW
     SECRET_ROTATE = "secret.rotate", ADMIN, CONTROL, ROOT
     SECRET_COMPARE = "secret.compare", ADMIN, FILTERED
-    """To compare the marks of values that one has imported."""
+    """To check whether a value equals the one that the caller imported earlier."""
     SECRET_REMOVE = "secret.remove", ADMIN, CONTROL
     SECRET_LABEL = "secret.label", ADMIN, CONTROL
     SECRET_UPDATE = "secret.update", ADMIN, CONTROL
@@ -169,15 +172,18 @@ class Action(StrEnum):
     SECRET_WARN = "secret.warn", MANAGER
     SECRET_WHERE = "secret.where", ADMIN, AUDITOR, VIEW
     SECRET_ACCESS = "secret.access", ADMIN, AUDITOR, CONTROL
-    """To list who can get or change it; this names operators and teams."""
+    """To list the operators and teams who can get or change a secret."""
     SECRET_EXPOSE = "secret.mark-exposed", ADMIN, ROOT
-    """Root needs this and `SECRET_ROTATE` for an eviction, and has no other route for them."""
+    """To mark the versions that an evicted node had as exposed.
+
+    Root needs this action and `SECRET_ROTATE` for an eviction; no other route offers them to root.
+    """
     SECRET_ISSUE = "secret.issue", SAME_NODE
     CONFIG_CREATE = "config.create", ADMIN, CONTROL
     CONFIG_LIST = "config.list", ADMIN, AUDITOR, FILTERED
     CONFIG_INSPECT = "config.inspect", ADMIN, AUDITOR, VIEW
     CONFIG_READ = "config.read", ADMIN, CONTROL
-    """To read its content. Not for auditors: people put secrets into configs."""
+    """To read a config's content. Auditors may not, because people put secrets into configs."""
     CONFIG_LABEL = "config.label", ADMIN, CONTROL
     CONFIG_REMOVE = "config.remove", ADMIN, CONTROL
     SERVICE_CREATE = "service.create", ADMIN, CONTROL
@@ -190,7 +196,7 @@ class Action(StrEnum):
     """To release the reserved name of a removed service."""
     SERVICE_TASKS = "service.tasks", ADMIN, AUDITOR, VIEW
     SERVICE_LOGS = "service.logs", ADMIN, CONTROL
-    """Not for auditors: a program may print secrets."""
+    """To read a service's output. Auditors may not, because a program may print secrets."""
     SERVICE_CERTIFICATE = "service.certificate", SAME_NODE
     SERVICE_ACCOUNT = "service.account", ADMIN
     """To run a service as an existing account of its nodes."""
@@ -230,11 +236,11 @@ class Action(StrEnum):
     OPERATOR_LOGIN = "operator.login", ANONYMOUS
     """To get a certificate for an ID token, or for a password at the directory."""
     OPERATOR_CHECK = "operator.check", MANAGER
-    """To change the groups, or end the access, of an operator as the directory says."""
+    """To update an operator's groups, or end their access, according to the LDAP directory."""
     OPERATOR_ADMIT = "operator.admit", ADMIN, ROOT
     """To let a removed operator sign on again."""
     OPERATOR_ACCEPT = "operator.accept", ADMIN
-    """To retain what a removed operator made."""
+    """To approve the tokens, nodes and other leftovers that a removed operator created."""
     RIGHT_LIST = "waiting-right.list", ADMIN, AUDITOR, ROOT
     RIGHT_ADMIT = "waiting-right.admit", ADMIN, ROOT
     """To put a right in force that a restore or a recovery has suspended."""
@@ -242,9 +248,12 @@ class Action(StrEnum):
     SIGN_ON_READ = "sign-on.read", ADMIN, AUDITOR, ROOT
     SIGN_ON_SET = "sign-on.set", ADMIN
     SIGN_ON_TEST = "sign-on.test", ADMIN
-    """To look a person up in the directory, with the rights of its reader."""
+    """To look a person up in the LDAP directory, using the cluster's account there."""
     SIGN_ON_REMOVE = "sign-on.remove", ADMIN, ROOT
-    """For root too: a provider in the wrong hands would admit removed people again."""
+    """To disconnect the identity provider.
+
+    Root may do so too, because a compromised provider would admit removed people again.
+    """
     TEAM_CREATE = "team.create", ADMIN
     TEAM_LIST = "team.list", ADMIN, AUDITOR, FILTERED
     TEAM_INSPECT = "team.inspect", ADMIN, AUDITOR, OWNER
@@ -266,7 +275,7 @@ class Action(StrEnum):
     MANAGER_LIST = "manager.list", ADMIN, AUDITOR, ROOT
     MANAGER_JOIN = "manager.join", ANONYMOUS
     MANAGER_ACTIVATE = "manager.activate", SAME_MANAGER, JOINING_MANAGER
-    """A manager that is active already repeats the request if the response was lost."""
+    """To make a joining manager active. An active one may repeat it after a lost response."""
     MANAGER_RENEW = "manager.renew", SAME_MANAGER
     MANAGER_REMOVE = "manager.remove", ADMIN, ROOT
     MANAGER_GONE = "manager.gone", MANAGER
@@ -292,7 +301,7 @@ class Action(StrEnum):
     STORE_MIGRATE = "store.migrate", ROOT
     UPGRADE_FINISH = "upgrade.finish", ADMIN
     BACKUP_CREATE = "backup.create", ADMIN, BACKUP, ROOT
-    """A backup is ciphertext: the role `backup` reads no name and no value."""
+    """To create a backup. It is encrypted, so the role `backup` learns no name and no value."""
     BACKUP_SCHEDULED = "backup.scheduled", MANAGER
     """To create a backup by schedule, and record its result."""
     BACKUP_RESTORE = "backup.restore", ROOT
@@ -315,7 +324,7 @@ _CREATES: Final = frozenset({Action.SECRET_CREATE, Action.CONFIG_CREATE, Action.
 _OF_SIGNERS: Final = frozenset(
     {Action.SIGNING_KEY_ADD, Action.SIGNING_KEY_REMOVE, Action.IMAGE_SIGN, Action.IMAGE_WITHDRAW}
 )
-"""Like `_CREATES`, these only choose the message of a denial."""
+"""The actions on one's own keys and signatures; used only to choose the message of a denial."""
 
 
 def authorize(
@@ -375,7 +384,7 @@ def sees_all(principal: Principal) -> bool:
 
 
 def scopes_of(principal: Principal) -> Sequence[Mapping[str, str]]:
-    """Return sets of labels: each object in an operator's reach has all labels of one of them."""
+    """Return an operator's scopes: sets of labels, of which a visible object must match one."""
     if sees_all(principal):
         return ({},)
     own = [principal.labels] if principal.role is Role.DEPLOYER else []

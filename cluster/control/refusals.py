@@ -26,7 +26,7 @@ log = structlog.get_logger(__name__)
 
 WINDOW = timedelta(seconds=10)
 TABLE_SIZE = 256
-"""Different refusals kept in memory; further ones are only counted."""
+"""The most distinct refusals that are held in memory; further ones are only counted."""
 ENTRIES_PER_MINUTE = 60
 LAST_FLUSH_S = 2.0
 """How long a stopping manager tries to commit its last refusals."""
@@ -35,8 +35,8 @@ SUMMARY_ACTION = "refusals.summary"
 _Key = tuple[str, str, str, str]
 
 
-def _distinction(entry: AuditEntry) -> str:
-    """Return what prevents the merging of refusals with the same caller, action and kind."""
+def _get_extra_key(entry: AuditEntry) -> str:
+    """Return the extra key that separates refusals with the same caller, action and kind."""
     if entry.action == Action.IMAGE_SIGN.value:
         # The detail begins with one of a few codes. A damaged file must not hide the use of
         # another's key.
@@ -54,25 +54,25 @@ class Refusals:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._table: dict[_Key, AuditEntry] = {}
-        self._over = 0
+        self._overflow = 0
         self._minute_started_s = clock.monotonic_s()
         self._written_this_minute = 0
 
     def note(self, entry: AuditEntry) -> None:
         """Count a refusal. Memory is bounded by `TABLE_SIZE`."""
-        key = (entry.caller, entry.action, entry.resource.partition("/")[0], _distinction(entry))
+        key = (entry.caller, entry.action, entry.resource.partition("/")[0], _get_extra_key(entry))
         counted = self._table.get(key)
         if counted is not None:
             self._table[key] = msgspec.structs.replace(counted, count=counted.count + entry.count)
         elif len(self._table) < TABLE_SIZE:
             self._table[key] = entry
         else:
-            self._over += entry.count
+            self._overflow += entry.count
 
     def take(self) -> tuple[AuditEntry, ...]:
         """Return the entries of the current window and begin a new one."""
         entries = list(self._table.values())
-        over, self._over = self._over, 0
+        over, self._overflow = self._overflow, 0
         self._table.clear()
         allowance = self._allowance()
         over += sum(entry.count for entry in entries[allowance:])
@@ -84,7 +84,7 @@ class Refusals:
 
     def waiting(self) -> int:
         """Return how many refusals are not committed yet."""
-        return self._over + sum(entry.count for entry in self._table.values())
+        return self._overflow + sum(entry.count for entry in self._table.values())
 
     async def flush(self, store: SealedStore) -> None:
         """Commit the collected refusals, or keep them while the store is unavailable."""

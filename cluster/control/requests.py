@@ -1,8 +1,12 @@
-"""Carries out an operator's write exactly once.
+"""Carries out an operator's write exactly once, even if the request is repeated.
 
-Every write of `control` runs here: look up the request id, authorise against the view, decide, and
-commit the steps, the audit entry and the response in one transaction. A repeated request gets the
-first response. If a record changed since the decision, the decision is made again. Source:
+A client that gets no response cannot know whether its write happened, so it sends the request
+again, perhaps to another manager. Each request therefore has an id. The change, its audit entry and
+the response are committed in one transaction, and a repeated request gets that stored response.
+
+An operation supplies only a function `decide`, which turns the manager's view of the store into
+steps and a response. If a record in those steps changes before the commit, the transaction fails
+and the request is decided again. Begin with `Requests.run_once` and `_Attempt.write`. Source:
 docs/design/internals.md#store.
 """
 
@@ -43,7 +47,7 @@ Response_co = TypeVar("Response_co", bound=Mapping[str, object], covariant=True)
 """A response as `cluster.protocol.api` declares it; it never holds a secret value."""
 
 REQUEST_TTL: Final = timedelta(minutes=10)
-"""How long a response is kept; a client without a response repeats the request for a minute."""
+"""How long a response is stored. A client without a response retries for only a minute."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,28 +56,28 @@ class RequestContext:
 
     principal: Principal
     request_id: str
-    """26 random characters from the client; a repeated request has the same."""
+    """26 random characters that the client chooses, and sends again when it retries."""
     digest: str
-    """Of method, path and body, keyed with the index key, so that it reveals nothing of a value."""
+    """A hash of method, path and body. It is keyed with the index key, so it reveals no value."""
     previewed: list[Step] | None = field(default=None, repr=False)
-    """If set, `run_once` commits nothing, and adds the steps of its decision here."""
+    """For a dry run, the list that receives the steps instead of a commit; otherwise None."""
 
 
 @dataclass(frozen=True, slots=True)
 class Decision(Generic[Response_co]):
-    """The steps to commit and the response."""
+    """The outcome of an operation's `decide` function: the steps to commit, and the response."""
 
     steps: Sequence[Step]
     response: Response_co
     status: int = 200
     shown_once: Mapping[str, object] = field(default_factory=dict)
-    """Added to the first response only and never stored: a token's text. A repeat gets null."""
+    """Response fields that are never stored, such as a token. A repeated request gets null."""
     detail: str = ""
-    """For the audit entry, if action and resource do not say what was done."""
+    """Extra text for the audit entry, if action and resource do not say what was done."""
     further_details: Sequence[str] = ()
-    """For a request that acts on several resources: an audit entry for each after the first."""
+    """The `detail` of one more audit entry for each resource after the first, if wanted."""
     keyring: Keyring | None = None
-    """Replaces the store's keyring, with the steps."""
+    """A new keyring for the store, which is committed together with the steps."""
 
     def __repr__(self) -> str:
         return f"Decision(status={self.status})"
@@ -88,10 +92,10 @@ class Result(Generic[Response_co]):
 
 
 InternalDecision: TypeAlias = Decision[Mapping[str, object]]
-"""A decision whose response no client gets."""
+"""A decision whose response is not sent to any client."""
 Decide: TypeAlias = Callable[[View], Decision[Response_co]]
 Resources: TypeAlias = Callable[[View], Sequence[Resource]]
-"""Returns the resources of an action from the view; the audit names the first."""
+"""A function that finds the objects that an action affects. The audit names the first."""
 
 
 class Requests:
@@ -105,7 +109,7 @@ class Requests:
     def check(self, principal: Principal, action: Action, resource: Resource) -> AuditEntry:
         """Authorise an action, and return its entry for the audit; a refusal is audited here.
 
-        Most reads leave the entry out. Raises PermissionDenied.
+        Most reads discard the entry, so they are audited only if refused. Raises PermissionDenied.
         """
         try:
             return authorize(principal, action, resource, self.clock.now())
@@ -126,7 +130,7 @@ class Requests:
         resource: Callable[[View], Resource],
         get: Callable[[View], Stored[R]],
     ) -> Stored[R]:
-        """Return a record once the audit has the read of it.
+        """Commit an audit entry for reading a record, and only then return the record.
 
         Raises PermissionDenied, and the errors of `get` and the store.
         """
@@ -172,7 +176,7 @@ class Requests:
             raise errors.InvalidRequest(
                 "a request id takes 26 characters of base32; draw a fresh one"
             )
-        resources = resource if callable(resource) else _always(resource)
+        resources = resource if callable(resource) else _constant_resources(resource)
         attempt = _Attempt(self, context, action, resources, decide)
         if context.principal.role in {Role.MEMBER, Role.DEPLOYER}:
             # Their rights depend on what no record says yet, such as that no node is reserved for
@@ -186,10 +190,12 @@ class Requests:
         return cast("Result[Response_co]", attempt.result(revision))
 
     async def _commit(self, write: Callable[[View], Write | None]) -> int:
-        """Commit a write, or refuse it by records that the majority confirms as current.
+        """Commit a write. Before refusing it, make sure that this manager's view is current.
 
-        The engine checks a write against newer records, but a refusal never reaches the engine. A
-        manager that is cut off raises NoQuorum here, so the client goes on to another one.
+        The engine detects a write that was decided from an outdated view, but a refusal never
+        reaches the engine. So after a refusal this waits for a barrier, and decides again if there
+        were newer writes. A manager that is cut off raises NoQuorum here, so the client tries
+        another manager.
         """
         try:
             return await self.store.update(write)
@@ -208,9 +214,10 @@ class Requests:
         *,
         explained: bool = False,
     ) -> Response_co:
-        """Carry out a request without an id: its key or token identifies a retry.
+        """Carry out a request that has no request id, such as a join or a renewal.
 
-        A decision without steps writes nothing. `explained`: the audit has the reason of a refusal.
+        `decide` itself must recognise a retry, by the caller's key or token. A decision without
+        steps writes nothing. If `explained` is set, the audit records the reason for a refusal.
         Raises the errors of `decide` and the store.
         """
         responses: list[Response_co] = []
@@ -232,12 +239,12 @@ class Requests:
 
 
 def reason_of(error: errors.PermissionDenied) -> str:
-    """Return why something was refused, without the advice."""
+    """Return the reason in a denial's message, without the advice after the semicolon."""
     return error.message.partition(";")[0]
 
 
 class _Attempt:
-    """A request in progress; it may be decided several times."""
+    """Builds the transaction for one request, and remembers the response to send after it."""
 
     def __init__(
         self,
@@ -256,40 +263,57 @@ class _Attempt:
         self._replayed_at: int | None = None
 
     def write(self, view: View) -> Write | None:
-        """Return what to commit, or None if the request already has a response or is a preview."""
+        """Authorise and decide the request, and return the transaction that carries it out.
+
+        The view may be behind the store. So the transaction also requires that the records which
+        gave the caller their rights are unchanged. After a conflict, the store calls this method
+        again with a newer view, and only the last call's response is sent.
+
+        Returns None if there is nothing to commit: the request is a repetition or a preview.
+        """
+        # A request that was carried out before gets its first response again.
         stored = view.requests.get(self._context.request_id)
         if stored is not None:
             self._result = _replay(self._context, stored.record)
             self._replayed_at = stored.mod_revision
             return None
+
+        # Authorise first: even an error of `decide` could reveal that an object exists.
         now = self._requests.clock.now()
         principal = self._context.principal
-        entries = [
+        audit_entries = [
             authorize(principal, self._action, resource, now) for resource in self._resources(view)
         ]
-        standing = _require_operator_unchanged(principal, view)
+        conditions = _require_operator_unchanged(principal, view)
+
+        # Labels and quotas are checked on the decided steps, so that no operation can skip them.
         decision = self._decide(view)
-        steps, conditions = check_write(view, principal, decision.steps)
-        standing += conditions
+        steps, project_conditions = check_write(view, principal, decision.steps)
+        conditions += project_conditions
         self._result = Result(decision.status, {**decision.response, **decision.shown_once})
         if self._context.previewed is not None:
             self._context.previewed.extend(decision.steps)
             return None
+
+        # Only one transaction can create this record, even if two managers get the same request.
         expires_at = (now + REQUEST_TTL).timestamp()
-        record = self._record(decision, expires_at)
-        touched = {_target(step) for step in steps}
-        still = [step for step in standing if _target(step) not in touched]
-        details = (
+        record = self._make_request_record(decision, expires_at)
+        # A step checks its own record already, so that record needs no separate condition.
+        step_targets = {_get_target(step) for step in steps}
+        guards = [step for step in conditions if _get_target(step) not in step_targets]
+
+        # The first resource always gets an audit entry; the others only with `further_details`.
+        detail_parts = (
             decision.detail,
             describe_attachments(decision.steps),
-            describe_changes(decision.steps, entries[0].resource),
+            describe_changes(decision.steps, audit_entries[0].resource),
         )
-        texts = ("; ".join(filter(None, details)), *decision.further_details)
+        details = ("; ".join(filter(None, detail_parts)), *decision.further_details)
         audit = tuple(
-            msgspec.structs.replace(entry, request_id=self._context.request_id, detail=text)
-            for entry, text in zip(entries, texts, strict=False)
+            msgspec.structs.replace(entry, request_id=self._context.request_id, detail=detail)
+            for entry, detail in zip(audit_entries, details, strict=False)
         )
-        return Write(steps=(*steps, *still, Create(record)), audit=audit, keyring=decision.keyring)
+        return Write(steps=(*steps, *guards, Create(record)), audit=audit, keyring=decision.keyring)
 
     def result(self, revision: int) -> Result[dict[str, object]]:
         """Return the response after the commit at `revision`, or the one of an earlier attempt."""
@@ -299,7 +323,9 @@ class _Attempt:
         self._result.body["revision"] = str(self._requests.store.revision(number))
         return self._result
 
-    def _record(self, decision: Decision[Mapping[str, object]], expires_at: float) -> RequestRecord:
+    def _make_request_record(
+        self, decision: Decision[Mapping[str, object]], expires_at: float
+    ) -> RequestRecord:
         hidden = dict.fromkeys(decision.shown_once)
         return RequestRecord(
             id=self._context.request_id,
@@ -318,9 +344,10 @@ def _replay(context: RequestContext, record: RequestRecord) -> Result[dict[str, 
 
 
 def _require_operator_unchanged(principal: Principal, view: View) -> list[Require]:
-    """Return the condition that the operator's record and their teams are unchanged.
+    """Return the conditions that the operator's record and their teams are unchanged.
 
-    So a manager with an old view cannot write for an operator who was removed or lost the right.
+    They keep a manager with an old view from writing for an operator who was removed or has lost a
+    right. Raises Unauthenticated if the view already shows other rights than `principal` has.
     """
     identity = principal.identity
     if identity is None or identity.kind is not IdentityKind.OPERATOR:
@@ -337,7 +364,7 @@ def _require_operator_unchanged(principal: Principal, view: View) -> list[Requir
     return [Require(stored), *map(Require, teams_of(view, stored.record))]
 
 
-def _target(step: Step) -> tuple[str, str]:
+def _get_target(step: Step) -> tuple[str, str]:
     match step:
         case Create(record):
             return record.kind, record.id
@@ -347,5 +374,5 @@ def _target(step: Step) -> tuple[str, str]:
             return stored.record.kind, stored.record.id
 
 
-def _always(resource: Resource) -> Resources:
+def _constant_resources(resource: Resource) -> Resources:
     return lambda _view: (resource,)

@@ -1,4 +1,4 @@
-"""Suspends a node that shows that the store went back in time, before it gets a manifest.
+"""Suspends a node that has seen writes which the store has lost, before it is sent any files.
 
 `rules.exposure.lost_writes` finds the evidence, and `rules.recovery.nodes_ahead` has the records.
 Source: ADR 0034.
@@ -27,7 +27,7 @@ Find = Callable[[View, NodeRecord, float], Loss | None]
 
 
 async def suspend_if_ahead(store: SealedStore, node_id: str, find: Find, now_s: float) -> bool:
-    """Make a node wait for admission if `find` shows a loss; return whether it did."""
+    """Make a node wait for admission if `find` detects lost writes; return whether it did."""
     loss: Loss | None = None
 
     def decide(view: View) -> Write | None:

@@ -2,7 +2,7 @@
 
 A config is stored and delivered like a secret, but operators can read its content. So it is a kind
 of its own, and nothing here reads the records of secrets. Each read of a content is audited before
-it is answered. The content never changes, as in Swarm.
+the response is sent. The content never changes, as in Swarm.
 """
 
 from base64 import b64encode
@@ -79,8 +79,8 @@ class Configs(contents.Contents[ConfigRecord, api.Config]):
     ) -> Result[api.ConfigWritten]:
         """Store a new config. Raises AlreadyExists: a new content needs a new name.
 
-        `is_template`: nodes insert secrets and configs into the content. Raises InvalidRequest for
-        other text than `cluster.protocol.templates` has.
+        `is_template`: nodes insert secrets and configs into the content. Raises InvalidRequest if
+        `cluster.protocol.templates` cannot parse the template.
         """
         check_name(name)
         contents.check_size(content)
@@ -120,7 +120,9 @@ class Configs(contents.Contents[ConfigRecord, api.Config]):
 
         def decide(view: View) -> Decision[api.ConfigWritten]:
             stored = CONFIGS.get(view, name)
-            steps = self._removal(view, context.principal, stored, drop_rollback=drop_rollback)
+            steps = self._removal_steps(
+                view, context.principal, stored, drop_rollback=drop_rollback
+            )
             return Decision(steps, {"id": stored.record.id, "name": name})
 
         return await self._requests.run_once(

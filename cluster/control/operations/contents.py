@@ -43,12 +43,12 @@ Metadata = TypeVar("Metadata", bound=Mapping[str, object])
 
 @dataclass(frozen=True, slots=True)
 class ContentKind(Generic[R, Metadata]):
-    """Secrets, or configs: their records, errors and actions."""
+    """Describes either secrets or configs: their table, errors and policy actions."""
 
     record_kind: Kind
     table: Callable[[View], Table[R]]
     by_name: Callable[[View, str], Stored[R] | None]
-    """Ignores case."""
+    """Finds a record by its name, ignoring case."""
     metadata: Callable[[View, Principal, Stored[R]], Metadata]
     """Returns the metadata that an operator sees."""
     not_found: type[errors.NotFound]
@@ -75,7 +75,7 @@ class ContentKind(Generic[R, Metadata]):
         return self.not_found(f"there is no {kind} {name!r}; see `strongroom {kind} ls`")
 
     def resource(self, view: View, name: str) -> Resource:
-        """Return what the policy checks; one that does not exist has no labels."""
+        """Return the resource to authorise for a name. It has no labels if the name is unused."""
         stored = self.find(view, check_name(name))
         labels = stored.record.labels if stored is not None else {}
         return Resource(self.record_kind.value, name, labels)
@@ -100,8 +100,8 @@ class Contents(Generic[R, Metadata]):
     ) -> Result[LabelsChanged]:
         """Change the labels; a deployer cannot remove the labels of their own scope.
 
-        `body.keep_services`: services whose deployers lose access still get it. Without it, such a
-        change raises Conflict. `only_if` is given the present labels, and may raise.
+        Raises Conflict if a service uses the object and its deployers would lose access, unless
+        `body.keep_services` is set. `only_if` is given the present labels, and may raise.
         """
 
         def resources(view: View) -> Sequence[Resource]:
@@ -115,7 +115,7 @@ class Contents(Generic[R, Metadata]):
             stored = self._kind.get(view, name)
             only_if(stored.record.labels)
             labels = changed_labels(stored.record.labels, body.add, body.remove)
-            # A team whose services kept what it hands back would have it outside its project.
+            # A team must not go on using an object that it has taken out of its project.
             if not body.keep_services or is_handed_back(
                 view, context.principal, stored.record.labels, labels
             ):
@@ -138,7 +138,7 @@ class Contents(Generic[R, Metadata]):
         labels: Sequence[str] = (),
         prefix: str = "",
     ) -> Page[Metadata]:
-        """Return the metadata of those in the caller's reach, by name, or a page of it.
+        """Return the metadata of the secrets or configs that the caller may see, sorted by name.
 
         `labels`: filters `KEY` or `KEY=VALUE`, all must match; `prefix`: of the name. Raises
         InvalidRequest for an invalid page, or a whole list that is too long.
@@ -165,18 +165,18 @@ class Contents(Generic[R, Metadata]):
             self._kind.table(self._requests.store.view),
             paging,
             prefix,
-            lambda one: in_reach(principal, one.labels) and carries(one.labels, labels),
+            lambda record: in_reach(principal, record.labels) and carries(record.labels, labels),
             to_entry,
             scopes_of(principal),
         )
 
     def inspect(self, principal: Principal, name: str) -> Metadata:
-        """Return the metadata of one. Raises SecretNotFound or ConfigNotFound."""
+        """Return the metadata of a secret or config. Raises SecretNotFound or ConfigNotFound."""
         view = self._requests.store.view
         self._requests.check(principal, self._kind.to_inspect, self._kind.resource(view, name))
         return self._kind.metadata(view, principal, self._kind.get(view, name))
 
-    def _removal(
+    def _removal_steps(
         self,
         view: View,
         principal: Principal,
@@ -240,7 +240,7 @@ def creation(record: VersionedRecord, value: SecretBytes) -> list[Step]:
 
 
 def check_name_free(view: View, kind: Kind, name: str) -> None:
-    """Raise AlreadyExists if the name, in any case, is taken."""
+    """Raise AlreadyExists if the name is taken, ignoring case."""
     if view.names.get(name_id(kind, name)) is None:
         return
     advice = "choose another name"

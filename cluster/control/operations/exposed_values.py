@@ -37,7 +37,7 @@ from strongroom.cluster.store.view import Stored, View
 
 RECORDS_PER_WRITE: Final = 60
 RECORDS_PER_REQUEST: Final = 8
-"""Records that are created or removed in the transaction of an operator's request."""
+"""The most digest records that one list of steps for an operator's request creates or removes."""
 
 Versions: TypeAlias = Mapping[SecretId, Collection[VersionNumber]]
 
@@ -51,33 +51,43 @@ class ExposedValues:
     def inherit_mark(
         self, principal: Principal, secret: SecretRecord, value: SecretBytes
     ) -> tuple[SecretRecord, list[Step]]:
-        """Return `secret` with its new primary version marked if `value` is exposed, and the steps
-        that record digests. The caller has checked that `principal` may set this value."""
+        """Mark the secret's new primary version as exposed if `value` equals an exposed value.
+
+        Returns the secret and the steps that store digests. The caller has checked that `principal`
+        may set this value.
+        """
         view = self.store.view
         steps = self.missing_records(secret)
-        marked = [one for one in secret.versions if one.exposed_at is not None]
+        marked = [version for version in secret.versions if version.exposed_at is not None]
         if not marked and not view.exposed_values.rows:
             return secret, steps
         digest = self.store.keyring.value_digest(value)
         equal = _records_with(view, digest)
         for former in self._former_digests(value):
             equal += _records_with(view, former)
-        own = (one for one in marked if _is_among(self._digest(secret, one), (digest,)))
-        recorded = (one.record for one in equal if _may_set_value(view, principal, one.record))
+        own = (version for version in marked if _is_among(self._digest(secret, version), (digest,)))
+        recorded = (
+            stored.record for stored in equal if _may_set_value(view, principal, stored.record)
+        )
         original = next(own, None) or next(recorded, None)
         if original is None:
             return secret, steps
         primary = msgspec.structs.replace(
             secret.primary, exposed_at=original.exposed_at, exposed_by=original.exposed_by
         )
-        versions = tuple(primary if one is secret.primary else one for one in secret.versions)
+        versions = tuple(
+            primary if version is secret.primary else version for version in secret.versions
+        )
         if view.format >= FORMAT_3 and not view.exposed_values.has_damage:
             steps.append(Create(exposed_value_record(secret, primary, digest, inherited=True)))
-            steps += islice(map(Remove, _obsolete(view, equal)), RECORDS_PER_REQUEST)
+            steps += islice(map(Remove, _select_obsolete(view, equal)), RECORDS_PER_REQUEST)
         return msgspec.structs.replace(secret, versions=versions), steps
 
     def _former_digests(self, value: SecretBytes) -> Iterator[bytes]:
-        """Yield a value's digests under replaced index keys: destroyed values have no others."""
+        """Yield a value's digests under the cluster's earlier index keys.
+
+        The digest of a destroyed value cannot be recomputed with the current key.
+        """
         for former in self.store.cluster.former_authorities:
             if former.index_key:
                 keyring = replace(self.store.keyring, index_key=former.index_key)
@@ -85,8 +95,10 @@ class ExposedValues:
 
     def missing_records(self, secret: SecretRecord) -> list[Step]:
         """Return the steps that record the digests of versions marked before store format 3."""
-        marked = (one for one in reversed(secret.versions) if one.exposed_at is not None)
-        return list(islice(self._creations(secret, marked), RECORDS_PER_REQUEST))
+        marked = (
+            version for version in reversed(secret.versions) if version.exposed_at is not None
+        )
+        return list(islice(self._creation_steps(secret, marked), RECORDS_PER_REQUEST))
 
     async def record(self, held: Versions, node: str, now_s: float) -> None:
         """Record the digests of the versions that an evicted node held, and that are not destroyed.
@@ -103,13 +115,13 @@ class ExposedValues:
             for secret_id in reversed(left):
                 if (stored := view.secrets.get(secret_id)) is not None:
                     versions = (
-                        one
-                        if one.exposed_at is not None
-                        else msgspec.structs.replace(one, exposed_at=now_s, exposed_by=node)
-                        for one in stored.record.versions
-                        if one.number in held[secret_id]
+                        version
+                        if version.exposed_at is not None
+                        else msgspec.structs.replace(version, exposed_at=now_s, exposed_by=node)
+                        for version in stored.record.versions
+                        if version.number in held[secret_id]
                     )
-                    steps += self._creations(stored.record, versions)
+                    steps += self._creation_steps(stored.record, versions)
                 if len(steps) > RECORDS_PER_WRITE:
                     break
                 complete += 1
@@ -129,7 +141,7 @@ class ExposedValues:
         return {secret_id: frozenset(numbers) for secret_id, numbers in found.items()}
 
     def reused(self, held: Versions) -> set[tuple[SecretId, VersionNumber]]:
-        """Return the versions of `held` whose value is in use as a version that is not in it."""
+        """Return the versions in `held` whose value is still in use by a version outside `held`."""
 
         def is_in_use(secret_id: SecretId, numbers: Collection[VersionNumber]) -> bool:
             return any(
@@ -150,21 +162,29 @@ class ExposedValues:
     def _equal_versions(
         self, secret_id: SecretId, numbers: Collection[VersionNumber]
     ) -> Iterator[tuple[SecretId, VersionNumber]]:
-        """Yield other versions with the value of one of `numbers`: those of the same secret, and
-        those of other secrets that were marked for it."""
+        """Yield the versions that have the same value as one of the versions `numbers`.
+
+        Versions of other secrets are found only if they are already marked as exposed.
+        """
         view = self.store.view
         recorded = (_record_of(view, secret_id, number) for number in numbers)
-        digests = {one.digest for one in recorded if one is not None}
+        digests = {record.digest for record in recorded if record is not None}
         for digest in digests:
-            for one in _records_with(view, digest):
-                if view.secrets.get(one.record.secret_id) is not None:
-                    yield one.record.secret_id, one.record.version
+            for equal in _records_with(view, digest):
+                if view.secrets.get(equal.record.secret_id) is not None:
+                    yield equal.record.secret_id, equal.record.version
         stored = view.secrets.get(secret_id)
         if stored is None:
             return
         secret = stored.record
-        others = [one for one in secret.versions if one.number not in numbers and not one.destroyed]
-        own = [one for one in secret.versions if one.number in numbers] if others else []
+        others = [
+            version
+            for version in secret.versions
+            if version.number not in numbers and not version.destroyed
+        ]
+        own = (
+            [version for version in secret.versions if version.number in numbers] if others else []
+        )
         unknown = []
         for version in own:
             if (known := self._digest(secret, version)) is not None:
@@ -177,7 +197,9 @@ class ExposedValues:
             if inherited or _is_among(self._digest(secret, other), digests):
                 yield secret_id, other.number
 
-    def _creations(self, secret: SecretRecord, marked: Iterable[SecretVersion]) -> Iterator[Step]:
+    def _creation_steps(
+        self, secret: SecretRecord, marked: Iterable[SecretVersion]
+    ) -> Iterator[Step]:
         view = self.store.view
         if view.format < FORMAT_3:
             return
@@ -244,11 +266,11 @@ def _record_of(view: View, secret_id: SecretId, number: VersionNumber) -> Expose
 
 def _records_with(view: View, digest: bytes) -> tuple[Stored[ExposedValueRecord], ...]:
     found = view.exposed_values_with(digest)
-    return tuple(one for one in found if not view.secrets.is_damaged(one.record.secret_id))
+    return tuple(stored for stored in found if not view.secrets.is_damaged(stored.record.secret_id))
 
 
 def _may_set_value(view: View, principal: Principal, exposed: ExposedValueRecord) -> bool:
-    """Return whether the caller may set the exposed secret's value, or might before its removal."""
+    """Return whether the caller may set the exposed secret's value, or could before its removal."""
     stored = view.secrets.get(exposed.secret_id)
     if stored is None and exposed.inherited:
         return False
@@ -259,14 +281,16 @@ def _may_set_value(view: View, principal: Principal, exposed: ExposedValueRecord
     return in_reach(principal, labels, Level.CONTROL)
 
 
-def _obsolete(
+def _select_obsolete(
     view: View, records: Iterable[Stored[ExposedValueRecord]]
 ) -> Iterator[Stored[ExposedValueRecord]]:
-    """Yield the inherited records whose version is gone, so that repetitions do not add up."""
-    for one in records:
-        stored = view.secrets.get(one.record.secret_id)
+    """Yield the inherited digest records of destroyed versions, so that they do not accumulate."""
+    for exposed in records:
+        stored = view.secrets.get(exposed.record.secret_id)
         version = (
-            version_rules.find(stored.record, one.record.version) if stored is not None else None
+            version_rules.find(stored.record, exposed.record.version)
+            if stored is not None
+            else None
         )
-        if one.record.inherited and (version is None or version.destroyed):
-            yield one
+        if exposed.record.inherited and (version is None or version.destroyed):
+            yield exposed

@@ -41,31 +41,33 @@ from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.view import View
 
 ROWS: Final = 10_000
-"""Most rows of one secret in a response; the counts are of all."""
+"""The most receipts that a response lists for one secret. Its counts still cover all receipts."""
 
 _GONE: Final = frozenset({EVICTED, REMOVED})
 
 
 @dataclass(frozen=True, slots=True)
 class NodePage:
-    """The requested part of the nodes that had something."""
+    """The requested page of the list of nodes that received a secret."""
 
     limit: int
     after: str = ""
     """The last node of the page before."""
     part: str = ""
-    """A part of the nodes' names."""
+    """A filter: only nodes whose name contains this text are listed."""
 
     def of(self, receipts: Iterable[ReceiptRecord]) -> tuple[frozenset[str], api.NodePaging]:
-        """Return the names on the page, and for the response their number and the next `after`."""
-        found = sorted({one.node_name for one in receipts if self.part in one.node_name})
+        """Return the node names on this page, and the response's pagination fields."""
+        found = sorted(
+            {receipt.node_name for receipt in receipts if self.part in receipt.node_name}
+        )
         names = [name for name in found if name > self.after][: self.limit]
         more = names[-1] if names and names[-1] != found[-1] else None
         return frozenset(names), {"nodes_found": len(found), "nodes_next": more}
 
 
 class Exposure:
-    """Operators' queries on deliveries."""
+    """Tells operators which nodes have received which secrets."""
 
     def __init__(
         self, requests: Requests, reported: lost_exposure.ListReported = lambda _node_id: ()
@@ -95,16 +97,16 @@ class Exposure:
         stored = view.secrets.get(secret_id)
         secret = stored.record if stored is not None else None
         receipts = [
-            one.record
-            for one in view.receipts_of_secret(secret_id)
-            if version is None or one.record.version == version
+            receipt.record
+            for receipt in view.receipts_of_secret(secret_id)
+            if version is None or receipt.record.version == version
         ]
-        counted = _counted(secret, receipts)
+        counted = _count_by_version(secret, receipts)
         found_name = secret.name if secret is not None else receipts_name(receipts, name)
         paged: api.NodePaging = {}
         if nodes is not None:
             names, paged = NodePage(nodes, nodes_after, node).of(receipts)
-            receipts = [one for one in receipts if one.node_name in names]
+            receipts = [receipt for receipt in receipts if receipt.node_name in names]
         listed = newest_receipts(receipts)
         response: api.SecretExposure = {
             "id": secret_id,
@@ -120,7 +122,7 @@ class Exposure:
         }
         if max_bytes is None or receipt_limits.json_size(response) <= max_bytes:
             return response
-        return _shortened(view, principal, response, listed, max_bytes)
+        return _shorten_response(view, principal, response, listed, max_bytes)
 
     def of_node(
         self, principal: Principal, name: str, *, max_bytes: int | None = None
@@ -134,7 +136,7 @@ class Exposure:
         self._requests.check(principal, Action.NODE_EXPOSURE, resource)
         view = self._requests.store.view
         node_id = find_node(view, name)
-        receipts = [one.record for one in view.receipts_of_node(node_id)]
+        receipts = [stored.record for stored in view.receipts_of_node(node_id)]
         receipts += lost_exposure.unstored_receipts(view, node_id, self._reported)
         exposed, issued = (
             ExposedValues(self._requests.store),
@@ -147,7 +149,7 @@ class Exposure:
         reused = exposed.reused(issued) if held != issued else ()
         response: api.NodeExposure = {
             **_summary(view, node_id, receipts, reused),
-            "eviction": _eviction(view, held),
+            "eviction": _preview_eviction(view, held),
             "secrets": eviction_damage.with_damaged_secrets(view, node_id, outcomes)
             if is_gone
             else [],
@@ -155,16 +157,16 @@ class Exposure:
         return _with_receipts(view, response, receipts, reused, max_bytes)
 
 
-def _shortened(
+def _shorten_response(
     view: View,
     principal: Principal,
     response: api.SecretExposure,
     listed: Sequence[ReceiptRecord],
     max_bytes: int,
 ) -> api.SecretExposure:
-    """Return a response that fits: it counts only the versions of `listed` and those in use."""
-    numbers = {one.version for one in listed}
-    versions = [one for one in response["versions"] if one["live"] or one["version"] in numbers]
+    """Shorten a response to `max_bytes`, retaining only versions in use or in `listed`."""
+    numbers = {receipt.version for receipt in listed}
+    versions = [row for row in response["versions"] if row["live"] or row["version"] in numbers]
     short: api.SecretExposure = {
         **response,
         "versions": versions,
@@ -184,10 +186,13 @@ def _with_receipts(
     reused: Collection[tuple[SecretId, VersionNumber]],
     max_bytes: int | None,
 ) -> api.NodeExposure:
-    """Return a node's exposure with its receipts, and with what it says of those left out."""
+    """Add as many receipts as fit to a node's exposure, with a summary of the omitted ones."""
     if max_bytes is None:
-        return {**response, "receipts": _marked(receipts_response(view, receipts), reused)}
-    names = {one.secret_id: one.secret_name for one in receipts if not one.config}
+        return {
+            **response,
+            "receipts": _mark_reused_as_live(receipts_response(view, receipts), reused),
+        }
+    names = {receipt.secret_id: receipt.secret_name for receipt in receipts if not receipt.config}
     removed = {key: name for key, name in names.items() if key not in view.secrets.rows}
     rows = receipt_limits.fitting_rows(
         view,
@@ -196,7 +201,7 @@ def _with_receipts(
         reserve=receipt_limits.json_size(list(removed.values())),
         needed=receipt_limits.needed_of_node(view, receipts, reused),
     )
-    response = {**response, "receipts": _marked(rows, reused)}
+    response = {**response, "receipts": _mark_reused_as_live(rows, reused)}
     if len(rows) < len(receipts):
         shown = {row["secret_id"] for row in rows}
         response["left_out"] = len(receipts) - len(rows)
@@ -204,7 +209,7 @@ def _with_receipts(
     return response
 
 
-def _marked(
+def _mark_reused_as_live(
     rows: Iterable[api.Receipt], reused: Collection[tuple[SecretId, VersionNumber]]
 ) -> list[api.Receipt]:
     return [
@@ -227,7 +232,7 @@ def _summary(
     if stored is not None:
         name, evicted_at = stored.record.name, stored.record.revoked_at
     else:
-        name, evicted_at = next((one.node_name for one in receipts), node_id), None
+        name, evicted_at = next((receipt.node_name for receipt in receipts), node_id), None
     versions = {(receipt.secret_id, receipt.version) for receipt in receipts}
     return {
         "id": node_id,
@@ -243,9 +248,11 @@ def _summary(
     }
 
 
-def _eviction(view: View, held: Versions) -> list[api.EvictionPreview]:
-    """Return the secrets that `node evict --rotate` would rotate or mark, with the versions in use
-    that the node may have."""
+def _preview_eviction(view: View, held: Versions) -> list[api.EvictionPreview]:
+    """Return the secrets that `node evict --rotate` would rotate or mark as exposed.
+
+    Each row lists the versions in use that the node may have.
+    """
     rows: list[api.EvictionPreview] = [
         {
             "secret": stored.record.name,
@@ -268,22 +275,29 @@ def newest_receipts(receipts: list[ReceiptRecord]) -> list[ReceiptRecord]:
     """Return at most `ROWS` receipts: those of held files, then those of the newest versions."""
     if len(receipts) <= ROWS:
         return receipts
-    ranked = sorted(receipts, key=lambda one: (one.dropped_at is not None, -one.version, one.id))
+    ranked = sorted(
+        receipts, key=lambda receipt: (receipt.dropped_at is not None, -receipt.version, receipt.id)
+    )
     return ranked[:ROWS]
 
 
 def _live_versions(
     view: View, receipts: Sequence[ReceiptRecord]
 ) -> Iterator[tuple[SecretId, VersionNumber]]:
-    """Yield the versions in use of the receipts' secrets; of a damaged one, all with a receipt."""
-    for secret_id, receipt in {one.secret_id: one for one in receipts}.items():
+    """Yield the versions in use of each secret in `receipts`.
+
+    If a secret's record is damaged, all its versions with a receipt count as in use.
+    """
+    for secret_id, receipt in {receipt.secret_id: receipt for receipt in receipts}.items():
         if is_source_damaged(view, receipt):
-            yield from ((secret_id, one.version) for one in receipts if one.secret_id == secret_id)
+            yield from (
+                (secret_id, other.version) for other in receipts if other.secret_id == secret_id
+            )
         elif (stored := view.source(secret_id)) is not None:
             yield from ((secret_id, number) for number in live_numbers(stored.record))
 
 
-def _counted(
+def _count_by_version(
     secret: SecretRecord | None, receipts: Iterable[ReceiptRecord]
 ) -> list[api.VersionCount]:
     """Return a row for each version with receipts, the newest first."""

@@ -38,9 +38,9 @@ from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Ste
 from strongroom.cluster.store.view import Stored, View
 
 MAX_TEAM_DIGESTS: Final = 1_000
-"""Digests in the signatures that count for one team: nodes get all of them for each service."""
+"""The most image digests that one team can have signed; nodes get them all for each service."""
 MAX_WITHDRAWN: Final = 256
-"""Withdrawn signatures of one signer that stay on record."""
+"""How many withdrawn signatures stay in the store for each signer."""
 DELETIONS_PER_WRITE: Final = 8
 WITHDRAWALS_PER_WRITE: Final = 50
 _SIGNATURES: Final = Resource(Kind.IMAGE_SIGNATURE.value)
@@ -74,7 +74,7 @@ class ImageSignatures:
         self._requests = requests
 
     async def add(self, context: RequestContext, body: api.SignatureDraft) -> Result[api.Signature]:
-        """Verify a signature with the caller's keys, and let it count for their teams.
+        """Verify a signature with the caller's keys, and store it on behalf of their teams.
 
         Raises MalformedSignature, ForeignSignature and PermissionDenied, which are audited.
         """
@@ -94,8 +94,8 @@ class ImageSignatures:
                     "the key was removed; register it again, or use another"
                 )
             before = view.image_signatures.get(signature_id)
-            after = self._accepted(view, principal, signature_id, verified)
-            return _acceptance(view, principal, before, after, Require(key))
+            after = self._make_record(view, principal, signature_id, verified)
+            return _decide_acceptance(view, principal, before, after, Require(key))
 
         resource = Resource(Kind.IMAGE_SIGNATURE.value, signature_id, owner=signer)
         return await self._requests.run_once(context, Action.IMAGE_SIGN, resource, decide)
@@ -113,7 +113,7 @@ class ImageSignatures:
                 raise errors.ForeignSignature(_advice_without_team(principal)) from None
             raise
 
-    def _accepted(
+    def _make_record(
         self, view: View, principal: Principal, signature_id: str, verified: VerifiedSignature
     ) -> ImageSignatureRecord:
         teams = own_teams(view, principal)
@@ -133,7 +133,7 @@ class ImageSignatures:
     async def withdraw(
         self, context: RequestContext, body: api.Withdrawal
     ) -> Result[api.SignatureList]:
-        """Withdraw signatures, by the ids of a preview. Raises NotFound, PermissionDenied."""
+        """Withdraw the signatures with the given ids. Raises NotFound, PermissionDenied."""
         wanted = sorted(set(body.ids))
         if not 0 < len(wanted) <= WITHDRAWALS_PER_WRITE:
             raise errors.InvalidRequest(
@@ -141,7 +141,7 @@ class ImageSignatures:
             )
 
         def resources(view: View) -> list[Resource]:
-            found = ((one[:64], view.image_signatures.get(one)) for one in wanted)
+            found = ((wanted_id[:64], view.image_signatures.get(wanted_id)) for wanted_id in wanted)
             return [
                 Resource(_SIGNATURES.kind, name, owner=stored.record.signer if stored else "")
                 for name, stored in found
@@ -160,17 +160,22 @@ class ImageSignatures:
                     steps.append(Replace(stored, after))
                 signatures.append(after)
             response = [
-                signature_response(view, context.principal, one, None) for one in signatures
+                signature_response(view, context.principal, record, None) for record in signatures
             ]
             # The audit has all digests of each id where the signature was accepted.
-            detail = "; ".join(f"{one.id} of {one.signer}: {one.digests[0]}" for one in signatures)
+            detail = "; ".join(
+                f"{record.id} of {record.signer}: {record.digests[0]}" for record in signatures
+            )
             return Decision(steps, {"signatures": response}, detail=detail)
 
         return await self._requests.run_once(context, Action.IMAGE_WITHDRAW, resources, decide)
 
     def preview(self, principal: Principal, body: api.SignatureSelection) -> api.WithdrawalPreview:
-        """Return the selected signatures that the caller may withdraw, and what that would take
-        from services. Raises NotFound if there are none."""
+        """Preview a withdrawal: return the selected signatures and the affected services.
+
+        Only signatures that the caller may withdraw are selected. Raises NotFound if there are
+        none.
+        """
         own = operator_name(principal)
         self._requests.check(
             principal, Action.IMAGE_WITHDRAW, Resource(_SIGNATURES.kind, owner=own)
@@ -180,16 +185,16 @@ class ImageSignatures:
         if selection == Selection():
             raise errors.InvalidRequest("name the signatures by digest, id, signer or key")
         view = self._requests.store.view
-        counting = [one for one in _all_signatures(view) if one.withdrawn_at is None]
+        counting = [record for record in _all_signatures(view) if record.withdrawn_at is None]
         chosen = {
-            one.id: one
-            for one in counting
-            if selection.matches(one) and (principal.role is Role.ADMIN or one.signer == own)
+            record.id: record
+            for record in counting
+            if selection.matches(record) and (principal.role is Role.ADMIN or record.signer == own)
         }
         if not chosen:
             whose = "" if principal.role is Role.ADMIN else " of yours"
             raise errors.NotFound(f"no such signature{whose} counts; see `strongroom image ls`")
-        digests = {digest for one in chosen.values() for digest in one.digests}
+        digests = {digest for record in chosen.values() for digest in record.digests}
         digests.update(selection.digests)
         digests.update(find_other_digests(view, principal, digests))
         others = [
@@ -251,22 +256,22 @@ class ImageSignatures:
         _check_selection(selection)
         view = self._requests.store.view
         found = [
-            one
-            for one in _all_signatures(view)
-            if (withdrawn or one.withdrawn_at is None) and selection.matches(one)
+            record
+            for record in _all_signatures(view)
+            if (withdrawn or record.withdrawn_at is None) and selection.matches(record)
         ]
         teams = visible_teams(view, principal, with_designated=bool(selection.digests))
         return {"signatures": _visible_responses(view, principal, found, teams)}
 
 
-def _acceptance(
+def _decide_acceptance(
     view: View,
     principal: Principal,
     before: Stored[ImageSignatureRecord] | None,
     after: ImageSignatureRecord,
     key: Require,
 ) -> Decision[api.Signature]:
-    """Return the decision that stores a signature; one that counts already may gain teams."""
+    """Return the decision that stores a signature, or adds teams to one that is already valid."""
     counted: tuple[str, ...] = ()
     if before is not None and before.record.counts:
         counted = before.record.teams
@@ -286,7 +291,7 @@ def _acceptance(
 
 def _check_room(view: View, team: str, more: int) -> None:
     signatures = view.signatures_of_team(team)
-    used = sum(len(one.digests) for one in signatures if one.withdrawn_at is None)
+    used = sum(len(record.digests) for record in signatures if record.withdrawn_at is None)
     if used + more > MAX_TEAM_DIGESTS:
         raise errors.Conflict(
             f"team {team} has signed {used:,} of at most {MAX_TEAM_DIGESTS:,} digests; withdraw "
@@ -340,4 +345,4 @@ def _visible_responses(
     teams: set[str] | None,
 ) -> list[api.Signature]:
     visible = select_visible(principal, signatures, teams)
-    return [signature_response(view, principal, one, teams) for one in visible]
+    return [signature_response(view, principal, record, teams) for record in visible]

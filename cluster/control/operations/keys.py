@@ -51,20 +51,20 @@ FIRST = "first"
 MOST_RECOVERY_KEYS: Final = 8
 _KIND = "unlock-key"
 RESEAL_S: Final = 2.0
-"""How long one request reseals: far less than a client waits for its response."""
+"""How long one request spends re-encrypting records; far less than a client's timeout."""
 
 Change: TypeAlias = Callable[[tuple[UnlockKeyEntry, ...]], tuple[UnlockKeyEntry, ...]]
-"""Returns the new list for the present one."""
+"""A function that takes the list of unlock keys and returns the changed list."""
 
 
 class Keys:
-    """What operators may do with the record key."""
+    """Rotates the key that encrypts the store's records."""
 
     def __init__(self, requests: Requests, entropy: Entropy) -> None:
         self._requests = requests
         self._entropy = entropy
         self._resealing = asyncio.Lock()
-        """A repeated request waits, instead of competing for the same records."""
+        """Makes a repeated request wait, instead of re-encrypting the same records concurrently."""
 
     async def rotate(self, context: RequestContext) -> api.KeyEpoch:
         """Start a new key epoch, reseal every record under it, and return their number."""
@@ -75,7 +75,7 @@ class Keys:
         return {"epoch": started["epoch"], "resealed": started["left"]}
 
     async def start_epoch(self, context: RequestContext) -> Result[api.Resealing]:
-        """Start a new key epoch; all records are `left`."""
+        """Start a new key epoch, and return how many records have to be re-encrypted."""
         store = self._requests.store
 
         def decide(_view: View) -> Decision[api.Resealing]:
@@ -98,7 +98,7 @@ class Keys:
 
 
 class RootKey:
-    """What operators may do with the root key."""
+    """Starts the rotation of the root key, and reports its progress."""
 
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
@@ -106,10 +106,11 @@ class RootKey:
     async def rotate(
         self, context: RequestContext, *, again: bool = False
     ) -> Result[api.RootKeyRotation]:
-        """Start to replace the root key. `started` is False if this is under way, or
-        repeats the last rotation and is not wanted `again`.
+        """Start a rotation of the root key.
 
-        Raises Conflict before the upgrade is finished.
+        `started` in the response is False if a rotation is under way, or if the request looks like
+        a repetition of the last one and `again` is not set. Raises Conflict before the upgrade is
+        finished.
         """
 
         def decide(view: View) -> Decision[api.RootKeyRotation]:
@@ -129,8 +130,7 @@ class RootKey:
         return await self._requests.run_once(context, Action.ROOT_KEY_ROTATE, RESOURCE, decide)
 
     def show(self, principal: Principal) -> api.RootKeyState:
-        """Return when the root key was replaced, and the step of a rotation with the managers that
-        it waits for."""
+        """Return when the root key was last replaced, and the progress of a running rotation."""
         self._requests.check(principal, Action.ROOT_KEY_INSPECT, RESOURCE)
         return _root_key_response(self._requests.store.view)
 
@@ -185,7 +185,7 @@ def _root_key_response(view: View) -> api.RootKeyState:
 
 
 def get_public_part(key: UnlockKeyEntry) -> UnlockKeyHalf:
-    """Return what seals to a key."""
+    """Return the unlock key's public key and verifier."""
     return UnlockKeyHalf(key.public_key, key.verifier)
 
 
@@ -203,7 +203,8 @@ def unlock_key_entry(name: str, half: UnlockKeyHalf, at: float, by: str) -> Unlo
 def is_unlock_key(cluster: ClusterRecord, verifier: SecretBytes) -> bool:
     """Return whether a verifier is that of a valid unlock key.
 
-    The time reveals nothing: it is derived one way from a key of full entropy.
+    The comparison need not take constant time: a verifier is derived one way from a fully random
+    key.
     """
     valid = [key.verifier for key in cluster.unlock_keys] or [cluster.unlock_verifier]
     return verifier in valid
@@ -228,7 +229,7 @@ def check_room_for_recovery_key(count: int) -> None:
 
 
 class UnlockKeys:
-    """What operators may do with the unlock keys."""
+    """Adds, replaces, removes, lists and verifies unlock keys."""
 
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
@@ -242,13 +243,13 @@ class UnlockKeys:
         half.check()
 
         def change(keys: tuple[UnlockKeyEntry, ...]) -> tuple[UnlockKeyEntry, ...]:
-            if _named(keys, name) is not None:
+            if _find_key(keys, name) is not None:
                 raise AlreadyExists(
                     f"{name} has an unlock key; replace it with `strongroom key unlock rotate "
                     f"{name}`"
                 )
             check_room_for_unlock_key(keys)
-            return (*keys, self._new(context, keys, name, half))
+            return (*keys, self._make_entry(context, keys, name, half))
 
         return await self._change(context, Action.UNLOCK_KEY_ADD, name, change, half, status=201)
 
@@ -260,8 +261,8 @@ class UnlockKeys:
         half.check()
 
         def change(keys: tuple[UnlockKeyEntry, ...]) -> tuple[UnlockKeyEntry, ...]:
-            old = _existing(keys, name)
-            new = self._new(context, keys, name, half)
+            old = _get_key(keys, name)
+            new = self._make_entry(context, keys, name, half)
             return tuple(new if key is old else key for key in keys)
 
         return await self._change(context, Action.UNLOCK_KEY_ROTATE, name, change, half)
@@ -270,7 +271,7 @@ class UnlockKeys:
         """Remove a key. Raises NotFound, and Conflict for the last one."""
 
         def change(keys: tuple[UnlockKeyEntry, ...]) -> tuple[UnlockKeyEntry, ...]:
-            old = _existing(keys, name)
+            old = _get_key(keys, name)
             if len(keys) == 1:
                 raise Conflict(
                     "this is the last unlock key, without which no manager starts; add another "
@@ -281,26 +282,25 @@ class UnlockKeys:
         return await self._change(context, Action.UNLOCK_KEY_REMOVE, name, change)
 
     def list(self, principal: Principal) -> api.UnlockKeyList:
-        """Return every key with the managers that it opens, and the managers that have not taken
-        over the last change.
+        """Return each unlock key with the managers that it unlocks.
 
-        A removed key is listed while it opens a manager.
+        The response also names the managers that have not applied the last change. A removed key is
+        listed for as long as it unlocks a manager.
         """
         self._requests.check(principal, Action.UNLOCK_KEY_LIST, Resource(_KIND))
         return described(self._requests.store.view)
 
     def verify(self, principal: Principal, body: api.UnlockKeyDraft) -> api.UnlockKeyVerdict:
-        """Return which key this is, from what its owner derives from it; `valid`: whether the
-        cluster has it."""
+        """Identify an unlock key by its public part, and report whether the cluster accepts it."""
         half = UnlockKeyHalf(body.public_key, SecretBytes(body.verifier))
         self._requests.check(principal, Action.UNLOCK_KEY_VERIFY, Resource(_KIND))
         view = self._requests.store.view
-        known = next((row for row in _rows(view) if row["id"] == half.id), None)
+        known = next((row for row in _list_key_states(view) if row["id"] == half.id), None)
         name, opens = (known["name"], known["opens"]) if known else ("", [])
         valid = is_unlock_key(_cluster(view).record, half.verifier)
         return {"id": half.id, "name": name, "valid": valid, "opens": opens}
 
-    def _new(
+    def _make_entry(
         self,
         context: RequestContext,
         keys: tuple[UnlockKeyEntry, ...],
@@ -364,17 +364,17 @@ def list_self_unlocking(view: View) -> list[api.SelfUnlockingManager]:
 
 
 def described(view: View) -> api.UnlockKeyList:
-    """Return the keys and the managers that wait for the last change, for people."""
+    """Return the list of unlock keys, and the managers that have not applied the last change."""
     wanted = key_names(_cluster(view).record.unlock_keys)
     waiting = [manager.name for manager in _managers(view) if manager.unlock_keys != wanted]
     return {
-        "unlock_keys": _rows(view),
+        "unlock_keys": _list_key_states(view),
         "waiting": waiting,
         "self_unlocking": list_self_unlocking(view),
     }
 
 
-def _rows(view: View) -> list[api.UnlockKeyState]:
+def _list_key_states(view: View) -> list[api.UnlockKeyState]:
     cluster = _cluster(view).record
     managers = _managers(view)
     rows: list[api.UnlockKeyState] = [
@@ -383,7 +383,11 @@ def _rows(view: View) -> list[api.UnlockKeyState]:
             "name": key.name,
             "created_at": iso_time(key.created_at),
             "created_by": key.created_by,
-            "opens": [one.name for one in managers if get_public_part(key).id in one.unlock_keys],
+            "opens": [
+                manager.name
+                for manager in managers
+                if get_public_part(key).id in manager.unlock_keys
+            ],
             "removed": False,
         }
         for key in cluster.unlock_keys
@@ -401,7 +405,7 @@ def _rows(view: View) -> list[api.UnlockKeyState]:
             "name": name,
             "created_at": None,
             "created_by": None,
-            "opens": [one.name for one in managers if key_id in one.unlock_keys],
+            "opens": [manager.name for manager in managers if key_id in manager.unlock_keys],
             "removed": True,
         }
         for key_id, name in removed.items()
@@ -410,13 +414,13 @@ def _rows(view: View) -> list[api.UnlockKeyState]:
 
 
 def key_names(keys: Iterable[UnlockKeyEntry]) -> dict[str, str]:
-    """Return id -> name, as managers report the keys of their seal file."""
+    """Return key id -> name, the form in which managers report the keys of their seal files."""
     return {get_public_part(key).id: key.name for key in keys}
 
 
 def _managers(view: View) -> list[ManagerRecord]:
     records = (stored.record for stored in view.managers.values())
-    present = (one for one in records if one.state is not ManagerState.REMOVED)
+    present = (record for record in records if record.state is not ManagerState.REMOVED)
     return sorted(present, key=lambda record: record.name)
 
 
@@ -424,12 +428,12 @@ def _cluster(view: View) -> Stored[ClusterRecord]:
     return view.cluster[CLUSTER_ID]
 
 
-def _named(keys: Iterable[UnlockKeyEntry], name: str) -> UnlockKeyEntry | None:
+def _find_key(keys: Iterable[UnlockKeyEntry], name: str) -> UnlockKeyEntry | None:
     return next((key for key in keys if key.name == name), None)
 
 
-def _existing(keys: Iterable[UnlockKeyEntry], name: str) -> UnlockKeyEntry:
-    found = _named(keys, name)
+def _get_key(keys: Iterable[UnlockKeyEntry], name: str) -> UnlockKeyEntry:
+    found = _find_key(keys, name)
     if found is None:
         raise NotFound("there is no unlock key of this name; see `strongroom key unlock ls`")
     return found

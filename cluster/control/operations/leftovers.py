@@ -1,4 +1,7 @@
-"""Lists and accepts what removed operators made; `control.rules.rights.leftovers` finds it."""
+"""Lists and accepts *leftovers*: tokens, nodes and other access that removed operators created.
+
+`control.rules.rights.leftovers` finds them.
+"""
 
 from typing import Final
 
@@ -16,7 +19,7 @@ from strongroom.cluster.store.records.members import DepartureRecord
 from strongroom.cluster.store.view import View
 
 MAX_AUDITED: Final = 50
-"""Ids that the audit entry of an acceptance names."""
+"""The most ids of leftovers that the audit entry of an acceptance lists."""
 
 
 class Leftovers:
@@ -42,7 +45,7 @@ class Leftovers:
     async def accept(
         self, context: RequestContext, body: api.LeftoverChoice
     ) -> Result[api.AcceptedLeftovers]:
-        """Accept some leftovers of an operator, or without `ids` all. Raises NotFound."""
+        """Accept the leftovers in `body.ids`, or all if it is empty. Raises NotFound."""
         name, ids = body.operator, body.ids
 
         def decide(view: View) -> Decision[api.AcceptedLeftovers]:

@@ -228,13 +228,15 @@ class Managers:
         def decide(view: View) -> Decision[ManagerEnrolment]:
             admitted = find_token(view, token, TokenRole.MANAGER)
             now = self._requests.clock.now()
-            if before := _joined_before(view, token.token_id, request, now):
+            if before := _find_first_join(view, token.token_id, request, now):
                 return self._repeat_join(view, request, *before)
             spent = join_tokens.spend(admitted.record, now.timestamp(), name, peer_ip)
             check_name_free(view, Kind.MANAGER, name)
             _check_address_free(view, addresses.peer)
             sealed = seal(hpke_public_key)
-            return self._pending(view, request, name, addresses, sealed, (admitted, spent))
+            return self._decide_new_manager(
+                view, request, name, addresses, sealed, (admitted, spent)
+            )
 
         resource = Resource(Kind.MANAGER.value, name)
         return await self._requests.admit(anonymous(peer_ip), Action.MANAGER_JOIN, resource, decide)
@@ -295,7 +297,7 @@ class Managers:
     async def note_unlocking(
         self, principal: Principal, manager_id: ManagerId, unlocked_by: str
     ) -> None:
-        """Record what gives a manager its unlock key."""
+        """Record the source from which a manager gets its unlock key."""
 
         def decide(view: View) -> InternalDecision:
             stored = _get(view, manager_id)
@@ -305,7 +307,7 @@ class Managers:
         resource = Resource(Kind.MANAGER.value, manager_id, owner=manager_id)
         await self._requests.admit(principal, Action.MANAGER_RENEW, resource, decide)
 
-    def _pending(
+    def _decide_new_manager(
         self,
         view: View,
         request: issuing.Request,
@@ -375,7 +377,7 @@ class Managers:
         return Decision([Replace(stored, renewed), Require(issued.signer)], reply)
 
 
-def _joined_before(
+def _find_first_join(
     view: View, token_id: TokenId, request: issuing.Request, now: datetime
 ) -> tuple[Stored[cluster.ManagerRecord], cluster.PendingJoin] | None:
     """Return the manager and its first join, if this join is a repeated one.

@@ -31,12 +31,15 @@ from strongroom.cluster.store.steps import Create, Remove, Step
 from strongroom.cluster.store.view import View
 
 MAX_TOKENS: Final = 64
-"""So many join tokens fit into the transaction, beside the authorities."""
+"""The most join tokens that can be deleted in the transaction that replaces the root."""
 _VERSIONS_WITH_FIXED_ROOT: Final = ("0.1.", "0.2.", "0.3.", "0.4.", "0.5.", "0.6.")
 
 
 def replace_root(view: View, clock: Clock, entropy: Entropy) -> Decision[AuthorityRotation]:
-    """Return the write; it is empty while the last replacement is unfinished. Raises Conflict."""
+    """Return the decision that replaces the root CA. Raises Conflict.
+
+    It has no steps while the previous replacement is unfinished.
+    """
     (old_root,) = authorities.list_for_role(view, "root")
     if is_unfinished(view, old_root.record):
         return Decision((), {"id": old_root.record.id, "role": "root", "started": False})

@@ -51,8 +51,10 @@ from strongroom.cluster.store.steps import Create, Remove, Replace, Step, Write
 from strongroom.cluster.store.view import Stored, View
 
 TASKS_PER_WRITE: Final = 30
-"""Tasks removed in the same transaction as their node; placement removes the rest, which get no
-more secrets."""
+"""The most tasks that are removed in the same transaction as their node.
+
+Placement removes the rest later; they get no more secrets meanwhile.
+"""
 log = structlog.get_logger(__name__)
 
 SECRETS_PER_WRITE: Final = 30
@@ -60,7 +62,7 @@ RECEIPTS_PER_WRITE: Final = 60
 
 
 class Nodes:
-    """What operators may do with nodes."""
+    """Lists, inspects, updates and removes nodes for operators."""
 
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
@@ -70,7 +72,9 @@ class Nodes:
         self._requests.check(principal, Action.NODE_INSPECT, _resource(name))
         view = self._requests.store.view
         node = get_node(view, name).record
-        issued = [one.record.issued_at for one in view.receipts_waiting(ids.NodeId(node.id))]
+        issued = [
+            receipt.record.issued_at for receipt in view.receipts_waiting(ids.NodeId(node.id))
+        ]
         return {
             **node_response(view, node),
             "unacknowledged": len(issued),
@@ -136,7 +140,10 @@ class Nodes:
             # A damaged record must not keep a node in the cluster; placement removes its tasks.
             with suppress(IntegrityError):
                 tasks = view.tasks_of_node(ids.NodeId(revoked.id))[:TASKS_PER_WRITE]
-                endings = [Ending(task.record, reason, _ended(view, revoked.id)) for task in tasks]
+                endings = [
+                    Ending(task.record, reason, _final_task_state(view, revoked.id))
+                    for task in tasks
+                ]
                 steps += [*(Remove(task) for task in tasks), *history_steps(view, endings, now_s)]
             with suppress(IntegrityError):
                 name_entry = view.names.get(name_id(Kind.NODE, revoked.name))
@@ -176,7 +183,7 @@ def get_node(view: View, name: str) -> Stored[NodeRecord]:
     return stored
 
 
-def _ended(view: View, node_id: str) -> EndedState:
+def _final_task_state(view: View, node_id: str) -> EndedState:
     """Return the final state of an evicted node's tasks: orphaned if it is not connected."""
     status = view.node_statuses.get(node_id)
     ready = status is not None and status.record.state is NodeState.READY
@@ -216,12 +223,12 @@ def node_response(view: View, node: NodeRecord) -> api.Node:
 
 @dataclass(eq=False, repr=False)
 class Evictions:
-    """Evicts nodes together with what they held."""
+    """Evicts compromised nodes, and marks or rotates the secrets that they had."""
 
     requests: Requests
     nodes: Nodes
     scheduled: Scheduled | None = None
-    """None: no rotation is started."""
+    """Starts the rotations of exposed secrets. If it is None, no rotation is started."""
     reported: lost_exposure.ListReported = lambda _node_id: ()
 
     async def evict(
@@ -232,12 +239,12 @@ class Evictions:
         Returns a report. For a node that is evicted already, does what is left. Raises
         NodeNotFound and the store's errors: committed steps stay, and a repeated call continues.
         """
-        node_id = await self._evicted(context, name)
+        node_id = await self._ensure_evicted(context, name)
         try:
             while lost_exposure.unstored_receipts(self.requests.store.view, node_id, self.reported):
                 await self._store_reported(node_id)
             report = await self._rotate_held(context, node_id) if body.rotate else []
-            response = self._body(node_id, report)
+            response = self._build_report(node_id, report)
         except IntegrityError as error:
             raise IntegrityError(
                 f"node {name[:64]} is evicted, but its secrets are not known: {error.message}"
@@ -252,11 +259,11 @@ class Evictions:
         # After the barrier the view has every receipt that other managers committed.
         await self.requests.store.barrier()
         held = await self._mark_values(context.principal, node_id)
-        failed = await self._start(context, held)
+        failed = await self._start_rotations(context, held)
         view, now_s = self.requests.store.view, self.requests.clock.now_s()
         outcomes = eviction_report.eviction_outcomes(view, held, now_s, failed)
         outcomes += lost_exposure.absent_outcomes(
-            view, (one.record for one in view.receipts_of_node(node_id))
+            view, (receipt.record for receipt in view.receipts_of_node(node_id))
         )
         return eviction_damage.with_damaged_secrets(view, node_id, outcomes)
 
@@ -271,7 +278,7 @@ class Evictions:
 
         await self.requests.store.update(decide)
 
-    async def _evicted(self, context: RequestContext, name: str) -> ids.NodeId:
+    async def _ensure_evicted(self, context: RequestContext, name: str) -> ids.NodeId:
         """Evict the node unless it is evicted already, and return its id."""
         view = self.requests.store.view
         resource = Resource(Kind.NODE.value, name[:64])
@@ -280,8 +287,8 @@ class Evictions:
         stored = view.nodes.get(node_id)
         if stored is None or stored.record.revoked_at is not None:
             return node_id
-        # Before the agent's report of its wipe, which closes them. But neither a failure nor a long
-        # list may delay the eviction, so the rest follows it.
+        # Store the receipts first, so that the agent's report of its wipe can close them. Neither a
+        # failure nor a long list may delay the eviction, so any others are stored after it.
         with suppress(ClusterError):
             await self._store_reported(node_id)
         try:
@@ -297,7 +304,7 @@ class Evictions:
         """Mark and return the versions that the node held, and those with the same values."""
         view, exposed = self.requests.store.view, ExposedValues(self.requests.store)
         issued = eviction_damage.intact_held_versions(
-            view, (one.record for one in view.receipts_of_node(node_id))
+            view, (receipt.record for receipt in view.receipts_of_node(node_id))
         )
         held: dict[ids.SecretId, frozenset[ids.VersionNumber]] = {}
         # The second round finds a value that was stored again while the first one marked it.
@@ -315,13 +322,13 @@ class Evictions:
         node_id: ids.NodeId,
         held: dict[ids.SecretId, frozenset[ids.VersionNumber]],
     ) -> None:
-        """Mark every version that the node held and that has a value, and end its overlap."""
+        """Mark the node's versions as exposed, unless destroyed, and end their overlaps."""
         store = self.requests.store
         now_s = self.requests.clock.now_s()
         name = _name_of(store.view, node_id)
 
         def decide(view: View) -> Write | None:
-            unmarked = list(_unmarked(view, held, name, now_s))[:SECRETS_PER_WRITE]
+            unmarked = list(_find_unmarked(view, held, name, now_s))[:SECRETS_PER_WRITE]
             if not unmarked:
                 return None
             now = self.requests.clock.now()
@@ -331,10 +338,10 @@ class Evictions:
             entry = authorize(principal, Action.SECRET_EXPOSE, resource, now, detail)
             return Write(tuple(Replace(stored, after) for stored, after in unmarked), (entry,))
 
-        while any(True for _ in _unmarked(store.view, held, name, now_s)):
+        while any(True for _ in _find_unmarked(store.view, held, name, now_s)):
             await store.update(decide)
 
-    async def _start(
+    async def _start_rotations(
         self,
         context: RequestContext,
         held: dict[ids.SecretId, frozenset[ids.VersionNumber]],
@@ -358,7 +365,7 @@ class Evictions:
                 failed[secret_id] = error.message
         return failed
 
-    def _body(self, node_id: ids.NodeId, report: list[SecretOutcome]) -> EvictionReport:
+    def _build_report(self, node_id: ids.NodeId, report: list[SecretOutcome]) -> EvictionReport:
         view = self.requests.store.view
         stored = view.nodes.get(node_id)
         receipts = view.receipts_of_node(node_id)
@@ -368,7 +375,7 @@ class Evictions:
             "state": node_state(view, node_id),
             "evicted_at": iso_time(stored.record.revoked_at) if stored is not None else None,
             "operation": operation_id(node_id),
-            "held": sum(one.record.dropped_at is None for one in receipts),
+            "held": sum(receipt.record.dropped_at is None for receipt in receipts),
             "rotating": _count(report, eviction_report.ROTATING),
             "must_rotate": _count(report, eviction_report.MUST_ROTATE),
             "settled": _count(report, eviction_report.NOTHING),
@@ -379,16 +386,19 @@ class Evictions:
 
 def operation_id(node_id: ids.NodeId) -> str:
     """Return the id of an eviction; it is the same for every repetition."""
-    return _derived("evict", node_id)
+    return _derive_id("evict", node_id)
 
 
 def rotation_context(context: RequestContext, secret: SecretRecord) -> RequestContext:
-    """Return the context of one rotation of several; a resent request gets the same id."""
-    request_id = _derived("evict-rotate", context.request_id, secret.id)
+    """Return the context for rotating one secret as part of a larger request.
+
+    Its request id is derived, so that a repeated request gets the same id.
+    """
+    request_id = _derive_id("evict-rotate", context.request_id, secret.id)
     return RequestContext(context.principal, request_id, context.digest)
 
 
-def _derived(*parts: str) -> str:
+def _derive_id(*parts: str) -> str:
     return ids.format_id(hashlib.sha256("/".join(parts).encode()).digest()[: ids.ID_SIZE])
 
 
@@ -400,13 +410,13 @@ def _name_of(view: View, node_id: ids.NodeId) -> str:
     return receipts[0].record.node_name if receipts else node_id
 
 
-def _unmarked(
+def _find_unmarked(
     view: View, held: dict[ids.SecretId, frozenset[ids.VersionNumber]], node: str, now_s: float
 ) -> Iterable[tuple[Stored[SecretRecord], SecretRecord]]:
     """Yield the secrets that marking changes, each with its changed record."""
     for secret_id in sorted(held):
         if (stored := view.secrets.get(secret_id)) is not None:
-            after = _marked(stored.record, held[secret_id], node, now_s)
+            after = _with_exposure_marks(stored.record, held[secret_id], node, now_s)
             if after.versions != stored.record.versions:
                 yield stored, after
 
@@ -416,7 +426,7 @@ def _lacks_mark(secret: SecretRecord, number: ids.VersionNumber) -> bool:
     return version is not None and not version.destroyed and version.exposed_at is None
 
 
-def _marked(
+def _with_exposure_marks(
     secret: SecretRecord, numbers: Collection[ids.VersionNumber], node: str, now_s: float
 ) -> SecretRecord:
     versions = tuple(

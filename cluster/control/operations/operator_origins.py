@@ -1,4 +1,4 @@
-"""Finds in the audit who added the operators whose records do not say so.
+"""Searches the audit log for who added an operator, if the operator's record does not say.
 
 Releases before 0.3.0 did not record it. The audit may be long or trimmed, so the search is limited
 in time and may find only some.
@@ -20,16 +20,21 @@ from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import View
 
 TIMEOUT_S: Final = 10.0
-"""Well below the time for which the command waits."""
+"""The time limit of the search, well below the timeout of the operator's command."""
 SAME_REQUEST_S: Final = 5.0
-"""A name can be used several times: its entry is the one from the time of the record."""
+"""How close to an operator's creation an audit entry must be to match; names can be reused."""
 OPERATORS_PER_WRITE: Final = 40
 
 
 async def recover_creators(store: SealedStore) -> dict[str, str]:
-    """Return the callers that added such operators, by name; from format 3 on, also store them."""
+    """Return operator name -> creator for the operators whose records lack the creator.
+
+    From store format 3 on, the result is also written to their records.
+    """
     records = (stored.record for stored in store.view.operators.intact())
-    unknown = {one.id: one for one in records if one.person is None and not one.created_by}
+    unknown = {
+        record.id: record for record in records if record.person is None and not record.created_by
+    }
     creators: dict[str, str] = {}
 
     def decide(view: View) -> Write | None:
@@ -53,12 +58,14 @@ async def recover_creators(store: SealedStore) -> dict[str, str]:
 async def _search_audit(
     store: SealedStore, unknown: dict[str, OperatorRecord], creators: dict[str, str]
 ) -> None:
-    """Add to `creators`, which retains what was found if the search is cancelled."""
+    """Search the audit log and fill `creators` in place, so that a timeout loses no result."""
     index, position = AuditIndex(store), 0
     await index.refresh()
     while places := index.oldest_first(position, MAX_RUN):
         position = places[-1].position
-        for entry in (one for placed in await index.read(places) for one in placed.link.entries):
+        for entry in (
+            entry for placed in await index.read(places) for entry in placed.record.entries
+        ):
             if entry.action != Action.OPERATOR_ADD.value or not entry.allowed:
                 continue
             operator = unknown.get(entry.resource.removeprefix("operator/"))

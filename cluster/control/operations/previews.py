@@ -33,7 +33,7 @@ from strongroom.cluster.store.view import View
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Previews:
-    """Each method raises the errors that the change would raise."""
+    """Dry runs of changes. Each method raises the errors that the real change would raise."""
 
     requests: Requests
     nodes: Nodes
@@ -60,7 +60,7 @@ class Previews:
     async def check_secret(
         self, context: RequestContext, name: str, body: api.SecretPlan
     ) -> api.ValidPlan:
-        """Validate a secret's terms and schedule as they will be together."""
+        """Validate a secret's planned settings and rotation schedule in combination."""
         steps: list[Step] = []
         context = dataclasses.replace(context, previewed=steps)
         if body.is_new:
@@ -82,7 +82,7 @@ class Previews:
     async def check_service(
         self, context: RequestContext, name: str, body: api.ServicePlan
     ) -> api.ValidPlan:
-        """Validate a spec."""
+        """Validate the creation or update of a service, without storing it."""
         context = dataclasses.replace(context, previewed=[])
         if not body.is_new:
             await self.services.update(context, name, body.spec, skip_same=True)
@@ -113,7 +113,7 @@ def _find_written(steps: Sequence[Step], kind: type[R]) -> R:
 
 
 def _excluded_services(view: View, node: NodeRecord) -> Iterator[ServiceRecord]:
-    """Yield the services with a task on the node that it may not have as it is given here."""
+    """Yield the services whose tasks would have to leave the node if it had this record."""
     tasks = {
         str(task.record.service_id): task.record for task in view.tasks_of_node(NodeId(node.id))
     }

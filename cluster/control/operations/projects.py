@@ -27,9 +27,9 @@ from strongroom.cluster.store.steps import Create, Remove, Replace
 from strongroom.cluster.store.view import Stored, View
 
 MOST: Final = 2**53
-"""JSON numbers are exact up to here."""
+"""The largest allowed limit; larger JSON numbers are not exact."""
 Limits = Mapping[str, int | None]
-"""By `secrets`, `bytes` or `services`; None: no limit."""
+"""Maps `secrets`, `bytes` or `services` to its limit, or to None for no limit."""
 
 
 class Projects:
@@ -68,7 +68,7 @@ class Projects:
     async def update(
         self, context: RequestContext, name: str, body: project_api.ProjectLimits
     ) -> Result[project_api.Project]:
-        """Change limits. One below the present use removes nothing, and refuses more."""
+        """Change a project's limits. A limit below the current usage only prevents additions."""
         limits = _checked_limits(body)
 
         def decide(view: View) -> Decision[project_api.Project]:
@@ -80,7 +80,7 @@ class Projects:
         return await self._requests.run_once(context, Action.PROJECT_UPDATE, resource, decide)
 
     async def remove(self, context: RequestContext, name: str) -> Result[project_api.ProjectName]:
-        """Remove a project, and so its limits; what carries its label stays."""
+        """Remove a project and its limits. The objects with its label stay."""
 
         def decide(view: View) -> Decision[project_api.ProjectName]:
             return Decision([Remove(_get_project(view, name))], {"name": name})

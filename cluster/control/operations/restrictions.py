@@ -91,7 +91,7 @@ def _reserve(
     node = replace(before, reserved_for=labels)
     ids = frozenset(task.record.service_id for task in view.tasks_of_node(NodeId(node.id)))
     ids |= {task.service_id for task in kept_tasks(view) if task.node_id == node.id}
-    services = (one.record for one in view.services.intact(ids))
+    services = (service.record for service in view.services.intact(ids))
     leaving = [
         (service, node)
         for service in services
@@ -117,7 +117,7 @@ def _confine(
     constraints = _apply(before.confined_to, change, restrictions.check_confinement, absent)
     require_format(view, FORMAT_3, "confining a secret")
     secret = replace(before, confined_to=constraints)
-    nodes = [one.record for one in view.nodes.values() if one.record.revoked_at is None]
+    nodes = [stored.record for stored in view.nodes.values() if stored.record.revoked_at is None]
     needs = Needs(confined=[secret])
     excluded = {node.id: node for node in nodes if explain_unplaceable(needs, node)}
     leaving = [
@@ -146,7 +146,10 @@ def _apply(
     check: Callable[[Iterable[str]], tuple[str, ...]],
     absent: str,
 ) -> tuple[str, ...]:
-    """Return the entries after a change. `absent`: the error for removing one that is not there."""
+    """Return the labels or constraints after a change.
+
+    `absent` is the error message for removing an entry that is not there.
+    """
     added, removed = set(check(change.add)), set(check(change.remove))
     if not added and not removed:
         raise InvalidRequest("give at least one entry to add or to remove")
@@ -159,16 +162,21 @@ def _apply(
 
 def _tasks_with(view: View, secret: SecretRecord) -> Iterator[tuple[ServiceRecord, str]]:
     """Yield service and node id of the tasks that get a secret, or have it from an earlier spec."""
-    receipts = (one.record for one in view.receipts_of_secret(SecretId(secret.id)))
+    receipts = (stored.record for stored in view.receipts_of_secret(SecretId(secret.id)))
     holding = {task_id(r.service_id, r.node_id): r.service_id for r in receipts if not r.dropped_at}
     service_ids = view.service_ids_with_secret(secret.id).union(holding.values())
-    kept = kept_tasks(view)
-    for service in (one.record for one in view.services.intact(service_ids)):
-        placed = (one.record for one in view.tasks_of_service(ServiceId(service.id)))
-        for task in (*placed, *(one for one in kept if one.service_id == service.id)):
+    former_tasks = kept_tasks(view)
+    for service in (stored.record for stored in view.services.intact(service_ids)):
+        placed = (stored.record for stored in view.tasks_of_service(ServiceId(service.id)))
+        for task in (
+            *placed,
+            *(former for former in former_tasks if former.service_id == service.id),
+        ):
             earlier = view.holds.spec(task)
             references = (*service.spec.references, *(earlier.spec.references if earlier else ()))
-            if task.id in holding or any(one.secret_id == secret.id for one in references):
+            if task.id in holding or any(
+                reference.secret_id == secret.id for reference in references
+            ):
                 yield service, task.node_id
 
 
@@ -184,7 +192,7 @@ def describe_impact(
     tagged: Sequence[str],
     retaining: Iterable[str],
 ) -> api.RestrictionImpact:
-    """Return what a change takes away, as far as the caller may see it."""
+    """Return the tasks and services that a restriction affects; hidden tasks are only counted."""
     tasks: list[api.AffectedTask] = [
         {"service": service.name, "node": node.name, "is_connected": _is_connected(view, node)}
         for service, node in leaving

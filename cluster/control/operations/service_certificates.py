@@ -31,8 +31,9 @@ from strongroom.cluster.store.steps import Replace, Require, Step, Write
 from strongroom.cluster.store.view import Stored, View
 
 PER_LIFE: Final = 20
-"""Certificates that one manager issues for a task within one certificate's lifetime. A task needs
-two, and one more for each start of its agent; each makes an audit entry.
+"""The most certificates that a manager issues for a task within one certificate lifetime.
+
+A task needs two, and one more for each start of its agent. Each adds an audit entry.
 """
 
 
@@ -45,7 +46,7 @@ class ServiceCertificates:
         self._issued_at_s: dict[TaskId, tuple[float, ...]] = {}
         """By task: when the last certificates were issued, at most `PER_LIFE` of them."""
         self._counted_ttl_s = 0.0
-        """The lifetime of those certificates."""
+        """The certificate lifetime that applied while `_issued_at_s` was filled."""
 
     async def issue(
         self, node_id: NodeId, service_id: ServiceId, csr: bytes, agent: AgentFacts | None = None
@@ -63,10 +64,12 @@ class ServiceCertificates:
         )
         principal = Principal(identity, str(identity), Role.NODE)
         try:
-            service, _ = _placement(store.view, node_id, service_id, agent)
+            service, _ = _require_placement(store.view, node_id, service_id, agent)
             task = task_id(service_id, node_id)
             self._check_rate(store.view, task)
-            issued, anchors = await self._record(principal, node_id, service_id, request, agent)
+            issued, anchors = await self._issue_and_audit(
+                principal, node_id, service_id, request, agent
+            )
             # Failed attempts do not count: nodes repeat their request while the store is read-only.
             now_s = self._requests.clock.monotonic_s()
             self._issued_at_s[task] = (*self._issued_at_s.get(task, ()), now_s)[-PER_LIFE:]
@@ -78,7 +81,10 @@ class ServiceCertificates:
         return ServiceCertificate(service.id, issued.chain, anchors, life_s)
 
     def would_fit(self, node_time_s: float, share: float) -> bool:
-        """Return whether a node would find a new certificate within this share of its life."""
+        """Return whether a new certificate would be valid and young enough by a node's clock.
+
+        `share` is the fraction of its lifetime that may appear to have passed.
+        """
         age_s = node_time_s - self._requests.clock.now_s()
         life_s = issuing.get_cluster(self._requests.store.view).service_ttl_s
         return -LEAF_BACKDATE.total_seconds() <= age_s <= share * life_s
@@ -91,7 +97,7 @@ class ServiceCertificates:
         """Return the services on a node that have a certificate."""
         return authorities.certified_services(self._requests.store.view, node_id)
 
-    async def _record(
+    async def _issue_and_audit(
         self,
         principal: Principal,
         node_id: NodeId,
@@ -99,14 +105,13 @@ class ServiceCertificates:
         request: issuing.Request,
         agent: AgentFacts,
     ) -> tuple[issuing.Issued, tuple[bytes, ...]]:
-        """Commit the audit entry that names the serial; return the certificate that it names, and
-        the anchors of the same moment."""
+        """Issue a certificate and audit its serial; return it with the current trust anchors."""
         issued: issuing.Issued | None = None
         anchors: tuple[bytes, ...] = ()
 
         def write(view: View) -> Write:
             nonlocal issued, anchors
-            service, steps = _placement(view, node_id, service_id, agent)
+            service, steps = _require_placement(view, node_id, service_id, agent)
             anchors = issuing.workload_anchors(view)
             if not anchors:
                 raise errors.Conflict(
@@ -142,7 +147,7 @@ class ServiceCertificates:
             )
 
 
-def _placement(
+def _require_placement(
     view: View, node_id: NodeId, service_id: ServiceId, agent: AgentFacts
 ) -> tuple[ServiceRecord, Iterable[Step]]:
     """Return the service and the steps that require it, its node and its task to be unchanged."""
@@ -155,11 +160,14 @@ def _placement(
         raise errors.PermissionDenied
     if find_refusals(view, Path.CERTIFICATE, node_id, agent, [task.record]):
         raise errors.PermissionDenied
-    return service.record, (Require(node), _renewed(view, task), Require(service))
+    return service.record, (Require(node), _renewal_step(view, task), Require(service))
 
 
-def _renewed(view: View, task: Stored[TaskRecord]) -> Step:
-    """Return the step that requires the task to be unchanged, and marks it in a rotation."""
+def _renewal_step(view: View, task: Stored[TaskRecord]) -> Step:
+    """Return the step that requires the task to be unchanged.
+
+    During a rotation of the workload authority, the step also records that the task has renewed.
+    """
     mark = authorities.step_mark(view, authorities.WORKLOAD)
     if not mark or task.record.renewed_in == mark:
         return Require(task)

@@ -39,7 +39,7 @@ from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.deliveries import RolloutRecord
 from strongroom.cluster.store.records.kinds import Kind
-from strongroom.cluster.store.records.members import KeptName, Level, NameRecord, name_id
+from strongroom.cluster.store.records.members import Level, NameRecord, ReservedName, name_id
 from strongroom.cluster.store.records.secrets import VersionedRecord
 from strongroom.cluster.store.records.services import ServiceRecord, ServiceSpec
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step
@@ -49,17 +49,21 @@ MAX_NAMES: Final = 5_000
 """The most names that one operator can have, reserved ones included."""
 _CLUSTER = Resource("cluster")
 TASKS_PER_WRITE: Final = 80
-"""Tasks removed in the same transaction as their service; placement removes the rest, which get no
-more secrets."""
+"""The most tasks that are removed in the same transaction as their service.
+
+Placement removes the rest later; they get no more secrets meanwhile.
+"""
 
 
 def check_name_free(view: View, principal: Principal, name: str) -> None:
-    """Raise AlreadyExists if the name is in use or reserved for others, with one message for both,
-    and Conflict if the operator has too many names."""
+    """Raise AlreadyExists if a service name is in use or reserved for others.
+
+    Both cases get the same message. Raises Conflict if the operator has too many names.
+    """
     name_entry = view.names.get(name_id(Kind.SERVICE, name))
-    kept = name_entry.record.kept if name_entry is not None else None
+    reserved = name_entry.record.kept if name_entry is not None else None
     if name_entry is not None and (
-        kept is None or not in_reach(principal, kept.labels, Level.CONTROL)
+        reserved is None or not in_reach(principal, reserved.labels, Level.CONTROL)
     ):
         raise errors.AlreadyExists(
             f"the service name {name!r} is taken by a service, or reserved after its removal; "
@@ -82,23 +86,23 @@ def take_name(view: View, principal: Principal, name: str, service_id: ServiceId
 
 
 def reserve_name(
-    view: View, principal: Principal, service: ServiceRecord, kept_since: float | None
+    view: View, principal: Principal, service: ServiceRecord, removed_at: float | None
 ) -> list[Step]:
     """Return the steps that reserve a removed service's name for its labels.
 
-    `kept_since`: the time of the removal; None frees the name.
+    `removed_at`: the time of the removal; None frees the name.
     """
     name_entry = view.names.get(name_id(Kind.SERVICE, service.name))
     if name_entry is None:
         return []
-    if kept_since is None or view.format < FORMAT_2:
+    if removed_at is None or view.format < FORMAT_2:
         return [Remove(name_entry)]
-    kept = msgspec.structs.replace(
+    reserved = msgspec.structs.replace(
         name_entry.record,
-        kept=KeptName(service.spec.labels, kept_since, service.spec.uid, service.spec.gid),
+        kept=ReservedName(service.spec.labels, removed_at, service.spec.uid, service.spec.gid),
         taken_by=name_entry.record.taken_by or principal.name,
     )
-    return [Replace(name_entry, kept)]
+    return [Replace(name_entry, reserved)]
 
 
 class ServiceNames:
@@ -116,7 +120,7 @@ class ServiceNames:
         paging.check()
         found = (
             stored
-            for stored in self._requests.store.view.names_kept()
+            for stored in self._requests.store.view.reserved_names()
             if stored.record.name > after and in_reach(principal, _labels(stored.record))
         )
         page = page_through(found, paging, _reserved_name_response)
@@ -153,11 +157,11 @@ def _labels(name_entry: NameRecord) -> dict[str, str]:
 
 
 def _reserved_name_response(name_entry: Stored[NameRecord]) -> api.ReservedName:
-    kept = name_entry.record.kept
+    reserved = name_entry.record.kept
     return {
         "name": name_entry.record.name,
         "labels": _labels(name_entry.record),
-        "removed_at": iso_time(kept.since if kept is not None else None),
+        "removed_at": iso_time(reserved.since if reserved is not None else None),
         "taken_by": name_entry.record.taken_by,
     }
 
@@ -246,7 +250,7 @@ class Services:
                 Create(rollout),
                 *_reserve_references(view, None, spec),
             ]
-            return Decision(steps, _changed(record, rollout), status=201)
+            return Decision(steps, _change_response(record, rollout), status=201)
 
         resource = Resource(Kind.SERVICE.value, body.name, body.labels)
         action = user_ids.action_for(Action.SERVICE_CREATE, body)
@@ -281,7 +285,7 @@ class Services:
             ids = user_ids.next_ids(view, stored.record.spec, body, action)
             spec = spec_of(body, ids, lambda named: _usable(view, context.principal, named))
             if skip_same and spec == stored.record.spec:
-                # Kept as the previous spec, it would take the place of the one to roll back to.
+                # Storing it again would overwrite the previous spec, which a rollback needs.
                 same: api.ServiceChanged = {
                     "id": stored.record.id,
                     "name": name,
@@ -290,7 +294,7 @@ class Services:
                     "unchanged": True,
                 }
                 return Decision([], same)
-            return self._respecified(view, context, stored, spec)
+            return self._decide_new_spec(view, context, stored, spec)
 
         found = self._requests.store.view.service_by_name(name)
         before = found.record.spec if found is not None else None
@@ -334,7 +338,7 @@ class Services:
                 secret = view.source(reference.secret_id)
                 check_usable(reference, secret.record if secret is not None else None)
             back = user_ids.restored_spec(stored.record.spec, previous)
-            return self._respecified(view, context, stored, back, rollouts.AT_ONCE)
+            return self._decide_new_spec(view, context, stored, back, rollouts.AT_ONCE)
 
         return await self._requests.run_once(context, Action.SERVICE_ROLLBACK, resources, decide)
 
@@ -351,8 +355,8 @@ class Services:
             service_id = ServiceId(stored.record.id)
             tasks = view.tasks_of_service(service_id)[:TASKS_PER_WRITE]
             steps: list[Step] = [Remove(stored), *(Remove(task) for task in tasks)]
-            kept_since = self._requests.clock.now_s() if keep_name else None
-            steps += reserve_name(view, context.principal, stored.record, kept_since)
+            removed_at = self._requests.clock.now_s() if keep_name else None
+            steps += reserve_name(view, context.principal, stored.record, removed_at)
             history = view.task_histories.get(service_id)
             steps += [Remove(history)] if history is not None else []
             return Decision(steps, {"id": service_id, "name": name})
@@ -372,8 +376,7 @@ class Services:
         return responses.describe_tasks(view, get_service(view, name).record)
 
     def list_tasks(self, principal: Principal, name: str) -> api.TaskList:
-        """Return a service's tasks, those that ended recently, and what waits for a node or for
-        its files."""
+        """Return a service's current and ended tasks, unplaced replicas and blocked containers."""
         tasks = self.tasks(principal, name)  # authorises the caller
         view = self._requests.store.view
         service = get_service(view, name).record
@@ -392,14 +395,16 @@ class Services:
         labels: Sequence[str] = (),
         prefix: str = "",
     ) -> Page[api.Service]:
-        """Return the services that the caller may see, by name; the rest as in `Secrets.list`."""
+        """Return the services that the caller may see, sorted and filtered as in `Secrets.list`."""
         self._requests.check(principal, Action.SERVICE_LIST, Resource(Kind.SERVICE.value))
         view = self._requests.store.view
         return page_of(
             view.services,
             paging,
             prefix,
-            lambda one: in_reach(principal, one.spec.labels) and carries(one.spec.labels, labels),
+            lambda record: (
+                in_reach(principal, record.spec.labels) and carries(record.spec.labels, labels)
+            ),
             lambda stored: responses.describe_service(view, stored.record),
             scopes_of(principal),
         )
@@ -416,7 +421,7 @@ class Services:
             "owner_labels": _owner_labels(view, service),
         }
 
-    def _respecified(
+    def _decide_new_spec(
         self,
         view: View,
         context: RequestContext,
@@ -445,7 +450,7 @@ class Services:
             *rollouts.supersede(view, rollout),
             *_reserve_references(view, before.spec, spec),
         ]
-        return Decision(steps, _changed(after, rollout))
+        return Decision(steps, _change_response(after, rollout))
 
 
 def get_service(view: View, name: str) -> Stored[ServiceRecord]:
@@ -457,19 +462,24 @@ def get_service(view: View, name: str) -> Stored[ServiceRecord]:
 
 
 def service_resource(view: View, name: str) -> Resource:
-    """Return what the policy checks; a service that does not exist has no labels."""
+    """Return the resource to authorise for a service. It has no labels if the name is unused."""
     stored = view.service_by_name(check_service_name(name))
     labels = stored.record.spec.labels if stored is not None else {}
     return Resource(Kind.SERVICE.value, name, labels)
 
 
 def _owner_labels(view: View, service: ServiceRecord) -> list[str]:
-    """Return the keys of the labels that give rights; a damaged record may name any label."""
+    """Return the keys of a service's labels that grant rights.
+
+    While a team, operator or project is damaged, any label might, so all keys are returned.
+    """
     is_unknown = any(table.has_damage for table in (view.teams, view.operators, view.projects))
-    return [one[0] for one in service.spec.labels.items() if is_unknown or view.gives_rights(one)]
+    return [
+        label[0] for label in service.spec.labels.items() if is_unknown or view.gives_rights(label)
+    ]
 
 
-def _changed(service: ServiceRecord, rollout: RolloutRecord) -> api.ServiceChanged:
+def _change_response(service: ServiceRecord, rollout: RolloutRecord) -> api.ServiceChanged:
     return {
         "id": service.id,
         "name": service.name,
@@ -510,8 +520,10 @@ def check_reach(
 def _reserve_references(
     view: View, before: ServiceSpec | None, after: ServiceSpec
 ) -> Iterable[Step]:
-    """Yield a rewrite of each secret or config version that `after` refers to and `before` did
-    not."""
+    """Yield a step that rewrites, unchanged, each secret or config that `after` newly refers to.
+
+    A concurrent removal or rotation then conflicts with this write.
+    """
     before_versions = (
         {(r.secret_id, r.version) for r in before.references} if before is not None else set()
     )

@@ -24,7 +24,7 @@ from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 from strongroom.cluster.store.view import Stored, View
 
 MAX_KEYS: Final = 8
-"""Registered keys of one operator."""
+"""The most signing keys that one operator can register."""
 
 
 class SigningKeys:
@@ -69,7 +69,7 @@ class SigningKeys:
         return await self._requests.run_once(context, Action.SIGNING_KEY_ADD, resource, decide)
 
     async def remove(self, context: RequestContext, key_id: str) -> Result[api.RemovedSigningKey]:
-        """Accept no further signature of a key; earlier ones still count. Raises NotFound."""
+        """Remove a signing key. Its existing signatures stay valid. Raises NotFound."""
 
         def resources(view: View) -> list[Resource]:
             stored = view.signing_keys.get(key_id)
@@ -83,7 +83,9 @@ class SigningKeys:
                     "there is no such signing key; see `strongroom operator signing-key ls`"
                 )
             now_s = self._requests.clock.now_s()
-            counting = sum(one.withdrawn_at is None for one in _signatures_of(view, stored.record))
+            counting = sum(
+                signature.withdrawn_at is None for signature in _signatures_of(view, stored.record)
+            )
             removed: api.RemovedSigningKey = {
                 **_key_response(stored.record),
                 "removed_at": iso_time(now_s),
@@ -129,7 +131,7 @@ def keys_of(
 
 
 def key_removal(view: View, stored: Stored[SigningKeyRecord], now_s: float) -> Step:
-    """Return the step that removes a key; its owner stays on record while its signatures do."""
+    """Return the step that deletes a key, or only marks it as removed if it has signatures."""
     if _is_unused(view, stored.record):
         return Remove(stored)
     return Replace(stored, msgspec.structs.replace(stored.record, removed_at=now_s, waiting=False))
@@ -154,7 +156,7 @@ def _is_unused(view: View, key: SigningKeyRecord) -> bool:
 
 def _signatures_of(view: View, key: SigningKeyRecord) -> list[ImageSignatureRecord]:
     signatures = (stored.record for stored in view.image_signatures.intact())
-    return [one for one in signatures if one.fingerprint == key.fingerprint]
+    return [signature for signature in signatures if signature.fingerprint == key.fingerprint]
 
 
 def _key_response(key: SigningKeyRecord) -> api.SigningKey:

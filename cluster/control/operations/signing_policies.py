@@ -37,7 +37,7 @@ class SigningPolicies:
         """Change a policy; one without teams is removed. Raises NotFound, InvalidRequest."""
 
         def decide(view: View) -> Decision[api.ChangedSigningPolicy]:
-            after, response = _changed(view, kind, name, body)
+            after, response = _apply_change(view, kind, name, body)
             before = view.signing_policies.get(after.id)
             steps: list[Step] = []
             if before is None:
@@ -54,20 +54,20 @@ class SigningPolicies:
     def preview(
         self, principal: Principal, kind: str, name: str, body: api.SigningPolicyUpdate
     ) -> api.SigningPolicyPreview:
-        """Return the policy after a change, and what the change would take from services."""
+        """Return the policy as it would be after a change, and the services that it affects."""
         self._requests.check(principal, Action.SIGNING_POLICY_UPDATE, _resource(kind, name))
         view = self._requests.store.view
-        after, response = _changed(view, kind, name, body)
+        after, response = _apply_change(view, kind, name, body)
         return {**response, **preview_policy(view, after, set(_newly_designated(view, after)))}
 
     def list(self, principal: Principal) -> api.SigningPolicyList:
-        """Return the policies of what the caller may view, by kind and name."""
+        """Return the policies of the services and secrets that the caller may view, sorted."""
         resource = Resource(Kind.SIGNING_POLICY.value)
         self._requests.check(principal, Action.SIGNING_POLICY_LIST, resource)
         view = self._requests.store.view
         # Not `intact`: a list without a damaged policy would say that there is none.
         policies = sorted(
-            (one.record for one in view.signing_policies.values()), key=lambda p: p.id
+            (stored.record for stored in view.signing_policies.values()), key=lambda p: p.id
         )
         visible = (policy for policy in policies if sees_policy(view, principal, policy))
         return {"policies": [_policy_response(view, policy) for policy in visible]}
@@ -78,7 +78,7 @@ def _resource(kind: str, name: str) -> Resource:
     return Resource(kind[:16], name[:64])
 
 
-def _changed(
+def _apply_change(
     view: View, kind: str, name: str, change: api.SigningPolicyUpdate
 ) -> tuple[SigningPolicyRecord, api.ChangedSigningPolicy]:
     """Return the policy after a change, and the response."""

@@ -32,19 +32,19 @@ from strongroom.cluster.store.view import Stored, View
 MOST_MEMBERS: Final = 1_000
 MOST_GRANTS: Final = 32
 MAX_GROUP: Final = 256
-"""Characters in the name of a provider's group."""
+"""The most characters in the name of an identity provider's group."""
 
 Levels = Mapping[str, Level]
 
 
 @dataclass(frozen=True, slots=True)
 class TeamChange:
-    """Levels to set; `NONE` takes a member, group or grant away."""
+    """The access levels to set in a team. `Level.NONE` removes a member, group or grant."""
 
     members: Levels = field(default_factory=dict)
     groups: Levels = field(default_factory=dict)
     grants: Levels = field(default_factory=dict)
-    """By label, as `KEY=VALUE`."""
+    """The level to grant for each label, which is written as `KEY=VALUE`."""
 
 
 class Teams:
@@ -76,8 +76,8 @@ class Teams:
     ) -> Result[api.UpdatedTeam]:
         """Change a team's members, groups and grants.
 
-        `body.keep_services`: services keep secrets that nobody who controls them may use any more.
-        Without it, such a change raises Conflict. Raises NotFound, InvalidRequest.
+        Raises Conflict if a service would retain a secret that none of its operators may use any
+        more, unless `body.keep_services` is set. Also raises NotFound and InvalidRequest.
         """
         change = _checked_change(body)
 
@@ -110,7 +110,9 @@ class Teams:
             if remaining := find_remaining_reach(view, stored.record, nothing):
                 removed["still_reached"] = remaining["still_reached"]
                 removed["still_reached_more"] = remaining["still_reached_more"]
-            if count := sum(name in one.record.teams for one in view.signing_policies.intact()):
+            if count := sum(
+                name in policy.record.teams for policy in view.signing_policies.intact()
+            ):
                 removed["signing_policies"] = count
             steps = [
                 Remove(stored),
@@ -125,7 +127,7 @@ class Teams:
         """Return all teams, or those that a deployer or member is in, by name."""
         self._requests.check(principal, Action.TEAM_LIST, Resource(Kind.TEAM.value))
         view = self._requests.store.view
-        teams = view.teams.values() if sees_all(principal) else _own(view, principal)
+        teams = view.teams.values() if sees_all(principal) else _get_own_teams(view, principal)
         by_name = sorted(teams, key=lambda stored: stored.record.id)
         return {"teams": [_team_response(stored.record) for stored in by_name]}
 
@@ -133,7 +135,7 @@ class Teams:
         """Return a team, and `people`: the operators who are in it now, also through a group."""
         view = self._requests.store.view
         own = principal.identity is not None and name in {
-            t.record.id for t in _own(view, principal)
+            t.record.id for t in _get_own_teams(view, principal)
         }
         owner = principal.identity.subject if own and principal.identity else ""
         resource = Resource(Kind.TEAM.value, name[:64], owner=owner)
@@ -143,12 +145,12 @@ class Teams:
             stored.record.id
             for stored in view.operators.values()
             if stored.record.removed_at is None
-            and any(one.record.id == name for one in teams_of(view, stored.record))
+            and any(joined.record.id == name for joined in teams_of(view, stored.record))
         ]
         return {**_team_response(team), "people": sorted(people)}
 
 
-def _own(view: View, principal: Principal) -> tuple[Stored[TeamRecord], ...]:
+def _get_own_teams(view: View, principal: Principal) -> tuple[Stored[TeamRecord], ...]:
     stored = view.operators.get(principal.identity.subject if principal.identity else "")
     return teams_of(view, stored.record) if stored is not None else ()
 
@@ -161,7 +163,7 @@ def _get(view: View, name: str) -> Stored[TeamRecord]:
 
 
 def _checked_change(body: api.TeamUpdate) -> TeamChange:
-    """Return the levels to set. Raises InvalidRequest or InvalidName for what no team can have."""
+    """Validate a request and return the levels to set. Raises InvalidRequest, InvalidName."""
     change = TeamChange(_levels(body.members), _levels(body.groups), _levels(body.grants))
     for name in change.members:
         check_name(name)
@@ -180,7 +182,7 @@ def _levels(names: Mapping[str, api.LevelName]) -> Levels:
 
 
 def changed_team(view: View, team: TeamRecord, change: TeamChange) -> TeamRecord:
-    """Return a team after a change, which also decides the waiting memberships that it names."""
+    """Return a team after a change. Members and groups that it names stop awaiting admission."""
     for name, level in change.members.items():
         if level:
             _check_member(view, team, name)
@@ -209,7 +211,7 @@ def _check_member(view: View, team: TeamRecord, name: str) -> None:
             f"operator {name!r} has the role {role.value}, to which a team adds nothing; teams "
             "take members and deployers"
         )
-    others = [one for one in view.teams_with(name, ()) if one.record.id != team.id]
+    others = [other for other in view.teams_with(name, ()) if other.record.id != team.id]
     if len(others) >= MOST_TEAMS:
         raise Conflict(f"operator {name!r} is in {MOST_TEAMS} teams, the most for one")
 
@@ -224,8 +226,7 @@ def _without(levels: Levels, names: Levels) -> dict[str, Level]:
 
 
 def without_member(view: View, name: str) -> list[Step]:
-    """Return the steps that take a removed operator out of all teams: their name may be given
-    again."""
+    """Return the steps that take a removed operator out of all teams, as the name may be reused."""
     change = TeamChange(members={name: Level.NONE})
     steps: list[Step] = []
     for stored in view.teams.values():

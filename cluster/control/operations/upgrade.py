@@ -36,7 +36,7 @@ def campaigning_managers(holders: Mapping[str, str], prefix: str) -> frozenset[M
 
 
 def live_managers(holders: Mapping[str, str]) -> frozenset[ManagerId]:
-    """Return the managers that run, by the holders of the engine's campaigns."""
+    """Return the ids of the running managers: those with a liveness record in `holders`."""
     return campaigning_managers(holders, ALIVE_PREFIX)
 
 
@@ -50,7 +50,7 @@ def outdated_managers(view: View, holders: Mapping[str, str]) -> list[str]:
         record.name
         for record in records
         if record.state is not ManagerState.REMOVED
-        and _reads(holders.get(f"{ALIVE_PREFIX}{record.id}", "")) < NEWEST_FORMAT
+        and _parse_newest_format(holders.get(f"{ALIVE_PREFIX}{record.id}", "")) < NEWEST_FORMAT
     )
 
 
@@ -82,9 +82,9 @@ class Upgrade:
         return {"format": store.keyring.format, "changed": True}
 
 
-def _reads(sign: str) -> int:
-    """Return the newest format that a manager reads by its liveness record; 0 without one."""
-    if not sign:
+def _parse_newest_format(liveness: str) -> int:
+    """Return the newest store format that a liveness record announces; 0 if there is no record."""
+    if not liveness:
         return 0
-    _, _, number = sign.partition(" ")
+    _, _, number = liveness.partition(" ")
     return int(number) if number.isascii() and number.isdigit() else FIRST_FORMAT

@@ -44,7 +44,7 @@ class WaitingRights:
         self._requests = requests
 
     def list(self, principal: Principal) -> api.WaitingRightList:
-        """Return the rights that wait."""
+        """Return the suspended rights that wait for an admin's decision."""
         self._requests.check(principal, Action.RIGHT_LIST, Resource(_KIND))
         return {"rights": waiting_rights.list_all(self._requests.store.view)}
 
@@ -56,7 +56,7 @@ class WaitingRights:
 
         def decide(view: View) -> Decision[api.DecidedRight]:
             right = next(
-                (one for one in waiting_rights.list_all(view) if one["id"] == right_id),
+                (waiting for waiting in waiting_rights.list_all(view) if waiting["id"] == right_id),
                 None,
             )
             if right is None:
@@ -124,11 +124,11 @@ def _decide_unlock_key(view: View, choice: _Choice) -> list[Step]:
     stored = view.cluster[CLUSTER_ID]
     cluster = stored.record
     key = next(
-        one
-        for one in waiting_rights_format2.list_waiting_unlock_keys(view)
-        if one.name == choice.name
+        entry
+        for entry in waiting_rights_format2.list_waiting_unlock_keys(view)
+        if entry.name == choice.name
     )
-    others = tuple(one for one in cluster.waiting_unlock_keys if one is not key)
+    others = tuple(entry for entry in cluster.waiting_unlock_keys if entry is not key)
     after = replace(cluster, waiting_unlock_keys=others)
     if choice.admits:
         check_room_for_unlock_key(cluster.unlock_keys)
@@ -156,7 +156,7 @@ def _decide_signatures(view: View, choice: _Choice) -> list[Step]:
 
 
 def _require_operator(view: View, name: str) -> Require:
-    """Return the condition that an operator exists: a name alone could go to somebody else."""
+    """Return the condition that an operator exists, so that no later namesake gets the right."""
     stored = view.operators.get(name)
     if stored is None or stored.record.removed_at is not None:
         raise Conflict(

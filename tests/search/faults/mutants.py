@@ -129,7 +129,7 @@ MUTANTS: Final = (
                 "stored = view.requests.get(self._context.request_id)\n",
                 "stored = None if view.revision else view.requests.get(self._context.request_id)\n",
             ),
-            ("cluster/control/requests.py", "*still, Create(record))", "*still)"),
+            ("cluster/control/requests.py", "*guards, Create(record))", "*guards)"),
         ),
         "kill-leader,kill-one,pause-engine,leader-alone",
     ),
@@ -416,8 +416,8 @@ MUTANTS: Final = (
         (
             (
                 "cluster/control/operations/exposure.py",
-                "            if version is None or one.record.version == version\n",
-                "            if version is None and one.record.dropped_at is None\n",
+                "            if version is None or receipt.record.version == version\n",
+                "            if version is None and receipt.record.dropped_at is None\n",
             ),
         ),
         "kill-one,pause-agent",
