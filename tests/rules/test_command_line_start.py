@@ -79,7 +79,17 @@ def test_workload_verb_needs_only_the_standard_library(root: Path, verb: str) ->
     assert result.returncode == 0, result.stderr
 
 
-NEVER_FOR_GET = {"argparse", "enum", "json", "pathlib", "re", "socket", "typing"}
+NEVER_FOR_GET = {
+    "argparse",
+    "collections",
+    "contextlib",
+    "enum",
+    "json",
+    "pathlib",
+    "re",
+    "socket",
+    "typing",
+}
 """Each takes longer than the call."""
 
 GET = """
@@ -92,11 +102,13 @@ sys.exit(code)
 """
 
 
-@pytest.mark.parametrize("words", [["get", "db"], ["get", "-n", "db"]], ids=["plain", "flags"])
+@pytest.mark.parametrize(
+    "words", [["get", "db"], ["get", "-n", "db"], ["get", "--newline", "db"]], ids=" ".join
+)
 async def test_a_plain_get_loads_next_to_nothing(
     root: Path, tmp_path: Path, words: list[str]
 ) -> None:
-    """With a flag it goes the long way, which is the control: there the probe sees argparse."""
+    """`--newline` goes the long way, which is the control: there the probe sees argparse."""
     path = tmp_path / "s"
     access = Access(os.getuid(), os.getgid(), 0o600, None)
     server = LocalServer(path, access, lambda _request: SecretBytes(b"value"))
@@ -111,4 +123,4 @@ async def test_a_plain_get_loads_next_to_nothing(
         await server.close()
     assert (found.returncode, printed[:5]) == (0, b"value")
     loaded = set(printed.decode().rpartition("\n\n")[2].split()) & NEVER_FOR_GET
-    assert (loaded == set()) == (words == ["get", "db"])
+    assert (loaded == set()) == ("--newline" not in words)
