@@ -313,7 +313,7 @@ class AssignmentState:
 
     def _with_known_files(self, service: wire.ServiceAssignment) -> wire.ServiceAssignment | None:
         """Return a placeholder with the files that the service had, so that their leases apply."""
-        if service.spec_number == wire.KEPT:
+        if service.spec_number == wire.FORMER_TASK:
             return with_kept_files(service, self._find_mounted(service.service_id))
         known = self.desired.get(service.service_id)
         if known is None or not service.fault:

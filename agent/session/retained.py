@@ -38,7 +38,7 @@ def with_retained_files(
     assigned: wire.ServiceAssignment, mounted: wire.ServiceAssignment | None
 ) -> wire.ServiceAssignment | None:
     """Return an assignment with the mounted files that it retains; None if nothing remains."""
-    if assigned.spec_number == wire.KEPT:
+    if assigned.spec_number == wire.FORMER_TASK:
         return assigned  # see `with_kept_files`
     service: wire.ServiceAssignment | None = assigned
     if assigned.spec_number == wire.RETAINED:
@@ -63,7 +63,7 @@ def with_retained_files(
 def with_kept_files(
     assigned: wire.ServiceAssignment, mounted: wire.ServiceAssignment | None
 ) -> wire.ServiceAssignment | None:
-    """Return a `KEPT` placeholder with the mounted files that stay; None if the mount must go."""
+    """Return a `FORMER_TASK` placeholder with the files that stay; None if the mount must go."""
     if mounted is None or mounted.account != assigned.account:
         return None
     if assigned.signing is not None and mounted.signing is None:

@@ -144,7 +144,9 @@ class FormerTaskResolver:
         self, view: View, former: returned_nodes.FormerTask
     ) -> ServiceAssignment:
         service, spec = former.service, former.service.spec
-        empty = ServiceAssignment(service.id, service.name, spec.uid, spec.gid, wire.KEPT, ())
+        empty = ServiceAssignment(
+            service.id, service.name, spec.uid, spec.gid, wire.FORMER_TASK, ()
+        )
         return msgspec.structs.replace(
             placeholder(empty, _REASON), account=spec.account, kept=_select_retained(view, former)
         )

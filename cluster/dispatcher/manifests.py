@@ -205,7 +205,9 @@ class AgentAbilities:
             i: service.fault or _NO_ACCOUNTS for i, service in sent.items() if service.uid == _NO_ID
         }
         refused |= {
-            result.service_id: "" for result in ack.services if result.spec_number == wire.KEPT
+            result.service_id: ""
+            for result in ack.services
+            if result.spec_number == wire.FORMER_TASK
         }
         results = tuple(
             msgspec.structs.replace(result, error=refused.get(result.service_id, result.error))
@@ -241,7 +243,7 @@ def placeholder(service: ServiceAssignment, reason: str) -> ServiceAssignment:
         certificate=service.certificate,
         fault=reason,
         signing=service.signing,
-        account=service.account if service.spec_number == wire.KEPT else "",
+        account=service.account if service.spec_number == wire.FORMER_TASK else "",
         kept=service.kept,
     )
 

@@ -66,7 +66,7 @@ DEFERRED: Final = -1
 """The `spec_number` of a placeholder whose assignment follows in a later Delta."""
 RETAINED: Final = -2
 """The `spec_number` of an unassigned service whose `retained` files stay on the node."""
-KEPT: Final = -3
+FORMER_TASK: Final = -3
 """The `spec_number` of a placeholder for a service whose task moved while the node was down."""
 
 

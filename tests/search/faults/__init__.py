@@ -1,1 +1,1 @@
-"""Faults against a whole running cluster, and what must hold through them."""
+"""Injects faults into a running cluster, and checks that its guarantees still hold."""

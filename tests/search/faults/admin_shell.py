@@ -1,5 +1,7 @@
-"""The admin's shell of a run: types `strongroom` commands, and shares its certificate with the
-clients, because a command may renew it."""
+"""Runs `strongroom` commands as the admin during a fault run.
+
+Any command may renew the admin's certificate, so the shell then passes it on to the API clients.
+"""
 
 import base64
 import subprocess
@@ -24,7 +26,10 @@ def load_credential(shell: CommandLine) -> Credential:
 
 
 class AdminShell:
-    """A home with the unlock key in it. Several threads may type at once."""
+    """The admin's command line, with the unlock key in its home directory.
+
+    Several threads may run commands at once.
+    """
 
     def __init__(self, cluster: FaultCluster, home: Path) -> None:
         self.cluster = cluster
@@ -35,7 +40,7 @@ class AdminShell:
         (home / UNLOCK_KEY_FILE).write_text(cluster.unlock_key)
 
     def sign_in(self, manager: ManagerProcess) -> None:
-        """Create the admin's context, as root of a manager that serves."""
+        """Create the admin's context through the admin socket of a serving manager."""
         self.shell.ok("operator", "renew", "admin", "--admin-socket", str(manager.admin_socket))
         self.share_credential()
 
@@ -44,7 +49,7 @@ class AdminShell:
             self.cluster.operator = load_credential(self.shell)
 
     def run(self, *words: str, stdin: bytes = b"") -> Done:
-        """Type a command, which a fault may make fail."""
+        """Run a `strongroom` command and log its result; a failure does not raise."""
         try:
             done = self.shell.run(*words, stdin=stdin)
         except subprocess.TimeoutExpired:

@@ -1,4 +1,4 @@
-"""The admin admits the surviving nodes to a restored cluster; faults make commands fail."""
+"""Admits the surviving nodes to a restored cluster, and retries commands that faults interrupt."""
 
 import subprocess
 import time
@@ -16,7 +16,7 @@ REPEAT_S: Final = 300.0
 
 
 def repeat(attempt: Callable[[], bool], admin: AdminShell) -> None:
-    """Try until it works."""
+    """Call `attempt` until it returns True; fail after `REPEAT_S`."""
     deadline = time.monotonic() + REPEAT_S
     while not attempt():
         assert time.monotonic() < deadline, f"it never works: {admin.log[-1]}"
@@ -24,7 +24,7 @@ def repeat(attempt: Callable[[], bool], admin: AdminShell) -> None:
 
 
 def admit(admin: AdminShell, agent: FaultAgent, counts: Counter[str]) -> None:
-    """Use `node admit`, or a trust token if a rotation of the authority lies in between."""
+    """Admit a node with `node admit`, or with a trust token if the authority has been rotated."""
     node, operator = Credential.of_node(agent.data_dir), admin.cluster.operator
     assert operator is not None
     is_trusted = trust_each_other(node, operator)

@@ -1,4 +1,4 @@
-"""Judges again what the clients of a run saw, from the history that a failed run leaves.
+"""Checks the client history that a failed run saved, without running a cluster.
 
 python -m tests.search.faults.again build/faults/seed-7/history.jsonl
 """

@@ -1,4 +1,4 @@
-"""Judges every backup that was reported as written: it verifies, restores, and is a snapshot.
+"""Checks that every successful backup verifies, restores, and holds a consistent snapshot.
 
 A backup counts as a read of every key, from the start of its command to the end. Its results are
 what a manager shows after restoring it, and go into the clients' history. So the checker finds a
@@ -30,30 +30,30 @@ from tests.search.faults.workload import (
 
 @dataclass(frozen=True, slots=True)
 class Content:
-    """What a backup has of one key."""
+    """The state of one secret, service or node in a backup."""
 
     number: int | None
-    """The highest version number, or the spec's; None if the key does not exist."""
+    """The highest version number or the spec number; None if the object does not exist."""
     value: str = ""
     """A service's or node's tag, or the mark of a secret's primary value."""
 
 
 @dataclass(slots=True)
 class Backup:
-    """A whole backup and the increments that continue it; the last file is the one in question."""
+    """A backup under test: a full backup file, followed by any increments."""
 
     files: tuple[Path, ...]
     start: float
     end: float
     contents: dict[str, Content] = field(default_factory=dict)
-    """By key, once it was restored."""
+    """The state of each object by its history key, filled in after a trial restore."""
 
     @property
     def name(self) -> str:
         return self.files[-1].name
 
     def has(self, secret: str, version: int | None) -> bool:
-        """Return whether a version of a secret that is never removed was created before it."""
+        """Return whether the backup contains this version; the secret must never be removed."""
         highest = self.contents.get(key_of("secret", secret), Content(None)).number
         return version is not None and version <= (highest or 0)
 
@@ -64,7 +64,7 @@ class Backup:
             yield Operation(0, self.name, key, "inherit", content.value, **what)
 
     def reads(self) -> Iterator[Operation]:
-        """Yield what it contains as operations of a client."""
+        """Yield the backup's contents as read operations for the clients' history."""
         for key, content in self.contents.items():
             what = {"start": self.start, "end": self.end, "outcome": "ok"}
             is_secret = key.startswith("secret:")
@@ -121,7 +121,7 @@ def _read_contents(
     contents = {}
     for name in (*CHAIN_SECRETS, *CHURN_SECRETS, GATED):
         versions = _get(drill, f"/v1/secrets/{name}").get("versions", [])
-        highest = max((one["number"] for one in versions), default=None)
+        highest = max((version["number"] for version in versions), default=None)
         contents[key_of("secret", name)] = Content(highest, marks.get(name, ""))
     for name in SERVICES:
         found = _get(drill, f"/v1/services/{name}")

@@ -1,8 +1,7 @@
-"""Looks at the certificates of services again and again: a set is whole, and stays.
+"""Polls a service's certificate files, and checks that they are consistent and stay in place.
 
-A valid set is never replaced by one that is not valid. A node that reaches no manager keeps what it
-has, so whether a set has run out is judged only between faults, also while a manager's clock is
-still wrong.
+A valid set of files must never be replaced by an invalid set. A node that reaches no manager keeps
+its files, so expiry is checked only between faults, even if a manager's clock is still wrong.
 """
 
 import itertools
@@ -29,14 +28,14 @@ FILES: Final = ("tls.crt", "tls.key", "ca.crt")
 
 @dataclass(frozen=True, slots=True)
 class CertificateSet:
-    """The three files of one set."""
+    """The contents of a service's `tls.crt`, `tls.key` and `ca.crt`."""
 
     chain: bytes
     key: bytes
     authority: bytes
 
     def fault(self, service: str) -> str:
-        """Return what is wrong with the set, whatever the time; empty if nothing is."""
+        """Return what is wrong with the files, ignoring their dates; empty if nothing is."""
         try:
             leaf = x509.load_pem_x509_certificates(self.chain)[0]
             key = load_pem_private_key(self.key, None)
@@ -45,7 +44,7 @@ class CertificateSet:
             return "a file of it is not whole"
         if key.public_key() != leaf.public_key():
             return "its key is another certificate's"
-        if not any(_signed(leaf, authority) for authority in authorities):
+        if not any(_is_signed_by(leaf, authority) for authority in authorities):
             return "its certificate is from nobody in ca.crt"
         names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         uris = names.get_values_for_type(x509.UniformResourceIdentifier)
@@ -59,25 +58,28 @@ class CertificateSet:
 
 
 def find_distrust(sets: Mapping[str, CertificateSet]) -> Iterator[str]:
-    """Yield the agents whose certificate another one's ca.crt rejects."""
+    """Yield a message for each certificate that another agent's `ca.crt` rejects."""
     for (name, own), (peer, other) in itertools.permutations(sets.items(), 2):
         leaf = x509.load_pem_x509_certificates(own.chain)[0]
-        if not any(_signed(leaf, one) for one in x509.load_pem_x509_certificates(other.authority)):
+        if not any(
+            _is_signed_by(leaf, authority)
+            for authority in x509.load_pem_x509_certificates(other.authority)
+        ):
             yield f"the service on {peer} rejects the certificate on {name}"
 
 
-def trust_each_other(one: Credential, other: Credential) -> bool:
+def trust_each_other(first: Credential, other: Credential) -> bool:
     """Return whether each has the control authority that signed the other's certificate."""
     return all(
         any(
-            _signed(x509.load_pem_x509_certificate(shown.chain_pem), authority)
+            _is_signed_by(x509.load_pem_x509_certificate(shown.chain_pem), authority)
             for authority in map(x509.load_der_x509_certificate, holder.control)
         )
-        for holder, shown in ((one, other), (other, one))
+        for holder, shown in ((first, other), (other, first))
     )
 
 
-def _signed(leaf: x509.Certificate, authority: x509.Certificate) -> bool:
+def _is_signed_by(leaf: x509.Certificate, authority: x509.Certificate) -> bool:
     try:
         leaf.verify_directly_issued_by(authority)
     except (InvalidSignature, ValueError, TypeError):
@@ -86,7 +88,7 @@ def _signed(leaf: x509.Certificate, authority: x509.Certificate) -> bool:
 
 
 def look(mount: Path) -> CertificateSet | None:
-    """Return the set that is in place; None where there is none.
+    """Return the certificate files in a mount, or None if it has none.
 
     All three are read from one directory, as applications are told to.
     """
@@ -101,12 +103,12 @@ def look(mount: Path) -> CertificateSet | None:
 
 @dataclass(slots=True)
 class CertificateObserver:
-    """A thread that looks at one service on every agent."""
+    """A thread that polls one service's certificate files on every agent."""
 
     agents: Sequence[AgentProcess]
     service: str
     lasting: str
-    """The agent on which the set must stay once it was there."""
+    """The agent on which the certificate must never disappear after its first delivery."""
     faults: list[str] = field(default_factory=list)
     seen: dict[str, set[bytes]] = field(default_factory=dict)
     """Agent -> the certificates it had."""
@@ -115,12 +117,12 @@ class CertificateObserver:
     _thread: threading.Thread | None = None
 
     def start(self) -> None:
-        """Start looking."""
+        """Start the polling thread."""
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
 
     def stop(self) -> None:
-        """Stop looking."""
+        """Stop the polling thread."""
         self._stop.set()
         if self._thread is not None:
             self._thread.join(10)
@@ -136,7 +138,7 @@ class CertificateObserver:
             raise
 
     def look_at(self, agent: AgentProcess, last: dict[str, CertificateSet]) -> None:
-        """Look once; `last` holds the set that was in place on each agent."""
+        """Check one agent's certificate files; `last` holds each agent's previous files."""
         found = look(agent.mount(self.service))
         if found is None:
             if agent.name == self.lasting and self.seen.get(agent.name):
@@ -158,7 +160,7 @@ class CertificateObserver:
             self.faults.append(f"{agent.name} {self.service}: gave up a valid certificate")
 
     def require_valid(self, all_serve: Callable[[], None], patience_s: float = RENEWAL_S) -> None:
-        """Wait until every set that is in place is valid; note those that are not in time.
+        """Wait until all mounted certificates are valid; record those that stay invalid.
 
         The time counts from when the managers serve: after a fault they may still be starting.
         """

@@ -1,9 +1,11 @@
-"""Is a history of one key linearizable? And did a watch see every change once and in order? Pure.
+"""Checks that a key's history is linearizable, and that watches see each change once, in order.
 
-Theory of operation. Wing and Gong's search with Lowe's memory: walk the calls and returns by time,
-try each call whose turn it may be, and remember (operations taken, state) so that no situation is
-searched twice. A call without a known outcome may be taken at any time after its start, or never.
-Linearizability is local (Herlihy and Wing), so keys are judged one by one.
+The search is that of Wing and Gong, with Lowe's memoisation. It walks the calls and returns in time
+order and tries each call that could take effect next. It remembers each pair of applied operations
+and state, so that no situation is searched twice. A call with an unknown outcome may take effect at
+any time after its start, or never.
+
+Linearizability is local (Herlihy and Wing), so each key is checked separately. No I/O.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -13,21 +15,21 @@ from tests.search.faults.history import FOREVER, Operation, until
 from tests.search.faults.models import IMPOSSIBLE, State, step
 
 SEARCH_LIMIT = 3_000_000
-"""Steps of one search; a history that takes more is reported as undecided, never as right."""
+"""The maximum number of search steps; beyond it a history is undecided, never accepted."""
 
 
-class Undecided(Exception):  # noqa: N818  # an answer, not an error of the program
+class Undecided(Exception):  # noqa: N818  # a result, not an error of the program
     """The search took too long."""
 
 
 @dataclass(slots=True, eq=False)
 class _Node:
-    """A call or a return in the list of what is left to explain."""
+    """A call or a return in the list of operations that are not yet linearized."""
 
     operation: Operation
     bit: int
     returns: "_Node | None" = None
-    """Of a call, its return; None in a return."""
+    """The node of this call's return, or None if this node is itself a return."""
     before: "_Node | None" = None
     after: "_Node | None" = None
 
@@ -41,7 +43,7 @@ class _Node:
                     node.after.before = node.before
 
     def unlift(self) -> None:
-        """Put them back where they were."""
+        """Put a call and its return back into the list, undoing `lift`."""
         for node in (self.returns, self):
             if node is not None:
                 if node.before is not None:
@@ -51,19 +53,25 @@ class _Node:
 
 
 def linearizable(operations: Sequence[Operation], initial: State = None) -> bool:
-    """Return whether one copy of the key, used by one client at a time, explains every answer.
+    """Return whether some sequential order of the operations explains every response.
 
     Raises Undecided.
     """
-    useful = [one for one in operations if one.outcome != "unknown" or one.action not in _READS]
-    head = _listed(useful)
-    claimed = _claimed(useful)
-    known = sum(1 << index for index, one in enumerate(useful) if one.outcome != "unknown")
+    useful = [
+        operation
+        for operation in operations
+        if operation.outcome != "unknown" or operation.action not in _READS
+    ]
+    head = _build_list(useful)
+    claimed = _claimed_numbers(useful)
+    known = sum(
+        1 << index for index, operation in enumerate(useful) if operation.outcome != "unknown"
+    )
     state: State = initial
     taken = 0
     seen: set[tuple[int, State]] = set()
     trail: list[tuple[Iterator[_Node], _Node, State]] = []
-    turns = _turns(head, state)
+    turns = _list_candidates(head, state)
     steps = 0
     while taken & known != known:
         node = next(turns, None)
@@ -87,28 +95,28 @@ def linearizable(operations: Sequence[Operation], initial: State = None) -> bool
             trail.append((turns, node, state))
             state, taken = after, taken | node.bit
             node.lift()
-            turns = _turns(head, state)
+            turns = _list_candidates(head, state)
     return True
 
 
-def _turns(head: _Node, state: State) -> Iterator[_Node]:
-    """Return the calls whose turn it may be: those that had not returned when any other began.
+def _list_candidates(head: _Node, state: State) -> Iterator[_Node]:
+    """Return the calls that could take effect next: those that began before the first return.
 
-    What only asks and fits comes alone, because whatever explains the history with it later does
-    so with it here. Of what changes the key, that which returned first is tried first: a call that
-    was open for minutes most often took effect at its end.
+    If a call changes nothing and matches the state, only that call is returned, because applying it
+    now rules out no solution. Otherwise the call that returned first is tried first: a call that
+    was open for minutes usually took effect at its end.
     """
     calls = []
     node = head.after
     while node is not None and node.returns is not None:
-        if _only_asks(node.operation) and step(state, node.operation) == state:
+        if _changes_nothing(node.operation) and step(state, node.operation) == state:
             return iter((node,))
         calls.append(node)
         node = node.after
-    return iter(sorted(calls, key=lambda one: one.operation.end))
+    return iter(sorted(calls, key=lambda call: call.operation.end))
 
 
-def _only_asks(operation: Operation) -> bool:
+def _changes_nothing(operation: Operation) -> bool:
     return operation.action in _READS or operation.outcome == "fail"
 
 
@@ -117,16 +125,23 @@ _WRITES = frozenset({"rotate", "update", "rollback"})
 _BEGINNINGS = frozenset({"create", "inherit", "remove", "assign"})
 
 
-def _claimed(operations: Sequence[Operation]) -> frozenset[int]:
-    """Return the numbers that acknowledged writes were given, if no number is given twice."""
-    creations = [one for one in operations if one.action in _BEGINNINGS]
+def _claimed_numbers(operations: Sequence[Operation]) -> frozenset[int]:
+    """Return the version or spec numbers that acknowledged writes received.
+
+    The result is empty unless the key was created exactly once, because numbers could then repeat.
+    """
+    creations = [operation for operation in operations if operation.action in _BEGINNINGS]
     if len(creations) != 1:
         return frozenset()
-    return frozenset(one.result for one in operations if one.action in _WRITES and one.result)
+    return frozenset(
+        operation.result
+        for operation in operations
+        if operation.action in _WRITES and operation.result
+    )
 
 
-def _listed(operations: Sequence[Operation]) -> _Node:
-    """Return the head of the list of calls and returns by time; at one time calls come first."""
+def _build_list(operations: Sequence[Operation]) -> _Node:
+    """Return the head of a list of all calls and returns in time order; calls win ties."""
     moments: list[tuple[float, int, int, _Node]] = []
     for index, operation in enumerate(operations):
         returned = _Node(operation, 1 << index)
@@ -134,16 +149,15 @@ def _listed(operations: Sequence[Operation]) -> _Node:
         end = FOREVER if operation.outcome == "unknown" else operation.end
         moments += [(operation.start, 0, index, called), (end, 1, index, returned)]
     head = last = _Node(operations[0] if operations else Operation(0, "", "", "read"), 0)
-    for *_, node in sorted(moments, key=lambda one: one[:3]):
+    for *_, node in sorted(moments, key=lambda moment: moment[:3]):
         last.after, node.before = node, last
         last = node
     return head
 
 
 def smallest_failing(operations: Sequence[Operation], initial: State = None) -> list[Operation]:
-    """Return the shortest beginning of a failing history that fails, less the reads that do not
-    matter."""
-    ends = sorted({one.end for one in operations if one.end != FOREVER})
+    """Return the shortest failing prefix of a history, without the irrelevant reads."""
+    ends = sorted({operation.end for operation in operations if operation.end != FOREVER})
     low, high = 0, len(ends) - 1
     while low < high:
         middle = (low + high) // 2
@@ -152,29 +166,39 @@ def smallest_failing(operations: Sequence[Operation], initial: State = None) -> 
         else:
             high = middle
     left = list(until(operations, ends[low]))
-    for one in [operation for operation in left if operation.action in _READS]:
-        fewer = [operation for operation in left if operation is not one]
+    for read in [operation for operation in left if operation.action in _READS]:
+        fewer = [operation for operation in left if operation is not read]
         if not linearizable(fewer, initial):
             left = fewer
     return left
 
 
 def lost_writes(operations: Iterable[Operation]) -> list[Operation]:
-    """Return the acknowledged numbered writes that a later read does not cover.
+    """Return the acknowledged writes whose number is higher than the last read found afterwards.
 
-    Linearizability implies it; a plain answer to "what was lost" is worth its few lines.
+    The linearizability check fails for these too, but this function names the lost writes.
     """
-    ordered = sorted(operations, key=lambda one: one.end)
-    if any(one.action == "remove" for one in ordered):
+    ordered = sorted(operations, key=lambda operation: operation.end)
+    if any(operation.action == "remove" for operation in ordered):
         return []
     # What is issued after a rollback has a lower number.
-    reads = [one for one in ordered if one.action == "read" and one.outcome == "ok"]
-    writes = [one for one in ordered if one.action in {"rotate", "update"} and one.outcome == "ok"]
-    last = max(reads, key=lambda one: one.start, default=None)
+    reads = [
+        operation
+        for operation in ordered
+        if operation.action == "read" and operation.outcome == "ok"
+    ]
+    writes = [
+        operation
+        for operation in ordered
+        if operation.action in {"rotate", "update"} and operation.outcome == "ok"
+    ]
+    last = max(reads, key=lambda read: read.start, default=None)
     if last is None:
         return []
     return [
-        one for one in writes if one.end < last.start and (last.result or 0) < (one.result or 0)
+        write
+        for write in writes
+        if write.end < last.start and (last.result or 0) < (write.result or 0)
     ]
 
 
@@ -186,16 +210,16 @@ Change = tuple[str, str]
 
 @dataclass(slots=True)
 class Watched:
-    """What one watch brought without a break: revision -> changes, in the order of arrival."""
+    """The changes that one uninterrupted watch received, by revision, in order of arrival."""
 
     name: str
     batches: list[tuple[int, tuple[Change, ...]]] = field(default_factory=list)
     from_start: bool = False
-    """Whether it began with the first revision of all."""
+    """Whether the watch began at the store's first revision."""
 
 
 def watch_faults(watches: Sequence[Watched]) -> list[str]:
-    """Return what is wrong: a step back, a duplicate, a gap, or two stories of one revision."""
+    """Return a message for each revision that is reordered, repeated, missing or inconsistent."""
     faults: list[str] = []
     everything: dict[int, tuple[str, frozenset[Change]]] = {}
     for watch in watches:
@@ -204,9 +228,9 @@ def watch_faults(watches: Sequence[Watched]) -> list[str]:
             if revision <= last:
                 faults.append(f"{watch.name}: revision {revision} came after {last}")
             last = max(last, revision)
-            told = frozenset(changes)
-            other = everything.setdefault(revision, (watch.name, told))
-            if other[1] != told:
+            reported = frozenset(changes)
+            other = everything.setdefault(revision, (watch.name, reported))
+            if other[1] != reported:
                 faults.append(f"{watch.name} and {other[0]} tell revision {revision} differently")
     for watch in watches:
         faults += _gaps(watch, everything)
@@ -214,7 +238,7 @@ def watch_faults(watches: Sequence[Watched]) -> list[str]:
 
 
 def unbroken(watches: Sequence[Watched]) -> int:
-    """Return the revision up to which the watches together brought everything."""
+    """Return the revision up to which the watches together received every change."""
     spans = [
         (0 if watch.from_start else watch.batches[0][0], watch.batches[-1][0])
         for watch in watches

@@ -1,8 +1,10 @@
-"""Opens what the watches brought and writes down how the records changed, revision by revision.
+"""Decrypts the changes that the watches received, and writes them out in revision order.
 
-A process of its own: `python -m tests.search.faults.chronicle SOCKET SEAL_FILE SEALED OUTPUT`, the
-unlock key on standard input. No value of a secret is opened. Beside the records it tells who held
-the duty, and the links of what was done under it.
+It runs as a separate process, with the unlock key on standard input:
+`python -m tests.search.faults.chronicle SOCKET SEAL_FILE SEALED OUTPUT`
+
+The output also shows which manager held the duty, and which of the duty's actions were audited. No
+secret's value is decrypted.
 """
 
 import asyncio
@@ -24,7 +26,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.envelope import open_record
 from strongroom.cluster.seal.keyring import PREFIX_SIZE, Keyring
 from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
-from strongroom.cluster.store.audit_chain import open_link
+from strongroom.cluster.store.audit_chain import open_audit_record
 from strongroom.cluster.store.key_epochs import KEYRING_KEY, load_wrapped_keyring
 from strongroom.cluster.store.records.codec import decode
 from strongroom.cluster.store.records.deliveries import (
@@ -34,7 +36,7 @@ from strongroom.cluster.store.records.deliveries import (
 )
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.rollout_journal import with_step
-from tests.search.faults.duties import DUTY, DUTY_ACTIONS, DUTY_KEY, LINK
+from tests.search.faults.duties import AUDIT_RECORD, DUTY, DUTY_ACTIONS, DUTY_KEY
 from tests.search.faults.entitlements import KINDS, Body, Event
 from tests.search.faults.plain_records import plain
 
@@ -58,9 +60,9 @@ async def fetch_keyring(socket: Path, root_key: SecretBytes) -> Keyring:
 
 
 def with_destroyed_epochs(lines: Iterable[str], keyring: Keyring, root_key: SecretBytes) -> Keyring:
-    """Return the present keyring with the epochs of every earlier one that the watches brought.
+    """Return the current keyring, extended by the epochs of all earlier keyrings in `lines`.
 
-    The store retains the former root keys, which open these.
+    The store retains the former root keys, which decrypt the earlier keyrings.
     """
     root_keys, wrapped = [root_key], []
     kind = Kind.ROOT_KEY
@@ -73,25 +75,25 @@ def with_destroyed_epochs(lines: Iterable[str], keyring: Keyring, root_key: Secr
                     found = open_record(keyring, kind=kind.value, engine_key=key, sealed=sealed)
                     root_keys.append(decode(kind, found.plaintext).key)
     epochs = dict(keyring.epochs)
-    for one, blob in itertools.product(root_keys, wrapped):
+    for candidate, blob in itertools.product(root_keys, wrapped):
         with contextlib.suppress(OpenFailed):
-            epochs |= Keyring.unwrap(one, blob).epochs
+            epochs |= Keyring.unwrap(candidate, blob).epochs
     return replace(keyring, epochs=epochs)
 
 
 def opened(lines: Iterable[str], keyring: Keyring) -> Iterator[Event]:
-    """Yield the changes of records, of the duty and under it, in the order of the revisions."""
+    """Yield each revision's decrypted record changes and duty events, in revision order."""
     opener = _Opener(keyring)
     for moment, revision, changes in sorted(map(json.loads, lines), key=lambda line: line[1]):
         sealed = [(bytes.fromhex(key), _content(value)) for key, value in changes]
         yield revision, moment, [*opener.records(sealed), *opener.duty(sealed)]
 
 
-Told = tuple[str, str, Body | None]
+OpenedChange = tuple[str, str, Body | None]
 
 
 class _Opener:
-    """Opens what was stored, in the order of its revisions."""
+    """Decrypts stored changes, which it must receive in revision order."""
 
     def __init__(self, keyring: Keyring) -> None:
         self._keyring = keyring
@@ -102,8 +104,8 @@ class _Opener:
         """Engine key -> id, of every record."""
         self._rollouts: dict[str, RolloutRecord] = {}
 
-    def records(self, changes: Iterable[tuple[bytes, bytes | None]]) -> Iterator[Told]:
-        """Yield the changes of records; learn which chains there are."""
+    def records(self, changes: Iterable[tuple[bytes, bytes | None]]) -> Iterator[OpenedChange]:
+        """Yield the decrypted record changes, and remember any new audit chains."""
         for key, sealed in changes:
             kind = self._kinds.get(key[:PREFIX_SIZE])
             if kind is None:
@@ -122,32 +124,34 @@ class _Opener:
                     yield "receipt", f"{record.id}/{place}", plain(record.receipt(place))
                 continue
             if isinstance(record, RolloutStepRecord):
-                yield from self._stepped(record)
+                yield from self._apply_step(record)
                 continue
             if isinstance(record, RolloutRecord):
                 self._rollouts[record.id] = record
             self._known[key] = record.id
             yield kind.value, record.id, plain(record)
 
-    def _stepped(self, step: RolloutStepRecord) -> Iterator[Told]:
-        """Yield a step as a change of its rollout, unless it was only sealed again."""
+    def _apply_step(self, step: RolloutStepRecord) -> Iterator[OpenedChange]:
+        """Yield the rollout after a step, unless the step was only re-encrypted."""
         rollout = self._rollouts.get(step.rollout_id)
         if rollout is not None and step.number > rollout.steps:
             self._rollouts[rollout.id] = after = with_step(rollout, step)
             yield Kind.ROLLOUT.value, after.id, plain(after)
 
-    def duty(self, changes: Iterable[tuple[bytes, bytes | None]]) -> Iterator[Told]:
-        """Yield who holds the duty from now on, and what was done under it."""
+    def duty(self, changes: Iterable[tuple[bytes, bytes | None]]) -> Iterator[OpenedChange]:
+        """Yield changes of the duty's holder, and audited actions that require the duty."""
         for key, value in changes:
             stream = self._streams.get(key[:PREFIX_SIZE])
             if key == DUTY_KEY:
                 yield DUTY, DUTY, None if value is None else {"holder": value.decode()}
             elif stream is not None and value is not None:
-                link = open_link(self._keyring, stream, Entry(key, value, 0, 0))
-                done = sorted(DUTY_ACTIONS & {one.action for one in link.entries if one.allowed})
+                audit_record = open_audit_record(self._keyring, stream, Entry(key, value, 0, 0))
+                done = sorted(
+                    DUTY_ACTIONS & {entry.action for entry in audit_record.entries if entry.allowed}
+                )
                 if done:
-                    told = {"manager_id": link.manager_id, "actions": done}
-                    yield LINK, f"{stream}/{link.sequence}", told
+                    body = {"manager_id": audit_record.manager_id, "actions": done}
+                    yield AUDIT_RECORD, f"{stream}/{audit_record.sequence}", body
 
 
 def _content(value: str | None) -> bytes | None:

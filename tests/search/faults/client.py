@@ -1,7 +1,7 @@
-"""One client of the API: sends, and resends under the same request id until it knows the outcome.
+"""An API client that resends a write under the same request id until it knows the outcome.
 
-Reads carry the newest revision that any client has seen, so that they must be as fresh as that: by
-it, plain reads of whichever manager are linearizable, and are judged so.
+Each read carries the newest revision that any client has seen, and the response must be at least
+that fresh. This makes reads from any manager linearizable, and they are checked as such.
 """
 
 import contextlib
@@ -21,9 +21,9 @@ from tests.harness.clusters.running import TRUST_DOMAIN
 from tests.search.faults.history import FOREVER, History, Operation
 
 EXCHANGE_S: Final = 6.0
-"""One send; a paused manager holds a client up for so long."""
+"""The timeout of one attempt; a paused manager blocks a client for this long."""
 PATIENCE_S: Final = 25.0
-"""After so long an outcome stays unknown."""
+"""How long a client resends a write before it leaves the outcome unknown."""
 RETRYABLE: Final = frozenset({401, 429, 500, 502, 503, 504})
 
 
@@ -36,7 +36,7 @@ class Newest:
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def see(self, text: str) -> None:
-        """Take an answer's revision in."""
+        """Remember a response's revision if it is the newest so far."""
         if not text:
             return
         number = Revision.parse(text).number
@@ -46,8 +46,8 @@ class Newest:
 
 
 @dataclass(slots=True)
-class Answered:
-    """A definite answer."""
+class ApiResponse:
+    """A manager's response, with its JSON body parsed."""
 
     status: int
     body: Mapping[str, Any]
@@ -62,8 +62,8 @@ class Answered:
 
 
 @dataclass(frozen=True, slots=True)
-class Unsettled:
-    """A write whose outcome is unknown, as it has to be sent again."""
+class UnresolvedWrite:
+    """A write whose outcome is unknown, with everything needed to resend it."""
 
     operation: Operation
     sent_at: float
@@ -71,12 +71,12 @@ class Unsettled:
     path: str
     body: bytes
     headers: Mapping[str, str]
-    interpret: "Callable[[Answered], Operation] | None"
+    interpret: "Callable[[ApiResponse], Operation] | None"
 
 
 @dataclass(slots=True)
 class Client:
-    """A client with a random of its own."""
+    """An API client with its own random generator, which records operations in a shared history."""
 
     name: str
     history: History
@@ -86,9 +86,9 @@ class Client:
     endpoints: Callable[[], Sequence[str]]
     began: float
     gives_up: float = 0.1
-    """How often it leaves an outcome unknown instead of resending."""
-    unsettled: list[Unsettled] = field(default_factory=list)
-    """Shared by all clients."""
+    """The probability that the client leaves an outcome unknown instead of resending."""
+    unresolved: list[UnresolvedWrite] = field(default_factory=list)
+    """The writes with unknown outcomes; all clients share this list."""
 
     def now(self) -> float:
         """Return seconds since the run began."""
@@ -100,8 +100,8 @@ class Client:
         method: str,
         path: str,
         body: bytes | Mapping[str, Any] | None = None,
-        interpret: Callable[[Answered], Operation] | None = None,
-    ) -> Answered | None:
+        interpret: Callable[[ApiResponse], Operation] | None = None,
+    ) -> ApiResponse | None:
         """Carry an operation out and put it into the history."""
         content = body if isinstance(body, bytes) else json.dumps(body).encode() if body else b""
         writes = method != "GET" and operation.action != "issue"
@@ -114,19 +114,21 @@ class Client:
             headers["strongroom-revision"] = self.newest.text
         if writes:
             headers["strongroom-request-id"] = format_id(self.random.randbytes(16))
-        answer, sends, manager = self._settle(method, path, content, headers, writes=writes)
+        response, sends, manager = self._send_until_definite(
+            method, path, content, headers, writes=writes
+        )
         done = replace(started, sends=sends, manager=manager)
-        if answer is not None:
-            done = self._judged(done, answer, interpret)
+        if response is not None:
+            done = self._with_outcome(done, response, interpret)
         if done.outcome == "unknown" and not writes:
-            return answer  # a read without an answer says nothing
+            return response  # a read without a response says nothing
         if done.outcome == "unknown":
-            self.unsettled.append(
-                Unsettled(done, self.now(), method, path, content, headers, interpret)
+            self.unresolved.append(
+                UnresolvedWrite(done, self.now(), method, path, content, headers, interpret)
             )
         else:
             self.history.add(done)
-        return answer
+        return response
 
     def ask(
         self,
@@ -135,27 +137,29 @@ class Client:
         body: bytes | Mapping[str, Any] | None = None,
         *,
         writes: bool = True,
-    ) -> Answered | None:
-        """Carry out what no history is kept of; return the answer, None without one."""
+    ) -> ApiResponse | None:
+        """Send a request without recording it in the history; return the response, or None."""
         content = body if isinstance(body, bytes) else json.dumps(body).encode() if body else b""
         headers = {"strongroom-request-id": format_id(self.random.randbytes(16))} if writes else {}
-        answer, _, _ = self._settle(method, path, content, headers, writes=writes)
-        return answer
+        response, _, _ = self._send_until_definite(method, path, content, headers, writes=writes)
+        return response
 
-    def settle(self, left: Unsettled) -> None:
-        """Send a write again, under its request id, when all is at rest and nothing is under way
-        any more: now a refusal is as definite as an answer."""
-        answer, _, manager = self._settle(
+    def resolve(self, left: UnresolvedWrite) -> None:
+        """Resend a write under its request id, and record its outcome.
+
+        No earlier attempt may still be in progress. Then a refusal is as definite as a success.
+        """
+        response, _, manager = self._send_until_definite(
             left.method, left.path, left.body, dict(left.headers), writes=True
         )
         done = replace(left.operation, manager=manager, sends=left.operation.sends + 1)
-        if answer is not None:
-            done = self._judged(done, answer, left.interpret)
+        if response is not None:
+            done = self._with_outcome(done, response, left.interpret)
         self.history.add(done)
 
-    def _settle(
+    def _send_until_definite(
         self, method: str, path: str, body: bytes, headers: dict[str, str], *, writes: bool
-    ) -> tuple[Answered | None, int, str]:
+    ) -> tuple[ApiResponse | None, int, str]:
         deadline = self.now() + PATIENCE_S
         sends = 0
         uncertain = False
@@ -163,11 +167,11 @@ class Client:
         self.random.shuffle(endpoints)
         for endpoint in endpoints * 100:
             sends += 1
-            answer, arrived = self._send(endpoint, method, path, body, headers)
-            if answer is not None and answer.status not in RETRYABLE:
-                # After a send of unknown fate a refusal settles nothing: the first may still win.
-                settled = answer if answer.status < 300 or not uncertain else None
-                return settled, sends, endpoint
+            response, arrived = self._send(endpoint, method, path, body, headers)
+            if response is not None and response.status not in RETRYABLE:
+                # After a send of unknown fate a refusal proves nothing: the first may still win.
+                definite = response if response.status < 300 or not uncertain else None
+                return definite, sends, endpoint
             if not writes:
                 return None, sends, endpoint
             uncertain = uncertain or arrived
@@ -178,8 +182,8 @@ class Client:
 
     def _send(
         self, endpoint: str, method: str, path: str, body: bytes, headers: Mapping[str, str]
-    ) -> tuple[Answered | None, bool]:
-        """Return the answer, and whether the request may have arrived."""
+    ) -> tuple[ApiResponse | None, bool]:
+        """Return the response, if any, and whether the request may have arrived."""
         try:
             reply = request(
                 [endpoint], method, path, body=body, headers=headers, context=self.context(),
@@ -191,28 +195,28 @@ class Client:
             return None, True
         return _read(reply), True
 
-    def _judged(
+    def _with_outcome(
         self,
         operation: Operation,
-        answer: Answered,
-        interpret: Callable[[Answered], Operation] | None,
+        response: ApiResponse,
+        interpret: Callable[[ApiResponse], Operation] | None,
     ) -> Operation:
-        revision = answer.headers.get("strongroom-revision", "")
+        revision = response.headers.get("strongroom-revision", "")
         self.newest.see(revision)
         ended = replace(operation, end=self.now(), revision=revision.rpartition(".")[2])
-        if answer.status >= 300:
-            if operation.action == "read" and answer.status == 404:
+        if response.status >= 300:
+            if operation.action == "read" and response.status == 404:
                 return replace(ended, outcome="ok", result=None)
             if operation.action in {"read", "issue"}:
                 return replace(operation, end=FOREVER)
-            return replace(ended, outcome="fail", error=answer.code)
-        found = interpret(answer) if interpret is not None else operation
+            return replace(ended, outcome="fail", error=response.code)
+        found = interpret(response) if interpret is not None else operation
         return replace(ended, outcome="ok", result=found.result, value=found.value)
 
 
-def _read(reply: Response) -> Answered:
+def _read(reply: Response) -> ApiResponse:
     body: Mapping[str, Any] = {}
     if not reply.headers.get("content-type", "").startswith("application/octet-stream"):
         with contextlib.suppress(ValueError):
             body = json.loads(reply.body)
-    return Answered(reply.status, body, reply.headers, reply.body)
+    return ApiResponse(reply.status, body, reply.headers, reply.body)

@@ -1,8 +1,8 @@
-"""The cluster under test: managers and agents as they ship, each on a host and, for managers, a
-disk of its own, each with a clock that can be set.
+"""The cluster under test, made of real managers and agents.
 
-A keeper thread does what systemd and an operator do: a manager that ended by itself is started
-again, and a locked one is unlocked.
+Each has its own network namespace (its *host*) and an adjustable clock. Each manager also has its
+own disk. The cluster plays the part of systemd and an operator: it restarts a manager that exited,
+and its *keeper* thread unlocks a locked manager.
 """
 
 import contextlib
@@ -37,11 +37,11 @@ LOOK_S: Final = 0.25
 SERVING_S: Final = 300.0
 """How long managers may take to serve once all faults are healed."""
 RESTART_S: Final = 1.0
-"""Between two starts of a manager that ends by itself, as a service manager would have it."""
+"""The minimum time between restarts of a manager that exits, as under systemd."""
 PORTS: Final = (7443, 7444, 7445)
 
 
-def _ends_with_us(argv: Sequence[str]) -> list[str]:
+def _kill_with_parent(argv: Sequence[str]) -> list[str]:
     return ["setpriv", "--pdeathsig", "KILL", *argv]
 
 
@@ -61,7 +61,7 @@ class FaultManager(ManagerProcess):
         self.clock = base / "clock"
         self.env |= clock_environment(self.clock)
         self.wanted = True
-        """Whether the keeper may start and unlock it."""
+        """Whether this manager is restarted and unlocked automatically."""
         self.busy = threading.Lock()
         argv = [
             str(SCRIPTS / "strongroom"), "manager", "run",
@@ -71,7 +71,7 @@ class FaultManager(ManagerProcess):
             "--peer-listen", f"{self.address}:{self.peer_port}",
             *(["--etcd", str(etcd)] if etcd else []),
         ]  # fmt: skip
-        self.argv = _ends_with_us(network.hosts[name].command(argv))
+        self.argv = _kill_with_parent(network.hosts[name].command(argv))
 
     @property
     def api(self) -> str:
@@ -94,10 +94,10 @@ class FaultManager(ManagerProcess):
         return self.base / "disk" / "data" / "seal"
 
     def children(self) -> list[int]:
-        """Return the pids of what it started: the engine's member."""
+        """Return the pids of the manager's child processes, which run its etcd member."""
         found = Path(f"/proc/{self.pid}/task").glob("*/children")
         with contextlib.suppress(OSError):
-            return [int(pid) for one in found for pid in one.read_text().split()]
+            return [int(pid) for path in found for pid in path.read_text().split()]
         return []
 
 
@@ -109,26 +109,25 @@ class FaultAgent(AgentProcess):
         self.clock = base / "clock"
         self.env |= clock_environment(self.clock)
         self.host = network.hosts[name]
-        self.argv = _ends_with_us(self.host.command(self.argv))
+        self.argv = _kill_with_parent(self.host.command(self.argv))
 
 
 @dataclass(slots=True)
 class FaultCluster(RunningCluster):
-    """A cluster on the hosts of a network, with a keeper."""
+    """A cluster on a virtual network, whose managers are restarted and unlocked automatically."""
 
     network: Network = field(default_factory=Network)
     evicted: list[FaultAgent] = field(default_factory=list)
     """Agents whose nodes were evicted; they run on."""
     restarts: list[str] = field(default_factory=list)
-    """Managers that ended by themselves."""
+    """A message for each time that a manager exited without being killed."""
     _not_before: dict[str, float] = field(default_factory=dict)
     _done: threading.Event = field(default_factory=threading.Event)
     _keeper: threading.Thread | None = None
 
     @classmethod
     def empty(cls, managers: int, agents: int, others: Sequence[str] = ()) -> Self:
-        """Return a cluster with hosts for so many managers and agents, and `others`; nothing runs
-        yet."""
+        """Return a cluster with hosts for managers, agents and `others`; nothing runs yet."""
         clean_up()
         base = Path(tempfile.mkdtemp(prefix=f"{PREFIX}{os.getpid()}-"))
         base.chmod(0o711)
@@ -160,20 +159,20 @@ class FaultCluster(RunningCluster):
 
     def manager(self, name: str) -> FaultManager:
         """Return a manager by name. Raises KeyError."""
-        return {one.name: one for one in self.fault_managers()}[name]
+        return {manager.name: manager for manager in self.fault_managers()}[name]
 
     def fault_managers(self) -> list[FaultManager]:
-        """Return the managers by their own type."""
-        return [one for one in self.managers if isinstance(one, FaultManager)]
+        """Return the managers, typed as `FaultManager`."""
+        return [manager for manager in self.managers if isinstance(manager, FaultManager)]
 
     def fault_agents(self) -> list[FaultAgent]:
-        """Return the agents by their own type."""
-        return [one for one in self.agents if isinstance(one, FaultAgent)]
+        """Return the agents, typed as `FaultAgent`."""
+        return [agent for agent in self.agents if isinstance(agent, FaultAgent)]
 
     # --- keeping ---
 
     def keep(self) -> None:
-        """Start unlocking whatever is locked, and noticing what ended by itself."""
+        """Start the thread that unlocks locked managers."""
         self._keeper = threading.Thread(target=self._run_keeper, name="keeper", daemon=True)
         self._keeper.start()
 
@@ -185,7 +184,11 @@ class FaultCluster(RunningCluster):
             agent.clock.write_text("+0")
 
     def restart_ended(self) -> None:
-        """Start managers that ended by themselves; for the main thread, which children end with."""
+        """Restart the managers that have exited.
+
+        Call it from the main thread, because a child is killed when the thread that started it
+        ends.
+        """
         now = time.monotonic()
         for manager in self.fault_managers():
             if manager.wanted and manager.child is not None and not manager.running:
@@ -207,7 +210,7 @@ class FaultCluster(RunningCluster):
                     thread.start()
 
     def unlock(self, manager: FaultManager) -> None:
-        """Unlock a manager if it is locked, and lets itself be."""
+        """Try to unlock a manager if it is locked; ignore failures."""
         with contextlib.suppress(ClusterError, OSError, ValueError, AssertionError, IndexError):
             if manager.admin("GET", "/admin/status").body.get("state") == "locked":
                 manager.admin_steps("/admin/unlock", {"unlock_key": self.unlock_key})
@@ -230,7 +233,7 @@ class FaultCluster(RunningCluster):
         return False
 
     def stop_keeping(self) -> None:
-        """End the keeper."""
+        """Stop the thread that unlocks managers."""
         self._done.set()
         if self._keeper is not None:
             self._keeper.join(5)
@@ -254,7 +257,7 @@ def wait_ready(cluster: FaultCluster) -> None:
 
 
 def clean_up() -> None:
-    """Remove what runs that are dead left behind: their processes died with them."""
+    """Remove the mounts and files of earlier runs whose processes have died."""
     for base in ROOT.glob(f"{PREFIX}*"):
         pid = base.name.removeprefix(PREFIX).split("-")[0]
         if pid.isdigit() and not _is_runner(int(pid)):
@@ -279,4 +282,4 @@ def _remove(base: Path) -> None:
 def tails(cluster: FaultCluster, size: int = 2500) -> dict[str, Any]:
     """Return the end of every log."""
     processes = (*cluster.managers, *cluster.agents, *cluster.evicted)
-    return {one.name: one.text()[-size:] for one in processes}
+    return {process.name: process.text()[-size:] for process in processes}

@@ -1,4 +1,4 @@
-"""Judges what nodes got: by the files on agents, by a probe's messages, by the records. Pure."""
+"""Compares the agents' files and the probe's messages with the records. No I/O."""
 
 import math
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
@@ -9,7 +9,7 @@ from tests.search.faults.history import Operation
 from tests.search.faults.observer import BROKEN, Place, Sight
 
 Values = Mapping[str, tuple[str, int | None]]
-"""Mark -> secret name and version, where it is known."""
+"""Maps each value's mark (its unique first line) to its secret's name and version, if known."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,16 +22,16 @@ class Receipt:
     service_id: str
 
 
-def receipts_of(told: Mapping[str, Any]) -> list[Receipt]:
-    """Return the receipts that a store reader told of, with names where it knows them."""
+def receipts_of(store: Mapping[str, Any]) -> list[Receipt]:
+    """Return the receipts in the output of `store_reader`, with ids replaced by known names."""
     return [
         Receipt(
-            told["secret_names"].get(secret_id, secret_id),
+            store["secret_names"].get(secret_id, secret_id),
             version,
-            told["nodes"].get(node_id, node_id),
+            store["nodes"].get(node_id, node_id),
             service_id,
         )
-        for secret_id, version, node_id, service_id, *_ in told["receipts"]
+        for secret_id, version, node_id, service_id, *_ in store["receipts"]
     ]
 
 
@@ -43,15 +43,17 @@ def file_faults(
     lasting: Iterable[tuple[str, str, str]],
     wanted: Callable[[str, str, str], Sequence[tuple[str, int]]] | None,
 ) -> Iterator[str]:
-    """Yield what is wrong with files that agents had: torn, of another secret, behind what they
-    were before, without a receipt, or gone although they should stay (`lasting`).
+    """Yield a message for each wrong file that was observed on an agent.
 
-    `wanted` returns what a file was to hold, one after the other: a file may skip, and never go
-    back in that. None: nobody knows.
+    A file is wrong if it is torn, holds another secret, went back to an earlier value, has no
+    receipt, or disappeared although it is listed in `lasting`.
+
+    `wanted` returns the sequence of versions that a file should have held. A file may skip
+    versions, but never go back. If `wanted` is None, the order is not checked.
     """
     issued = {
-        (one.secret, one.version, one.node, service_names.get(one.service_id, "?"))
-        for one in receipts
+        (receipt.secret, receipt.version, receipt.node, service_names.get(receipt.service_id, "?"))
+        for receipt in receipts
     }
     orders: dict[tuple[str, str, str], _Order] = {}
     stays = frozenset(lasting)
@@ -72,7 +74,7 @@ def file_faults(
             continue
         if wanted is not None:
             order = orders.get(place) or orders.setdefault(place, _Order(wanted(*place)))
-            if not order.goes_on((secret, version)):
+            if not order.advance_to((secret, version)):
                 yield f"{where}: version {version} came after {order.last}"
         if (secret, version, sight.agent, sight.service) not in issued:
             yield f"{where}: version {version} of {secret} has no receipt"
@@ -80,18 +82,18 @@ def file_faults(
 
 @dataclass(slots=True)
 class _Order:
-    """How far a file has come in what it was to hold."""
+    """A file's position in the sequence of versions that it should hold."""
 
     wanted: Sequence[tuple[str, int]]
     position: int = 0
 
     @property
     def last(self) -> int | None:
-        """The version it has come to."""
+        """The version at the current position."""
         return self.wanted[self.position][1] if self.position < len(self.wanted) else None
 
-    def goes_on(self, file: tuple[str, int]) -> bool:
-        """Go on to the next place where it was to hold this; return whether there is one."""
+    def advance_to(self, file: tuple[str, int]) -> bool:
+        """Advance to the next occurrence of `file` in the sequence; return whether there is one."""
         for index in range(self.position, len(self.wanted)):
             if self.wanted[index] == file:
                 self.position = index
@@ -120,9 +122,9 @@ def lost_list_faults(
     lacking: Mapping[Place, tuple[str, int | None]],
     is_in_backup: Callable[[str, int], bool],
 ) -> Iterator[str]:
-    """Yield where `backup lost` differs from the files whose versions the backup lacks.
+    """Yield the differences between `backup lost` and the files that the backup really lacks.
 
-    It may also name files that the backup has the value of, and does not assign.
+    The command may also list files whose values are in the backup but not assigned.
     """
     expected = {(node, service, *version) for (node, service, _), version in lacking.items()}
     watched = {service for _, service, _ in lacking}
@@ -151,7 +153,11 @@ def probe_faults(
     `receipts`: (secret id, version, service id) -> engine keys of the records that have the receipt
     of this node; `first_written`: engine key -> the revision that created it.
     """
-    seen = sorted((began + one.end, int(one.revision)) for one in operations if one.revision)
+    seen = sorted(
+        (began + operation.end, int(operation.revision))
+        for operation in operations
+        if operation.revision
+    )
     last = 0
     base: int | None = None
     fresh = 0
@@ -174,7 +180,7 @@ def probe_faults(
                     yield f"{where}: revision {revision}, but {fresh} was acknowledged before"
                 for secret_id, version in message["missing"]:
                     yield f"{where}: no value came for {secret_id}/{version}"
-                yield from _unreceipted(message, receipts, first_written, where)
+                yield from _receipt_faults(message, receipts, first_written, where)
                 last, base = max(last, revision), revision
             case _:
                 pass
@@ -184,7 +190,7 @@ def _newest(seen: Iterable[tuple[float, int]], moment: float) -> int:
     return max((number for at, number in seen if at < moment), default=0)
 
 
-def _unreceipted(
+def _receipt_faults(
     message: Mapping[str, Any],
     receipts: Mapping[tuple[str, int, str], Sequence[str]],
     first_written: Mapping[str, int],
@@ -198,11 +204,11 @@ def _unreceipted(
             yield f"{where}: {secret_id}/{version} was sent before its receipt was written"
 
 
-def desired_files(told: Mapping[str, Any]) -> dict[tuple[str, str, str], tuple[str, int]]:
-    """Return (node, service, target) -> secret and version that must be there, by the records."""
+def desired_files(store: Mapping[str, Any]) -> dict[tuple[str, str, str], tuple[str, int]]:
+    """Return the secret and version that the records require for each (node, service, target)."""
     return {
-        (node, service, target): (told["secret_names"][secret_id], version)
-        for service, node, target, secret_id, version in told["files"]
+        (node, service, target): (store["secret_names"][secret_id], version)
+        for service, node, target, secret_id, version in store["files"]
     }
 
 
@@ -211,7 +217,7 @@ def differences(
     found: Mapping[tuple[str, str, str], str],
     values: Values,
 ) -> list[str]:
-    """Return how the files on agents (place -> mark) differ from what must be there."""
+    """Return the differences between the files found on agents and the desired files."""
     wrong: list[str] = []
     for place, mark in found.items():
         wanted = desired.get(place)
@@ -228,15 +234,18 @@ def differences(
     return wrong
 
 
-def waiting_faults(told: Mapping[str, Any]) -> list[str]:
-    """Return the receipts that wait for ever: at rest a node that is not gone has said of each
-    version that it was issued whether it has it, or why it cannot."""
-    gone = set(told["evicted"])
+def waiting_faults(store: Mapping[str, Any]) -> list[str]:
+    """Return a message for each receipt to which its node never responded.
+
+    Once the cluster is idle, every remaining node must have acknowledged, dropped or reported an
+    error for each version that it was issued.
+    """
+    gone = set(store["evicted"])
     return [
-        f"{told['nodes'][node_id]} said nothing of version {version} of "
-        f"{told['secret_names'].get(secret_id, secret_id)} for {service_id}"
-        for secret_id, version, node_id, service_id, _, *said in told["receipts"]
-        if node_id in told["nodes"] and node_id not in gone and not any(said)
+        f"{store['nodes'][node_id]} said nothing of version {version} of "
+        f"{store['secret_names'].get(secret_id, secret_id)} for {service_id}"
+        for secret_id, version, node_id, service_id, _, *said in store["receipts"]
+        if node_id in store["nodes"] and node_id not in gone and not any(said)
     ]
 
 

@@ -1,7 +1,7 @@
-"""The second part of a run: all managers are lost, and a backup is restored under the running
-agents. Admission, the decisions about lost values and a new workload run under faults.
+"""The second part of a fault run: all managers are lost, and a backup is restored.
 
-The new incarnation has a history of its own, which begins with what the backup has of each key.
+The agents keep running. Their admission, the decisions about lost values and a new workload all run
+under faults. The restored cluster gets a new history, which begins with the backup's contents.
 """
 
 import json
@@ -30,7 +30,7 @@ from tests.search.faults.observer import Observer, Place
 from tests.search.faults.options import Options
 from tests.search.faults.restoring import lose_managers, restore
 from tests.search.faults.rotations import HOOKED
-from tests.search.faults.settling import heal, settle_writes
+from tests.search.faults.settling import heal, resolve_writes
 from tests.search.faults.sidecars import read_store
 from tests.search.faults.workload import CHAIN_SECRETS, FIXED_SERVICES, LEASED, Actions, Workload
 
@@ -40,15 +40,15 @@ FAULTS_AFTER: Final = (
     "partition", "partition-one-way", "leader-alone", "agent-cut-off",
 )  # fmt: skip
 WORKLOAD_SHARE: Final = 0.25
-"""Of the run's minutes, the restored cluster works for this much."""
+"""The length of the restored cluster's workload, as a fraction of the run's length."""
 WATCHED: Final = tuple(file for file in FILES if file[0] != LEASED)
-"""Files with a lease go while no manager serves their node."""
+"""The files to observe. Leased files are left out, because they expire without a manager."""
 
 
 def lose_and_restore(
     options: Options, nemesis: Nemesis, maintenance: Maintenance, lost: Workload, verdict: Verdict
 ) -> None:
-    """Restore one of the run's backups, and add what follows to the verdict."""
+    """Destroy all managers, restore a random backup, and add any violations to the verdict."""
     backup = nemesis.random.choice(maintenance.backups)
     admin = AdminShell(nemesis.cluster, nemesis.cluster.base / "restored-home")
     admin.log = maintenance.admin.log
@@ -77,7 +77,7 @@ class Disaster:
     admin: AdminShell
     backup: Backup
     lost_values: Values
-    """Every value of the lost incarnation."""
+    """Every value that was written before the managers were lost."""
     workload: Workload
     attempts: list[str] = field(default_factory=list)
     commands: Counter[str] = field(default_factory=Counter)
@@ -90,10 +90,15 @@ class Disaster:
         self.observer = Observer(list(self.cluster.agents), WATCHED)
 
     def restore_and_admit(self) -> Iterator[str]:
-        """Yield the files that changed before a decision, and errors in `backup lost`."""
+        """Restore the backup, admit the nodes, and yield the violations.
+
+        These are files that changed before the operator's decision, and errors in `backup lost`.
+        """
         lose_managers(self.cluster, self.options.managers)
         self.observer.look_at_all()
-        self.held = {(one.agent, one.service, one.target): one.mark for one in self.observer.sights}
+        self.held = {
+            (sight.agent, sight.service, sight.target): sight.mark for sight in self.observer.sights
+        }
         self.observer.sights.clear()
         self.observer.start()
         self.attempts = restore(self.nemesis, self.admin, self.backup)
@@ -110,7 +115,7 @@ class Disaster:
         }
         self.commands["files-not-in-backup"] = len(lacking)
         yield from held_file_faults(self.observer.sights, admitted_at, lacking)
-        admitted = {place: one for place, one in lacking.items() if place[0] in admitted_at}
+        admitted = {place: version for place, version in lacking.items() if place[0] in admitted_at}
         yield from lost_list_faults(self._list_lost(), admitted, self.backup.has)
 
     def _admit_all(self, admitted_at: dict[str, float]) -> None:
@@ -120,7 +125,10 @@ class Disaster:
                 admit(self.admin, agent, self.commands)
 
     def _remove_other_nodes(self) -> None:
-        """Stop the agents that joined after the backup; evict the probe and those evicted since."""
+        """Stop the agents that the backup lacks, and evict the restored nodes that have no agent.
+
+        The latter are the probe and the nodes that were evicted after the backup.
+        """
         cluster = self.cluster
         for agent in list(cluster.agents):
             if f"node:{agent.name}" not in self.backup.contents:
@@ -155,7 +163,7 @@ class Disaster:
         while time.monotonic() < until:
             self._strike()
         workload.stop()
-        settle_writes(self.nemesis, workload)
+        resolve_writes(self.nemesis, workload)
         repeat(self._discard_all, self.admin)
         workload.read_all()
 
@@ -185,15 +193,18 @@ class Disaster:
         return rows
 
     def judge(self, verdict: Verdict) -> None:
-        """A file that still has a lost value counts as one that nobody wrote."""
+        """Check the restored cluster, and add any violations to the verdict.
+
+        A file that still has a lost value is reported as holding a value that nobody wrote.
+        """
         self.workload.learn()
         after = Verdict(await_rotations(self.admin, self.nemesis.rest))
         after.violations += client_violations(self.workload.history)
-        told, wrong = await_convergence(self.workload)
-        after.violations += [f"not converged: {one}" for one in wrong]
-        after.violations += certificates_at_rest(self.cluster, told)
-        judge_stores(self.workload, told, after)
-        verdict.violations += [f"after the restore: {one}" for one in after.violations]
+        store, wrong = await_convergence(self.workload)
+        after.violations += [f"not converged: {difference}" for difference in wrong]
+        after.violations += certificates_at_rest(self.cluster, store)
+        judge_stores(self.workload, store, after)
+        verdict.violations += [f"after the restore: {violation}" for violation in after.violations]
 
     def counts(self) -> dict[str, Any]:
         return {

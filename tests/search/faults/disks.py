@@ -22,14 +22,16 @@ from strongroom.agent import linux
 FS_IOC_SHUTDOWN: Final = 0x8004587D
 NO_LOG_FLUSH: Final = 2
 PATIENCE_S: Final = 90.0
-"""Longer than any command of a service may take, which has a copy of every mount."""
+"""The timeout for unmounting a disk.
+
+It exceeds the timeout of any service's command, because such a command has a copy of every mount.
+"""
 
 
 def enter_own_mounts() -> None:
-    """Give this process mounts of its own; call it before any thread is started.
+    """Move this process into a private mount namespace; call it before any thread starts.
 
-    Whatever else runs on the machine and takes a copy of its mounts would hold a disk that is to
-    be mounted anew.
+    Otherwise an unrelated process that copies the machine's mounts could block a disk's remount.
     """
     assert threading.active_count() == 1, "threads would stay behind among the machine's mounts"
     linux.unshare(linux.CLONE_NEWNS)
@@ -45,7 +47,7 @@ class LoopDisk:
     size_mb: int = 700
 
     def create(self) -> None:
-        """Make it and mount it."""
+        """Create the file system and mount it."""
         with self.image.open("wb") as image:
             image.truncate(self.size_mb << 20)
         _run("mkfs.ext4", "-qF", "-E", "lazy_itable_init=1,nodiscard", str(self.image))
@@ -53,7 +55,7 @@ class LoopDisk:
         self.mount()
 
     def mount(self) -> None:
-        """Mount it; the loop device goes with the mount."""
+        """Mount the file system; its loop device is released when it is unmounted."""
         _run("mount", "-o", "loop", str(self.image), str(self.mount_point))
 
     def unmount(self) -> None:
@@ -92,7 +94,7 @@ class LoopDisk:
             os.close(directory)
 
     def fill(self) -> None:
-        """Take all that is free, so that the next write meets ENOSPC."""
+        """Use up all free space, so that the next write fails with ENOSPC."""
         with (self.mount_point / "filler").open("wb", buffering=0) as filler:
             for size in (1 << 20, 4096):
                 with contextlib.suppress(OSError):
@@ -104,7 +106,7 @@ class LoopDisk:
         (self.mount_point / "filler").unlink(missing_ok=True)
 
     def set_read_only(self) -> bool:
-        """Make it read-only as the kernel does after an error; say whether that was possible."""
+        """Make the disk read-only, as after a disk error; return whether that worked."""
         # An open writer makes an ordinary remount fail; `abort` is what an error on the disk does.
         done = subprocess.run(
             ["mount", "-o", "remount,abort,ro", self.mount_point],
@@ -114,7 +116,7 @@ class LoopDisk:
         return done.returncode == 0
 
     def remount(self) -> None:
-        """Mount it anew, as after a restart of the machine; its users must be gone."""
+        """Unmount and mount the disk, as a reboot does; no process may still use it."""
         self.unmount()
         self.mount()
 

@@ -1,7 +1,7 @@
-"""Judges who did what under the duty that one manager at a time holds: nobody acts once it is lost.
+"""Checks that only the manager that holds the duty performs the duty's actions.
 
-The campaign's key lies in the same engine as the records, so revisions put both in one order, and
-no timing matters: a write that passed although its guard no longer held is told by its audit link.
+The election's key is in the same engine as the records, so revisions order both and timing does not
+matter. If a manager wrote after it lost the duty, the audit record of that write shows it.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -12,9 +12,9 @@ from strongroom.cluster.manager.duties import DUTY as DUTY_NAME
 from tests.search.faults.entitlements import KINDS, Event
 
 DUTY: Final = "duty"
-"""The kind of an event that tells who holds the duty; the record is gone while nobody does."""
-LINK: Final = "link"
-"""The kind of an event that tells what a manager did under the duty."""
+"""The kind of event that names the duty's holder; its body is None while there is no holder."""
+AUDIT_RECORD: Final = "link"
+"""The kind of event that lists a manager's audited actions that require the duty."""
 DUTY_KEY: Final = DUTY_NAME.encode()
 DUTY_ACTIONS: Final = frozenset(
     {
@@ -28,11 +28,11 @@ DUTY_ACTIONS: Final = frozenset(
         Action.SECRET_WARN,
     }
 )
-"""What only the holder does."""
+"""The actions that only the holder of the duty may perform."""
 
 
 def of_records(events: Iterable[Event]) -> list[Event]:
-    """Return the events with nothing but the changes of records."""
+    """Return the events with only their record changes, without the duty events."""
     return [
         (revision, moment, [change for change in changes if change[0] in KINDS])
         for revision, moment, changes in events
@@ -40,7 +40,7 @@ def of_records(events: Iterable[Event]) -> list[Event]:
 
 
 def duty_faults(events: Iterable[Event], names: Mapping[str, str]) -> Iterator[str]:
-    """Yield what was done under the duty by a manager that did not hold it.
+    """Yield a message for each duty action performed by a manager that did not hold the duty.
 
     `names`: manager id -> name.
     """
@@ -48,7 +48,7 @@ def duty_faults(events: Iterable[Event], names: Mapping[str, str]) -> Iterator[s
     for revision, _, changes in events:
         # A guard looks at the state before its transaction, which never writes the campaign's key.
         for kind, _, body in changes:
-            if kind == LINK and body is not None and body["manager_id"] != holder:
+            if kind == AUDIT_RECORD and body is not None and body["manager_id"] != holder:
                 who = names.get(body["manager_id"], body["manager_id"])
                 held = names.get(holder, holder) or "nobody"
                 yield (
@@ -61,7 +61,7 @@ def duty_faults(events: Iterable[Event], names: Mapping[str, str]) -> Iterator[s
 
 
 def terms(events: Iterable[Event]) -> int:
-    """Return how often the duty was taken up."""
+    """Return how many times a manager acquired the duty."""
     return sum(
         kind == DUTY and body is not None for _, _, changes in events for kind, _, body in changes
     )

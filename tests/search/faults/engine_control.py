@@ -1,9 +1,11 @@
-"""Brings an engine into states that take long to come by themselves, as root of its machine.
+"""Forces etcd into states that would take long to occur naturally.
 
-A process of its own: `python -m tests.search.faults.engine_control SOCKET ACTION`. `fill` raises
-the alarm that a reached quota raises; `compact` says so and forgets the history that those who look
-on have had time to see; `holder` prints the id of the manager that holds the duties, and `revoke`
-ends its lease as well.
+It runs as a separate process: `python -m tests.search.faults.engine_control SOCKET ACTION`.
+
+- `fill` raises the alarm for an exhausted quota.
+- `compact` prints a line, and compacts the history that the watchers have had time to see.
+- `holder` prints the id of the manager that holds the duties.
+- `revoke` prints that id too, and revokes the manager's lease.
 """
 
 import asyncio
@@ -26,7 +28,7 @@ from tests.search.faults.duties import DUTY_KEY
 
 PATIENCE_S = 5.0
 SEEN_S: Final = 4.0
-"""How long a watch may take to see a revision; what is compacted before, no judge ever sees."""
+"""The delay before a compaction, so that the watches see each revision before it is gone."""
 
 
 async def fill(socket: Path) -> None:
@@ -41,7 +43,7 @@ async def fill(socket: Path) -> None:
 
 
 async def compact(socket: Path) -> None:
-    """Compact to what is the present revision now; print a line at the moment when it begins."""
+    """Compact up to the current revision after a delay, and print a line just before starting."""
     engine = await EtcdEngine.connect(socket, Clock(), Entropy())
     revision = await engine.barrier()
     await asyncio.sleep(SEEN_S)
@@ -53,15 +55,15 @@ async def compact(socket: Path) -> None:
 
 async def holder(socket: Path) -> None:
     """Print who holds the duties; nothing while nobody does."""
-    await _holding(socket, ends=False)
+    await _print_holder(socket, ends=False)
 
 
 async def revoke(socket: Path) -> None:
-    """Print who holds the duties, and end the lease that they hang on."""
-    await _holding(socket, ends=True)
+    """Print the id of the manager that holds the duties, and revoke its lease."""
+    await _print_holder(socket, ends=True)
 
 
-async def _holding(socket: Path, *, ends: bool) -> None:
+async def _print_holder(socket: Path, *, ends: bool) -> None:
     channel = EtcdChannel(socket)
     request = pb.RangeRequest(key=CAMPAIGN + DUTY_KEY)
     reply = await channel.ask(RANGE, request, timeout_s=PATIENCE_S)

@@ -1,8 +1,7 @@
-"""Which files each task must have, by the records of one revision: a second, plain reading of what
-the product decides. Pure.
+"""Computes which files each task must have at a revision, independently of the product's code.
 
-Records are plain dictionaries, as they were written. A task holds what an open rollout has not
-released to it; anything else follows the primary, or the version it names.
+Records are plain dictionaries. A task keeps its earlier version until an open rollout releases the
+change to it. Otherwise it gets the primary version, or the version that it pins. No I/O.
 """
 
 from bisect import bisect_right
@@ -16,7 +15,7 @@ Place = tuple[str, str]
 Files = Mapping[str, tuple[str, int]]
 """Target -> secret id and version."""
 Event = tuple[int, float, Sequence[tuple[str, str, Body | None]]]
-"""A revision, when it was seen, and its changes: kind, id, and the record or None if it went."""
+"""A revision, the time it was seen, and its changes as (kind, id, record or None if deleted)."""
 
 KINDS: Final = ("secret", "service", "task", "node", "receipt", "rollout", "rotation")
 _DECIDING: Final = frozenset({"secret", "service", "task", "rollout"})
@@ -31,7 +30,7 @@ class Records:
     tables: dict[str, dict[str, Body]] = field(default_factory=lambda: {kind: {} for kind in KINDS})
 
     def take(self, kind: str, record_id: str, body: Body | None) -> None:
-        """Take a change in."""
+        """Store a record, or delete it if `body` is None."""
         if body is None:
             self.tables[kind].pop(record_id, None)
         else:
@@ -39,7 +38,7 @@ class Records:
 
     def all_files(self) -> dict[Place, Files]:
         """Return the files of every task that has any."""
-        rollouts = list(map(_held, filter(is_holding, self.tables["rollout"].values())))
+        rollouts = list(map(_index_targets, filter(is_holding, self.tables["rollout"].values())))
         found = {}
         for task in self.tables["task"].values():
             files = self._files(task, rollouts)
@@ -53,9 +52,9 @@ class Records:
             return {}
         place = (task["service_id"], task["node_id"])
         spec = service["spec"]
-        for one in rollouts:
-            if one.rollout["service_id"] == service["id"] and (number := one.number(place)):
-                held = [s["spec"] for s in one.rollout["held_specs"] if s["number"] == number]
+        for holding in rollouts:
+            if holding.rollout["service_id"] == service["id"] and (number := holding.number(place)):
+                held = [s["spec"] for s in holding.rollout["held_specs"] if s["number"] == number]
                 spec = held[0] if held else spec
         files: dict[str, tuple[str, int]] = {}
         for reference in spec["references"]:
@@ -72,17 +71,17 @@ class Records:
         secret = self.tables["secret"].get(reference["secret_id"])
         if secret is None:
             return
-        versions = {one["number"]: one for one in secret["versions"]}
+        versions = {version["number"]: version for version in secret["versions"]}
         number = reference["version"]
         if number is None:
             number = primary_of(secret)
-            for one in rollouts:
-                if one.rollout["secret_id"] == secret["id"]:
-                    number = one.number(place) or number
+            for holding in rollouts:
+                if holding.rollout["secret_id"] == secret["id"]:
+                    number = holding.number(place) or number
         if number not in versions or versions[number]["state"] not in _ISSUED:
             return
         files[reference["target"]] = (secret["id"], number)
-        before = _before(secret, versions[number])
+        before = _find_previous_version(secret, versions[number])
         if reference["previous"] and before is not None and before["state"] == "active":
             files[reference["target"] + ".previous"] = (secret["id"], before["number"])
 
@@ -95,7 +94,7 @@ class _Held:
     targets: Mapping[Place, Body]
 
     def number(self, place: Place) -> int | None:
-        """Return the version, or the spec, that a task is held at."""
+        """Return the earlier version or spec number that a task keeps; None once released."""
         good: int | None = self.rollout["before_version"] or self.rollout["before_spec_number"]
         target = self.targets.get(place)
         if target is None:
@@ -107,13 +106,13 @@ class _Held:
         return before or good
 
 
-def _held(rollout: Body) -> _Held:
-    targets = {(one["service_id"], one["node_id"]): one for one in rollout["targets"]}
+def _index_targets(rollout: Body) -> _Held:
+    targets = {(target["service_id"], target["node_id"]): target for target in rollout["targets"]}
     return _Held(rollout, targets)
 
 
 def is_holding(rollout: Body) -> bool:
-    """Return whether a rollout may keep something from tasks."""
+    """Return whether a rollout may still withhold its change from some tasks."""
     started = rollout["policy"] is not None and rollout["finished_at"] is None
     return started and rollout["state"] in _HOLDING
 
@@ -123,30 +122,32 @@ def primary_of(secret: Body) -> int | None:
     return next((v["number"] for v in secret["versions"] if v["state"] == "primary"), None)
 
 
-def _before(secret: Body, version: Body) -> Body | None:
-    """Return the version that was primary before `version`; one that it was rolled back from, with
-    a higher number, does not count."""
+def _find_previous_version(secret: Body, version: Body) -> Body | None:
+    """Return the version that was primary before `version`.
+
+    Versions with higher numbers, which a rollback has replaced, are skipped.
+    """
     turn = version["left_turn"] or float("inf")
     earlier = [
-        one
-        for one in secret["versions"]
-        if 0 < one["left_turn"] < turn and one["number"] < version["number"]
+        other
+        for other in secret["versions"]
+        if 0 < other["left_turn"] < turn and other["number"] < version["number"]
     ]
-    return max(earlier, key=lambda one: one["left_turn"], default=None)
+    return max(earlier, key=lambda other: other["left_turn"], default=None)
 
 
 @dataclass(slots=True)
 class Timeline:
-    """The files of each task from one change to the next, and the last records."""
+    """The history of each task's expected files and receipts during a run."""
 
     changes: dict[Place, list[tuple[int, Files]]] = field(default_factory=dict)
-    """By revision; empty files from when a task has none."""
+    """Each task's expected files as (revision, files) pairs; empty files mean that it has none."""
     first: dict[tuple[str, str, str, int], int] = field(default_factory=dict)
-    """Service, node, secret, version -> the first revision at which the task was to have it."""
+    """The first revision at which each (service, node, secret, version) was assigned."""
     receipts: dict[tuple[str, str, str, int], list[tuple[int, str, bool]]] = field(
         default_factory=dict
     )
-    """By the same key, each change of a receipt: its revision, its record, whether it is open."""
+    """The changes of each receipt as (revision, record id, is open), keyed like `first`."""
     service_names: dict[str, str] = field(default_factory=dict)
     node_names: dict[str, str] = field(default_factory=dict)
     secret_names: dict[str, str] = field(default_factory=dict)
@@ -159,18 +160,18 @@ class Timeline:
         for revision, _, changes in events:
             for kind, record_id, body in changes:
                 if kind == "receipt":
-                    timeline._receipt(
+                    timeline._note_receipt(
                         revision, record_id, records.tables[kind].get(record_id), body
                     )
                 records.take(kind, record_id, body)
-                timeline._name(kind, record_id, body)
+                timeline._note_name(kind, record_id, body)
             if any(kind in _DECIDING for kind, _, _ in changes):
                 after = records.all_files()
-                timeline._changed(revision, now, after)
+                timeline._note_changes(revision, now, after)
                 now = after
         return timeline
 
-    def _name(self, kind: str, record_id: str, body: Body | None) -> None:
+    def _note_name(self, kind: str, record_id: str, body: Body | None) -> None:
         names = {
             "service": self.service_names,
             "node": self.node_names,
@@ -179,13 +180,20 @@ class Timeline:
         if names is not None and body is not None:
             names[record_id] = body["name"]
 
-    def _receipt(self, revision: int, record_id: str, was: Body | None, body: Body | None) -> None:
-        if (one := body or was) is not None:
-            key = one["service_id"], one["node_id"], one["secret_id"], one["version"]
+    def _note_receipt(
+        self, revision: int, record_id: str, was: Body | None, body: Body | None
+    ) -> None:
+        if (receipt := body or was) is not None:
+            key = (
+                receipt["service_id"],
+                receipt["node_id"],
+                receipt["secret_id"],
+                receipt["version"],
+            )
             is_open = body is not None and body["dropped_at"] is None
             self.receipts.setdefault(key, []).append((revision, record_id, is_open))
 
-    def _changed(
+    def _note_changes(
         self, revision: int, before: Mapping[Place, Files], after: Mapping[Place, Files]
     ) -> None:
         for place in before.keys() | after.keys():
@@ -197,7 +205,7 @@ class Timeline:
                 self.first.setdefault((*place, secret_id, version), revision)
 
     def of_node(self, node_id: str, revision: int) -> set[tuple[str, str, int]]:
-        """Return what a node was to have at a revision: service, secret and version."""
+        """Return the (service, secret, version) of each file assigned to a node at a revision."""
         found = set()
         for (service_id, node), changes in self.changes.items():
             if node != node_id:
@@ -214,7 +222,7 @@ class Timeline:
         return any({record: is_open for at, record, is_open in changes if at <= revision}.values())
 
     def versions(self, node: str, service: str, target: str) -> list[tuple[str, int]]:
-        """Return what a file was to hold, one after the other, by names: secret and version."""
+        """Return the sequence of (secret name, version) that a file should have held."""
         moments = [
             (revision, files[target])
             for (service_id, node_id), changes in self.changes.items()

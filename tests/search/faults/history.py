@@ -1,7 +1,7 @@
-"""What clients did and saw: one operation each, with its interval, outcome and answer.
+"""The history of the clients' operations, each with its time interval, outcome and result.
 
-An operation whose outcome nobody knows may have taken effect at any time after its start, or never:
-its end is infinite. Kept as JSON lines, so that a failure can be judged again without a run.
+An operation with an unknown outcome may take effect at any time after its start, or never, so its
+end is infinite. The history is saved as JSON lines, so that it can be checked again without a run.
 """
 
 import json
@@ -26,14 +26,14 @@ class Operation:
     action: str
     argument: str = ""
     expected: int | None = None
-    """The number that a compare-and-set names."""
+    """The spec number that a compare-and-set expects."""
     start: float = 0.0
     end: float = FOREVER
     outcome: Outcome = "unknown"
     error: str = ""
     """The code of a definite refusal."""
     result: int | None = None
-    """The version or spec number in the answer; None for a read that found nothing."""
+    """The version or spec number in the response; None for a read that found nothing."""
     value: str = ""
     """What a read found."""
     revision: str = ""
@@ -44,15 +44,15 @@ class Operation:
 
     def __str__(self) -> str:
         condition = "" if self.expected is None else f" if {self.expected}"
-        asked = f"{self.action}({self.argument}{condition})"
-        told = {
+        call = f"{self.action}({self.argument}{condition})"
+        shown = {
             "ok": f"-> {self.result} {self.value}".rstrip(),
             "fail": f"-> {self.error}",
             "unknown": "-> unknown",
         }[self.outcome]
         end = "  ...  " if self.end == FOREVER else f"{self.end:7.3f}"
         return (
-            f"#{self.number:<5} {self.start:7.3f} {end} {self.client:<8} {self.key} {asked} {told}"
+            f"#{self.number:<5} {self.start:7.3f} {end} {self.client:<8} {self.key} {call} {shown}"
             f" [{self.manager} x{self.sends} @{self.revision}]"
         )
 
@@ -72,21 +72,23 @@ class History:
             return self._count
 
     def add(self, operation: Operation) -> None:
-        """Take an operation in, once nothing more will be known of it."""
+        """Record an operation whose outcome is final."""
         with self._lock:
             self.operations.append(operation)
 
     def by_key(self) -> dict[str, list[Operation]]:
-        """Return the operations of each key by their starts."""
+        """Return each key's operations, sorted by start time."""
         with self._lock:
             found: dict[str, list[Operation]] = {}
-            for operation in sorted(self.operations, key=lambda one: one.start):
+            for operation in sorted(self.operations, key=lambda operation: operation.start):
                 found.setdefault(operation.key, []).append(operation)
         return found
 
     def save(self, path: Path) -> None:
         """Write the operations, one a line."""
-        path.write_text("".join(json.dumps(asdict(one)) + "\n" for one in self.operations))
+        path.write_text(
+            "".join(json.dumps(asdict(operation)) + "\n" for operation in self.operations)
+        )
 
     @classmethod
     def load(cls, path: Path) -> Self:

@@ -78,7 +78,7 @@ def join_manager(nemesis: "Nemesis") -> Iterator[str]:
     body = {
         "unlock_key": cluster.unlock_key,
         "token": token,
-        "managers": [one.join for one in cluster.managers],
+        "managers": [manager.join for manager in cluster.managers],
     }
     threading.Timer(nemesis.random.uniform(0.1, 3.0), _kill, [struck]).start()
     deadline = time.monotonic() + PATIENCE_S
@@ -103,8 +103,7 @@ def join_manager(nemesis: "Nemesis") -> Iterator[str]:
 
 @contextlib.contextmanager
 def evict_agent(nemesis: "Nemesis") -> Iterator[str]:
-    """A node joins, is given files, and is evicted with all that it held, while a manager is
-    killed."""
+    """Join a node, wait for its files, and evict it while a manager is killed."""
     cluster = nemesis.cluster
     name = nemesis.spare("n")
     if name is None:
@@ -127,9 +126,10 @@ def evict_agent(nemesis: "Nemesis") -> Iterator[str]:
 
 
 def _create_own_service(nemesis: "Nemesis", node: str) -> str:
-    """Give a node a secret that nobody rotates; return its name, which is also its service's.
+    """Give a node a service with a secret that is never rotated; return their common name.
 
-    Marks are judged at the end of a run, when the versions of all other secrets are long retired.
+    Exposure marks are checked at the end of a run, when all other secrets' versions have long
+    retired.
     """
     name = f"only-{node}"
     draft = {"name": name, "constraints": [f"node.name=={node}"], "references": [{"source": name}]}
@@ -155,7 +155,7 @@ def _repeat(nemesis: "Nemesis", attempt: Callable[[], T]) -> T:
 
 
 def newcomer_state(manager: FaultManager) -> str:
-    """Return where a manager stands; empty while it does not answer."""
+    """Return a manager's state, or "" while it does not respond."""
     with contextlib.suppress(ClusterError, OSError, ValueError):
         return str(manager.admin("GET", "/admin/status").body.get("state", ""))
     return ""

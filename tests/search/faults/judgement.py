@@ -1,4 +1,4 @@
-"""What a run comes to: every judge on everything that was seen, once the cluster is at rest."""
+"""Runs all checks on the observations of a fault run, once the cluster is idle."""
 
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -37,12 +37,12 @@ from tests.search.faults.third_party import calls, party_faults
 from tests.search.faults.workload import LASTING, SERVICES, Workload, references_of, targets_of
 
 CONVERGENCE_S: Final = 300.0
-"""How long agents may take to have what the records want, once all faults are healed."""
+"""How long agents may take to get their assigned files after all faults are healed."""
 FILES: Final = (
     *((service, target) for service in SERVICES for target in targets_of(service)),
     (GATED_SERVICE, GATED),
 )
-"""What observers look at: service and target."""
+"""The (service, target) pairs of the files that observers poll."""
 
 
 @dataclass(slots=True)
@@ -55,7 +55,7 @@ class Verdict:
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """All that looked on during a run."""
+    """The clients and observers that collected data during a run."""
 
     workload: Workload
     rotations: Rotations
@@ -65,7 +65,7 @@ class Seen:
 
 
 def client_violations(history: History) -> Iterator[str]:
-    """Yield what clients saw that one copy of each key could not have shown them. Pure."""
+    """Yield a message for each key whose history is not linearizable, and for each lost write."""
     for key, operations in history.by_key().items():
         initial: State = (0, "", "") if key.startswith(("node:", "availability:")) else None
         try:
@@ -88,59 +88,59 @@ def judge_the_rest(seen: Seen, verdict: Verdict) -> None:
     workload, sidecars = seen.workload, seen.sidecars
     cluster = workload.cluster
     workload.learn()
-    told, wrong = await_convergence(workload)
-    verdict.violations += [f"not converged: {one}" for one in wrong]
-    verdict.violations += seen.rotations.faults_at_rest(told)
-    verdict.violations += certificates_at_rest(cluster, told)
+    report, wrong = await_convergence(workload)
+    verdict.violations += [f"not converged: {difference}" for difference in wrong]
+    verdict.violations += seen.rotations.faults_at_rest(report)
+    verdict.violations += certificates_at_rest(cluster, report)
     seen.observer.stop()
     seen.certificates.stop()
     verdict.violations += sidecars.stop()
-    judge_stores(workload, told, verdict)
+    judge_stores(workload, report, verdict)
     watches = sidecars.watched()
     verdict.violations += watch_faults(watches)
     every = sidecars.chronicle()
-    verdict.violations += duty_faults(every, told["managers"])
+    verdict.violations += duty_faults(every, report["managers"])
     events = of_records(every)
     timeline = Timeline.of(events)
-    whole = bool(events) and events[-1][0] >= told["revision"]
-    receipts = receipts_of(told)
+    whole = bool(events) and events[-1][0] >= report["revision"]
+    receipts = receipts_of(report)
     lasting = [(cluster.agents[0].name, LASTING, name) for name in references_of(LASTING)]
     sights = list(seen.observer.sights)
     names = workload.service_names
     wanted = _wanted(timeline, whole=whole)
     verdict.violations += file_faults(sights, workload.values, receipts, names, lasting, wanted)
     messages = sidecars.probed()
-    verdict.violations += _judge_probe(workload, told, watches, messages)
-    verdict.violations += _judge_records(seen, events, timeline, told, messages)
+    verdict.violations += _judge_probe(workload, report, watches, messages)
+    verdict.violations += _judge_records(seen, events, timeline, report, messages)
     verdict.violations += _where_faults(workload, sights)
     verdict.counts |= {
         "file_changes_seen": len(sights),
-        "probe_deliveries": sum(one["kind"] in {"snapshot", "delta"} for one in messages),
-        "probe_sessions": sum(one["kind"] == "hello" for one in messages),
+        "probe_deliveries": sum(message["kind"] in {"snapshot", "delta"} for message in messages),
+        "probe_sessions": sum(message["kind"] == "hello" for message in messages),
         "watched_revisions": sum(len(watch.batches) for watch in watches),
         "watch_segments": len(watches),
-        "audit_links": told["links"],
+        "audit_links": report["links"],
         "receipts": len(receipts),
-        "revision": told["revision"],
+        "revision": report["revision"],
         "revisions_judged": events[-1][0] if events else 0,
         "duty_terms": terms(every),
-        **_told_of_rotations(seen, events),
+        **_count_rotations(seen, events),
     }
 
 
 def _wanted(
     timeline: Timeline, *, whole: bool
 ) -> Callable[[str, str, str], Sequence[tuple[str, int]]] | None:
-    """Return what files were to hold; None where the watches missed a part of it."""
+    """Return a function that lists a file's expected versions; None if the timeline has gaps."""
     return timeline.versions if whole else None
 
 
-def judge_stores(workload: Workload, told: dict[str, Any], verdict: Verdict) -> None:
+def judge_stores(workload: Workload, report: dict[str, Any], verdict: Verdict) -> None:
     """Check every manager's store, and compare their engines."""
     cluster = workload.cluster
-    stores = {cluster.managers[0].name: told}
+    stores = {cluster.managers[0].name: report}
     for manager in cluster.fault_managers()[1:]:
-        stores[manager.name] = read_store(cluster, manager, told["at"])
+        stores[manager.name] = read_store(cluster, manager, report["at"])
     for name, store in stores.items():
         verdict.violations += [f"{name}'s store: {fault}" for fault in store["faults"]]
         status = cluster.manager(name).admin("GET", "/admin/status").body
@@ -154,7 +154,7 @@ def _judge_records(
     seen: Seen,
     events: Sequence[Event],
     timeline: Timeline,
-    told: dict[str, Any],
+    report: dict[str, Any],
     messages: Sequence[dict[str, Any]],
 ) -> Iterator[str]:
     refused = seen.rotations.refused_versions()
@@ -163,14 +163,14 @@ def _judge_records(
     for node_id, name in timeline.node_names.items():
         if name == PROBE:
             yield from manifest_faults(messages, node_id, timeline, last)
-    receipts = [(secret, version, node) for secret, version, node, *_ in told["receipts"]]
-    yield from exposure_faults(told, receipts)
+    receipts = [(secret, version, node) for secret, version, node, *_ in report["receipts"]]
+    yield from exposure_faults(report, receipts)
     party = calls(seen.workload.cluster.base)
-    yield from party_faults(party, seen.rotations.issued, _pushed(events))
+    yield from party_faults(party, seen.rotations.issued, _list_hooked_versions(events))
     yield from seen.certificates.faults
 
 
-def _pushed(events: Sequence[Event]) -> Iterator[tuple[int, float]]:
+def _list_hooked_versions(events: Sequence[Event]) -> Iterator[tuple[int, float]]:
     """Yield each version that the hook's secret was rotated to, and when it was seen first."""
     known = {1}
     for _, moment, changes in events:
@@ -183,30 +183,35 @@ def _pushed(events: Sequence[Event]) -> Iterator[tuple[int, float]]:
 
 
 def _where_faults(workload: Workload, sights: Sequence[Sight]) -> Iterator[str]:
-    """Yield which files were seen of which operators are not told by `secret where`."""
+    """Yield a message for each observed file that `secret where` does not list."""
     rows: dict[str, set[tuple[int, str, str]] | None] = {}
     for sight in sights:
         secret, version = workload.values.get(sight.mark, ("", None))
         if version is None:
             continue
         if secret not in rows:
-            rows[secret] = _told_where(workload, secret)
+            rows[secret] = _fetch_where_rows(workload, secret)
         known = rows[secret]
         if known is not None and (version, sight.agent, sight.service) not in known:
             yield f"`secret where {secret}` leaves version {version} on {sight.agent} out"
 
 
-def _told_where(workload: Workload, secret: str) -> set[tuple[int, str, str]] | None:
-    """Return version, node and service of every row; None if there are too many."""
-    told = workload.cluster.ok("GET", f"/v1/secrets/{secret}/where")
-    if told["left_out"]:
+def _fetch_where_rows(workload: Workload, secret: str) -> set[tuple[int, str, str]] | None:
+    """Return the (version, node, service) rows of `secret where`; None if they are truncated."""
+    report = workload.cluster.ok("GET", f"/v1/secrets/{secret}/where")
+    if report["left_out"]:
         return None
-    return {(one["version"], one["node"], one["service"]) for one in told["receipts"]}
+    return {
+        (receipt["version"], receipt["node"], receipt["service"]) for receipt in report["receipts"]
+    }
 
 
-def certificates_at_rest(cluster: FaultCluster, told: dict[str, Any]) -> Iterator[str]:
-    """Yield where a certificate is not valid; what a wrong clock issued is renewed by then."""
-    places = {node for service, node, *_ in told["files"] if service == HOOKED_SERVICE}
+def certificates_at_rest(cluster: FaultCluster, report: dict[str, Any]) -> Iterator[str]:
+    """Wait for valid service certificates, and yield a message for each invalid or rejected one.
+
+    The wait allows the renewal of certificates that were issued under a wrong clock.
+    """
+    places = {node for service, node, *_ in report["files"] if service == HOOKED_SERVICE}
     until = time.monotonic() + CONVERGENCE_S
     sets = {}
     for agent in cluster.agents:
@@ -222,7 +227,7 @@ def certificates_at_rest(cluster: FaultCluster, told: dict[str, Any]) -> Iterato
     yield from find_distrust(sets)
 
 
-def _told_of_rotations(seen: Seen, events: Sequence[Event]) -> dict[str, Any]:
+def _count_rotations(seen: Seen, events: Sequence[Event]) -> dict[str, Any]:
     rollouts: dict[str, str] = {}
     for _, _, changes in events:
         for kind, record_id, body in changes:
@@ -233,7 +238,7 @@ def _told_of_rotations(seen: Seen, events: Sequence[Event]) -> dict[str, Any]:
         "gated_rollouts": {state: ends.count(state) for state in sorted(set(ends))},
         "rollouts_replaced_at_rest": seen.rotations.replaced_at_rest,
         "hook_calls": len(calls(seen.workload.cluster.base)),
-        "hooked_versions": len(list(_pushed(events))),
+        "hooked_versions": len(list(_list_hooked_versions(events))),
         "hooked_issues": len(seen.rotations.issued),
         "certificates_judged_under_skew": seen.certificates.judged_under_skew,
         "certificates_seen": sum(map(len, seen.certificates.seen.values())),
@@ -242,18 +247,18 @@ def _told_of_rotations(seen: Seen, events: Sequence[Event]) -> dict[str, Any]:
 
 def _judge_probe(
     workload: Workload,
-    told: dict[str, Any],
+    report: dict[str, Any],
     watches: Sequence[Watched],
     messages: Sequence[dict[str, Any]],
 ) -> list[str]:
-    probes = {node_id for node_id, name in told["nodes"].items() if name == PROBE}
+    probes = {node_id for node_id, name in report["nodes"].items() if name == PROBE}
     keys = {
         (secret_id, version, service_id): records
-        for secret_id, version, node_id, service_id, records, *_ in told["receipts"]
+        for secret_id, version, node_id, service_id, records, *_ in report["receipts"]
         if node_id in probes
     }
     # The store tells it of what a watch missed, the watches of what was written anew since.
-    first = {key: int(entry.split("/")[0]) for key, entry in told["replica"].items()}
+    first = {key: int(entry.split("/")[0]) for key, entry in report["replica"].items()}
     for watch in watches:
         for revision, changes in watch.batches:
             for key, digest in changes:
@@ -264,21 +269,23 @@ def _judge_probe(
 
 
 def await_convergence(workload: Workload) -> tuple[dict[str, Any], list[str]]:
-    """Wait until the agents' files are what the records want, and the records know what they have;
-    return these, and what differs."""
+    """Wait until the agents' files match the records, and all receipts are acknowledged.
+
+    Returns the output of `store_reader`, and the differences that remain at the timeout.
+    """
     cluster = workload.cluster
     deadline = time.monotonic() + CONVERGENCE_S
     while True:
-        told = read_store(cluster, cluster.fault_managers()[0])
+        report = read_store(cluster, cluster.fault_managers()[0])
         found = {
             (agent.name, service, target): look(agent, service, target)
             for agent in (*cluster.agents, *cluster.evicted)
             for service, target in FILES
         }
-        wrong = differences(desired_files(told), found, workload.values)
-        wrong += waiting_faults(told)
+        wrong = differences(desired_files(report), found, workload.values)
+        wrong += waiting_faults(report)
         if not wrong or time.monotonic() > deadline:
-            return told, wrong
+            return report, wrong
         time.sleep(1)
 
 

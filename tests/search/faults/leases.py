@@ -1,5 +1,8 @@
-"""Faults at the manager that holds the duties: it loses its lease, or is killed in the middle of a
-rollout. And nodes that lose the lease of their files."""
+"""Faults that involve leases: those of the managers' duties, and those of a node's files.
+
+The manager that holds the duties loses its lease or is killed during a rollout. A node is cut off
+until a file's lease expires.
+"""
 
 import contextlib
 import os
@@ -23,41 +26,48 @@ if TYPE_CHECKING:
 
 CONTROL_S: Final = 30.0
 BEYOND_S: Final = (1.2 * DUTY_TTL_S, 2.5 * DUTY_TTL_S)
-"""Longer than the duties' lease."""
+"""The range of fault durations that outlast the lease on the duties."""
 BETWEEN_S: Final = (0.3, 4.0)
 RELEASE_S: Final = 20.0
 """How long a rollout may take to release its next tasks."""
 POLL_S: Final = 0.03
 STOPPED: Final = 0.5
-"""The share of nodes that sleep while their lease ends."""
+"""The probability that an agent is paused while its lease expires."""
 WIPED_S: Final = 60.0
-"""How long a wipe may take once the lease is over: much longer than it does."""
+"""A generous timeout for wiping a file after its lease has expired."""
 
 
 @contextlib.contextmanager
 def lease_lost(nemesis: "Nemesis") -> Iterator[str]:
-    """The holder of the duties loses its lease while it goes on working: it is revoked again and
-    again, or the holder is stopped, or cut off from the other managers, for longer than it."""
-    how = nemesis.random.choice([_revoked, _revoked, _stopped, _alone])
-    with how(nemesis) as told:
-        yield told
+    """Make the manager that holds the duties lose its lease without exiting.
+
+    The lease is revoked repeatedly, or the manager is paused or cut off until the lease expires.
+    """
+    how = nemesis.random.choice(
+        [_revoke_repeatedly, _revoke_repeatedly, _pause_holder, _isolate_holder]
+    )
+    with how(nemesis) as output:
+        yield output
 
 
 @contextlib.contextmanager
-def _revoked(nemesis: "Nemesis") -> Iterator[str]:
-    """The lease ends in the engine; its holder learns of it at its next renewal."""
+def _revoke_repeatedly(nemesis: "Nemesis") -> Iterator[str]:
+    """Revoke the duties' lease in etcd several times; a holder notices at its next renewal."""
     holders = []
     for _ in range(nemesis.random.randrange(2, 6)):
-        holder = _holder(nemesis, "revoke")
+        holder = _find_holder(nemesis, "revoke")
         holders.append(holder.name if holder is not None else "nobody")
         nemesis.rest(nemesis.random.uniform(*BETWEEN_S))
     yield f"revoked from {' '.join(holders)}"
 
 
 @contextlib.contextmanager
-def _stopped(nemesis: "Nemesis") -> Iterator[str]:
-    """The holder's process is stopped; its engine goes on, and takes over what it wakes with."""
-    holder = _holder(nemesis) or nemesis.managers(1)[0]
+def _pause_holder(nemesis: "Nemesis") -> Iterator[str]:
+    """Pause the duties' holder until its lease expires.
+
+    Its etcd member keeps running, and receives the holder's pending writes when it resumes.
+    """
+    holder = _find_holder(nemesis) or nemesis.managers(1)[0]
     pid = holder.pid
     with contextlib.suppress(ProcessLookupError):
         freeze_process(pid)
@@ -70,10 +80,10 @@ def _stopped(nemesis: "Nemesis") -> Iterator[str]:
 
 
 @contextlib.contextmanager
-def _alone(nemesis: "Nemesis") -> Iterator[str]:
-    """The holder keeps its clients and agents, and loses the other managers."""
-    holder = _holder(nemesis) or nemesis.managers(1)[0]
-    others = [one.name for one in nemesis.cluster.managers if one is not holder]
+def _isolate_holder(nemesis: "Nemesis") -> Iterator[str]:
+    """Cut the duties' holder off from the other managers, but not from clients and agents."""
+    holder = _find_holder(nemesis) or nemesis.managers(1)[0]
+    others = [manager.name for manager in nemesis.cluster.managers if manager is not holder]
     pairs = [pair for name in others for pair in ((holder.name, name), (name, holder.name))]
     nemesis.cluster.network.set_links(dict.fromkeys(pairs, CUT))
     try:
@@ -86,13 +96,13 @@ def _alone(nemesis: "Nemesis") -> Iterator[str]:
 @contextlib.contextmanager
 def kill_at_rollout(nemesis: "Nemesis") -> Iterator[str]:
     """Kill -9 of the holder of the duties in the moment in which a rollout releases tasks."""
-    struck = _holder(nemesis) or nemesis.managers(1)[0]
-    asked = [one for one in nemesis.cluster.fault_managers() if one is not struck]
-    before = _released(nemesis, asked)
+    struck = _find_holder(nemesis) or nemesis.managers(1)[0]
+    asked = [manager for manager in nemesis.cluster.fault_managers() if manager is not struck]
+    before = _fetch_released_tasks(nemesis, asked)
     until = time.monotonic() + RELEASE_S
     moved = False
     while struck.running and not moved and time.monotonic() < until:
-        now = _released(nemesis, asked)
+        now = _fetch_released_tasks(nemesis, asked)
         moved = before is not None and now is not None and bool(now - before)
         before = now if now is not None else before
         time.sleep(POLL_S)
@@ -105,11 +115,14 @@ def kill_at_rollout(nemesis: "Nemesis") -> Iterator[str]:
 
 @contextlib.contextmanager
 def node_lease_lost(nemesis: "Nemesis") -> Iterator[str]:
-    """A node reaches no manager for longer than the lease of a file, which it wipes; it may have
-    been stopped meanwhile, and wipes as it wakes. Other files stay: other judges see to that."""
+    """Cut a node off until a file's lease expires, and check that the file is wiped.
+
+    The agent may be paused meanwhile, and must then wipe the file when it resumes. Other checks
+    ensure that the remaining files stay.
+    """
     agent = nemesis.random.choice(nemesis.cluster.agents)
     had = agent.read(LEASED, *references_of(LEASED)) is not None
-    managers = [one.name for one in nemesis.cluster.managers]
+    managers = [manager.name for manager in nemesis.cluster.managers]
     pairs = [pair for name in managers for pair in ((agent.name, name), (name, agent.name))]
     nemesis.cluster.network.set_links(dict.fromkeys(pairs, CUT))
     sleeps = nemesis.random.random() < STOPPED
@@ -130,36 +143,42 @@ def node_lease_lost(nemesis: "Nemesis") -> Iterator[str]:
     yield f"{agent.name}{' stopped' if sleeps else ''}, {'wiped' if had else 'had nothing'}"
 
 
-def _released(nemesis: "Nemesis", asked: list[FaultManager]) -> set[tuple[str, str, str]] | None:
-    """Return what rollouts under way have released by now: rollout, service and node each; None
-    without an answer."""
+def _fetch_released_tasks(
+    nemesis: "Nemesis", asked: list[FaultManager]
+) -> set[tuple[str, str, str]] | None:
+    """Return (rollout, service, node) for each task that an unfinished rollout has released.
+
+    Returns None if no manager responds.
+    """
     with contextlib.suppress(ClusterError, OSError, ValueError, KeyError):
         listed = nemesis.cluster.call("GET", "/v1/rollouts", managers=asked).body["rollouts"]
         found: set[tuple[str, str, str]] = set()
-        for one in [rollout for rollout in listed if not rollout["finished_at"]]:
-            shown = nemesis.cluster.call("GET", f"/v1/rollouts/{one['id']}", managers=asked).body
+        for unfinished in [rollout for rollout in listed if not rollout["finished_at"]]:
+            shown = nemesis.cluster.call(
+                "GET", f"/v1/rollouts/{unfinished['id']}", managers=asked
+            ).body
             released = [target for target in shown["targets"] if target["released"]]
-            found |= {(one["id"], target["service"], target["node"]) for target in released}
+            found |= {(unfinished["id"], target["service"], target["node"]) for target in released}
         return found
     return None
 
 
-def _holder(nemesis: "Nemesis", what: str = "holder") -> FaultManager | None:
-    """Return the manager that holds the duties, asked through any engine that answers."""
+def _find_holder(nemesis: "Nemesis", what: str = "holder") -> FaultManager | None:
+    """Return the manager that holds the duties, according to the first engine that responds."""
     for asked in nemesis.managers(len(nemesis.cluster.managers)):
-        told = _control(asked, what)
-        if told is not None:
-            return _named(nemesis, told)
+        output = _run_engine_control(asked, what)
+        if output is not None:
+            return _find_manager_by_id(nemesis, output)
     return None
 
 
-def engine_answers(manager: FaultManager) -> bool:
-    """Return whether a manager's engine answers a read that needs a quorum."""
-    return _control(manager, "holder") is not None
+def engine_responds(manager: FaultManager) -> bool:
+    """Return whether a manager's engine responds to a read that needs a quorum."""
+    return _run_engine_control(manager, "holder") is not None
 
 
-def _control(manager: FaultManager, what: str) -> str | None:
-    """Return what a manager's engine says; None if it does not answer."""
+def _run_engine_control(manager: FaultManager, what: str) -> str | None:
+    """Run an `engine_control` action for a manager; return its output, or None on failure."""
     argv = [
         sys.executable,
         "-m",
@@ -174,9 +193,9 @@ def _control(manager: FaultManager, what: str) -> str | None:
     return None
 
 
-def _named(nemesis: "Nemesis", manager_id: str) -> FaultManager | None:
+def _find_manager_by_id(nemesis: "Nemesis", manager_id: str) -> FaultManager | None:
     with contextlib.suppress(ClusterError, OSError, ValueError, KeyError):
         listed = nemesis.cluster.call("GET", "/v1/managers").body["managers"]
-        names = {one["id"]: one["name"] for one in listed}
+        names = {manager["id"]: manager["name"] for manager in listed}
         return nemesis.cluster.manager(names[manager_id])
     return None

@@ -1,7 +1,7 @@
-"""A disk of its own for the engine's write-ahead log, which breaks while the rest goes on.
+"""Disk faults: etcd's write-ahead log fails alone, or a manager's whole disk disappears.
 
-The log moves there and back while its manager is stopped, so that the manager meets nothing but an
-engine that ended. And a disk that goes away: where it was mounted, an empty directory is left.
+The log is moved to a separate disk and back while its manager is paused, so the manager notices
+only that its engine exited. A disk that disappears leaves an empty directory at its mount point.
 """
 
 import contextlib
@@ -20,24 +20,24 @@ from tests.harness.clusters.running import Process
 from tests.harness.host.frozen import freeze_process
 from tests.search.faults.cluster import FaultManager
 from tests.search.faults.disks import LoopDisk
-from tests.search.faults.leases import engine_answers
+from tests.search.faults.leases import engine_responds
 
 if TYPE_CHECKING:
     from tests.search.faults.nemesis import Nemesis
 
 LOG_MB: Final = 480
-"""The engine keeps up to four pieces of 64 MB, taken in advance."""
+"""The size of the log's disk; etcd keeps up to four preallocated segments of 64 MB."""
 STARTS_S: Final = 30.0
 ENDS_S: Final = 15.0
-"""How long an engine may take to meet its broken log: it does so at the next write."""
+"""How long an engine may take to notice its broken log, which happens at the next write."""
 POLL_S: Final = 0.05
 RUNNING: Final = 0.75
-"""The share of logs that break once the engine serves, and not while it still reads them."""
+"""The probability that the log breaks after the engine serves, instead of during its start."""
 
 
 @dataclass(slots=True)
 class LogDisk:
-    """A loop device that takes a write-ahead log in, and gives it back."""
+    """A loop device onto which a write-ahead log can be moved temporarily."""
 
     log: Path
     """The directory of the log; no engine may run while it moves."""
@@ -60,7 +60,7 @@ class LogDisk:
         subprocess.run(["rm", "-r", self._aside], check=True)
 
     def move_back(self) -> None:
-        """Take the log back as it is on the device after a restart of the machine."""
+        """Move the log back from the device, with only the data that would survive a reboot."""
         self.disk.remount()
         self._aside.mkdir(mode=0o700)
         self._copy(self.log, self._aside)
@@ -72,7 +72,7 @@ class LogDisk:
 
     @staticmethod
     def _copy(source: Path, target: Path) -> None:
-        pieces = [one for one in source.iterdir() if one.is_file()]
+        pieces = [path for path in source.iterdir() if path.is_file()]
         subprocess.run(["cp", "-a", "--sparse=always", *pieces, target], check=True)
         for piece in filter(Path.is_file, target.iterdir()):
             with piece.open("r+b") as file:
@@ -87,15 +87,17 @@ def log_of(manager: FaultManager) -> Path:
 
 @contextlib.contextmanager
 def log_eio(nemesis: "Nemesis") -> Iterator[str]:
-    """Every write and fsync of one engine's log fails, while its database and its manager's files
-    are well; later the log is there again as far as it was durable."""
+    """Make every write and fsync of one engine's log fail, while its other files keep working.
+
+    Afterwards the durable part of the log is restored.
+    """
     struck = nemesis.managers(1)[0]
     log = LogDisk(log_of(struck), struck.base / "log.img")
     with engine_stopped(struck):
         log.move_out()
-    engine = _engine_on(nemesis, struck)
+    engine = _wait_for_open_log(nemesis, struck)
     if nemesis.random.random() < RUNNING:
-        _serving(nemesis, struck)
+        _wait_for_quorum(nemesis, struck)
     log.disk.cut_power()
     began = time.monotonic()
     while engine and _uses(engine, log.log) and time.monotonic() < began + ENDS_S:
@@ -108,8 +110,10 @@ def log_eio(nemesis: "Nemesis") -> Iterator[str]:
 
 @contextlib.contextmanager
 def disk_gone(nemesis: "Nemesis") -> Iterator[str]:
-    """A manager's whole disk goes away under it, as systemd unmounts what a lost device carried,
-    and its engine ends; later the machine is restarted with the disk in its place."""
+    """Unmount a running manager's disk and kill its engine; later restart it with the disk.
+
+    systemd unmounts the file systems of a lost device in the same way.
+    """
     struck = nemesis.managers(1)[0]
     with engine_stopped(struck):
         struck.disk.cut_power()
@@ -131,7 +135,7 @@ def disk_gone(nemesis: "Nemesis") -> Iterator[str]:
 
 @contextlib.contextmanager
 def engine_stopped(manager: FaultManager) -> Iterator[None]:
-    """Stop a manager, and end its engine meanwhile; the manager starts it again."""
+    """Pause a manager and kill its engine; after the block, the manager restarts the engine."""
     manager.wanted = False
     pid = manager.pid if manager.running else 0
     if pid:
@@ -158,7 +162,7 @@ def _runs(pid: int) -> bool:
         return False
 
 
-def _engine_on(nemesis: "Nemesis", manager: FaultManager) -> int:
+def _wait_for_open_log(nemesis: "Nemesis", manager: FaultManager) -> int:
     """Wait until a manager's engine has its log open; return its pid, 0 if it does not start."""
     until = time.monotonic() + STARTS_S
     while time.monotonic() < until:
@@ -169,17 +173,17 @@ def _engine_on(nemesis: "Nemesis", manager: FaultManager) -> int:
     return 0
 
 
-def _serving(nemesis: "Nemesis", manager: FaultManager) -> None:
-    """Wait until a manager's engine answers with a quorum."""
+def _wait_for_quorum(nemesis: "Nemesis", manager: FaultManager) -> None:
+    """Wait until a manager's engine responds to a read that needs a quorum."""
     until = time.monotonic() + STARTS_S
-    while not engine_answers(manager) and time.monotonic() < until:
+    while not engine_responds(manager) and time.monotonic() < until:
         nemesis.rest(POLL_S)
 
 
 def _uses(pid: int, directory: Path) -> bool:
     """Return whether a process has a file in a directory open."""
-    for link in Path(f"/proc/{pid}/fd").glob("*"):
+    for descriptor in Path(f"/proc/{pid}/fd").glob("*"):
         with contextlib.suppress(OSError):
-            if link.readlink().is_relative_to(directory):
+            if descriptor.readlink().is_relative_to(directory):
                 return True
     return False

@@ -37,12 +37,12 @@ ROTATION_PAUSE_S: Final = (1.0, 6.0)
 INCREMENTS: Final = 0.6
 """The share of backups that continue the previous one."""
 REST_S: Final = 300.0
-"""How long rotations may take to end at rest."""
+"""How long rotations may take to finish after all faults are healed."""
 
 
 @dataclass(slots=True)
 class Maintenance:
-    """Two threads, so that backups also fall into rotations."""
+    """Runs backups and key rotations in two threads, so that they sometimes overlap."""
 
     admin: AdminShell
     kinds: Sequence[str]
@@ -55,7 +55,7 @@ class Maintenance:
     _keys: list[Path] = field(default_factory=list)
     """Every file that was offered as the rotated unlock key."""
     _acknowledged_key: int = 0
-    """The index of the last one for which the command exited with 0."""
+    """The index in `_keys` of the last key whose command succeeded."""
     _stop: threading.Event = field(default_factory=threading.Event)
     _threads: list[threading.Thread] = field(default_factory=list)
 
@@ -140,11 +140,14 @@ class Maintenance:
         return done.code == 0
 
     def come_to_rest(self, rest: Callable[[float], None]) -> list[str]:
-        """Wait until every rotation has ended; return what has not, and what is wrong with keys."""
+        """Wait for all rotations; return messages on stuck rotations or wrong unlock keys."""
         return await_rotations(self.admin, rest) or _await_none(self._find_wrong_keys, rest)
 
     def _find_wrong_keys(self) -> Iterator[str]:
-        """One rotated key opens all seal files: the last acknowledged one, or a later one."""
+        """Yield a message unless exactly one of the rotated unlock keys opens all seal files.
+
+        It must be the last acknowledged key, or a later key.
+        """
         if not self._keys:
             return
         managers = self.admin.cluster.fault_managers()
@@ -174,7 +177,7 @@ def _find_open_rotations(admin: AdminShell) -> Iterator[str]:
     rows: list[dict[str, Any]] = admin.cluster.ok("GET", "/v1/authorities")["authorities"]
     for row in rows:
         if row["step"] is not None:
-            if any(one["kind"] == "operator" for one in row["waiting"]):
+            if any(member["kind"] == "operator" for member in row["waiting"]):
                 admin.run("ca", "ls")  # any command renews the admin's certificate
             yield f"a rotation of the {row['role']} authority does not end at rest: {row}"
     root = admin.cluster.ok("GET", "/v1/keys/root")

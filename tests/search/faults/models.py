@@ -1,7 +1,7 @@
-"""What each kind of key is, run alone: the sequential models that histories are judged by. Pure.
+"""The sequential models against which the histories of secrets, services and nodes are checked.
 
-A state is a hashable value; None is a key that does not exist. A step returns the state after an
-operation, or IMPOSSIBLE if a single copy of the key could not have answered so.
+A state is a hashable value, or None for a key that does not exist. A step returns the state after
+an operation, or IMPOSSIBLE if a single copy of the key could not have given that response. No I/O.
 """
 
 from collections.abc import Callable
@@ -10,7 +10,7 @@ from typing import Final, Literal
 from tests.search.faults.history import Operation
 
 State = tuple[int, str, str] | None
-"""Number, content, and the content a rollback restores."""
+"""A key's version or spec number, its content, and the content that a rollback restores."""
 IMPOSSIBLE: Final = "impossible"
 Step = Callable[[State, Operation], "State | Literal['impossible']"]
 
@@ -27,14 +27,14 @@ def _create(state: State, operation: Operation) -> "State | Literal['impossible'
 
 
 def _inherit(state: State, operation: Operation) -> "State | Literal['impossible']":
-    """The beginning of a new incarnation: the key is what the restored backup had of it."""
+    """Model a restore, which sets the key to its state in the backup."""
     return None if operation.result is None else (operation.result, operation.argument, "")
 
 
 def _write(state: State, operation: Operation) -> "State | Literal['impossible']":
-    """A rotation or an update: the number goes up by one, and the answer tells it."""
+    """Model a rotation or an update, whose response must have the next number."""
     if operation.outcome == "fail":
-        return _refused(state, operation)
+        return _check_refusal(state, operation)
     if state is None or operation.expected not in {None, state[0]}:
         return IMPOSSIBLE
     number = max(state[0] + 1, operation.least)
@@ -45,7 +45,7 @@ def _write(state: State, operation: Operation) -> "State | Literal['impossible']
 
 def _rollback(state: State, operation: Operation) -> "State | Literal['impossible']":
     if operation.outcome == "fail":
-        return _refused(state, operation)
+        return _check_refusal(state, operation)
     if state is None or not state[2]:
         return IMPOSSIBLE
     number = state[0] + 1
@@ -55,15 +55,15 @@ def _rollback(state: State, operation: Operation) -> "State | Literal['impossibl
 
 
 def _restore(state: State, operation: Operation) -> "State | Literal['impossible']":
-    """A rollback of a secret: what was primary before is so again, under its own number."""
+    """Model a secret's rollback: the previous value becomes primary without a new number."""
     if operation.outcome == "fail":
-        return _refused(state, operation)
+        return _check_refusal(state, operation)
     if state is None or not state[2]:
         return IMPOSSIBLE
     return (state[0], state[2], state[1])
 
 
-def _refused(state: State, operation: Operation) -> "State | Literal['impossible']":
+def _check_refusal(state: State, operation: Operation) -> "State | Literal['impossible']":
     match operation.error:
         case "stale_version":
             # Decided again a few times, a write without a compare may lose every race.
@@ -80,13 +80,13 @@ def _refused(state: State, operation: Operation) -> "State | Literal['impossible
 
 
 def _assign(state: State, operation: Operation) -> "State | Literal['impossible']":
-    """A plain register, such as a node's label."""
+    """Model a write to a plain register, such as a node's label."""
     return state if operation.outcome == "fail" else (0, operation.argument, "")
 
 
 def _remove(state: State, operation: Operation) -> "State | Literal['impossible']":
     if operation.outcome == "fail":
-        return _refused(state, operation)
+        return _check_refusal(state, operation)
     return None if state is not None else IMPOSSIBLE
 
 
@@ -100,7 +100,7 @@ def _read(state: State, operation: Operation) -> "State | Literal['impossible']"
 
 
 def _issue(state: State, operation: Operation) -> "State | Literal['impossible']":
-    """What a node is issued: the primary's value, whatever its number."""
+    """Model a delivery to a node, which must have the primary version's value."""
     if operation.outcome != "ok":
         return state
     return state if state is not None and operation.value == state[1] else IMPOSSIBLE

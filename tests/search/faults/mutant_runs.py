@@ -1,9 +1,13 @@
-"""Does a run count as having found a planted bug? Only beside a run without the bug.
+"""Decides whether a fault run has found a planted bug, and records the result.
 
-Owns the decision and its record; planting and running is `mutants`' business. A violation that
-names a broken promise counts where the control breaks none. That a cluster does not come to rest
-may be a slow machine: it counts only where the control of the same options comes to rest. That the
-harness itself broke, or could not decide, never counts.
+Each run is compared with a *control*: a run with the same options but without the bug.
+
+- A broken guarantee counts if the control breaks none.
+- A cluster that does not become idle may be due to a slow machine, so it counts only if the control
+  passes.
+- A failure of the harness itself, or an undecided check, never counts.
+
+The module `mutants` plants and runs the bugs.
 """
 
 import json
@@ -28,7 +32,7 @@ BROKEN_HARNESS: Final = (" broke: ", "a sidecar broke", "nothing is proven")
 
 
 class Weight(StrEnum):
-    """What a violation says."""
+    """How strong a violation is as evidence of a bug."""
 
     PROMISE = "breaks a promise"
     UNREST = "does not come to rest"
@@ -44,7 +48,7 @@ class Control(StrEnum):
 
 
 def weight(violation: str) -> Weight:
-    """Return what a violation's first line says."""
+    """Classify a violation by its first line."""
     if any(words in violation for words in BROKEN_HARNESS):
         return Weight.NOTHING
     return Weight.UNREST if any(words in violation for words in UNREST) else Weight.PROMISE
@@ -52,7 +56,7 @@ def weight(violation: str) -> Weight:
 
 @dataclass(frozen=True, slots=True)
 class RunOptions:
-    """What a run and its control have in common."""
+    """The options shared by a run with a planted bug and its control run."""
 
     seed: int
     minutes: float
@@ -78,25 +82,25 @@ class Run:
 
     @classmethod
     def of(cls, code: int, printed: str) -> "Run":
-        """Return a run by what it printed."""
+        """Build a Run from the harness's exit code and output."""
         lines = (line for line in printed.splitlines() if line.startswith(MARK))
         return cls(code, tuple(line.removeprefix(MARK) for line in lines))
 
     def first(self, wanted: Weight) -> str:
         """Return the first violation of a weight; empty if there is none."""
-        return next((one for one in self.violations if weight(one) is wanted), "")
+        return next((violation for violation in self.violations if weight(violation) is wanted), "")
 
     def as_control(self) -> Control:
-        """Return what a run without a bug is worth beside one with it."""
+        """Classify this run as a control, which is a run without a planted bug."""
         if self.code == 0 and not self.violations:
             return Control.PASSED
-        weights = {weight(one) for one in self.violations}
+        weights = {weight(violation) for violation in self.violations}
         return Control.UNREST if weights == {Weight.UNREST} else Control.FAILED
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """What was found of a planted bug, and by whose judges."""
+    """The outcome of testing one planted bug, and the commit that was tested."""
 
     name: str
     options: str
@@ -104,12 +108,12 @@ class Result:
     violation: str
     weight: Weight
     control: Control | None
-    """None where there was nothing to compare."""
+    """The control run's outcome, or None if no violation made a control run necessary."""
     commit: str
 
     @property
     def found(self) -> bool:
-        """Whether it counts."""
+        """Whether the planted bug counts as found."""
         match self.weight:
             case Weight.PROMISE:
                 return self.control in {Control.PASSED, Control.UNREST}
@@ -118,35 +122,35 @@ class Result:
             case Weight.NOTHING:
                 return False
 
-    def told(self) -> str:
-        """Return it for a terminal."""
+    def describe(self) -> str:
+        """Return the result as one line for a terminal."""
         verdict = "found" if self.found else "MISSED"
         control = f"; control {self.control}" if self.control else ""
         said = f", {self.weight}: {self.violation[:160]}" if self.violation else ""
         return f"{self.name}: {verdict} ({self.options}){said}{control}"
 
-    def kept(self) -> dict[str, Any]:
-        """Return it for a file."""
+    def to_json(self) -> dict[str, Any]:
+        """Return the result as a JSON object for `mutants.json`."""
         return {**asdict(self), "found": self.found}
 
 
 @dataclass(slots=True)
 class Trials:
-    """Runs bugs, and the product without them once for each set of options."""
+    """Runs planted bugs, with one control run without a bug for each set of options."""
 
     carry_out: Callable[[str, RunOptions], Run]
-    """Runs a bug by its name; without a name the product as it is."""
+    """The function that runs the named bug, or the unchanged product if the name is empty."""
     commit: str
     _controls: dict[RunOptions, Control] = field(default_factory=dict)
 
     def control(self, options: RunOptions) -> Control:
-        """Return how the product without a bug does, run once for these options."""
+        """Return the outcome of the run without a bug, which is cached for these options."""
         if options not in self._controls:
             self._controls[options] = self.carry_out("", options).as_control()
         return self._controls[options]
 
     def result(self, name: str, choices: Iterable[RunOptions]) -> Result:
-        """Return what the first of some options finds, or what the last of them says."""
+        """Run a bug with each set of options until it is found; return the last result."""
         last: Result | None = None
         for options in choices:
             last = self._result(name, options)
@@ -158,7 +162,8 @@ class Trials:
     def _result(self, name: str, options: RunOptions) -> Result:
         run = self.carry_out(name, options)
         how = next(
-            (one for one in (Weight.PROMISE, Weight.UNREST) if run.first(one)), Weight.NOTHING
+            (candidate for candidate in (Weight.PROMISE, Weight.UNREST) if run.first(candidate)),
+            Weight.NOTHING,
         )
         said = run.first(how) or (f"the run ended with {run.code}" if run.code else "")
         control = None if how is Weight.NOTHING else self.control(options)
@@ -176,9 +181,9 @@ def load() -> dict[str, Mapping[str, Any]]:
 
 
 def record(path: Path) -> None:
-    """Store the results of `make faults-mutants`, misses too; other bugs' results stay.
+    """Merge the results of `make faults-mutants`, including misses, into `mutants.json`.
 
-    Raises ValueError, and stores nothing, for a product that no commit has.
+    Raises ValueError, and stores nothing, if the tested product had uncommitted changes.
     """
     results = json.loads(path.read_text())
     for name, result in results.items():

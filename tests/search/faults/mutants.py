@@ -1,10 +1,10 @@
-"""Bugs planted into a copy of the product, of the kinds that the trusted systems had: the harness
-must find each.
+"""Plants bugs in a copy of the product, to check that the fault harness finds each of them.
 
-`python -m tests.search.faults.mutants [NAME ...]` runs each against the faults that should expose
-it, and the product without it beside, and exits 1 if one survives or a control does not pass. The
-checkout is never touched. `--record build/faults/mutants.json` stores the results in
-`tests/search/faults/mutants.json`.
+The bugs resemble those that well-known systems have had. The checkout is never changed.
+
+`python -m tests.search.faults.mutants [NAME ...]` runs each bug under the faults that should expose
+it, and a control run without the bug. It exits with 1 if a bug is missed or a control fails.
+`--record build/faults/mutants.json` stores the results in `tests/search/faults/mutants.json`.
 """
 
 import compileall
@@ -29,7 +29,7 @@ from tests.search.faults.mutant_runs import (
 )
 
 SEEDS: Final = (1, 2, 3)
-"""A planted bug that no seed finds counts as missed."""
+"""The seeds to try; a planted bug that none of them finds counts as missed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,7 @@ class Mutant:
     faults: str
     minutes: float = 0.75
     all_long: bool = False
-    """For a bug that shows only where a write's outcome stays unknown."""
+    """Whether every fault lasts long, for a bug that needs a write with an unknown outcome."""
 
 
 MUTANTS: Final = (
@@ -446,12 +446,12 @@ def _run(mutant: Mutant | None, source: Path, options: RunOptions) -> Run:
         sys.stderr.write(f"the run broke\n{done.stderr[-2000:]}\n")
     if mutant is None:
         sys.stderr.write(f"control {' '.join(options.argv())}: {run.as_control()}\n")
-        sys.stderr.writelines(f"  {one[:160]}\n" for one in run.violations)
+        sys.stderr.writelines(f"  {violation[:160]}\n" for violation in run.violations)
     return run
 
 
 def _commit() -> str:
-    """Return the commit of what is copied, and whether it has changes."""
+    """Return the checkout's commit id, with a suffix if there are uncommitted changes."""
     git = ["git", "-C", str(ROOT)]
     head = subprocess.check_output([*git, "rev-parse", "--short=7", "HEAD"], text=True).strip()
     changed = subprocess.check_output([*git, "status", "--porcelain", "--", *COPIED], text=True)
@@ -464,24 +464,24 @@ def main(arguments: Sequence[str]) -> int:
         for path in arguments[1:]:
             record(Path(path))
         return 0
-    if unknown := {*arguments} - {one.name for one in MUTANTS}:
+    if unknown := {*arguments} - {mutant.name for mutant in MUTANTS}:
         sys.stderr.write(f"no such bug: {' '.join(sorted(unknown))}\n")
         return 2
-    chosen = [one for one in MUTANTS if not arguments or one.name in arguments]
+    chosen = [mutant for mutant in MUTANTS if not arguments or mutant.name in arguments]
     with tempfile.TemporaryDirectory(prefix="srm-") as directory:
         source = Path(directory)  # one state for all, whatever happens to the checkout meanwhile
         commit = _commit()
         plant(None, ROOT, source)
         compileall.compile_dir(source, quiet=1)  # once, not in each copy
-        results = _results(chosen, source, commit)
+        results = _run_mutants(chosen, source, commit)
     missed = [result.name for result in results if not result.found]
     sys.stderr.write(f"{len(results) - len(missed)} of {len(results)} found\n")
-    return 1 if missed or any(one.control is not Control.PASSED for one in results) else 0
+    return 1 if missed or any(result.control is not Control.PASSED for result in results) else 0
 
 
-def _results(chosen: Sequence[Mutant], source: Path, commit: str) -> list[Result]:
-    """Run mutants one after another, and keep what is known after each."""
-    known = {one.name: one for one in MUTANTS}
+def _run_mutants(chosen: Sequence[Mutant], source: Path, commit: str) -> list[Result]:
+    """Run the mutants one after another, and save the results after each."""
+    known = {mutant.name: mutant for mutant in MUTANTS}
     trials = Trials(lambda name, options: _run(known.get(name), source, options), commit)
     output = ROOT / "build/faults"
     output.mkdir(parents=True, exist_ok=True)
@@ -491,10 +491,10 @@ def _results(chosen: Sequence[Mutant], source: Path, commit: str) -> list[Result
             RunOptions(seed, mutant.minutes, mutant.faults, mutant.all_long) for seed in SEEDS
         ]
         results.append(trials.result(mutant.name, options))
-        sys.stderr.write(f"{results[-1].told()}\n")
+        sys.stderr.write(f"{results[-1].describe()}\n")
         sys.stderr.flush()
-        kept = {one.name: one.kept() for one in results}
-        (output / "mutants.json").write_text(json.dumps(kept, indent=2) + "\n")
+        by_name = {result.name: result.to_json() for result in results}
+        (output / "mutants.json").write_text(json.dumps(by_name, indent=2) + "\n")
     return results
 
 

@@ -1,7 +1,7 @@
-"""The faults: each is injected, lasts a while and is healed, one after another, drawn by the seed.
+"""Injects faults in a seeded random order: each lasts for a while and is then healed.
 
-Runs in the main thread, which the processes it starts end with. A fault never changes what must
-hold; it may only cost time.
+This runs in the main thread, because a child process is killed when the thread that started it
+ends. A fault may cause delays, but never excuses a broken guarantee.
 """
 
 import contextlib
@@ -29,7 +29,10 @@ from tests.search.faults.log_disk import disk_gone, log_eio
 OWN: Final = "own"
 SHORT_S: Final = (0.5, 6.0)
 LONG_S: Final = (11.0, 18.0)
-"""Longer than an engine's client insists: outcomes stay unknown and have to be settled."""
+"""The range of durations of a long fault.
+
+It outlasts the engine client's retries, so some writes have unknown outcomes to resolve later.
+"""
 LONG: Final = 0.2
 """The share of faults that last long."""
 SPACE_S: Final = 300.0
@@ -51,8 +54,10 @@ class Nemesis:
     """How often two faults struck at once."""
 
     def strike(self, kind: str, *, overlap: float = 0.0, all_long: bool = False) -> None:
-        """Inject one fault, let it last, and heal it; with a share of `overlap`, one of another
-        sort strikes while it lasts."""
+        """Inject one fault, wait, and heal it.
+
+        With the probability `overlap`, a fault of another category is injected at the same time.
+        """
         second = self.second(kind) if self.random.random() < overlap else None
         with contextlib.ExitStack() as both:
             self.note(f"{kind} {both.enter_context(FAULTS[kind](self))}")
@@ -67,31 +72,31 @@ class Nemesis:
         self.note(f"{kind} healed")
 
     def second(self, kind: str) -> str | None:
-        """Return a fault that breaks what `kind` leaves alone, and that heals by itself."""
+        """Choose a fault of another category to overlap with `kind`, if it allows that."""
         if kind in ALONE:
             return None
         broken = next((sort for sort in SORTS if kind in sort), ())
-        return self.random.choice([one for sort in SORTS if sort is not broken for one in sort])
+        return self.random.choice([other for sort in SORTS if sort is not broken for other in sort])
 
     def note(self, text: str) -> None:
         """Remember what was done, and when."""
         self.log.append(f"{time.monotonic() - self.began:7.2f} {text}")
 
     def rest(self, seconds: float) -> None:
-        """Wait, and start again what ended by itself."""
+        """Wait for `seconds`, and meanwhile restart managers that have exited."""
         until = time.monotonic() + seconds
         while time.monotonic() < until:
             self.cluster.restart_ended()
             time.sleep(min(0.2, max(0.0, until - time.monotonic())))
 
     def managers(self, count: int) -> list[FaultManager]:
-        """Return so many managers, drawn at random."""
+        """Return `count` managers, chosen at random."""
         return self.random.sample(self.cluster.fault_managers(), count)
 
     def spare(self, kind: str) -> str | None:
         """Return a host that nobody uses yet, of a manager ("m") or an agent ("n")."""
         cluster = self.cluster
-        used = {one.name for one in (*cluster.managers, *cluster.agents, *cluster.evicted)}
+        used = {process.name for process in (*cluster.managers, *cluster.agents, *cluster.evicted)}
         free = [name for name in self.cluster.network.hosts if name[1:].isdigit()]
         return next((name for name in free if name[0] == kind and name not in used), None)
 
@@ -101,11 +106,11 @@ class Nemesis:
         return (len(self.cluster.managers) - 1) // 2
 
     def leader(self) -> FaultManager:
-        """Return the manager whose engine leads, or any if nobody tells."""
+        """Return the manager whose engine is the leader, or a random manager if none responds."""
         for manager in self.cluster.fault_managers():
             with contextlib.suppress(ClusterError, OSError, ValueError, KeyError):
-                answer = self.cluster.call("GET", "/v1/status", managers=[manager])
-                return self.cluster.manager(answer.body["leader"])
+                response = self.cluster.call("GET", "/v1/status", managers=[manager])
+                return self.cluster.manager(response.body["leader"])
         return self.managers(1)[0]
 
 
@@ -150,9 +155,9 @@ def _pause(
     def fault(nemesis: Nemesis) -> Iterator[str]:
         struck = managers(nemesis)
         pids: list[int] = []
-        for one in struck:
-            if one.running:
-                pids += [one.pid] * manager + one.children() * engine
+        for victim in struck:
+            if victim.running:
+                pids += [victim.pid] * manager + victim.children() * engine
         for pid in pids:
             with contextlib.suppress(ProcessLookupError):
                 freeze_process(pid)
@@ -187,31 +192,36 @@ def _pause_agent(nemesis: Nemesis) -> Iterator[str]:
 # --- the network ---
 
 
-def _between(left: Sequence[str], right: Sequence[str], link: Link) -> dict[tuple[str, str], Link]:
+def _between(
+    left: Sequence[str], right: Sequence[str], quality: Link
+) -> dict[tuple[str, str], Link]:
     both = [(a, b) for a in left for b in right if a != b]
-    return {pair: link for a, b in both for pair in ((a, b), (b, a))}
+    return {pair: quality for a, b in both for pair in ((a, b), (b, a))}
 
 
 @contextlib.contextmanager
-def _links(nemesis: Nemesis, links: dict[tuple[str, str], Link]) -> Iterator[None]:
-    nemesis.cluster.network.set_links(links)
+def _degrade_network(nemesis: Nemesis, qualities: dict[tuple[str, str], Link]) -> Iterator[None]:
+    nemesis.cluster.network.set_links(qualities)
     try:
         yield
     finally:
         nemesis.cluster.network.set_links({})
 
 
-def _everybody(nemesis: Nemesis) -> list[str]:
-    return [*(one.name for one in (*nemesis.cluster.managers, *nemesis.cluster.agents)), OWN]
+def _list_hosts(nemesis: Nemesis) -> list[str]:
+    return [
+        *(process.name for process in (*nemesis.cluster.managers, *nemesis.cluster.agents)),
+        OWN,
+    ]
 
 
 @contextlib.contextmanager
 def _partition(nemesis: Nemesis) -> Iterator[str]:
-    """Two halves of everything: managers, agents and clients."""
-    names = [one for one in _everybody(nemesis) if one != OWN]
+    """Split the managers and agents into two random groups that cannot reach each other."""
+    names = [name for name in _list_hosts(nemesis) if name != OWN]
     nemesis.random.shuffle(names)
     half = nemesis.random.randrange(1, len(names))
-    with _links(nemesis, _between(names[:half], names[half:], CUT)):
+    with _degrade_network(nemesis, _between(names[:half], names[half:], CUT)):
         yield f"{' '.join(names[:half])} | {' '.join(names[half:])}"
 
 
@@ -219,10 +229,10 @@ def _partition(nemesis: Nemesis) -> Iterator[str]:
 def _one_way(nemesis: Nemesis) -> Iterator[str]:
     """One manager is not heard by the others, or does not hear them."""
     struck = nemesis.leader() if nemesis.random.random() < 0.5 else nemesis.managers(1)[0]
-    others = [one.name for one in nemesis.cluster.managers if one is not struck]
+    others = [manager.name for manager in nemesis.cluster.managers if manager is not struck]
     mute = nemesis.random.random() < 0.5
     pairs = [(struck.name, other) if mute else (other, struck.name) for other in others]
-    with _links(nemesis, dict.fromkeys(pairs, CUT)):
+    with _degrade_network(nemesis, dict.fromkeys(pairs, CUT)):
         yield f"{struck.name} {'mute' if mute else 'deaf'}"
 
 
@@ -232,7 +242,7 @@ def _flapping(nemesis: Nemesis) -> Iterator[str]:
     struck = nemesis.managers(1)[0]
     cut = _between([struck.name], [o.name for o in nemesis.cluster.managers], CUT)
     for _ in range(nemesis.random.randrange(5, 20)):
-        with _links(nemesis, cut):
+        with _degrade_network(nemesis, cut):
             nemesis.rest(nemesis.random.uniform(0.05, 0.6))
         nemesis.rest(nemesis.random.uniform(0.02, 0.3))
     yield struck.name
@@ -240,10 +250,10 @@ def _flapping(nemesis: Nemesis) -> Iterator[str]:
 
 @contextlib.contextmanager
 def _leader_alone(nemesis: Nemesis) -> Iterator[str]:
-    """The leader keeps its clients and agents, and loses the other managers."""
+    """Cut the leader off from the other managers, but not from clients and agents."""
     leader = nemesis.leader()
-    others = [one.name for one in nemesis.cluster.managers]
-    with _links(nemesis, _between([leader.name], others, CUT)):
+    others = [manager.name for manager in nemesis.cluster.managers]
+    with _degrade_network(nemesis, _between([leader.name], others, CUT)):
         yield leader.name
 
 
@@ -251,21 +261,21 @@ def _leader_alone(nemesis: Nemesis) -> Iterator[str]:
 def _agents_cut(nemesis: Nemesis) -> Iterator[str]:
     """An agent reaches one manager only, or none."""
     agent = nemesis.random.choice(nemesis.cluster.agents)
-    managers = [one.name for one in nemesis.cluster.managers]
+    managers = [manager.name for manager in nemesis.cluster.managers]
     lost = nemesis.random.sample(
         managers, nemesis.random.choice([len(managers) - 1, len(managers)])
     )
-    with _links(nemesis, _between([agent.name], lost, CUT)):
+    with _degrade_network(nemesis, _between([agent.name], lost, CUT)):
         yield f"{agent.name} from {' '.join(lost)}"
 
 
-def _bad_links(draw: Callable[[random.Random], Link]) -> Fault:
+def _bad_network(draw: Callable[[random.Random], Link]) -> Fault:
     @contextlib.contextmanager
     def fault(nemesis: Nemesis) -> Iterator[str]:
-        names = _everybody(nemesis)
-        link = draw(nemesis.random)
-        with _links(nemesis, _between(names, names, link)):
-            yield f"loss {link[0]:.2f} delay {link[1]:.0f} ms jitter {link[2]:.0f} ms"
+        names = _list_hosts(nemesis)
+        quality = draw(nemesis.random)
+        with _degrade_network(nemesis, _between(names, names, quality)):
+            yield f"loss {quality[0]:.2f} delay {quality[1]:.0f} ms jitter {quality[2]:.0f} ms"
 
     return fault
 
@@ -277,13 +287,13 @@ JUMPS_S: Final = (-7_200, -3_700, -300, -30, 30, 300, 3_700, 7_200)
 
 @contextlib.contextmanager
 def _clock_jump(nemesis: Nemesis) -> Iterator[str]:
-    """The calendar of one manager or agent jumps; mostly it stays wrong until the next jump."""
+    """Shift the wall clock of one manager or agent; it usually stays wrong until the next shift."""
     nemesis.cluster.set_clocks_right()
     managers = nemesis.random.random() < 0.75
     clock = nemesis.random.choice(
-        [one.clock for one in nemesis.cluster.fault_managers()]
+        [manager.clock for manager in nemesis.cluster.fault_managers()]
         if managers
-        else [one.clock for one in nemesis.cluster.fault_agents()]
+        else [agent.clock for agent in nemesis.cluster.fault_agents()]
     )
     jump = nemesis.random.choice(JUMPS_S)
     clock.write_text(f"{jump:+d}")
@@ -295,7 +305,7 @@ def _clock_jump(nemesis: Nemesis) -> Iterator[str]:
 # --- disks ---
 
 
-def _power(managers: Callable[[Nemesis], Sequence[FaultManager]]) -> Fault:
+def _power_loss(managers: Callable[[Nemesis], Sequence[FaultManager]]) -> Fault:
     """Power loss: what was not flushed is gone."""
 
     @contextlib.contextmanager
@@ -315,7 +325,7 @@ def _power(managers: Callable[[Nemesis], Sequence[FaultManager]]) -> Fault:
 
 
 def _broken_disk(breaks: Callable[[FaultManager], object]) -> Fault:
-    """The disk fails under a manager that runs on; afterwards the machine is restarted."""
+    """Return a fault that breaks a running manager's disk, and later reboots the manager."""
 
     @contextlib.contextmanager
     def fault(nemesis: Nemesis) -> Iterator[str]:
@@ -373,25 +383,25 @@ def _kill_at_compaction(nemesis: Nemesis) -> Iterator[str]:
 
 @contextlib.contextmanager
 def _engine_quota(nemesis: Nemesis) -> Iterator[str]:
-    """The engine's quota is reached: nothing can be written until an operator frees space.
+    """Exhaust the engine's quota, so that writes fail until an operator frees space.
 
-    As an operator does it: on a manager that serves, and again only after a while, since each time
-    forgets all history and stops the member.
+    Space is freed on a serving manager, with pauses between attempts, because each attempt compacts
+    all history and stops the member.
     """
     struck = nemesis.managers(1)[0]
     _engine_control(struck, "fill").wait(30)
     yield struck.name
     deadline = time.monotonic() + SPACE_S
-    answer: object = None
+    response: object = None
     while time.monotonic() < deadline:
         with contextlib.suppress(ClusterError, OSError, ValueError):
             if struck.state() == "serving":
                 recovered = struck.admin("POST", "/admin/recover-space", {})
-                answer = recovered.body
+                response = recovered.body
                 if recovered.status == 200 and not recovered.body["alarms"]:
                     return
         nemesis.rest(FREE_AGAIN_S)
-    raise AssertionError(f"{struck.name} cannot free space: {answer}")
+    raise AssertionError(f"{struck.name} cannot free space: {response}")
 
 
 def _engine_control(manager: FaultManager, what: str) -> "subprocess.Popen[bytes]":
@@ -452,11 +462,11 @@ FAULTS: Final[dict[str, Fault]] = {
     "partition-flapping": _flapping,
     "leader-alone": _leader_alone,
     "agent-cut-off": _agents_cut,
-    "slow-links": _bad_links(lambda draw: (0.0, draw.uniform(20, 150), draw.uniform(0, 80))),
-    "lossy-links": _bad_links(lambda draw: (draw.uniform(0.02, 0.2), 0.0, 5.0)),
+    "slow-links": _bad_network(lambda draw: (0.0, draw.uniform(20, 150), draw.uniform(0, 80))),
+    "lossy-links": _bad_network(lambda draw: (draw.uniform(0.02, 0.2), 0.0, 5.0)),
     "clock-jump": _clock_jump,
-    "power-loss-one": _power(_one),
-    "power-loss-all": _power(_all),
+    "power-loss-one": _power_loss(_one),
+    "power-loss-all": _power_loss(_all),
     "disk-full": _disk_full,
     "disk-read-only": _broken_disk(lambda manager: manager.disk.set_read_only()),
     "engine-quota": _engine_quota,
@@ -480,8 +490,8 @@ SORTS: Final = (
     ("kill-agent", "pause-agent"),
     ("clock-jump",),
 )
-"""Faults that may strike during one of another sort: links, agents, calendars."""
+"""The faults that may overlap with a fault of another category: network, agents and clocks."""
 ALONE: Final = frozenset(
     {"join-agent", "join-manager", "evict-agent", "engine-quota", "partition-flapping"}
 )
-"""What waits for the cluster itself, or sets the links all the time."""
+"""The faults that never overlap: they wait for the cluster, or keep changing the network."""

@@ -25,7 +25,10 @@ Place = tuple[str, str, str]
 
 @dataclass(frozen=True, slots=True)
 class Sight:
-    """A file's content changed: the mark of the new value, "" for none, BROKEN for a torn one."""
+    """An observed change of a file.
+
+    `mark` identifies the new value. It is "" for a missing file, and BROKEN for a torn file.
+    """
 
     at: float
     agent: str
@@ -35,10 +38,10 @@ class Sight:
 
 
 def read_in_place(place: Path, read: Callable[[], T]) -> T | None:
-    """Return what `read` makes of the file or directory at `place`; None while there is none.
+    """Return the result of `read` for the file or directory at `place`; None if it is missing.
 
-    An agent empties what it takes away, under those who have it open too. So what was read
-    counts only if the same is in place before and after it.
+    An agent empties a file that it removes, even while a reader has it open. So the read is
+    repeated until the same inode is at `place` before and after it.
     """
     while (before := _identity(place)) is not None:
         try:
@@ -59,7 +62,7 @@ def _identity(place: Path) -> tuple[int, int] | None:
 
 
 def look(agent: AgentProcess, service: str, target: str) -> str:
-    """Return the mark of the file that is there now."""
+    """Return the mark that identifies a file's value: "" if missing, BROKEN if torn."""
     place = agent.mount(service) / target
     content = read_in_place(place, place.read_bytes)
     return "" if content is None else mark_of(content) or BROKEN
@@ -106,11 +109,11 @@ class Removals:
 
 @dataclass(slots=True)
 class Observer:
-    """A thread that looks."""
+    """A thread that polls files on the agents and records each change."""
 
     agents: Sequence[AgentProcess]
     files: Sequence[tuple[str, str]]
-    """Service and target."""
+    """The files to poll, as (service, target) pairs."""
     sights: list[Sight] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
     _marks: dict[Place, str] = field(default_factory=dict)
@@ -119,18 +122,18 @@ class Observer:
     _thread: threading.Thread | None = None
 
     def start(self) -> None:
-        """Start looking."""
+        """Start the polling thread."""
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
 
     def stop(self) -> None:
-        """Stop looking."""
+        """Stop the polling thread."""
         self._stop.set()
         if self._thread is not None:
             self._thread.join(10)
 
     def look_at_all(self) -> None:
-        """Note what changed since the last look."""
+        """Poll all files once, and record the changes."""
         for agent in list(self.agents):
             for service, target in self.files:
                 place = (agent.name, service, target)

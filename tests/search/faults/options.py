@@ -11,7 +11,7 @@ OUTPUT = Path("build/faults")
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """What a run is told."""
+    """The command-line options of a fault run."""
 
     minutes: float
     managers: int
@@ -25,7 +25,7 @@ class Options:
     keep: bool
 
     def select(self, names: Iterable[str]) -> list[str]:
-        """Return the faults or admin's tasks that `--only` leaves."""
+        """Return the names of the faults or admin tasks that `--only` selects."""
         return [name for name in names if not self.only or name.startswith(self.only)]
 
     def replay(self) -> str:
@@ -52,16 +52,16 @@ def parse(arguments: Sequence[str]) -> Options:
     parser.add_argument("--all-long", action="store_true", help="each fault outlasts a write")
     parser.add_argument("--output", type=Path, default=OUTPUT)
     parser.add_argument("--keep", action="store_true", help="keep the histories of a good run too")
-    told = parser.parse_args(arguments)
+    parsed = parser.parse_args(arguments)
     return Options(
-        minutes=told.minutes,
-        managers=told.managers,
-        agents=told.agents,
-        clients=told.clients,
-        seed=told.seed or secrets.randbelow(10**6) + 1,
-        only=tuple(word for word in told.only.split(",") if word),
-        overlap=told.overlap,
-        all_long=told.all_long,
-        output=told.output,
-        keep=told.keep,
+        minutes=parsed.minutes,
+        managers=parsed.managers,
+        agents=parsed.agents,
+        clients=parsed.clients,
+        seed=parsed.seed or secrets.randbelow(10**6) + 1,
+        only=tuple(word for word in parsed.only.split(",") if word),
+        overlap=parsed.overlap,
+        all_long=parsed.all_long,
+        output=parsed.output,
+        keep=parsed.keep,
     )

@@ -14,9 +14,9 @@ def plain(value: Any) -> Any:
         case msgspec.Struct():
             return {name: plain(getattr(value, name)) for name in value.__struct_fields__}
         case tuple() | list() | frozenset():
-            return [plain(one) for one in value]
+            return [plain(item) for item in value]
         case dict():
-            return {key: plain(one) for key, one in value.items()}
+            return {key: plain(item) for key, item in value.items()}
         case Enum():
             return value.value
         case bytes():

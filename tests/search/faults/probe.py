@@ -35,23 +35,23 @@ OPEN_S: Final = 5.0
 
 
 class Probe:
-    """The node and what it holds."""
+    """A fake node that logs the messages it receives, and tracks the versions it holds."""
 
     def __init__(self, data: Path, output: TextIO, draw: random.Random) -> None:
         self._data = DataDirectory(data)
         self._identity = self._data.fetch_identity()
         self._keys = NodeKeys.generate(self._identity.id.subject).public_keys()
-        """Values are sealed to these, and never opened here."""
+        """The public keys to which managers seal values; the probe never decrypts them."""
         self._output = output
         self._random = draw
         self._session = 0
         self._highest: wire.RevisionPair | None = None
         self._held: set[wire.VersionKey] = set()
-        self._settled = asyncio.Event()
-        """The snapshot that was asked for last has come."""
+        self._snapshot_received = asyncio.Event()
+        """Set when the most recently requested snapshot has arrived."""
 
     async def run(self, addresses: Sequence[str]) -> None:
-        """Visit managers for ever."""
+        """Open sessions with randomly chosen managers, one after another, for ever."""
         while True:
             # As an agent does, after a manager whose clock is ahead has renewed it.
             if self._identity.validity[0].timestamp() > time.time():
@@ -68,7 +68,7 @@ class Probe:
         async with connect(
             f"wss://{address}/v1/session", ssl=context, compression=None,
             max_size=wire.MAX_MESSAGE_BYTES, open_timeout=OPEN_S, close_timeout=1, proxy=None,
-        ) as link:  # fmt: skip
+        ) as connection:  # fmt: skip
             self._session += 1
             # Half of the sessions know nothing, as after a disk was replaced.
             highest = self._highest
@@ -76,61 +76,65 @@ class Probe:
                 self._held.clear()
                 highest = None
             self._write("hello", manager=address, highest=_number(highest))
-            held = self._holds()
+            held = self._list_held()
             hello = wire.Hello(
                 (wire.FORMAT,), "probe", "probe", "kernel", "", held, highest, self._keys,
                 renews_early=True, capabilities=(wire.MAJORITY,),
             )  # fmt: skip
-            await link.send(wire.encode(hello))
-            self._settled.clear()
-            asking = asyncio.create_task(self._ask_again(link))
+            await connection.send(wire.encode(hello))
+            self._snapshot_received.clear()
+            asking = asyncio.create_task(self._request_snapshots(connection))
             try:
                 async with asyncio.timeout(self._random.uniform(*STAY_S)) as stay:
-                    await self._listen(link, stay)
+                    await self._listen(connection, stay)
             except TimeoutError:
                 return
             finally:
                 asking.cancel()
 
-    def _holds(self) -> tuple[wire.VersionKey, ...]:
+    def _list_held(self) -> tuple[wire.VersionKey, ...]:
         return tuple(sorted(self._held, key=lambda key: (key.secret_id, key.version)))
 
-    async def _ask_again(self, link: ClientConnection) -> None:
-        """Ask for a whole snapshot every now and then, never for two at a time: each must be as
-        fresh as what was acknowledged before it was asked for."""
+    async def _request_snapshots(self, connection: ClientConnection) -> None:
+        """Request a snapshot at random intervals, one at a time.
+
+        Each snapshot must include every write that was acknowledged before its request.
+        """
         with contextlib.suppress(WebSocketException, OSError):
             while True:
-                await self._settled.wait()
+                await self._snapshot_received.wait()
                 await asyncio.sleep(self._random.uniform(*ASK_S))
-                self._settled.clear()
+                self._snapshot_received.clear()
                 self._write("resync")
-                await link.send(wire.encode(wire.Resync(self._holds())))
+                await connection.send(wire.encode(wire.Resync(self._list_held())))
 
-    async def _listen(self, link: ClientConnection, stay: asyncio.Timeout) -> None:
+    async def _listen(self, connection: ClientConnection, stay: asyncio.Timeout) -> None:
         services: dict[str, wire.ServiceAssignment] = {}
-        async for frame in link:
+        async for frame in connection:
             assert isinstance(frame, bytes)
             match wire.decode_from_manager(frame):
                 case wire.Values(values=values):
-                    keys = [wire.VersionKey(one.secret_id, one.version) for one in values]
+                    keys = [wire.VersionKey(value.secret_id, value.version) for value in values]
                     self._held.update(keys)
                     self._write("values", keys=[[*_pair(key)] for key in keys])
                 case wire.Snapshot() as snapshot:
-                    dropped = tuple(services.keys() - {one.service_id for one in snapshot.services})
-                    services = {one.service_id: one for one in snapshot.services}
-                    self._manifest("snapshot", snapshot.revision, None, services)
-                    self._settled.set()
-                    await self._ack(link, snapshot.revision, services.values(), dropped)
+                    dropped = tuple(
+                        services.keys() - {service.service_id for service in snapshot.services}
+                    )
+                    services = {service.service_id: service for service in snapshot.services}
+                    self._log_manifest("snapshot", snapshot.revision, None, services)
+                    self._snapshot_received.set()
+                    await self._ack(connection, snapshot.revision, services.values(), dropped)
                 case wire.Delta() as delta:
-                    services.update({one.service_id: one for one in delta.changed})
+                    services.update({service.service_id: service for service in delta.changed})
                     for gone in delta.removed:
                         services.pop(gone, None)
-                    self._manifest("delta", delta.revision, delta.base, services)
-                    await self._ack(link, delta.revision, delta.changed, delta.removed)
+                    self._log_manifest("delta", delta.revision, delta.base, services)
+                    await self._ack(connection, delta.revision, delta.changed, delta.removed)
                 case wire.MajorityState(is_lost=True):
                     stay.reschedule(asyncio.get_running_loop().time() + STAY_WITHOUT_MAJORITY_S)
                 case wire.RenewEarly() as renewal:
-                    await self._request_certificates(link, renewal)
+                    await self._request_certificates(connection, renewal)
                 case wire.Certificate() as certificate:
                     self._store_certificate(certificate)
                 case wire.Wipe() | wire.Refusal() as end:
@@ -138,13 +142,17 @@ class Probe:
                 case _:
                     pass
 
-    async def _request_certificates(self, link: ClientConnection, renewal: wire.RenewEarly) -> None:
+    async def _request_certificates(
+        self, connection: ClientConnection, renewal: wire.RenewEarly
+    ) -> None:
         """Renew as an agent does, because the rotation of an authority waits for every node."""
         if renewal.node:
-            await link.send(wire.encode(wire.SigningRequest(self._data.pending_request().csr)))
+            await connection.send(
+                wire.encode(wire.SigningRequest(self._data.pending_request().csr))
+            )
         for service_id in renewal.service_ids:
             request = wire.ServiceSigningRequest(service_id, make_csr(new_key()))
-            await link.send(wire.encode(request))
+            await connection.send(wire.encode(request))
 
     def _store_certificate(self, sent: wire.Certificate) -> None:
         bundle = TrustBundle(roots=sent.roots, control=sent.control, workload=sent.workload)
@@ -154,7 +162,7 @@ class Probe:
 
     async def _ack(
         self,
-        link: ClientConnection,
+        connection: ClientConnection,
         revision: wire.RevisionPair,
         changed: Any,
         dropped: tuple[str, ...],
@@ -162,16 +170,16 @@ class Probe:
         self._highest = revision
         results = tuple(
             wire.ServiceResult(
-                one.service_id,
-                tuple({wire.VersionKey(file.secret_id, file.version) for file in one.files}),
+                service.service_id,
+                tuple({wire.VersionKey(file.secret_id, file.version) for file in service.files}),
                 "",
-                one.spec_number,
+                service.spec_number,
             )
-            for one in changed
+            for service in changed
         )
-        await link.send(wire.encode(wire.Ack(revision, results, dropped)))
+        await connection.send(wire.encode(wire.Ack(revision, results, dropped)))
 
-    def _manifest(
+    def _log_manifest(
         self,
         kind: str,
         revision: wire.RevisionPair,
@@ -179,9 +187,9 @@ class Probe:
         services: dict[str, wire.ServiceAssignment],
     ) -> None:
         files = [
-            (one.service_id, file.secret_id, file.version)
-            for one in services.values()
-            for file in one.files
+            (service.service_id, file.secret_id, file.version)
+            for service in services.values()
+            for file in service.files
         ]
         missing = [
             [secret_id, version]

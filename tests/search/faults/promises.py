@@ -18,9 +18,9 @@ class Change:
 
     revision: int
     records: Records
-    """After it."""
+    """All records after this change's revision."""
     before: Mapping[tuple[str, str], Body | None]
-    """What its revision changed, by kind and id, as it was."""
+    """The previous state of every record that this revision changed, by kind and id."""
     was: Body | None
     body: Body
     timeline: Timeline
@@ -39,8 +39,8 @@ def record_faults(
     records = Records()
     for revision, _, changes in events:
         before = {(kind, of): records.tables[kind].get(of) for kind, of, _ in changes}
-        for one in changes:
-            records.take(*one)
+        for entry in changes:
+            records.take(*entry)
         for kind, record_id, body in changes:
             judge = _JUDGES.get(kind)
             if judge is None or body is None:
@@ -50,11 +50,11 @@ def record_faults(
             for fault in judge(change):
                 yield f"revision {revision}: {fault}"
             if kind == "rollout" and (body["name"], body["version"]) in refused:
-                for fault in _refused_rollout(body):
+                for fault in _check_refused_rollout(body):
                     yield f"revision {revision}: {fault}"
 
 
-def _secret(change: Change) -> Iterator[str]:
+def _check_secret(change: Change) -> Iterator[str]:
     was, body = change.was, change.body
     name = body["name"]
     states = [version["state"] for version in body["versions"]]
@@ -79,7 +79,7 @@ def _secret(change: Change) -> Iterator[str]:
             yield f"{what} was retired and is active again"
 
 
-def _receipt(change: Change) -> Iterator[str]:
+def _check_receipt(change: Change) -> Iterator[str]:
     was, body = change.was, change.body
     if was is not None and was["issued_at"] == body["issued_at"]:
         return
@@ -97,14 +97,14 @@ def _receipt(change: Change) -> Iterator[str]:
         yield f"{what} is issued, and the task was not to have it by then"
 
 
-def _rollout(change: Change) -> Iterator[str]:
+def _check_rollout(change: Change) -> Iterator[str]:
     records, was, body = change.records, change.was, change.body
     name = f"the rollout of {body['name']} to {body['version'] or body['spec_number']}"
     same = [
-        one
-        for one in records.tables["rollout"].values()
-        if is_holding(one)
-        and (one["secret_id"], one["service_id"]) == (body["secret_id"], body["service_id"])
+        rollout
+        for rollout in records.tables["rollout"].values()
+        if is_holding(rollout)
+        and (rollout["secret_id"], rollout["service_id"]) == (body["secret_id"], body["service_id"])
     ]
     if len(same) > 1:
         yield f"{len(same)} rollouts of {body['name']} hold tasks back"
@@ -115,12 +115,16 @@ def _rollout(change: Change) -> Iterator[str]:
     if turned and secret is not None and primary_of(secret) != body["before_version"]:
         yield f"{name} goes back, and version {primary_of(secret)} is primary"
     if body["state"] == "rolled_back":
-        left = [one for one in body["targets"] if one["state"] in {"released", "done", "failed"}]
+        left = [
+            target
+            for target in body["targets"]
+            if target["state"] in {"released", "done", "failed"}
+        ]
         if left:
             yield f"{name} is rolled back, and {len(left)} tasks are not back"
-    yield from _canaries(was, body)
+    yield from _check_canaries(was, body)
     if secret is not None and was is not None and was["state"] != body["state"]:
-        yield from (f"{name} {fault}" for fault in _exposed_return(change, secret))
+        yield from (f"{name} {fault}" for fault in _check_exposed_rollback(change, secret))
 
 
 def is_paused_by_exposure(rollout: Body) -> bool:
@@ -128,8 +132,8 @@ def is_paused_by_exposure(rollout: Body) -> bool:
     return rollout["state"] == "paused" and "that an evicted node had" in rollout["reason"]
 
 
-def _exposed_return(change: Change, secret: Body) -> Iterator[str]:
-    """Only an operator returns to an exposed version, and no other version is called exposed."""
+def _check_exposed_rollback(change: Change, secret: Body) -> Iterator[str]:
+    """Yield a fault for an automatic rollback to an exposed version, or a false exposure."""
     body, number = change.body, change.body["before_version"]
     if is_paused_by_exposure(body) and not _is_exposed(secret, number):
         yield f"pauses, although no evicted node had version {number}"
@@ -141,18 +145,20 @@ def _exposed_return(change: Change, secret: Body) -> Iterator[str]:
 
 
 def _is_exposed(secret: Body, number: int) -> bool:
-    return any(one["number"] == number and one["exposed_at"] for one in secret["versions"])
+    return any(
+        version["number"] == number and version["exposed_at"] for version in secret["versions"]
+    )
 
 
-def _canaries(was: Body | None, body: Body) -> Iterator[str]:
-    """Yield a release of more tasks than canaries, before these passed."""
+def _check_canaries(was: Body | None, body: Body) -> Iterator[str]:
+    """Yield a fault if a rollout releases further tasks before its canaries have passed."""
     if was is None or body["policy"] is None or body["canary_passed"] or not is_holding(body):
         return
-    before = {_task(one) for one in was["targets"] if one["released_at"] is not None}
-    started = [one for one in body["targets"] if one["released_at"] is not None]
-    new = [one for one in started if _task(one) not in before]
+    before = {_task(target) for target in was["targets"] if target["released_at"] is not None}
+    started = [target for target in body["targets"] if target["released_at"] is not None]
+    new = [target for target in started if _task(target) not in before]
     # One that went, and whose task comes back later, was released in its turn.
-    held = [one for one in started if one["state"] != "gone"]
+    held = [target for target in started if target["state"] != "gone"]
     if new and len(held) > body["policy"]["canary"]:
         yield f"{len(held)} tasks have {body['name']}/{body['version']} before a canary passed"
 
@@ -161,22 +167,22 @@ def _task(target: Body) -> tuple[str, str]:
     return target["service_id"], target["node_id"]
 
 
-def _refused_rollout(body: Body) -> Iterator[str]:
+def _check_refused_rollout(body: Body) -> Iterator[str]:
     name = f"the rollout of {body['name']} to {body['version']}, which its services refuse,"
     if body["policy"] is None:
         return
     if body["canary_passed"]:
         yield f"{name} passed its canaries"
-    if any(one["state"] == "done" for one in body["targets"]):
+    if any(target["state"] == "done" for target in body["targets"]):
         yield f"{name} is done on a task"
 
 
-def _rotation(change: Change) -> Iterator[str]:
+def _check_rotation(change: Change) -> Iterator[str]:
     was, body = change.was, change.body
     others = [
-        one["id"]
-        for one in change.records.tables["rotation"].values()
-        if one["secret_id"] == body["secret_id"] and one["finished_at"] is None
+        rotation["id"]
+        for rotation in change.records.tables["rotation"].values()
+        if rotation["secret_id"] == body["secret_id"] and rotation["finished_at"] is None
     ]
     if len(others) > 1:
         yield f"{body['name']} has {len(others)} rotations under way"
@@ -185,17 +191,17 @@ def _rotation(change: Change) -> Iterator[str]:
 
 
 _JUDGES: Final[Mapping[str, Judge]] = {
-    "secret": _secret,
-    "receipt": _receipt,
-    "rollout": _rollout,
-    "rotation": _rotation,
+    "secret": _check_secret,
+    "receipt": _check_receipt,
+    "rollout": _check_rollout,
+    "rotation": _check_rotation,
 }
 
 
 def manifest_faults(
     messages: Sequence[Mapping[str, Any]], node_id: str, timeline: Timeline, last: int
 ) -> Iterator[str]:
-    """Yield where a node was not sent exactly what the records of the message's revision say.
+    """Yield a fault for each manifest that differs from the records at its revision.
 
     A Delta may leave a service exactly as it was, but only while one of its new files has no
     receipt (docs/design/internals.md#order-of-deliveries). `last`: the revision up to which the
@@ -226,14 +232,14 @@ def manifest_faults(
 
 
 def exposure_faults(
-    told: Mapping[str, Any], receipts: Iterable[tuple[str, int, str]]
+    store: Mapping[str, Any], receipts: Iterable[tuple[str, int, str]]
 ) -> Iterator[str]:
     """Yield which live versions an evicted node held without being marked.
 
     `receipts`: secret id, version and node id.
     """
-    unmarked = {(secret_id, version) for secret_id, version in told["unmarked"]}
+    unmarked = {(secret_id, version) for secret_id, version in store["unmarked"]}
     for secret_id, version, node_id in receipts:
-        if node_id in told["evicted"] and (secret_id, version) in unmarked:
-            name = told["secret_names"].get(secret_id, secret_id)
+        if node_id in store["evicted"] and (secret_id, version) in unmarked:
+            name = store["secret_names"].get(secret_id, secret_id)
             yield f"version {version} of {name} was on an evicted node, is live and not marked"

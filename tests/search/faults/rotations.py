@@ -1,8 +1,8 @@
-"""Rotations that go out in groups, take themselves back, or are made by the cluster with a hook at
-a third party; and a service with a certificate. Two clients of their own, drawn by the seed.
+"""Two seeded clients that exercise staged rollouts and rotations with a hook.
 
-`GATED` is used by a service whose check refuses every value whose mark says so. `HOOKED` is rotated
-by the cluster; what nodes are issued of it is remembered, to be compared with the third party.
+The secret `GATED` belongs to a service whose health check rejects specially marked values, so that
+their rollouts roll back. The cluster itself rotates the secret `HOOKED`. The values that nodes get
+of it are recorded, and later compared with those that the third party accepted.
 """
 
 import threading
@@ -23,23 +23,23 @@ GATED: Final = "r0"
 GATED_SERVICE: Final = "x0"
 HOOKED: Final = "h0"
 HOOKED_SERVICE: Final = "y0"
-"""It has a certificate as well."""
+"""The service that uses the secret `HOOKED`; it also gets a certificate."""
 FIRST_CREDENTIAL: Final = b"the first credential"
 REFUSED: Final = "-no"
-"""In the mark of a value that the service refuses; not hexadecimal."""
+"""The text that marks a value which the health check rejects, as it is not hexadecimal."""
 EVERY_S: Final = 60.0
 OVERLAP_S: Final = 5.0
 CANARY: Final = 1
 TO_ITS_END_S: Final = 40.0
 BETWEEN_S: Final = (0.5, 5.0)
 ENDING: Final = 0.7
-"""The share of rollouts that are not followed by another before their end."""
+"""The probability that the client waits for a rollout to end before it starts the next."""
 REST_S: Final = 300.0
-"""How long rollouts may take to end at rest."""
+"""How long rollouts may take to finish after all faults are healed."""
 
 
 def gated_draft() -> dict[str, Any]:
-    """Return the service that refuses values."""
+    """Return the spec of the service whose health check rejects marked values."""
     pattern = f"^{GATED}-[0-9a-f]*$"
     return {
         "name": GATED_SERVICE,
@@ -73,7 +73,7 @@ def hooked_draft() -> dict[str, Any]:
 
 @dataclass(slots=True)
 class Rotations:
-    """Both clients, and what they know."""
+    """The two clients that rotate `GATED` and `HOOKED`, and their observations."""
 
     workload: Workload
     issued: list[Issued] = field(default_factory=list)
@@ -83,14 +83,16 @@ class Rotations:
     _threads: list[threading.Thread] = field(default_factory=list)
 
     def prepare(self) -> None:
-        """Make what the clients work on."""
+        """Create the secrets and services that the clients use."""
         cluster = self.workload.cluster
         client = self.workload.client("gate", gives_up=0)
         self._write(client, "create", refused=False)
         cluster.ok("POST", f"/v1/secrets?name={HOOKED}&overlap_s={OVERLAP_S}", FIRST_CREDENTIAL)
         # A cluster that acknowledges too early is judged by its history, not by a failed set-up.
         paths = [f"/v1/secrets/{name}" for name in (GATED, HOOKED)]
-        wait_until(lambda: all(cluster.call("GET", one).status == 200 for one in paths), "secrets")
+        wait_until(
+            lambda: all(cluster.call("GET", path).status == 200 for path in paths), "secrets"
+        )
         schedule = {"every_s": EVERY_S, "generator": "hex", "hook": HOOK}
         cluster.ok("PUT", f"/v1/secrets/{HOOKED}/schedule", schedule)
         for draft in (gated_draft(), hooked_draft()):
@@ -99,13 +101,13 @@ class Rotations:
 
     def start(self) -> None:
         """Start the clients."""
-        for name, act in (("gate", self._gate), ("hook", self._hook)):
+        for name, act in (("gate", self._rotate_gated), ("hook", self._exercise_hook)):
             thread = threading.Thread(target=self._run, args=(name, act), daemon=True)
             self._threads.append(thread)
             thread.start()
 
     def stop(self) -> None:
-        """Let the clients finish what they do."""
+        """Stop the clients, and wait for their current operations."""
         self._stop.set()
         for thread in self._threads:
             finish(thread, self.failures)
@@ -121,8 +123,8 @@ class Rotations:
 
     # --- in groups ---
 
-    def _gate(self, client: Client) -> None:
-        """Rotate, to a value that is refused or not; sometimes step into the rollout."""
+    def _rotate_gated(self, client: Client) -> None:
+        """Rotate `GATED` to a good or a bad value, and sometimes interrupt the rollout."""
         rollout = self._write(client, "rotate", refused=client.random.random() < 0.5)
         draw = client.random.random()
         if rollout is not None and draw < 0.3:
@@ -136,11 +138,11 @@ class Rotations:
         self._stop.wait(client.random.uniform(*BETWEEN_S))
 
     def _await_end(self, client: Client, rollout: str) -> None:
-        """Let a rollout come to its end or a halt; a fault may take longer than this waits."""
+        """Wait until a rollout finishes or pauses, for at most `TO_ITS_END_S`."""
         until = client.now() + TO_ITS_END_S
         while client.now() < until and not self._stop.wait(1):
-            answer = client.ask("GET", f"/v1/rollouts/{rollout}", writes=False)
-            if answer is not None and answer.body.get("done"):
+            response = client.ask("GET", f"/v1/rollouts/{rollout}", writes=False)
+            if response is not None and response.body.get("done"):
                 return
 
     def _write(self, client: Client, action: str, *, refused: bool) -> str | None:
@@ -150,15 +152,14 @@ class Rotations:
         value = mark.encode() + b"\n" + client.random.randbytes(100).hex().encode() + b"\nend"
         operation = Operation(0, "", key_of("secret", GATED), action, mark)
         path = f"?name={GATED}" if action == "create" else f"/{GATED}/versions"
-        answer = client.run(operation, "POST", f"/v1/secrets{path}", value, version_in)
-        if answer is None or answer.status >= 300:
+        response = client.run(operation, "POST", f"/v1/secrets{path}", value, version_in)
+        if response is None or response.status >= 300:
             return None
-        self.workload.values[mark] = (GATED, int(answer.body["version"]))
-        return str(answer.body.get("rollout", "")) or None
+        self.workload.values[mark] = (GATED, int(response.body["version"]))
+        return str(response.body.get("rollout", "")) or None
 
     def refused_versions(self) -> set[tuple[str, int]]:
-        """Return the versions whose values the service refuses, as far as their numbers are
-        known."""
+        """Return the known versions of `GATED` whose values the health check rejects."""
         return {
             (name, version)
             for mark, (name, version) in self.workload.values.items()
@@ -167,8 +168,8 @@ class Rotations:
 
     # --- by the cluster ---
 
-    def _hook(self, client: Client) -> None:
-        """Start rotations, give some up, and ask as a node for what is in use."""
+    def _exercise_hook(self, client: Client) -> None:
+        """Randomly start a rotation of `HOOKED`, cancel it, or request the value as a node."""
         draw = client.random.random()
         if draw < 0.12:
             client.ask("POST", f"/v1/secrets/{HOOKED}/rotation", {})
@@ -179,56 +180,65 @@ class Rotations:
         self._stop.wait(client.random.uniform(0, 0.8))
 
     def issue(self, client: Client) -> bytes | None:
-        """Ask for the credential as a node; remember when, and what came."""
+        """Request the value of `HOOKED` as a node, and record its digest and the time."""
         agent = client.random.choice(self.workload.cluster.agents)
         asking = self.workload.issue_caller(agent.name)
         body = asking.body(HOOKED_SERVICE, HOOKED)
         node = replace_context(client, self.workload, agent.name)
         start = time.monotonic()
-        answer = node.ask("POST", "/v1/issue", body, writes=False)
-        if answer is None or answer.status >= 300:
+        response = node.ask("POST", "/v1/issue", body, writes=False)
+        if response is None or response.status >= 300:
             return None
-        value = asking.opened(answer.content, answer.headers["strongroom-envelope"])
+        value = asking.opened(response.content, response.headers["strongroom-envelope"])
         self.issued.append(Issued(start, time.monotonic(), digest_of(value)))
         return value
 
     # --- at rest ---
 
     def come_to_rest(self) -> list[str]:
-        """End what is open, as an operator would; return what does not end.
+        """Finish all open rollouts as an operator would; return messages on those that are stuck.
 
         A failed rollout pauses rather than return to an exposed version, and a good value must then
         replace it. `promises.py` judges whether that version was exposed.
         """
         cluster = self.workload.cluster
         cluster.ok("DELETE", f"/v1/secrets/{HOOKED}/schedule")
-        for rollout in self._open():
+        for rollout in self._list_open_rollouts():
             if rollout["state"] == "paused":
                 cluster.call("POST", f"/v1/rollouts/{rollout['id']}/resume", {})
         try:
-            wait_until(lambda: all(map(is_paused_by_exposure, self._open())), "rollouts", REST_S)
-            if self._open():
+            wait_until(
+                lambda: all(map(is_paused_by_exposure, self._list_open_rollouts())),
+                "rollouts",
+                REST_S,
+            )
+            if self._list_open_rollouts():
                 self._write(self.workload.client("operator", gives_up=0), "rotate", refused=False)
                 self.replaced_at_rest += 1
-                wait_until(lambda: not self._open(), "the new rollout ends", REST_S)
+                wait_until(lambda: not self._list_open_rollouts(), "the new rollout ends", REST_S)
         except AssertionError:
-            return [f"a rollout does not end at rest: {one}" for one in self._open()]
+            return [
+                f"a rollout does not end at rest: {rollout}"
+                for rollout in self._list_open_rollouts()
+            ]
         return []
 
-    def _open(self) -> list[dict[str, Any]]:
+    def _list_open_rollouts(self) -> list[dict[str, Any]]:
         found = self.workload.cluster.ok("GET", "/v1/rollouts")["rollouts"]
-        return [one for one in found if one["name"] == GATED and not one["finished_at"]]
+        return [
+            rollout for rollout in found if rollout["name"] == GATED and not rollout["finished_at"]
+        ]
 
-    def faults_at_rest(self, told: dict[str, Any]) -> Iterator[str]:
-        """Yield where a value that is refused, or one that is not in use, is still in a file.
+    def faults_at_rest(self, store: dict[str, Any]) -> Iterator[str]:
+        """Yield a fault for each file that still holds a rejected or outdated value.
 
-        `told`: what a store reader told, once the files follow it.
+        `store` is the output of `store_reader`, taken after the files have converged.
         """
-        agents = {one.name: one for one in self.workload.cluster.agents}
+        agents = {agent.name: agent for agent in self.workload.cluster.agents}
         for agent in agents.values():
             if (agent.read(GATED_SERVICE, GATED) or b"").startswith(f"{GATED}{REFUSED}".encode()):
                 yield f"{agent.name} has a value of {GATED} that its service refuses"
-        places = [node for service, node, *_ in told["files"] if service == HOOKED_SERVICE]
+        places = [node for service, node, *_ in store["files"] if service == HOOKED_SERVICE]
         client = self.workload.client("final hook", gives_up=0)
         try:
             wait_until(lambda: self._in_use(client, [agents[n] for n in places if n in agents]), "")
@@ -240,6 +250,6 @@ class Rotations:
         value = self.issue(client)
         if value is None:
             return False
-        told = calls(self.workload.cluster.base)
-        accepted = not told or digest_of(value) in told[-1].accepted
+        hook_calls = calls(self.workload.cluster.base)
+        accepted = not hook_calls or digest_of(value) in hook_calls[-1].accepted
         return accepted and all(agent.read(HOOKED_SERVICE, HOOKED) == value for agent in agents)

@@ -1,4 +1,4 @@
-"""One run: build the cluster, let clients and faults loose on it, let it come to rest, judge."""
+"""Performs one fault run: builds a cluster, runs clients under faults, and checks the results."""
 
 import json
 import random
@@ -22,24 +22,27 @@ from tests.search.faults.nemesis import FAULTS, Nemesis
 from tests.search.faults.observer import Observer
 from tests.search.faults.options import Options
 from tests.search.faults.rotations import HOOKED_SERVICE, Rotations
-from tests.search.faults.settling import UNDER_WAY_S, settle_writes
+from tests.search.faults.settling import UNDER_WAY_S, resolve_writes
 from tests.search.faults.sidecars import PROBE, Sidecars
 from tests.search.faults.third_party import set_up
 from tests.search.faults.workload import Workload
 
 PAUSE_S = (0.5, 3.0)
-"""Between two faults."""
-SETTLE_EVERY_S = 180.0
-"""Managers remember request ids for ten minutes: no outcome may stay unknown for longer."""
+"""The range of the pause between two faults."""
+RESOLVE_EVERY_S = 180.0
+"""How often writes with unknown outcomes are resent.
+
+Managers remember request ids for only ten minutes, so no outcome may stay unknown for longer.
+"""
 LEAST_FAULTS = 6
-"""However slow the machine is, a run that injected fewer says little: it goes on until then."""
+"""The minimum number of faults; on a slow machine, the run continues until it has that many."""
 OVERTIME_S = 900.0
-"""It also goes on until each of the admin's tasks has worked once, but at most so much longer."""
+"""How much longer a run may continue so that each admin task succeeds at least once."""
 SPARE_MANAGERS = 2
 SPARE_AGENTS = 3
-"""Hosts for those that join during a run."""
+"""The number of extra hosts for agents that join during a run."""
 SERVICE_TTL_S = 60.0
-"""Certificates of services are renewed several times in a run."""
+"""The lifetime of service certificates, short enough for several renewals in a run."""
 
 
 def run(options: Options) -> int:
@@ -61,9 +64,9 @@ def run(options: Options) -> int:
     finally:
         cluster.close()
     verdict.counts |= {"began": began, "violations": len(verdict.violations)}
-    kept = options.output / "runs" / f"{began}.json"
-    kept.parent.mkdir(parents=True, exist_ok=True)
-    for summary in (kept, options.output / "latest.json"):
+    archived = options.output / "runs" / f"{began}.json"
+    archived.parent.mkdir(parents=True, exist_ok=True)
+    for summary in (archived, options.output / "latest.json"):
         summary.write_text(json.dumps(verdict.counts, indent=2) + "\n")
     say(json.dumps(verdict.counts, indent=2))
     for violation in verdict.violations:
@@ -74,7 +77,7 @@ def run(options: Options) -> int:
 
 
 def _build(options: Options, cluster: FaultCluster) -> tuple[Seen, Maintenance]:
-    """Start the cluster, and prepare all that works on it or watches it."""
+    """Start the cluster, and prepare its clients and observers."""
     cluster.manager_flags = ("--hook-directory", str(set_up(cluster.base)))
     cluster.found(options.managers, service_ttl_s=SERVICE_TTL_S)
     for _ in range(options.agents):
@@ -112,11 +115,11 @@ def _run(options: Options, cluster: FaultCluster, kinds: list[str]) -> Verdict:
         workload.start()
         rotations.start()
         maintenance.start()
-        _strike(options, nemesis, kinds, seen, maintenance)
+        _inject_faults(options, nemesis, kinds, seen, maintenance)
         maintenance.stop()
         rotations.stop()
         workload.stop()
-        _rest(nemesis, seen, maintenance, verdict)
+        _wait_until_idle(nemesis, seen, maintenance, verdict)
         verdict.violations += judge_backups(maintenance.backups, admin, workload)
         verdict.violations += client_violations(workload.history)
         judge_the_rest(seen, verdict)
@@ -129,7 +132,7 @@ def _run(options: Options, cluster: FaultCluster, kinds: list[str]) -> Verdict:
         rotations.stop()
         workload.stop()
         sidecars.stop()
-        workload.leave_unsettled()
+        workload.record_unresolved()
         verdict.violations += client_violations(workload.history)
     except BaseException:
         sidecars.stop()
@@ -147,29 +150,31 @@ def _run(options: Options, cluster: FaultCluster, kinds: list[str]) -> Verdict:
     return verdict
 
 
-def _rest(nemesis: Nemesis, seen: Seen, maintenance: Maintenance, verdict: Verdict) -> None:
+def _wait_until_idle(
+    nemesis: Nemesis, seen: Seen, maintenance: Maintenance, verdict: Verdict
+) -> None:
     """Heal everything, and wait until nothing is under way any more."""
-    settle_writes(nemesis, seen.workload)
+    resolve_writes(nemesis, seen.workload)
     verdict.violations += maintenance.come_to_rest(nemesis.rest)
     verdict.violations += seen.rotations.come_to_rest()
     seen.workload.read_all()
 
 
-def _strike(
+def _inject_faults(
     options: Options, nemesis: Nemesis, kinds: list[str], seen: Seen, tasks: Maintenance
 ) -> None:
     until = time.monotonic() + options.minutes * 60
-    settle_at = time.monotonic() + SETTLE_EVERY_S
+    resolve_at = time.monotonic() + RESOLVE_EVERY_S
     left: list[str] = []
     while (
         time.monotonic() < until or nemesis.done.total() < LEAST_FAULTS or not tasks.has_done_each()
     ):
         assert time.monotonic() < until + OVERTIME_S, f"the admin's tasks fail: {tasks.failed}"
-        if time.monotonic() > settle_at:
+        if time.monotonic() > resolve_at:
             nemesis.cluster.set_clocks_right()
             nemesis.cluster.all_serve()
-            seen.workload.settle(UNDER_WAY_S)
-            settle_at = time.monotonic() + SETTLE_EVERY_S
+            seen.workload.resolve(UNDER_WAY_S)
+            resolve_at = time.monotonic() + RESOLVE_EVERY_S
         nemesis.rest(nemesis.random.uniform(*PAUSE_S))
         if not left:
             left = nemesis.random.sample(kinds, len(kinds))
@@ -189,10 +194,10 @@ def _counts(
         "agents": options.agents,
         "faults": dict(sorted(nemesis.done.items())),
         "operations": len(operations),
-        "outcomes": dict(Counter(one.outcome for one in operations)),
-        "actions": dict(Counter(one.action for one in operations)),
+        "outcomes": dict(Counter(operation.outcome for operation in operations)),
+        "actions": dict(Counter(operation.action for operation in operations)),
         "overlapping_faults": nemesis.overlaps,
-        "resent": sum(one.sends > 1 for one in operations),
+        "resent": sum(operation.sends > 1 for operation in operations),
         "managers_ended_by_themselves": len(cluster.restarts),
     }
 
@@ -212,6 +217,6 @@ def _save(options: Options, admin: AdminShell, workload: Workload, nemesis: Neme
 
 
 def say(text: str) -> None:
-    """Print at once."""
+    """Print a line to standard error, and flush it."""
     sys.stderr.write(text + "\n")
     sys.stderr.flush()

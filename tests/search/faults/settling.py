@@ -1,4 +1,4 @@
-"""The end of the faults: everything is healed, and every write gets an outcome."""
+"""Heals the cluster after the faults, and resolves every write whose outcome is unknown."""
 
 from typing import Final
 
@@ -7,9 +7,9 @@ from tests.search.faults.nemesis import Nemesis
 from tests.search.faults.workload import Workload
 
 UNDER_WAY_S: Final = 32.0
-"""A manager gives a write up after 30 s: an earlier send is dead by then."""
+"""The time after which a write cannot still be in progress; managers abandon it after 30 s."""
 QUIET_S: Final = 10.0
-"""At the end, when nobody sends any more and all managers serve."""
+"""The pause after the clients have stopped and all managers serve again."""
 
 
 def heal(nemesis: Nemesis) -> None:
@@ -19,10 +19,10 @@ def heal(nemesis: Nemesis) -> None:
     wait_ready(nemesis.cluster)
 
 
-def settle_writes(nemesis: Nemesis, workload: Workload) -> None:
-    """Heal the cluster, and send again what has no outcome. The clients have stopped."""
+def resolve_writes(nemesis: Nemesis, workload: Workload) -> None:
+    """Heal the cluster, and resend writes with unknown outcomes. The clients must have stopped."""
     heal(nemesis)
     nemesis.rest(QUIET_S)
     while workload.quiet_s() < UNDER_WAY_S:
         nemesis.rest(1)
-    workload.settle(0)
+    workload.resolve(0)

@@ -1,5 +1,7 @@
-"""The processes that look on during a run: the watcher of the engines, the probe of deliveries, and
-the reader of the store at the end."""
+"""Starts the processes that observe a fault run, and reads their output.
+
+These are the watcher of the engines, the probe of deliveries, and the reader of the store.
+"""
 
 import json
 import os
@@ -28,28 +30,30 @@ class Sidecars:
 
     @property
     def watch_log(self) -> Path:
-        """What the watches brought."""
+        """The file with the changes that each watch received."""
         return self.cluster.base / "watch.jsonl"
 
     @property
     def probe_log(self) -> Path:
-        """What the probe was sent."""
+        """The file with the messages that the probe received."""
         return self.cluster.base / "probe.jsonl"
 
     @property
     def sealed_log(self) -> Path:
-        """The same once, with the values as they are stored."""
+        """The file with each revision's changes, including their encrypted values."""
         return self.cluster.base / "sealed.log"
 
     def watch(self) -> None:
         """Start watching every manager's engine."""
-        words = [f"{one.name}={one.engine_socket}" for one in self.cluster.fault_managers()]
+        words = [
+            f"{manager.name}={manager.engine_socket}" for manager in self.cluster.fault_managers()
+        ]
         self._start(
             "tests.search.faults.watcher", [str(self.watch_log), str(self.sealed_log), *words]
         )
 
     def probe(self) -> None:
-        """Join the probe and let it visit managers."""
+        """Join the probe as a node, and start its process."""
         host = self.cluster.network.hosts[PROBE]
         data = self.cluster.base / PROBE
         token = self.cluster.ok("POST", "/v1/tokens", {"role": "worker"})["token"]
@@ -69,7 +73,7 @@ class Sidecars:
             )
 
     def stop(self) -> list[str]:
-        """End them; return which had ended by themselves."""
+        """Kill the sidecar processes; return messages on any that had already exited."""
         broken = []
         for child in self._children:
             if child.poll() is not None:
@@ -83,7 +87,7 @@ class Sidecars:
         return broken
 
     def watched(self) -> list[Watched]:
-        """Return what each watch brought, a piece without a break each."""
+        """Return the changes that the watches received, by uninterrupted segment."""
         found: dict[tuple[str, int], Watched] = {}
         for line in self.watch_log.read_text().splitlines():
             _, name, segment, revision, changes = json.loads(line)
@@ -98,8 +102,7 @@ class Sidecars:
         return [json.loads(line) for line in self.probe_log.read_text().splitlines()]
 
     def chronicle(self) -> list[Event]:
-        """Return how the records changed, from the founding on, as far as the watches saw it
-        without a break."""
+        """Return the decrypted record changes, up to the first revision that no watch saw."""
         manager = self.cluster.fault_managers()[0]
         output = self.cluster.base / "chronicle.jsonl"
         words = [str(manager.engine_socket), str(manager.seal_file)]
@@ -113,8 +116,8 @@ class Sidecars:
         with output.open() as lines:
             for revision, moment, changes in map(json.loads, lines):
                 if revision <= last:
-                    told = [(kind, record_id, body) for kind, record_id, body in changes]
-                    events.append((revision, moment, told))
+                    parsed = [(kind, record_id, body) for kind, record_id, body in changes]
+                    events.append((revision, moment, parsed))
         return events
 
 
@@ -132,7 +135,10 @@ def _run(module: str, words: Sequence[str], cluster: FaultCluster) -> bytes:
 
 
 def read_store(cluster: FaultCluster, manager: FaultManager, at: int = 0) -> dict[str, Any]:
-    """Return what a manager's store holds; its replica at revision `at`, or the present one."""
+    """Return the output of `store_reader` for a manager.
+
+    Its engine keys are listed at the revision `at`, or at the current revision if that is 0.
+    """
     words = [str(manager.engine_socket), str(manager.seal_file), str(at)]
-    told: dict[str, Any] = json.loads(_run("tests.search.faults.store_reader", words, cluster))
-    return told
+    parsed: dict[str, Any] = json.loads(_run("tests.search.faults.store_reader", words, cluster))
+    return parsed

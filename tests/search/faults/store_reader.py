@@ -1,8 +1,9 @@
-"""Reads a manager's store as root of its machine, beside the manager: what do the records say?
+"""Reads a running manager's store directly from etcd, and prints a summary as JSON.
 
-A process of its own: `python -m tests.search.faults.store_reader SOCKET SEAL_FILE REVISION`, the
-unlock key on standard input, JSON on standard output; revision 0 is the present one. Writes
-nothing.
+It runs as a separate process, with the unlock key on standard input:
+`python -m tests.search.faults.store_reader SOCKET SEAL_FILE REVISION`
+
+Revision 0 means the current revision. It never writes to the store.
 """
 
 import asyncio
@@ -53,10 +54,10 @@ async def read_store(socket: Path, seal_file: Path, unlock_key: str, at: int) ->
             entropy=entropy,
         )
         try:
-            links = await check_against_chains(store)
+            audit_records = await check_against_chains(store)
             revision = at or await engine.barrier()
             replica = await _replica(engine, revision)
-            return {**_records(store), "links": links, "at": revision, "replica": replica}
+            return {**_records(store), "links": audit_records, "at": revision, "replica": replica}
         finally:
             await store.close()
     finally:
@@ -65,41 +66,43 @@ async def read_store(socket: Path, seal_file: Path, unlock_key: str, at: int) ->
 
 def _records(store: SealedStore) -> dict[str, Any]:
     view = store.view
-    secrets = {one.record.id: one.record for one in view.secrets.values()}
-    nodes = {one.record.id: one.record.name for one in view.nodes.values()}
-    services = {one.record.id: one.record for one in view.services.values()}
+    secrets = {stored.record.id: stored.record for stored in view.secrets.values()}
+    nodes = {stored.record.id: stored.record.name for stored in view.nodes.values()}
+    services = {stored.record.id: stored.record for stored in view.services.values()}
     keys = _records_of_receipts(store)
     return {
         "revision": view.revision,
         "first_version": store.cluster.first_version,
         "faults": [
             *(f"{fault.kind}: {fault.what}" for fault in view.faults),
-            *(fault for one in secrets.values() for fault in _version_faults(store, one)),
+            *(fault for secret in secrets.values() for fault in _version_faults(store, secret)),
         ],
-        "secrets": {one.name: one.primary.number for one in secrets.values()},
-        "secret_names": {one.id: one.name for one in secrets.values()},
+        "secrets": {secret.name: secret.primary.number for secret in secrets.values()},
+        "secret_names": {secret.id: secret.name for secret in secrets.values()},
         "nodes": nodes,
-        "managers": {one.record.id: one.record.name for one in view.managers.values()},
-        "services": {one.name: one.id for one in services.values()},
+        "managers": {stored.record.id: stored.record.name for stored in view.managers.values()},
+        "services": {service.name: service.id for service in services.values()},
         "files": [
             [services[ServiceId(service)].name, nodes[NodeId(node)], target, *file]
             for (service, node), files in _plain(store).all_files().items()
             for target, file in files.items()
         ],
-        "evicted": [one.record.id for one in view.nodes.values() if one.record.revoked_at],
+        "evicted": [stored.record.id for stored in view.nodes.values() if stored.record.revoked_at],
         "unmarked": [
-            [one.id, version.number]
-            for one in secrets.values()
-            for version in one.versions
+            [secret.id, version.number]
+            for secret in secrets.values()
+            for version in secret.versions
             if version.state is not VersionState.RETIRED and version.exposed_at is None
         ],
         "open_rollouts": [
-            [one.record.id, one.record.name, one.record.state.value]
-            for one in view.rollouts.values()
-            if one.record.finished_at is None
+            [stored.record.id, stored.record.name, stored.record.state.value]
+            for stored in view.rollouts.values()
+            if stored.record.finished_at is None
         ],
         "open_rotations": [
-            one.record.name for one in view.rotations.values() if one.record.finished_at is None
+            stored.record.name
+            for stored in view.rotations.values()
+            if stored.record.finished_at is None
         ],
         "receipts": [
             [
@@ -133,7 +136,7 @@ def _records_of_receipts(store: SealedStore) -> dict[str, list[str]]:
 
 
 def _plain(store: SealedStore) -> Records:
-    """Return the records that decide about files as plain ones."""
+    """Return the records that determine the nodes' files, as plain dictionaries."""
     records = Records()
     for kind in KINDS:
         for stored in store.view.table(Kind(kind)).values():
@@ -142,7 +145,7 @@ def _plain(store: SealedStore) -> Records:
 
 
 def _version_faults(store: SealedStore, secret: SecretRecord) -> Iterator[str]:
-    """Yield where a secret's versions contradict themselves or the values that are there."""
+    """Yield a fault for each inconsistency among a secret's versions and their stored values."""
     states = [version.state for version in secret.versions]
     if states.count(VersionState.PRIMARY) != 1:
         yield f"{secret.name} has {states.count(VersionState.PRIMARY)} primary versions"
@@ -182,7 +185,7 @@ async def _replica(engine: Engine, revision: int) -> dict[str, str]:
         after = page.entries[-1].key
 
 
-async def _read_patiently(
+async def _read_with_retries(
     socket: Path, seal_file: Path, unlock_key: str, at: int
 ) -> dict[str, Any]:
     async with asyncio.timeout(PATIENCE_S):
@@ -199,7 +202,7 @@ async def _read_patiently(
 if __name__ == "__main__":
     configure_logs("text")  # to standard error: standard output is the result
     program, socket, seal_file, at = sys.argv
-    told = asyncio.run(
-        _read_patiently(Path(socket), Path(seal_file), sys.stdin.read().strip(), int(at))
+    report = asyncio.run(
+        _read_with_retries(Path(socket), Path(seal_file), sys.stdin.read().strip(), int(at))
     )
-    sys.stdout.write(json.dumps(told))
+    sys.stdout.write(json.dumps(report))

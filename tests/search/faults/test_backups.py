@@ -1,4 +1,4 @@
-"""The judges of backups and of a restored cluster can fail."""
+"""The checks of backups and of a restored cluster detect wrong results."""
 
 from pathlib import Path
 
@@ -61,7 +61,7 @@ def test_a_file_changes_only_after_admission_and_only_if_the_backup_has_its_valu
 
 def test_the_list_of_lost_versions_has_no_more_and_no_less():
     def faults(*versions):
-        held = [{"node": "n1", "version": one, "services": ["v0"]} for one in versions]
+        held = [{"node": "n1", "version": version, "services": ["v0"]} for version in versions]
         rows = [{"secret": "s0", "held": held}]
         return " ".join(lost_list_faults(rows, {PLACE: ("s0", 3)}, backup(2, "b").has))
 

@@ -1,4 +1,4 @@
-"""The observer of certificates finds sets that are not one."""
+"""The certificate observer detects mismatched, expired and missing files."""
 
 from pathlib import Path
 from types import SimpleNamespace
@@ -60,7 +60,7 @@ def test_a_set_from_a_wrong_clock_is_found(tmp_path: Path) -> None:
 
 
 def test_a_gap_on_the_node_where_it_stays_is_found(tmp_path: Path) -> None:
-    """Elsewhere it may go, and before the first set there is nothing to stay."""
+    """A certificate may be missing on other nodes, and before its first delivery."""
     agents = [
         cast("Any", SimpleNamespace(name=name, mount=lambda _service, name=name: tmp_path / name))
         for name in ("n1", "n2")

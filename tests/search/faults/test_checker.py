@@ -1,4 +1,4 @@
-"""The checker finds what is planted, and passes what is right."""
+"""The checker rejects histories with planted errors, and accepts correct histories."""
 
 import itertools
 from collections.abc import Sequence
@@ -65,7 +65,7 @@ def test_a_stale_read_is_found() -> None:
 
 
 def test_a_read_that_goes_back_is_found() -> None:
-    """Two reads inside one write's interval may see new then old on no single copy."""
+    """During one write, a read of the new value must not be followed by a read of the old value."""
     write = op(2, "rotate", 2, 20, "b", 2)
     new, old = op(3, "read", 3, 4, result=2, value="b"), op(4, "read", 5, 6, result=1, value="a")
     assert not linearizable([CREATED, write, new, old])
@@ -101,7 +101,7 @@ def test_a_reordered_pair_is_found() -> None:
 
 
 def test_a_forked_compare_and_set_is_found() -> None:
-    """Two writes that both won against the same number."""
+    """Two writes that expect the same number must not both succeed."""
     first = op(2, "update", 2, 6, "b", 2, expected=1)
     assert not linearizable([CREATED, first, op(3, "update", 3, 7, "c", 2, expected=1)])
     refused = op(3, "update", 3, 7, "c", expected=1, error="stale_version")
@@ -146,14 +146,14 @@ def test_the_smallest_failing_history_is_short() -> None:
     ]
     stale = op(999, "read", 41.5, 41.6, result=3, value="v3")
     found = smallest_failing([*chain, *reads, stale])
-    assert [one.number for one in found if one.action == "read"] == [999]
-    assert max(one.start for one in found) == stale.start
+    assert [operation.number for operation in found if operation.action == "read"] == [999]
+    assert max(operation.start for operation in found) == stale.start
 
 
 def explained(operations: Sequence[Operation]) -> bool:
     """Try every order of every choice of unknown operations."""
-    known = [one for one in operations if one.outcome != "unknown"]
-    unknown = [one for one in operations if one.outcome == "unknown"]
+    known = [operation for operation in operations if operation.outcome != "unknown"]
+    unknown = [operation for operation in operations if operation.outcome == "unknown"]
     for count in range(len(unknown) + 1):
         for chosen in itertools.combinations(unknown, count):
             for order in itertools.permutations([*known, *chosen]):
@@ -172,8 +172,8 @@ def _in_time(order: Sequence[Operation]) -> bool:
 
 def _possible(order: Sequence[Operation]) -> bool:
     state: State = None
-    for one in order:
-        after = step(state, one)
+    for operation in order:
+        after = step(state, operation)
         if after == IMPOSSIBLE:
             return False
         state = after

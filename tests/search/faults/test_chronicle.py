@@ -1,4 +1,4 @@
-"""The chronicle opens what watches bring, and puts it in order."""
+"""The chronicle decrypts the changes that watches receive, and sorts them by revision."""
 
 import base64
 import json
@@ -21,13 +21,13 @@ from strongroom.cluster.store.records.secrets import SecretRecord
 from tests.harness.components.stores import node, secret
 from tests.harness.fakes.entropy import SeededEntropy
 from tests.search.faults.chronicle import opened, with_destroyed_epochs
-from tests.search.faults.duties import DUTY, DUTY_KEY, LINK
+from tests.search.faults.duties import AUDIT_RECORD, DUTY, DUTY_KEY
 from tests.search.faults.nemesis import ALONE, FAULTS, SORTS, Nemesis
 from tests.search.faults.plain_records import plain
 
 
 def test_records_come_in_order_and_opened() -> None:
-    """What went is told by its id, and other kinds are left out."""
+    """A deleted record is reported by its id, and unrelated kinds of records are left out."""
     entropy = SeededEntropy(1)
     keyring = new_keyring(entropy)
 
@@ -68,13 +68,13 @@ def test_epochs_that_a_new_root_key_destroyed_are_found_again() -> None:
         entropy=entropy,
     )  # fmt: skip
     stored = ((KEYRING_KEY, first.wrap(old_root, entropy)), (key, sealed))
-    line = json.dumps([0, 1, [[at.hex(), base64.b64encode(one).decode()] for at, one in stored]])
+    line = json.dumps([0, 1, [[at.hex(), base64.b64encode(blob).decode()] for at, blob in stored]])
     found = with_destroyed_epochs([line], present, SecretBytes(entropy.token(32)))
     assert dict(found.epochs) == {**first.epochs, **present.epochs}
 
 
 def test_what_is_done_under_the_duty_is_told_with_its_holder() -> None:
-    """A chain is known from its registration, which comes with its first link."""
+    """An audit chain is recognised by its registration, which is stored with its first record."""
     entropy = SeededEntropy(2)
     keyring = new_keyring(entropy)
     head = ChainHead(ManagerId("i1"), "b", 0)
@@ -101,18 +101,21 @@ def test_what_is_done_under_the_duty_is_told_with_its_holder() -> None:
     ]
     done = [("rollout.update", True), ("secret.create", True), ("rollout.update", False)]
     for sequence, (action, allowed) in enumerate(done, 1):
-        link = head.link((entry(action, allowed=allowed),), ())
+        audit_record = head.build_next_record((entry(action, allowed=allowed),), ())
         key = keyring.stream_key(head.stream, sequence)
-        changes = [sealed(AUDIT_KIND, key, sequence, encode(link))]
+        changes = [sealed(AUDIT_KIND, key, sequence, encode(audit_record))]
         if sequence == 1:
             changes.append(sealed(Kind.AUDIT_STREAM.value, known, 1, encode(registration)))
         lines.append(json.dumps([0.5, 4 + sequence, changes]))
-        head = head.after(link)
+        head = head.after(audit_record)
     told = [(revision, changes) for revision, _, changes in opened(lines, keyring) if changes]
     assert told == [
         (1, [(DUTY, DUTY, {"holder": "i1"})]),
         (4, [(DUTY, DUTY, None)]),
-        (5, [(LINK, "audit/i1/b/0/1", {"manager_id": "i1", "actions": ["rollout.update"]})]),
+        (
+            5,
+            [(AUDIT_RECORD, "audit/i1/b/0/1", {"manager_id": "i1", "actions": ["rollout.update"]})],
+        ),
     ]
 
 

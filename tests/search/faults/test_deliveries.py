@@ -1,4 +1,4 @@
-"""The judges of files, deliveries and replicas find what is planted, and pass what is right."""
+"""The checks of files, deliveries and replicas detect planted errors, and accept correct data."""
 
 from dataclasses import replace
 from typing import Any
@@ -146,9 +146,9 @@ def test_what_differs_from_the_records_is_found(place: str, mark: str, word: str
 
 
 def waits(node_id: str = "n1", *, acked: int = 0, dropped: int = 0, failed: int = 0) -> list[str]:
-    one = ["id", 2, node_id, "v0", ["key"], bool(acked), bool(dropped), bool(failed)]
+    receipt = ["id", 2, node_id, "v0", ["key"], bool(acked), bool(dropped), bool(failed)]
     nodes = {"n1": "agent-1", "n2": "agent-2"}
-    told = {"nodes": nodes, "evicted": ["n2"], "secret_names": {"id": "s0"}, "receipts": [one]}
+    told = {"nodes": nodes, "evicted": ["n2"], "secret_names": {"id": "s0"}, "receipts": [receipt]}
     return waiting_faults(told)
 
 
@@ -156,7 +156,7 @@ def test_a_receipt_that_waits_for_ever_is_found() -> None:
     assert waits() == ["agent-1 said nothing of version 2 of s0 for v0"]
 
 
-def test_what_a_node_answered_for_or_cannot_answer_for_any_more_passes() -> None:
+def test_a_receipt_passes_if_its_node_responded_or_is_gone() -> None:
     assert waits(acked=1) == waits(dropped=1) == waits(failed=1) == []
     assert waits("n2") == waits("n3") == []
 

@@ -1,8 +1,8 @@
-"""Whoever acts under the duty without holding it is found."""
+"""A manager that performs the duty's actions without holding the duty is detected."""
 
 from collections.abc import Sequence
 
-from tests.search.faults.duties import DUTY, LINK, duty_faults, of_records, terms
+from tests.search.faults.duties import AUDIT_RECORD, DUTY, duty_faults, of_records, terms
 from tests.search.faults.entitlements import Event
 
 NAMES = {"i1": "m1", "i2": "m2"}
@@ -15,7 +15,7 @@ def held(revision: int, manager_id: str) -> Event:
 
 def did(revision: int, manager_id: str) -> Event:
     body = {"manager_id": manager_id, "actions": ["rollout.update"]}
-    return (revision, 0.0, [(LINK, f"audit/{manager_id}/1", body)])
+    return (revision, 0.0, [(AUDIT_RECORD, f"audit/{manager_id}/1", body)])
 
 
 def judged(events: Sequence[Event]) -> list[str]:

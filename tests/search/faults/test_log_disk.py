@@ -1,4 +1,4 @@
-"""A write-ahead log that breaks alone: what was acknowledged is durable, and no more is."""
+"""When only the write-ahead log fails, exactly the acknowledged writes survive."""
 
 from pathlib import Path
 

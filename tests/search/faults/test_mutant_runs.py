@@ -1,4 +1,4 @@
-"""What counts as found: planted results, with and without a control that passes."""
+"""Tests when a planted bug counts as found, depending on the result of its control run."""
 
 import json
 from pathlib import Path
@@ -28,7 +28,7 @@ BROKEN = Run(
 
 
 class Planned:
-    """Runs that end as they were told to, and are counted."""
+    """A fake runner that returns predefined results and records its calls."""
 
     def __init__(self, ends: dict[tuple[str, RunOptions], Run]) -> None:
         self.ends = ends
@@ -59,8 +59,8 @@ def test_a_bug_counts_beside_a_control_that_has_it_not(bug: Run, control: Run, f
     planned = Planned({("bug", FIRST): bug, ("", FIRST): control})
     result = Trials(planned, "c0ffee1").result("bug", [FIRST])
     assert result.found is found
-    assert ("found" in result.told()) is found
-    assert result.kept()["found"] is found
+    assert ("found" in result.describe()) is found
+    assert result.to_json()["found"] is found
 
 
 def test_what_names_a_promise_is_told_first() -> None:
@@ -71,7 +71,7 @@ def test_what_names_a_promise_is_told_first() -> None:
     assert result.weight is Weight.PROMISE
     assert result.control is Control.PASSED
     assert result.options == "--seed 1 --minutes 0.75 --only kill-one"
-    assert "control passed" in result.told()
+    assert "control passed" in result.describe()
 
 
 def test_a_second_seed_is_tried_until_one_counts() -> None:
@@ -106,11 +106,11 @@ def test_a_run_is_read_from_what_it_prints() -> None:
 def test_results_of_a_commit_are_recorded_and_a_miss_replaces_a_find(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    kept = tmp_path / "mutants.json"
-    kept.write_text(json.dumps({"old": {"violation": "before", "options": "--seed 2"}}))
-    monkeypatch.setattr(mutant_runs, "RECORDED", kept)
+    recorded = tmp_path / "mutants.json"
+    recorded.write_text(json.dumps({"old": {"violation": "before", "options": "--seed 2"}}))
+    monkeypatch.setattr(mutant_runs, "RECORDED", recorded)
     good = Trials(Planned({("bug", FIRST): PROMISE, ("", FIRST): PASSES}), "c0ffee1")
-    result = good.result("bug", [FIRST]).kept()
+    result = good.result("bug", [FIRST]).to_json()
     (tmp_path / "bad.json").write_text(
         json.dumps({"bug": result | {"commit": "c0ffee1 with changes"}})
     )
@@ -120,7 +120,7 @@ def test_results_of_a_commit_are_recorded_and_a_miss_replaces_a_find(
     (tmp_path / "good.json").write_text(json.dumps({"bug": result}))
     record(tmp_path / "good.json")
     assert set(load()) == {"old", "bug"}
-    missed = Trials(Planned({("bug", FIRST): PASSES}), "c0ffee2").result("bug", [FIRST]).kept()
+    missed = Trials(Planned({("bug", FIRST): PASSES}), "c0ffee2").result("bug", [FIRST]).to_json()
     (tmp_path / "missed.json").write_text(json.dumps({"bug": missed}))
     record(tmp_path / "missed.json")
     assert load()["bug"]["found"] is False

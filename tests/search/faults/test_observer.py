@@ -1,4 +1,4 @@
-"""What an observer reads is what is in place, not what goes just then."""
+"""The observer reports the current file, even if an agent removes or replaces it during a read."""
 
 import os
 from collections.abc import Callable, Iterator
@@ -43,13 +43,13 @@ class Set:
 @pytest.fixture
 def published(tmp_path: Path) -> Iterator[Set]:
     """A set with the old value."""
-    one = Set(tmp_path)
-    yield one
-    os.close(one.directory)
+    file_set = Set(tmp_path)
+    yield file_set
+    os.close(file_set.directory)
 
 
 def test_a_file_that_is_wiped_while_it_is_read_is_gone(published: Set) -> None:
-    """Control: what the reader itself got is an empty file, which is no value."""
+    """A plain read gets empty content, which the observer must not report as a value."""
     assert published.read_while(published.generations.clear)() == b""
     published.publish(OLD)
     wiped = published.read_while(published.generations.clear)
@@ -96,4 +96,4 @@ def test_a_gap_between_two_looks_is_seen_and_a_rotation_is_no_gap(tmp_path, lost
     (mount / lost).rename(tmp_path / "gone")
     publish("third")
     publish("fourth")
-    assert [one.mark for one in observer.sights] == ["first", "second", "", "third", "fourth"]
+    assert [sight.mark for sight in observer.sights] == ["first", "second", "", "third", "fourth"]

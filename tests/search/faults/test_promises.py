@@ -1,4 +1,4 @@
-"""The judges of the records' history find what is planted, and pass what is right."""
+"""The checks of the records' history detect planted errors, and accept correct histories."""
 
 from typing import Any
 
@@ -24,7 +24,7 @@ def version(number: int, state: str, turn: int = 0) -> Body:
 
 
 def secret(*versions: Body) -> Body:
-    numbers = [one["number"] for one in versions]
+    numbers = [entry["number"] for entry in versions]
     return {"id": "s", "name": "db", "versions": list(versions), "next_number": max(numbers) + 1}
 
 
@@ -94,7 +94,7 @@ BEGUN: list[Event] = [
 ROTATED = secret(version(1, "active", 1), version(2, "primary"))
 HELD: Event = (5, 0.0, [("secret", "s", ROTATED), ("rollout", "r", rollout())])
 ON_TRIAL = rollout(targets=[target("n1", 1.0, "released"), target("n2")])
-"""It is released to the first node."""
+"""A rollout that has released its change to the first node only."""
 
 
 def judged(*events: Event, refused: bool = False) -> list[str]:
@@ -212,14 +212,14 @@ def test_a_refused_version_that_is_taken_for_good_is_found() -> None:
 
 
 def test_two_rotations_of_one_secret_are_found() -> None:
-    one = {"id": "a", "secret_id": "s", "name": "db", "finished_at": None, "version": 2}
-    first, second = at(6, "rotation", "a", one), at(7, "rotation", "b", one | {"id": "b"})
-    assert judged(first, at(7, "rotation", "a", one | {"finished_at": 1.0})) == []
+    rotation = {"id": "a", "secret_id": "s", "name": "db", "finished_at": None, "version": 2}
+    first, second = at(6, "rotation", "a", rotation), at(7, "rotation", "b", rotation | {"id": "b"})
+    assert judged(first, at(7, "rotation", "a", rotation | {"finished_at": 1.0})) == []
     assert "2 rotations under way" in judged(first, second)[0]
 
 
 def sent(revision: int, *versions: int) -> list[str]:
-    """Return what is wrong with a message to n2, of which nothing is released."""
+    """Return the faults in a snapshot with these versions for node n2, which is not a canary."""
     retired = secret(version(1, "retired", 1), version(2, "primary"))
     every = [*BEGUN, HELD, at(7, "rollout", "r", rollout("finished", finished_at=1.0))]
     every.append(at(8, "secret", "s", retired))

@@ -12,7 +12,7 @@ from tests.harness.servers.etcd_cluster import need_etcd
 FAULTS = {
     "kill-leader", "kill-agent", "pause-leader", "leader-alone", "power-loss-all", "evict-agent",
 }  # fmt: skip
-"""No more than `runner.LEAST_FAULTS`, so that each strikes however slow the machine is."""
+"""The faults to inject; at most `runner.LEAST_FAULTS`, so that even a slow run has them all."""
 TASKS = {"backup", "rotate-record-key", "rotate-root-key"}
 
 

@@ -1,4 +1,4 @@
-"""The third party's hook is idempotent, and its judges find what is planted."""
+"""The third party's hook is idempotent, and its checks detect planted errors."""
 
 import base64
 import hashlib
@@ -20,7 +20,7 @@ from tests.search.faults.third_party import (
 OLD, NEW = digest_of(b"old"), digest_of(b"new")
 
 
-def told(base: Path, operation: str, action: str) -> bool:
+def call_hook(base: Path, operation: str, action: str) -> bool:
     """Call the hook until it says yes, as the managers do; return whether it ever did."""
     call = {
         "operation": operation,
@@ -38,38 +38,40 @@ def told(base: Path, operation: str, action: str) -> bool:
     return False
 
 
-def willing(base: Path) -> str:
+def find_accepted_operation(base: Path) -> str:
     """Return an operation that the third party does not refuse."""
     names = (f"operation-{number}" for number in range(100))
-    return next(name for name in names if all(told(base, name, a) for a in ("prepare", "confirm")))
+    return next(
+        name for name in names if all(call_hook(base, name, a) for a in ("prepare", "confirm"))
+    )
 
 
 def test_the_hook_carries_an_operation_out_once(tmp_path: Path) -> None:
     """A call that comes late changes nothing any more."""
     set_up(tmp_path)
-    operation = willing(tmp_path)
+    operation = find_accepted_operation(tmp_path)
     assert set(calls(tmp_path)[-1].accepted) == {OLD, NEW}
     for action in ("retire", "prepare", "retire", "rollback"):
-        assert told(tmp_path, operation, action)
+        assert call_hook(tmp_path, operation, action)
         assert calls(tmp_path)[-1].accepted == (NEW,)
 
 
 def test_the_hook_takes_an_operation_back(tmp_path: Path) -> None:
-    """Also one that it was never prepared for."""
+    """A rollback also works for an operation that was never prepared."""
     set_up(tmp_path)
-    assert told(tmp_path, "unprepared", "rollback")
-    assert told(tmp_path, "unprepared", "prepare")
+    assert call_hook(tmp_path, "unprepared", "rollback")
+    assert call_hook(tmp_path, "unprepared", "prepare")
     assert calls(tmp_path)[-1].accepted == (OLD,)
 
 
 def test_a_refused_operation_leaves_the_old_credential(tmp_path: Path) -> None:
-    """Also the very first one."""
+    """The old credential stays valid even if the very first operation is refused."""
     set_up(tmp_path)
     names = (f"operation-{number}" for number in range(1000))
     drawn = ((name, hashlib.sha256(f"{name}prepare".encode()).digest()[0]) for name in names)
     refused = next(name for name, first in drawn if first < REFUSED)
-    assert not told(tmp_path, refused, "prepare")
-    assert {one.accepted for one in calls(tmp_path)} == {(OLD,)}
+    assert not call_hook(tmp_path, refused, "prepare")
+    assert {logged.accepted for logged in calls(tmp_path)} == {(OLD,)}
 
 
 def call(at: float, action: str, *accepted: str, version: int = 2) -> Call:

@@ -1,8 +1,8 @@
-"""A third party behind a hook: a file of accepted credentials, and a log of every call.
+"""A fake third party with a hook: a file of accepted credentials, and a log of every call.
 
-Until its first call it accepts the credential that is in use then, and none else.
-The hook is a program of its own that takes no part of the project in; it is idempotent by the
-operation's id, refuses some operations for good, and loses the answer of some first calls.
+At first it accepts only the credential that is in use at its first call. The hook is a standalone
+program that imports nothing of the project, and is idempotent by the operation's id. It refuses
+some operations permanently, and reports some first calls as failed although they took effect.
 """
 
 import hashlib
@@ -65,7 +65,7 @@ with open(BASE + "/lock", "w") as lock:
 sys.exit(0 if yes and not lost else 1)
 '''
 REFUSED: Final = 32
-"""Of 256 operations, how many are refused for good, in prepare and in confirm each."""
+"""How many of 256 operations the hook refuses permanently, in each of prepare and confirm."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,12 +79,12 @@ class Call:
     yes: bool
     again: bool
     accepted: tuple[str, ...]
-    """Digests of what it accepts from then on."""
+    """The digests of the credentials that the third party accepts after this call."""
 
 
 @dataclass(frozen=True, slots=True)
 class Issued:
-    """A credential that a node was issued between two moments."""
+    """A credential that a node received, with the start and end times of its request."""
 
     start: float
     end: float
@@ -120,29 +120,36 @@ def calls(base: Path) -> list[Call]:
 
 
 def party_faults(
-    told: Sequence[Call], issued: Iterable[Issued], pushed: Iterable[tuple[int, float]]
+    hook_calls: Sequence[Call], issued: Iterable[Issued], pushed: Iterable[tuple[int, float]]
 ) -> Iterator[str]:
     """Yield which credentials were in use and not accepted.
 
     `pushed`: versions that became primary, and when this was seen at the latest.
     """
     for version, at in pushed:
-        ready = (one.at for one in told if (one.action, one.version) == ("prepare", version))
+        ready = (
+            call.at for call in hook_calls if (call.action, call.version) == ("prepare", version)
+        )
         if min(ready, default=at + 1) > at:
             yield f"version {version} is primary, and the third party was not prepared for it"
-    for one in issued:
-        if not told or one.start < told[0].at:
+    for credential in issued:
+        if not hook_calls or credential.start < hook_calls[0].at:
             continue  # nothing is known of what it accepted before its first call
-        if not any(one.digest in accepted for accepted in _during(told, one.start, one.end)):
+        if not any(
+            credential.digest in accepted
+            for accepted in _accepted_between(hook_calls, credential.start, credential.end)
+        ):
             yield (
-                f"what a node was issued between {one.start:.2f} and {one.end:.2f} "
+                f"what a node was issued between {credential.start:.2f} and {credential.end:.2f} "
                 "was accepted at no moment of that"
             )
 
 
-def _during(told: Sequence[Call], start: float, end: float) -> Iterator[tuple[str, ...]]:
-    """Yield what was accepted at some moment between two."""
-    for index, call in enumerate(told):
-        until = told[index + 1].at if index + 1 < len(told) else end
+def _accepted_between(
+    hook_calls: Sequence[Call], start: float, end: float
+) -> Iterator[tuple[str, ...]]:
+    """Yield each set of credentials that was accepted at some time between `start` and `end`."""
+    for index, call in enumerate(hook_calls):
+        until = hook_calls[index + 1].at if index + 1 < len(hook_calls) else end
         if call.at <= end and until >= start:
             yield call.accepted

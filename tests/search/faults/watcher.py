@@ -1,12 +1,13 @@
-"""Watches every manager's engine with the product's own watch and writes down what comes.
+"""Watches every manager's engine with the product's own watch code, and logs the changes.
 
-A process of its own: `python -m tests.search.faults.watcher OUTPUT SEALED NAME=SOCKET ...`. A line
-of OUTPUT is [moment, name, segment, revision, [[key, digest], ...]]; a new segment begins where
-history was compacted away under a watch that had fallen behind. Whatever comes first of a revision
-goes into SEALED as well, as it is stored: [moment, revision, [[key, base64 or null], ...]].
+It runs as a separate process: `python -m tests.search.faults.watcher OUTPUT SEALED NAME=SOCKET ...`
 
-All keyspaces are watched at once: the store's, and of the campaigns the one that carries the
-duties. What merely remembers requests, and signs of life, is left out.
+A line of OUTPUT is [time, name, segment, revision, [[key, digest], ...]]. A new segment begins when
+a compaction overtakes a watch. SEALED gets each revision once, with the encrypted values: [time,
+revision, [[key, base64 or null], ...]].
+
+The watch covers the store's keys and the election for the duties. Request ids, liveness keys and
+the election for membership changes are left out.
 """
 
 import asyncio
@@ -36,11 +37,11 @@ class Sealed:
         self._seen: set[int] = set()
 
     def take(self, batch: WatchBatch) -> None:
-        """Write a batch down unless another watch brought it before."""
+        """Log a batch unless another watch has already delivered its revision."""
         if batch.revision in self._seen:
             return
         self._seen.add(batch.revision)
-        changes = [[one.entry.key.hex(), _value(one)] for one in batch.changes]
+        changes = [[change.entry.key.hex(), _value(change)] for change in batch.changes]
         self._output.write(json.dumps([time.monotonic(), batch.revision, changes]) + "\n")
         self._output.flush()
 
@@ -53,10 +54,10 @@ async def follow(name: str, socket: Path, output: TextIO, sealed: Sealed) -> Non
         try:
             async for whole in watch(channel, b"", revision):
                 revision = max(revision, whole.revision + 1)
-                batch = WatchBatch(whole.revision, tuple(filter(_is_told, whole.changes)))
+                batch = WatchBatch(whole.revision, tuple(filter(_is_relevant, whole.changes)))
                 if not batch.changes:
                     continue
-                changes = [[one.entry.key.hex(), _digest(one)] for one in batch.changes]
+                changes = [[change.entry.key.hex(), _digest(change)] for change in batch.changes]
                 line = [time.monotonic(), name, segment, batch.revision, changes]
                 output.write(json.dumps(line) + "\n")
                 output.flush()
@@ -67,8 +68,8 @@ async def follow(name: str, socket: Path, output: TextIO, sealed: Sealed) -> Non
             await asyncio.sleep(0.5)
 
 
-def _is_told(change: Change) -> bool:
-    """Return whether a change is one of a record, a link, or the duty."""
+def _is_relevant(change: Change) -> bool:
+    """Return whether a change concerns a record, an audit record, or the duty."""
     key = change.entry.key
     return len(key) != REQUEST_ID_SIZE and not key.startswith(OTHER_CAMPAIGNS)
 

@@ -1,7 +1,7 @@
-"""The mixed workload: chains of rotations and compare-and-sets, creations and removals, labels,
-drains, and issues by nodes, from several clients at once, drawn by the seed.
+"""The seeded random workload that several clients run concurrently during faults.
 
-What a value holds names the secret and the write, so that whatever turns up anywhere can be traced.
+It mixes rotations, compare-and-sets, creations, removals, labels, drains and nodes' requests for
+secrets. Each value begins with a unique *mark*, so that it can be traced to its secret and write.
 """
 
 import math
@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from tests.harness.clusters.issuing import IssueCaller
 from tests.harness.clusters.running import Credential, node_id_of
-from tests.search.faults.client import Answered, Client, Newest, Unsettled
+from tests.search.faults.client import ApiResponse, Client, Newest, UnresolvedWrite
 from tests.search.faults.cluster import FaultCluster
 from tests.search.faults.history import History, Operation
 
@@ -26,24 +26,24 @@ CHURN_SERVICES: Final = ("w0", "w1")
 EVERYWHERE: Final = "g0"
 """A service on every node that is not drained."""
 BOTH: Final = "s0"
-"""The secret of which that service has the version before as well, while it is active."""
+"""The secret whose previous version the service `EVERYWHERE` also gets, while it is active."""
 LASTING: Final = "k0"
 """A service on the first agent, which is never drained: its files must never go."""
 LEASED: Final = "d0"
-"""A service on every node that is not drained, whose file goes with its lease."""
+"""A service on every undrained node, whose file is wiped when its lease expires."""
 LEASE_S: Final = 30.0
 SERVICES: Final = (*FIXED_SERVICES, *CHURN_SERVICES, EVERYWHERE, LASTING, LEASED)
 UIDS: Final = {name: 31_000 + number for number, name in enumerate(SERVICES)}
 LONGEST: Final = 3000
 OVERLAPPING: Final = 0.4
-"""The share of rotations that leave the version before active for a while."""
-SETTLING_S: Final = 300.0
-"""How long all unknown outcomes together may take to settle, at rest."""
+"""The fraction of rotations that leave the previous version active for a while."""
+RESOLVING_S: Final = 300.0
+"""The timeout for resolving all writes with unknown outcomes, while no fault is active."""
 PAUSE_S: Final = 0.06
 ISSUER_PAUSE_S: Final = 0.2
-"""The longest pause between two operations of a client, and of the one that only issues."""
+"""The longest pause between operations of the client that only requests secrets as a node."""
 FINISHING_S: Final = 300.0
-"""How long a client may take to finish what it does; what it did later would be in no history."""
+"""How long a client may take to stop; any later operation would be missing from the history."""
 
 
 def key_of(kind: str, name: str) -> str:
@@ -53,7 +53,7 @@ def key_of(kind: str, name: str) -> str:
 
 @dataclass(slots=True)
 class Workload:
-    """The clients and what they know."""
+    """The client threads of a run, and their shared history and state."""
 
     cluster: FaultCluster
     seed: int
@@ -68,7 +68,7 @@ class Workload:
     service_names: dict[str, str] = field(default_factory=dict)
     """Service id -> name, for every service that was ever acknowledged."""
     failures: list[str] = field(default_factory=list)
-    unsettled: list[Unsettled] = field(default_factory=list)
+    unresolved: list[UnresolvedWrite] = field(default_factory=list)
     _stop: threading.Event = field(default_factory=threading.Event)
     _threads: list[threading.Thread] = field(default_factory=list)
     _operator: tuple[Credential, ssl.SSLContext] | None = None
@@ -76,17 +76,17 @@ class Workload:
     _issue_callers: dict[str, IssueCaller] = field(default_factory=dict)
 
     def client(self, name: str, gives_up: float = 0.1) -> Client:
-        """Return a client whose draws follow from the seed and its name."""
+        """Return a client whose random choices depend only on the seed and its name."""
         return Client(
             name=name,
             history=self.history,
             newest=self.newest,
             random=random.Random(f"{self.seed}/{name}"),
             context=self._context,
-            endpoints=lambda: [one.api for one in self.cluster.managers],
+            endpoints=lambda: [manager.api for manager in self.cluster.managers],
             began=self.began,
             gives_up=gives_up,
-            unsettled=self.unsettled,
+            unresolved=self.unresolved,
         )
 
     def _context(self) -> ssl.SSLContext:
@@ -97,7 +97,7 @@ class Workload:
         return self._operator[1]
 
     def prepare(self) -> None:
-        """Make what the whole run works on."""
+        """Create the secrets and services that exist throughout the run."""
         user = Actions(self, self.client("prepare", gives_up=0))
         for secret in CHAIN_SECRETS:
             user.create_secret(secret)
@@ -116,36 +116,38 @@ class Workload:
             thread.start()
 
     def stop(self) -> None:
-        """Let the clients finish what they do."""
+        """Stop the clients, and wait for their current operations."""
         self._stop.set()
         for thread in self._threads:
             finish(thread, self.failures)
 
-    def settle(self, quiet_s: float) -> None:
-        """Settle what is unknown, with no fault about: it was sent so long ago that no earlier send
-        is under way any more."""
+    def resolve(self, quiet_s: float) -> None:
+        """Resend the writes with unknown outcomes that were last sent over `quiet_s` ago.
+
+        No fault may be active, and no earlier attempt may still be in progress.
+        """
         client = self.client("settler", gives_up=0)
-        until = time.monotonic() + SETTLING_S
-        for left in [one for one in self.unsettled if one.sent_at < client.now() - quiet_s]:
+        until = time.monotonic() + RESOLVING_S
+        for left in [write for write in self.unresolved if write.sent_at < client.now() - quiet_s]:
             if time.monotonic() > until:
                 self.failures.append("writes cannot be settled although all is at rest")
                 break
-            client.settle(left)
-            self.unsettled.remove(left)
+            client.resolve(left)
+            self.unresolved.remove(left)
 
-    def leave_unsettled(self) -> None:
-        """Put what is unknown into the history as it is: nobody will ask any more."""
-        for left in self.unsettled:
+    def record_unresolved(self) -> None:
+        """Add the remaining writes to the history with unknown outcomes, without resending them."""
+        for left in self.unresolved:
             self.history.add(left.operation)
-        self.unsettled.clear()
+        self.unresolved.clear()
 
     def quiet_s(self) -> float:
         """Return how long ago the newest write without an outcome was sent."""
         now = time.monotonic() - self.began
-        return now - max((left.sent_at for left in self.unsettled), default=-math.inf)
+        return now - max((left.sent_at for left in self.unresolved), default=-math.inf)
 
     def read_all(self) -> None:
-        """Read every key once more, at rest: what was acknowledged must be there."""
+        """Read every key after the faults, so that the history shows any lost write."""
         user = Actions(self, self.client("final", gives_up=0))
         for _ in range(2):
             for secret in (*CHAIN_SECRETS, *CHURN_SECRETS):
@@ -156,21 +158,26 @@ class Workload:
                 user.read_node(agent.name)
 
     def learn(self) -> None:
-        """Take in the versions that settled writes were given, and those that nodes were issued,
-        and the ids of services."""
-        for one in self.history.operations:
-            if one.action == "create" and one.key.startswith("service:") and one.outcome == "ok":
-                self.service_names[one.value] = one.key.removeprefix("service:")
-            mark = one.value if one.action == "issue" else one.argument
-            if one.outcome == "ok" and one.result is not None and mark in self.values:
+        """Fill in the values' version numbers and the services' ids from the history."""
+        for operation in self.history.operations:
+            if (
+                operation.action == "create"
+                and operation.key.startswith("service:")
+                and operation.outcome == "ok"
+            ):
+                self.service_names[operation.value] = operation.key.removeprefix("service:")
+            mark = operation.value if operation.action == "issue" else operation.argument
+            if operation.outcome == "ok" and operation.result is not None and mark in self.values:
                 secret, known = self.values[mark]
-                if known not in {None, one.result}:
-                    self.failures.append(f"{secret}/{known} was issued as version {one.result}")
-                self.values[mark] = (secret, one.result)
+                if known not in {None, operation.result}:
+                    self.failures.append(
+                        f"{secret}/{known} was issued as version {operation.result}"
+                    )
+                self.values[mark] = (secret, operation.result)
 
     def node_context(self, name: str) -> ssl.SSLContext:
         """Return the TLS context of a node's own certificate, read anew after a renewal."""
-        agent = next(one for one in self.cluster.agents if one.name == name)
+        agent = next(agent for agent in self.cluster.agents if agent.name == name)
         written = (agent.data_dir / "identity.json").stat().st_mtime_ns
         found = self._nodes.get(name)
         if found is None or found[0] != written:
@@ -179,9 +186,9 @@ class Workload:
         return found[1]
 
     def issue_caller(self, name: str) -> IssueCaller:
-        """Return the envelope keys that a node asks with."""
+        """Return the object that has a node's envelope keys and builds its requests."""
         if name not in self._issue_callers:
-            agent = next(one for one in self.cluster.agents if one.name == name)
+            agent = next(agent for agent in self.cluster.agents if agent.name == name)
             node_id = node_id_of(Credential.of_node(agent.data_dir))
             self._issue_callers[name] = IssueCaller(node_id)
         return self._issue_callers[name]
@@ -207,7 +214,7 @@ def finish(thread: threading.Thread, failures: list[str]) -> None:
 
 @dataclass(slots=True)
 class Actions:
-    """What one client does."""
+    """The operations that one client can perform."""
 
     workload: Workload
     client: Client
@@ -247,8 +254,8 @@ class Actions:
         """Create a secret."""
         mark, value = self._value(name)
         operation = Operation(0, "", key_of("secret", name), "create", mark)
-        answer = self.client.run(operation, "POST", f"/v1/secrets?name={name}", value, version_in)
-        self._numbered(mark, name, answer)
+        response = self.client.run(operation, "POST", f"/v1/secrets?name={name}", value, version_in)
+        self._note_version(mark, name, response)
 
     def rotate(self, name: str) -> None:
         """Rotate a secret; sometimes the version before stays active for a while."""
@@ -258,11 +265,11 @@ class Actions:
         path = f"/v1/secrets/{name}/versions"
         if self.client.random.random() < OVERLAPPING:
             path += f"?overlap_s={self.client.random.uniform(0, 2):.1f}"
-        self._numbered(mark, name, self.client.run(operation, "POST", path, value, version_in))
+        self._note_version(mark, name, self.client.run(operation, "POST", path, value, version_in))
 
-    def _numbered(self, mark: str, name: str, answer: Answered | None) -> None:
-        if answer is not None and answer.status < 300:
-            self.workload.values[mark] = (name, int(answer.body["version"]))
+    def _note_version(self, mark: str, name: str, response: ApiResponse | None) -> None:
+        if response is not None and response.status < 300:
+            self.workload.values[mark] = (name, int(response.body["version"]))
 
     def read_secret(self, name: str) -> None:
         """Read a secret's newest version number."""
@@ -270,9 +277,9 @@ class Actions:
         self.client.run(operation, "GET", f"/v1/secrets/{name}", None, _newest_version)
 
     def roll_secret_back(self, name: str) -> None:
-        """Make the version primary again that was it before."""
+        """Roll a secret back to its previous primary version."""
         operation = Operation(0, "", key_of("secret", name), "restore")
-        self.client.run(operation, "POST", f"/v1/secrets/{name}/rollback", {}, _restored)
+        self.client.run(operation, "POST", f"/v1/secrets/{name}/rollback", {}, _restored_version)
 
     def churn_secret(self, name: str) -> None:
         """Create, rotate or remove a secret that nothing refers to."""
@@ -290,7 +297,7 @@ class Actions:
         self.issue(self.client.random.choice((*FIXED_SERVICES, EVERYWHERE, EVERYWHERE)))
 
     def issue(self, service: str) -> None:
-        """Ask as a node for a secret of a service that may be placed on it."""
+        """Request one of a service's secrets as a random node, which may not have that service."""
         agent = self.client.random.choice(self.workload.cluster.agents)
         secret = self.client.random.choice(references_of(service))
         operation = Operation(0, "", key_of("secret", secret), "issue", agent.name)
@@ -307,11 +314,11 @@ class Actions:
         self.client.run(operation, "POST", "/v1/services", draft(name, tag), _created_service)
 
     def update_service(self, name: str) -> None:
-        """Give a service another tag, mostly only if it is still what was read."""
-        answer = self.read_service(name)
+        """Give a service a new tag, usually as a compare-and-set on the spec that was just read."""
+        response = self.read_service(name)
         expected = None
-        if answer is not None and answer.status == 200 and self.client.random.random() < 0.8:
-            expected = int(answer.body["spec_number"])
+        if response is not None and response.status == 200 and self.client.random.random() < 0.8:
+            expected = int(response.body["spec_number"])
         tag = self._tag()
         operation = Operation(0, "", key_of("service", name), "update", tag, expected)
         body = {"spec": draft(name, tag), "expected_spec_number": expected}
@@ -322,7 +329,7 @@ class Actions:
         operation = Operation(0, "", key_of("service", name), "rollback")
         self.client.run(operation, "POST", f"/v1/services/{name}/rollback", {}, _spec_number)
 
-    def read_service(self, name: str) -> Answered | None:
+    def read_service(self, name: str) -> ApiResponse | None:
         """Read a service."""
         operation = Operation(0, "", key_of("service", name), "read")
         return self.client.run(operation, "GET", f"/v1/services/{name}", None, _service)
@@ -349,7 +356,7 @@ class Actions:
         self.client.run(operation, "GET", f"/v1/nodes/{name}", None, _label)
 
     def drain_node(self, name: str) -> None:
-        """Drain a node, or give it back."""
+        """Drain or activate a node, at random."""
         state = self.client.random.choice(["drain", "active", "active"])
         operation = Operation(0, "", key_of("availability", name), "assign", state)
         self.client.run(operation, "PATCH", f"/v1/nodes/{name}", {"availability": state})
@@ -394,12 +401,12 @@ def draft(name: str, tag: str) -> dict[str, Any]:
 
 
 def replace_context(client: Client, workload: Workload, node: str) -> Client:
-    """Return `client` with a node's certificate; its draws go on."""
+    """Return a copy of `client` that uses a node's certificate and the same random generator."""
     return replace(client, context=lambda: workload.node_context(node))
 
 
 def mark_of(content: bytes) -> str:
-    """Return the mark of a value that is whole; empty for one that is not."""
+    """Return the first line of a value, which identifies it; empty if the value is truncated."""
     head, _, rest = content.partition(b"\n")
     return head.decode(errors="replace") if rest.endswith(b"\nend") else ""
 
@@ -408,39 +415,39 @@ def _result(number: int | None, value: str = "") -> Operation:
     return Operation(0, "", "", "read", result=number, value=value)
 
 
-def version_in(answer: Answered) -> Operation:
-    """Return what an answer to a creation or a rotation says."""
-    return _result(int(answer.body["version"]))
+def version_in(response: ApiResponse) -> Operation:
+    """Return the version number in the response to a creation or rotation, as an Operation."""
+    return _result(int(response.body["version"]))
 
 
-def _newest_version(answer: Answered) -> Operation:
-    return _result(max(int(version["number"]) for version in answer.body["versions"]))
+def _newest_version(response: ApiResponse) -> Operation:
+    return _result(max(int(version["number"]) for version in response.body["versions"]))
 
 
-def _restored(answer: Answered) -> Operation:
-    return _result(int(answer.body["version"]))
+def _restored_version(response: ApiResponse) -> Operation:
+    return _result(int(response.body["version"]))
 
 
-def _spec_number(answer: Answered) -> Operation:
-    return _result(int(answer.body.get("spec_number", 1)))
+def _spec_number(response: ApiResponse) -> Operation:
+    return _result(int(response.body.get("spec_number", 1)))
 
 
-def _created_service(answer: Answered) -> Operation:
-    return _result(1, str(answer.body["id"]))
+def _created_service(response: ApiResponse) -> Operation:
+    return _result(1, str(response.body["id"]))
 
 
-def _service(answer: Answered) -> Operation:
-    labels: Mapping[str, str] = answer.body["spec"]["labels"]
-    return _result(int(answer.body["spec_number"]), labels["tag"])
+def _service(response: ApiResponse) -> Operation:
+    labels: Mapping[str, str] = response.body["spec"]["labels"]
+    return _result(int(response.body["spec_number"]), labels["tag"])
 
 
-def _label(answer: Answered) -> Operation:
-    return _result(0, answer.body["labels"].get("tag", ""))
+def _label(response: ApiResponse) -> Operation:
+    return _result(0, response.body["labels"].get("tag", ""))
 
 
-def _issued_to(asking: IssueCaller) -> Callable[[Answered], Operation]:
-    def issued(answer: Answered) -> Operation:
-        value = asking.opened(answer.content, answer.headers["strongroom-envelope"])
-        return _result(int(answer.headers["strongroom-version"]), mark_of(value))
+def _issued_to(asking: IssueCaller) -> Callable[[ApiResponse], Operation]:
+    def issued(response: ApiResponse) -> Operation:
+        value = asking.opened(response.content, response.headers["strongroom-envelope"])
+        return _result(int(response.headers["strongroom-version"]), mark_of(value))
 
     return issued

@@ -115,7 +115,7 @@ async def test_older_agent_keeps_all_files_or_none(lab):
     home, _ = await move(lab)
     async with lab.talk(home, lab.key_of("db")) as talk:
         (kept,) = (await talk.link.next(wire.Snapshot)).services
-        assert (kept.spec_number, kept.files) == (wire.KEPT, ())
+        assert (kept.spec_number, kept.files) == (wire.FORMER_TASK, ())
         assert "home0 keeps" in next(returned_nodes.findings(lab.view, ADMIN))["why"]
         assert "web" not in next(returned_nodes.findings(lab.view, DEPLOYER))["why"]
         await lab.services.update(lab.context(), "web", drafted("web"))
