@@ -59,7 +59,7 @@ lab: ## Run `strongroom lab` (ARGS=--list names its scenarios, ARGS=--help the r
 five-ideas: ## Run docs/examples/five_ideas.py: the five ideas in one program, on the product's modules
 	@tools/keep_ownership.sh tools/setup_venv.sh lab "$(PYTHON)"
 	@tools/keep_ownership.sh tools/unpack_tools.sh --etcd-only
-	@etcd=$$(tools/find_etcd.sh) || { echo "this program needs etcd 3.4.22 to 3.6 on PATH" >&2; exit 1; }; \
+	@etcd=$$(tools/find_etcd.sh) || { echo "this program needs etcd 3.5.6 or later (or 3.4.22) on PATH" >&2; exit 1; }; \
 		tools/keep_ownership.sh $(PY) -u docs/examples/five_ideas.py "$$etcd"
 
 # The folder decides when a test runs: the quick tier is in pyproject.toml, the gate in .ci/run, the rest in tests/long.mk.

@@ -2,7 +2,7 @@
 # Unpack the programs that the lab and the tests need into .tools, from this distribution's own packages:
 # etcd, unless a supported one is on PATH; libfaketime; OpenSSH's client, unless ssh-keygen is on PATH.
 #
-#   --etcd-only    nothing but etcd, for the lab
+#   --etcd-only    nothing but etcd, for the lab, which also takes a version that is newer than the tested ones
 #   --pip-only     nothing but pip's wheel, for a Python without ensurepip
 #   --other-etcd   on Debian, also the etcd of other releases, for the tests of versions and upgrades
 #   --compose      on Debian, also docker compose 2, which slow tests compare .env files with
@@ -68,9 +68,12 @@ advise_package() { # package
 
 print_etcd_version() { "$1" --version 2>/dev/null | sed -n 's/^etcd Version: //p' | grep . || echo "(it does not run)"; }
 
+has_etcd() { "$scripts/find_etcd.sh" "$@" >/dev/null; }
+has_suitable_etcd() { if has_flag --etcd-only; then has_etcd; else has_etcd --tested; fi; }
+
 provide_etcd() {
     local package=etcd place=$tools/etcd-$release advice on_path
-    "$scripts/find_etcd.sh" >/dev/null && return 0
+    has_suitable_etcd && return 0
     if on_path=$(command -v etcd); then say "not using $on_path: managers refuse etcd $(print_etcd_version "$on_path")"; fi
     [[ $manager != apt ]] || package=etcd-server
     advice=$(advise_package "$package")
@@ -80,11 +83,15 @@ provide_etcd() {
             mkdir -p "$place/usr/bin"
             ln -s ../sbin/etcd "$place/usr/bin/etcd"
         fi
-        "$scripts/find_etcd.sh" >/dev/null && return 0
+        has_suitable_etcd && return 0
         advice="managers refuse this distribution's etcd $(print_etcd_version "$place/usr/bin/etcd");"
         advice+=" put a release of etcd 3.5 or 3.6 on PATH, or remove $place to download the package again"
     fi
-    report_missing "no etcd: the lab runs with one manager on SQLite, and tests that need etcd are skipped" "$advice"
+    if has_etcd; then
+        report_missing "no tested etcd: tests that need etcd are skipped" "put a release of etcd 3.5 or 3.6 on PATH"
+    else
+        report_missing "no etcd: the lab runs with one manager on SQLite, and tests that need etcd are skipped" "$advice"
+    fi
 }
 
 provide_faketime() { # it is loaded into our own processes, so it must match this machine's C library

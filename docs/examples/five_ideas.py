@@ -56,6 +56,10 @@ async def put(engine: interface.Engine, key: bytes, value: bytes) -> str:
 
 async def show_raft(program: Path, disk: Path, run: Path) -> etcd.EtcdEngine:
     """Start three members of etcd, of which any two can commit a write."""
+    untested = await etcd_member.find_untested_minor(program)
+    if untested:
+        print(f"  etcd {untested} is not tested with this release; this program uses it anyway")
+
     authority = ca.new_engine_authority(clock, entropy)
     peer_pem = run / "peer"
     ca_pem = run / "ca"
@@ -77,6 +81,7 @@ async def show_raft(program: Path, disk: Path, run: Path) -> etcd.EtcdEngine:
             cluster_token=DOMAIN,
             peer_pem=peer_pem,
             peer_ca_pem=ca_pem,
+            allowed_untested=untested,
         )
         started.append(etcd_member.EtcdMember(settings))
         cleanup.push_async_callback(started[-1].stop)

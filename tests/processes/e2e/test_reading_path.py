@@ -1,10 +1,13 @@
 """The reading path follows a real request: its functions run, in the order of the page."""
 
 import shlex
+import subprocess
+import sys
 
 from tests.harness.clusters.command_line import CommandLine, admin_shell
 from tests.harness.clusters.running import SCRIPTS, running_cluster
 from tests.harness.documentation import call_trace
+from tests.harness.servers.etcd_cluster import need_etcd
 
 
 def test_functions_of_a_real_request_run_in_the_order_of_the_page(tmp_path):
@@ -22,3 +25,15 @@ def test_functions_of_a_real_request_run_in_the_order_of_the_page(tmp_path):
     later_calls = iter(trace.read_text().splitlines())
     for function in call_trace.list_reading_path("a-real-request"):
         assert function in later_calls, f"{function} does not run after those before it on the page"
+
+
+def test_five_ideas_take_a_newer_etcd_with_one_line():
+    """With 3.3 as the only tested version, the real etcd counts as newer."""
+    start = (
+        "import runpy; from strongroom.cluster.engine import etcd_version; "
+        "etcd_version.OLDEST_PATCH = {(3, 3): 0}; "
+        "runpy.run_path('docs/examples/five_ideas.py', run_name='__main__')"
+    )
+    argv = [sys.executable, "-c", start, need_etcd()]
+    printed = subprocess.check_output(argv, cwd=call_trace.ROOT, text=True, timeout=300)
+    assert printed.count("is not tested") == 1

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.cluster.engine.etcd_version import accept_version
+from strongroom.cluster.engine.etcd_version import accept_version, is_untested
 from strongroom.cluster.protocol.errors import Unavailable
 
 ROOT = Path(__file__).parents[3]
@@ -166,6 +166,16 @@ def test_refused_etcd_on_path_is_named_and_passed_over(tmp_path):
     assert "managers refuse etcd 3.4.16" in messages
 
 
+def test_newer_package_serves_the_lab_until_there_is_a_tested_etcd(tmp_path):
+    system = System(tmp_path, "arch")
+    system.offer_etcd("3.99.2")
+    assert "SQLite" not in system.make_tools()[1]
+    assert system.make_tools() == (0, "", "3.99.2")
+    assert "no tested etcd" in system.run("unpack_tools.sh").stderr
+    write_etcd(tmp_path / ".tools/etcd-other/usr/bin/etcd", "3.6.5")
+    assert system.make_tools() == (0, "", "3.6.5")
+
+
 def test_refused_package_is_not_advised(tmp_path):
     system = System(tmp_path, "ubuntu")
     system.offer_etcd("3.3.25")
@@ -216,7 +226,7 @@ def test_debians_mirror_is_known_before_any_update_and_is_no_vendors(tmp_path):
 
 
 @pytest.mark.parametrize(
-    "version", ["3.3.27", "3.4.21", "3.4.22", "3.5.5", "3.5.6", "3.6.0", "3.7.0", "4.5.6"]
+    "version", ["3.3.27", "3.4.21", "3.4.22", "3.5.5", "3.5.6", "3.6.0", "3.7.0", "3.10.0", "4.5.6"]
 )
 def test_script_chooses_exactly_the_versions_that_managers_accept(tmp_path, version):
     try:
@@ -225,8 +235,10 @@ def test_script_chooses_exactly_the_versions_that_managers_accept(tmp_path, vers
         accepted = False
     else:
         accepted = True
-    done = System(tmp_path, "unknown").run("find_etcd.sh", write_etcd(tmp_path / "etcd", version))
-    assert (done.returncode == 0) == accepted
+    system, program = System(tmp_path, "unknown"), write_etcd(tmp_path / "etcd", version)
+    assert (system.run("find_etcd.sh", "--tested", program).returncode == 0) == accepted
+    suits_lab = accepted or is_untested(version)
+    assert (system.run("find_etcd.sh", program).returncode == 0) == suits_lab
 
 
 @pytest.mark.parametrize("target", ["lab", "test", "tools", "test-install"])
