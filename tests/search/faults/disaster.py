@@ -16,6 +16,7 @@ from tests.search.faults.admin_shell import AdminShell
 from tests.search.faults.admission import admit, repeat
 from tests.search.faults.backups import Backup
 from tests.search.faults.deliveries import Values, held_file_faults, lost_list_faults
+from tests.search.faults.healing import heal, resolve_writes
 from tests.search.faults.judgement import (
     FILES,
     Verdict,
@@ -30,7 +31,6 @@ from tests.search.faults.observer import Observer, Place
 from tests.search.faults.options import Options
 from tests.search.faults.restoring import lose_managers, restore
 from tests.search.faults.rotations import HOOKED
-from tests.search.faults.settling import heal, resolve_writes
 from tests.search.faults.sidecars import read_store
 from tests.search.faults.workload import CHAIN_SECRETS, FIXED_SERVICES, LEASED, Actions, Workload
 

@@ -16,13 +16,13 @@ from tests.search.faults.certificates import CertificateObserver
 from tests.search.faults.cluster import FaultCluster, tails, wait_ready
 from tests.search.faults.disaster import RESTORE, lose_and_restore
 from tests.search.faults.disks import enter_own_mounts
+from tests.search.faults.healing import UNDER_WAY_S, resolve_writes
 from tests.search.faults.judgement import FILES, Seen, Verdict, client_violations, judge_the_rest
 from tests.search.faults.maintenance import BACKUP, MAINTENANCE, Maintenance
 from tests.search.faults.nemesis import FAULTS, Nemesis
 from tests.search.faults.observer import Observer
 from tests.search.faults.options import Options
 from tests.search.faults.rotations import HOOKED_SERVICE, Rotations
-from tests.search.faults.settling import UNDER_WAY_S, resolve_writes
 from tests.search.faults.sidecars import PROBE, Sidecars
 from tests.search.faults.third_party import set_up
 from tests.search.faults.workload import Workload
