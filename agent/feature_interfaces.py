@@ -51,18 +51,20 @@ class VolumeDriver:
     def follow(self) -> None:
         """Give the volumes what their services have now."""
 
-    async def settle(self) -> None:
+    async def wait_for_image_checks(self) -> None:
         """Wait briefly until changed signing policies have reached the volumes."""
 
     def sweep(self, now_s: float) -> None:
         """Do the work that is due. `now_s`: seconds of a monotonic clock."""
 
-    def reports(self, _link: int, _kept: Collection[str], /) -> tuple[wire.VolumeReport, ...]:
-        """Return the volumes and containers that were not reported over a link yet."""
+    def reports(
+        self, _connection_id: int, _moved: Collection[str], /
+    ) -> tuple[wire.VolumeReport, ...]:
+        """Return the volume reports that were not sent on this connection yet."""
         return ()
 
-    def report_engine(self, _link: int, /) -> wire.EngineReport | None:
-        """Return the blocked containers, unless that was reported over a link already."""
+    def report_engine(self, _connection_id: int, /) -> wire.EngineReport | None:
+        """Return the report of blocked containers, or None if this connection has had it."""
         return None
 
     def find_notices(self) -> dict[str, set[str]]:
@@ -89,10 +91,10 @@ class Listener(Protocol):
 
 
 class LogReader(Protocol):
-    """Answers the managers' requests for the output of services."""
+    """Handles the managers' requests for the output of services."""
 
-    def answer(self, link: int, request: wire.LogRequest) -> None:
-        """Start to answer a request over the same link."""
+    def handle_request(self, connection_id: int, request: wire.LogRequest) -> None:
+        """Start to handle a request; the response is sent on the same connection."""
 
     def cancel(self) -> None:
         """Cancel all requests in progress."""

@@ -74,7 +74,7 @@ class TrustHandover:
             ReachedAddresses(self._data).save_joined(cluster.addresses[0], identity)
             self._next.save_highest(RevisionPair(*incarnation, 0))
             self._next.save_identity(identity)
-            self._next.settle_request()
+            self._next.remove_pending_request()
         return identity
 
     def _fetch_certificate(
@@ -87,7 +87,7 @@ class TrustHandover:
             response = cluster.send(api.spend_trust_token(body=body))
         except errors.PermissionDenied as error:
             if type(error) is errors.PermissionDenied:  # the token is good, but not with this key
-                self._next.settle_request()
+                self._next.remove_pending_request()
             raise
         reply, bundle = read_reply(response)
         bundle.verify(token.root_digest)
@@ -133,9 +133,9 @@ class TrustHandover:
         if highest is not None:
             self._data.save_highest(superseded_by(trusted, highest))
         # The key of an unfinished renewal is as old as the one that is replaced.
-        self._data.settle_request()
+        self._data.remove_pending_request()
         self._data.save_identity(identity)
-        self._next.settle_request()
+        self._next.remove_pending_request()
         self._next.remove_identity()
         return identity
 

@@ -2,9 +2,9 @@
 
 `Certificates` has the schedule and the keys. A key is generated here, stays in memory until its
 certificate arrives, and then exists only in the service's tmpfs: it is never sent, saved to disk or
-reused. A request without an answer is repeated with the same key. Times are CLOCK_BOOTTIME seconds,
-and a certificate's life counts from the sending of its request, so the regular renewal is on time
-whatever this node's calendar says.
+reused. A request without a response is repeated with the same key. Times are CLOCK_BOOTTIME
+seconds, and a certificate's life counts from the sending of its request, so the regular renewal is
+on time whatever this node's calendar says.
 
 Applications judge by the calendar, though, and a paused virtual machine does not count its pause.
 So a certificate is also replaced when the calendar says that it is overdue, or has not begun. And a
@@ -35,7 +35,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 CertificateFiles = Mapping[str, SecretBytes]
 """One service's certificate files by target: chain, private key and trust anchors, all PEM."""
 
-ANSWER_LIMIT_S: Final = 5.0
+RESPONSE_TIMEOUT_S: Final = 5.0
 LEAST_LIFE_S: Final = 1.0
 """The minimum time between renewals for one service, for any life that a manager sends."""
 SPREAD_S: Final = 5.0
@@ -163,7 +163,7 @@ class Certificates:
                 if not problem and now_s < renewal.due_s:  # no request is needed any more
                     renewal.failures = 0
                 renewal.problem = problem
-                renewal.retry_s = min(renewal.retry_s, now_s + ANSWER_LIMIT_S)
+                renewal.retry_s = min(renewal.retry_s, now_s + RESPONSE_TIMEOUT_S)
                 changed.append(service_id)
         return changed
 
@@ -184,7 +184,7 @@ class Certificates:
     def due(self, now_s: float) -> list[wire.ServiceSigningRequest]:
         """Return the requests to send now. The caller must send them.
 
-        An earlier request without an answer counts as a failure.
+        An earlier request without a response counts as a failure.
         """
         requests = []
         for service_id, renewal in self._renewals.items():
@@ -198,7 +198,7 @@ class Certificates:
                 renewal.reason = "no manager answers"
             renewal.key = renewal.key or new_key()
             renewal.asked_s, renewal.demand = now_s, demand
-            renewal.retry_s = now_s + ANSWER_LIMIT_S + self._pause_s(renewal)
+            renewal.retry_s = now_s + RESPONSE_TIMEOUT_S + self._pause_s(renewal)
             fit = (self._date, _ASKED_SHARES[demand]) if demand else None
             requests.append(wire.ServiceSigningRequest(service_id, make_csr(renewal.key), fit))
         return requests
@@ -313,21 +313,21 @@ class StagedCertificates:
 
     def stage(self, service_id: str, files: CertificateFiles) -> None:
         """Keep a service's files until they are published; older ones are wiped."""
-        self.settle(service_id)
+        self.discard(service_id)
         self._sets[service_id] = files
 
     def get(self, service_id: str) -> CertificateFiles | None:
         """Return a service's staged files, or None."""
         return self._sets.get(service_id)
 
-    def settle(self, service_id: str) -> None:
+    def discard(self, service_id: str) -> None:
         """Wipe a service's staged files, after publication or removal of the service."""
         wipe(self._sets.pop(service_id, {}))
 
     def keep_only(self, service_ids: Collection[str]) -> None:
         """Wipe the staged files of all other services."""
         for service_id in self._sets.keys() - service_ids:
-            self.settle(service_id)
+            self.discard(service_id)
 
 
 def wipe(files: CertificateFiles) -> None:

@@ -1,8 +1,8 @@
-"""Tracks a session's links: the current one, its successor, renewal, and reconnecting (pure).
+"""Tracks a session's current connection and its successor, and when to reconnect (pure).
 
-The successor is the link that is opened with a renewed certificate, or in search of a manager that
-serves. `agent.session.session` handles the messages and has the theory of operation. Must not read
-a clock, draw randomness or do any IO.
+The successor is the connection that is opened with a renewed certificate, or in search of a manager
+that serves. `agent.session.session` handles the messages and has the theory of operation. Must not
+read a clock, draw randomness or do any IO.
 """
 
 from collections.abc import Callable
@@ -21,7 +21,7 @@ _DOUBLINGS: Final = 10
 
 
 class Phase(StrEnum):
-    """The phase of a link; `agent.session.session` has the transitions."""
+    """The phase of a connection; `agent.session.session` has the transitions."""
 
     OPENING = "opening"
     SYNCING = "syncing"
@@ -29,7 +29,7 @@ class Phase(StrEnum):
 
 
 @dataclass(slots=True)
-class Link:
+class Connection:
     """One WebSocket to one manager."""
 
     number: int
@@ -107,13 +107,13 @@ class HelloFacts:
 
 @dataclass(slots=True)
 class Renewal:
-    """The replacement of the current link; a certificate renewal begins with a request."""
+    """The state of replacing the current connection, as after a certificate renewal."""
 
     asked_until_s: float | None = None
     successor_at_s: float | None = None
     successor: int | None = None
     has_certificate: bool = False
-    """Whether a new certificate needs the successor, even if the current link serves."""
+    """Whether a new certificate needs the successor, even if the current connection serves."""
 
     @property
     def is_under_way(self) -> bool:
@@ -148,101 +148,104 @@ class Backoff:
         self._evicted = True
 
 
-ANSWER_LIMIT_S: Final = 15.0
-"""The time limit for a manager's answer to Hello, Resync or SigningRequest."""
+RESPONSE_TIMEOUT_S: Final = 15.0
+"""The time limit for a manager's response to Hello, Resync or SigningRequest."""
 
 _Todo = list[effects.Effect]
 
 
-class SessionLinks:
-    """The links of one session."""
+class SessionConnections:
+    """The connections of one session."""
 
     def __init__(self, lease: Lease, draw: Callable[[], float]) -> None:
         self._lease = lease
-        self._links: dict[int, Link] = {}
+        self._connections: dict[int, Connection] = {}
         self._number: int | None = None
         self.renewal = Renewal()
         self.backoff = Backoff(draw)
 
     @property
-    def current(self) -> Link | None:
-        """The link in use, or None."""
-        return self._links.get(self._number or 0)
+    def current(self) -> Connection | None:
+        """The connection in use, or None."""
+        return self._connections.get(self._number or 0)
 
-    def is_current(self, link: Link) -> bool:
-        """Return whether `link` is the one in use."""
-        return link.number == self._number
+    def is_current(self, connection: Connection) -> bool:
+        """Return whether `connection` is the one in use."""
+        return connection.number == self._number
 
-    def find(self, number: int) -> Link | None:
-        """Return a link by its number, or None after it was closed."""
-        return self._links.get(number)
+    def find(self, number: int) -> Connection | None:
+        """Return a connection by its number, or None after it was closed."""
+        return self._connections.get(number)
 
-    def all(self) -> list[Link]:
-        """Return all links, the oldest first."""
-        return list(self._links.values())
+    def all(self) -> list[Connection]:
+        """Return all connections, the oldest first."""
+        return list(self._connections.values())
 
-    def opened(self, number: int, now_s: float) -> Link:
-        """Add and return a link that was just opened, as the current link or as its successor."""
-        self._links[number] = Link(number, Phase.OPENING, now_s + ANSWER_LIMIT_S)
+    def opened(self, number: int, now_s: float) -> Connection:
+        """Add and return a new connection, as the current one or as its successor."""
+        self._connections[number] = Connection(number, Phase.OPENING, now_s + RESPONSE_TIMEOUT_S)
         if self._number is None:
             self._number = number
         else:
             self.renewal.successor, self.renewal.successor_at_s = number, None
-        return self._links[number]
+        return self._connections[number]
 
     def closed(self, number: int | None, now_s: float) -> _Todo:
-        """Handle the end of a link, or (None) a failed attempt to open one."""
+        """Handle the end of a connection, or (None) a failed attempt to open one."""
         if number is None:
             return self._lost("could not connect", now_s)
-        if number not in self._links:
+        if number not in self._connections:
             return []
         return self._forget(number, "connection lost", now_s)
 
-    def leave(self, link: Link, reason: str, now_s: float) -> _Todo:
-        """Close a link, and connect to another manager if it was the last."""
-        return [effects.Close(link.number, reason), *self._forget(link.number, reason, now_s)]
+    def leave(self, connection: Connection, reason: str, now_s: float) -> _Todo:
+        """Close a connection, and connect to another manager if it was the last."""
+        return [
+            effects.Close(connection.number, reason),
+            *self._forget(connection.number, reason, now_s),
+        ]
 
-    def promote(self, link: Link) -> _Todo:
-        """Make `link` the current one and close the previous one, which is no longer needed."""
-        if link.number == self._number:
+    def promote(self, connection: Connection) -> _Todo:
+        """Make `connection` the current one, and close the previous one."""
+        if connection.number == self._number:
             return []
         reason = "renewed" if self.renewal.has_certificate else "another manager serves"
-        old, self._number, self.renewal = self._number, link.number, Renewal()
-        if old is None or self._links.pop(old, None) is None:
+        old, self._number, self.renewal = self._number, connection.number, Renewal()
+        if old is None or self._connections.pop(old, None) is None:
             return []
         self._lease.forget(old)
         return [effects.Close(old, reason)]
 
     def search(self, now_s: float, *, is_needed: bool) -> None:
-        """Try other managers beside the current link, or stop trying."""
+        """Try other managers beside the current connection, or stop trying."""
         renewal = self.renewal
-        if is_needed and len(self._links) == 1 and renewal.successor_at_s is None:
+        if is_needed and len(self._connections) == 1 and renewal.successor_at_s is None:
             renewal.successor_at_s = now_s
         elif not (is_needed or renewal.has_certificate):
             renewal.successor_at_s = None
 
     def tick_renewal(self, now_s: float) -> _Todo:
-        """Drop a certificate request that got no answer in time; open the successor when due."""
+        """Drop a certificate request that got no response in time; open the successor when due."""
         renewal = self.renewal
         if renewal.asked_until_s is not None and now_s >= renewal.asked_until_s:
             self.renewal = Renewal()  # the loop sends a new request
         elif renewal.successor_at_s is not None and now_s >= renewal.successor_at_s:
-            renewal.successor_at_s = now_s + ANSWER_LIMIT_S
+            renewal.successor_at_s = now_s + RESPONSE_TIMEOUT_S
             return [effects.OpenSuccessor()]
         return []
 
     def _forget(self, number: int, reason: str, now_s: float) -> _Todo:
-        """Remove a link, and reconnect unless another link remains."""
-        del self._links[number]
+        """Remove a connection, and reconnect unless another connection remains."""
+        del self._connections[number]
         self._lease.forget(number)
         if number != self._number:
             self.renewal.successor = None
             return self._lost(reason, now_s)
-        self._number, self.renewal = max(self._links, default=None), Renewal()
-        return [] if self._links else self._lost(reason, now_s)
+        self._number, self.renewal = max(self._connections, default=None), Renewal()
+        return [] if self._connections else self._lost(reason, now_s)
 
     def _lost(self, reason: str, now_s: float) -> _Todo:
-        if self._links:
+        if self._connections:
             self.renewal.successor_at_s = now_s + self.backoff.next_s()
             return []
         return [effects.Reconnect(self.backoff.next_s(), reason)]

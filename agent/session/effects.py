@@ -15,9 +15,9 @@ from strongroom.cluster.protocol.errors import ClusterError
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """Send a message over a link."""
+    """Send a message over a connection."""
 
-    link: int
+    connection_id: int
     message: wire.FromAgent
 
 
@@ -35,17 +35,17 @@ class Apply:
 
 @dataclass(frozen=True, slots=True)
 class ReadLogs:
-    """Send lines of a service's output over the link. The loop does not wait for the answer."""
+    """Send lines of a service's output to a manager, without blocking the loop."""
 
-    link: int
+    connection_id: int
     request: wire.LogRequest
 
 
 @dataclass(frozen=True, slots=True)
 class ReportUse:
-    """Send over the link whether programs use some services."""
+    """Report to a manager whether programs use the files of the requested services."""
 
-    link: int
+    connection_id: int
     request: wire.UseRequest
 
 
@@ -111,20 +111,20 @@ class RenewSoon:
 
 @dataclass(frozen=True, slots=True)
 class OpenSuccessor:
-    """Open a second link with the newest certificate; the current one stays open meanwhile."""
+    """Open a second connection with the newest certificate, while the current one stays open."""
 
 
 @dataclass(frozen=True, slots=True)
 class Close:
-    """Close a link; the core has already forgotten it."""
+    """Close a connection; the core has already forgotten it."""
 
-    link: int
+    connection_id: int
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
 class Reconnect:
-    """The last link is gone: open one to another manager after `delay_s`."""
+    """The last connection is gone: open one to another manager after `delay_s`."""
 
     delay_s: float
     reason: str

@@ -1,8 +1,8 @@
 """The node's manifest, its staged values, and the highest revision it accepted (pure).
 
 Ensures that a node never returns to an older revision. Values stay sealed here: `stage` adds them,
-`work` passes them on, and `settle` drops them once they are in a mount. Must not open a value or do
-any IO. `agent.session.session` has the theory of operation. Source: ADR 0006.
+`work` passes them on, and `record_results` drops them once they are in a mount. Must not open a
+value or do any IO. `agent.session.session` has the theory of operation. Source: ADR 0006.
 
 A *suspended* service keeps its files and reports its failure, but needs no values and is not tried.
 A service is suspended if a manager sent a placeholder for it; after a failure that lasts until its
@@ -20,7 +20,11 @@ from strongroom.agent.session.assignments import share_inserts, version_key
 from strongroom.agent.session.detached import select_remaining
 from strongroom.agent.session.effects import Apply
 from strongroom.agent.session.lapsed import LapsedFiles, as_lapsed, has_lease
-from strongroom.agent.session.retained import list_files, with_kept_files, with_retained_files
+from strongroom.agent.session.retained import (
+    list_files,
+    with_former_task_files,
+    with_retained_files,
+)
 from strongroom.agent.session.staging import StagedValues
 from strongroom.cluster.pki.node_envelope import SealedValue
 from strongroom.cluster.protocol import wire
@@ -179,7 +183,7 @@ class AssignmentState:
         values = dict(self._staged.values)
         return Apply(revision, under_lease(services, covers), values, self._request_ids)
 
-    def settle(
+    def record_results(
         self,
         results: Collection[wire.ServiceResult],
         lasting: Collection[str] = (),
@@ -252,13 +256,13 @@ class AssignmentState:
         remain.
         """
         lapsed = [s for s in self._leased if not all(map(covers, s.files))]
-        kept = under_lease(lapsed, covers)
-        for before, service in zip(lapsed, kept, strict=True):
+        remaining = under_lease(lapsed, covers)
+        for before, service in zip(lapsed, remaining, strict=True):
             mounted = self._mounted.pop(service.service_id, frozenset())
             ended = version_keys((before,)) - version_keys((service,))
             self._mounted[service.service_id] = mounted - ended
         self._drop_values(keep=version_keys(under_lease(self.desired.values(), covers)))
-        return kept
+        return remaining
 
     def note_mounted(self, services: Iterable[wire.ServiceAssignment]) -> None:
         """Record the files that these services have in their mounts now."""
@@ -314,7 +318,7 @@ class AssignmentState:
     def _with_known_files(self, service: wire.ServiceAssignment) -> wire.ServiceAssignment | None:
         """Return a placeholder with the files that the service had, so that their leases apply."""
         if service.spec_number == wire.FORMER_TASK:
-            return with_kept_files(service, self._find_mounted(service.service_id))
+            return with_former_task_files(service, self._find_mounted(service.service_id))
         known = self.desired.get(service.service_id)
         if known is None or not service.fault:
             return service

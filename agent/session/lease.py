@@ -28,9 +28,9 @@ from strongroom.cluster.protocol.wire import FileSpec, Inserted
 
 _REQUESTS_PER_LEASE: Final = 3
 _SEARCH_S: Final = 16.0
-"""Enough to find a manager even if the first one tried hangs until the limit for its answer."""
+"""The time needed to find a manager, even if the first one hangs until the response timeout."""
 _OPEN_REQUESTS: Final = 64
-"""Limit of the requests that are remembered; a link stays open through an outage of any length."""
+"""The most requests that are remembered. A connection may stay open through a long outage."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,7 @@ class Grant:
 
 
 class Lease:
-    """One agent's lease, shared by its *links*: its numbered connections to managers.
+    """One agent's lease, shared by all its connections to managers.
 
     Times are CLOCK_BOOTTIME seconds.
     """
@@ -50,10 +50,10 @@ class Lease:
     def __init__(self, granted: Grant | None) -> None:
         self._granted = granted
         self._asked: dict[int, tuple[int, float]] = {}
-        """The unanswered requests by number, each with its link and the time of sending."""
+        """The pending requests by number, each with its connection and the time of sending."""
         self._number = 0
         self._newest_s: dict[int, float] = {}
-        """By link: when its last request was sent."""
+        """When the last request was sent on each connection."""
 
     def covers(self, file: FileSpec, now_s: float) -> bool:
         """Return whether a file may exist at `now_s`.
@@ -75,50 +75,52 @@ class Lease:
             return None
         return self._granted.sent_s + self._granted.lease_s - now_s
 
-    def ask(self, link: int, now_s: float) -> int:
-        """Record a request sent over `link` now, and return its number."""
+    def ask(self, connection_id: int, now_s: float) -> int:
+        """Record a request sent over `connection_id` now, and return its number."""
         self._number += 1
-        self._asked[self._number] = (link, now_s)
+        self._asked[self._number] = (connection_id, now_s)
         self._asked.pop(self._number - _OPEN_REQUESTS, None)
-        self._newest_s[link] = now_s
+        self._newest_s[connection_id] = now_s
         return self._number
 
-    def grant(self, link: int, number: int, lease_s: float) -> Grant | None:
-        """Accept a manager's answer; return the grant if it is newer than the current one.
+    def grant(self, connection_id: int, number: int, lease_s: float) -> Grant | None:
+        """Accept a manager's response; return the grant if it is newer than the current one.
 
-        Ignores the number of a request that was never sent, was answered before, or was sent over
-        another link.
+        Ignores the number of a request that was never sent, was granted before, or was sent over
+        another connection.
         """
-        asked_link, sent_s = self._asked.get(number, (None, 0.0))
-        if asked_link != link:
+        asked_on, sent_s = self._asked.get(number, (None, 0.0))
+        if asked_on != connection_id:
             return None
-        # Older requests of this link are settled too: their grants would end earlier.
-        self._asked = {n: a for n, a in self._asked.items() if n > number or a[0] != link}
+        # Older requests of this connection are dropped too: their grants would end earlier.
+        self._asked = {n: a for n, a in self._asked.items() if n > number or a[0] != connection_id}
         if self._granted is not None and sent_s <= self._granted.sent_s:
             return None
         self._granted = Grant(sent_s, max(lease_s, 0.0))
         return self._granted
 
-    def is_due(self, link: int, lease_s: float, now_s: float) -> bool:
-        """Return whether to send another request over `link`: one every third of a lease."""
-        newest_s = self._newest_s.get(link)
+    def is_due(self, connection_id: int, lease_s: float, now_s: float) -> bool:
+        """Return whether a connection's next request is due: one every third of a lease."""
+        newest_s = self._newest_s.get(connection_id)
         return newest_s is None or now_s >= newest_s + lease_s / _REQUESTS_PER_LEASE
 
-    def is_unanswered(self, link: int, lease_s: float, now_s: float) -> bool:
-        """Return whether `link` has left a request unanswered for so long that others are tried.
+    def is_response_overdue(self, connection_id: int, lease_s: float, now_s: float) -> bool:
+        """Return whether a request has been pending so long that other managers are tried.
 
         That is so when the last third of the lease remains, or `_SEARCH_S` if that is more and
         fits.
         """
-        oldest = min((sent for on, sent in self._asked.values() if on == link), default=now_s)
+        oldest = min(
+            (sent for on, sent in self._asked.values() if on == connection_id), default=now_s
+        )
         period_s = lease_s / _REQUESTS_PER_LEASE
         spare_s = lease_s - period_s - _SEARCH_S
         return now_s - oldest >= (spare_s if 0 < spare_s < period_s else period_s)
 
-    def forget(self, link: int) -> None:
-        """Drop the requests sent over a link that is gone."""
-        self._asked = {n: a for n, a in self._asked.items() if a[0] != link}
-        self._newest_s.pop(link, None)
+    def forget(self, connection_id: int) -> None:
+        """Drop the requests sent over a connection that is gone."""
+        self._asked = {n: a for n, a in self._asked.items() if a[0] != connection_id}
+        self._newest_s.pop(connection_id, None)
 
 
 class _Stored(msgspec.Struct, frozen=True):

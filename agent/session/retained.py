@@ -39,7 +39,7 @@ def with_retained_files(
 ) -> wire.ServiceAssignment | None:
     """Return an assignment with the mounted files that it retains; None if nothing remains."""
     if assigned.spec_number == wire.FORMER_TASK:
-        return assigned  # see `with_kept_files`
+        return assigned  # see `with_former_task_files`
     service: wire.ServiceAssignment | None = assigned
     if assigned.spec_number == wire.RETAINED:
         service = None if mounted is None else msgspec.structs.replace(mounted, files=())
@@ -60,7 +60,7 @@ def with_retained_files(
     )
 
 
-def with_kept_files(
+def with_former_task_files(
     assigned: wire.ServiceAssignment, mounted: wire.ServiceAssignment | None
 ) -> wire.ServiceAssignment | None:
     """Return a `FORMER_TASK` placeholder with the files that stay; None if the mount must go."""
@@ -68,20 +68,22 @@ def with_kept_files(
         return None
     if assigned.signing is not None and mounted.signing is None:
         return None  # unchecked programs can read this mount
-    kept = {(one.secret_id, one.version): one for one in assigned.kept}
+    allowed = {(one.secret_id, one.version): one for one in assigned.kept}
     files = []
     for file in mounted.files:
         sources: tuple[wire.FileSpec | wire.Inserted, ...] = (file, *(file.template or ()))
         if all(
-            (s.secret_id, s.version) in kept or s.secret_id in assigned.retained for s in sources
+            (s.secret_id, s.version) in allowed or s.secret_id in assigned.retained for s in sources
         ):
-            inserts = file.template and tuple(_with_lease(one, kept) for one in file.template)
-            files.append(msgspec.structs.replace(_with_lease(file, kept), template=inserts))
+            inserts = file.template and tuple(_with_lease(one, allowed) for one in file.template)
+            files.append(msgspec.structs.replace(_with_lease(file, allowed), template=inserts))
     return msgspec.structs.replace(assigned, files=tuple(files), labels=mounted.labels)
 
 
-def _with_lease(source: Leased, kept: Mapping[tuple[str, int], wire.FormerTaskVersion]) -> Leased:
-    now = kept.get((source.secret_id, source.version))
+def _with_lease(
+    source: Leased, allowed: Mapping[tuple[str, int], wire.FormerTaskVersion]
+) -> Leased:
+    now = allowed.get((source.secret_id, source.version))
     if now is None:
         return source
     return msgspec.structs.replace(

@@ -14,10 +14,10 @@ agent writes the files (the effect Apply) and sends an Ack. Begin with `on_messa
 
 Theory of operation
 -------------------
-A *link* is one WebSocket to one manager, identified by a number. There is one current link. While
-the certificate is renewed, or the manager has no majority, grants no lease or has another time,
-there is also a successor, which becomes current when its first Snapshot is accepted. The phases of
-a link:
+A *connection* is one WebSocket to one manager, identified by a number. There is one current
+connection. While the certificate is renewed, or the manager has no majority, grants no lease or has
+another time, there is also a successor, which becomes current when its first Snapshot is accepted.
+The phases of a connection:
 
     OPENING    --Welcome-->   SYNCING    --Snapshot-->   STREAMING   --Resync sent-->   SYNCING
 
@@ -26,9 +26,9 @@ a link:
     SYNCING    | -       | stage  | accept   | ignore         | take  | store       | wipe | leave
     STREAMING  | -       | stage  | accept   | accept, resync | take  | store       | wipe | leave
 
-"-" is a protocol violation: the agent closes the link and connects to another manager. The message
-Managers, with their addresses, is stored in SYNCING and STREAMING, and is a violation in OPENING.
-Every wait has a time limit (`on_tick`).
+"-" is a protocol violation: the agent closes the connection and connects to another manager. The
+message Managers, with their addresses, is stored in SYNCING and STREAMING, and is a violation in
+OPENING. Every wait has a time limit (`on_tick`).
 
 Revisions. Each manifest names its point in the store's history: a number, within an *incarnation*
 of the store. A restore begins a new incarnation, with a higher counter and a new id. `highest` is
@@ -40,10 +40,10 @@ connects to another one. So no order of messages can return a node to an older r
 Values arrive before the manifest that needs them, and are *staged*: they wait here, still
 encrypted. They are passed on with Apply, and are dropped when they are in a mount or do not open. A
 new manifest drops all staged values that it does not need. If values are missing, the agent sends
-Resync with the versions it has; if they are still missing in the answer, it closes the link. A
-large manifest arrives in parts, which are collected in the link; nothing of it is accepted unless
-all have arrived. Services that do not fit are suspended (`agent.session.holdings`), and their
-values do not count as missing.
+Resync with the versions it has; if they are still missing in the response, it closes the
+connection. A large manifest arrives in parts, which are collected in the connection; nothing of it
+is accepted unless all have arrived. Services that do not fit are suspended
+(`agent.session.holdings`), and their values do not count as missing.
 
 After a restore. A manager may request the list of mounted files in OPENING, and name files in its
 manifests that stay as they are (`agent.session.retained`).
@@ -82,7 +82,7 @@ _INCOMPLETE: Final = "a manifest is incomplete"
 
 _Todo = list[effects.Effect]
 # Any: each handler takes its own message type.
-_Table = Mapping[type, Callable[["Session", connections.Link, Any, float], _Todo]]
+_Table = Mapping[type, Callable[["Session", connections.Connection, Any, float], _Todo]]
 
 
 class Session:
@@ -105,7 +105,7 @@ class Session:
         self._holdings.adopt_lapsed(lapsed or {})
         self._failed_since_s: float | None = None
         self._lease = Lease(granted)
-        self._links = connections.SessionLinks(self._lease, draw)
+        self._connections = connections.SessionConnections(self._lease, draw)
         self._wiped: frozenset[tuple[str, str]] = frozenset()
         """Files removed at the end of their lease and not restored yet."""
 
@@ -118,33 +118,35 @@ class Session:
 
     @property
     def manager_id(self) -> str:
-        """The manager at the other end of the current link; empty without a link."""
-        link = self._links.current
-        return link.manager_id if link is not None else ""
+        """The id of the connected manager; empty without a connection."""
+        connection = self._connections.current
+        return connection.manager_id if connection is not None else ""
 
     @property
     def is_synced(self) -> bool:
-        """Whether the current link has delivered a Snapshot and no Resync is pending."""
-        return self.synced_link is not None
+        """Whether the current connection has delivered a Snapshot and no Resync is pending."""
+        return self.synced_connection is not None
 
     @property
-    def synced_link(self) -> int | None:
-        """The current link if it `is_synced`, else None."""
-        link = self._links.current
+    def synced_connection(self) -> int | None:
+        """The current connection if it `is_synced`, else None."""
+        connection = self._connections.current
         return (
-            link.number if link is not None and link.phase is connections.Phase.STREAMING else None
+            connection.number
+            if connection is not None and connection.phase is connections.Phase.STREAMING
+            else None
         )
 
     @property
     def accepts_on_change_results(self) -> bool:
-        """Whether the manager at the other end of the current link accepts OnChangeResult."""
-        link = self._links.current
-        return link is not None and link.on_change_results
+        """Whether the connected manager accepts OnChangeResult messages."""
+        connection = self._connections.current
+        return connection is not None and connection.on_change_results
 
     def manager_supports(self, capability: str) -> bool:
-        """Return whether the Welcome of the current link lists a capability."""
-        link = self._links.current
-        return link is not None and capability in link.capabilities
+        """Return whether the Welcome of the current connection lists a capability."""
+        connection = self._connections.current
+        return connection is not None and capability in connection.capabilities
 
     @property
     def assigned(self) -> Mapping[str, ServiceAssignment]:
@@ -153,8 +155,8 @@ class Session:
 
     @property
     def is_renewing(self) -> bool:
-        """Whether a certificate was requested, or the link that will use it is not current yet."""
-        return self._links.renewal.is_under_way
+        """Whether a certificate was requested, and the current connection does not use it yet."""
+        return self._connections.renewal.is_under_way
 
     def may_serve(self, file: wire.FileSpec, now_s: float) -> bool:
         """Return whether a service may get this file now: not after the end of its lease."""
@@ -182,40 +184,40 @@ class Session:
 
     # --- events ---------------------------------------------------------------------------------
 
-    def on_connected(self, link: int, now_s: float) -> _Todo:
-        """Send Hello over a link that was just opened."""
+    def on_connected(self, connection_id: int, now_s: float) -> _Todo:
+        """Send Hello over a connection that was just opened."""
         holdings = self._holdings
         first, *others = split_held(holdings.held(), holdings.names())
         parts = tuple(others[: wire.MAX_HELD_PARTS])
-        self._links.opened(link, now_s).held_parts = parts
-        return [effects.Send(link, self._facts.hello(first, holdings.highest, len(parts)))]
+        self._connections.opened(connection_id, now_s).held_parts = parts
+        return [effects.Send(connection_id, self._facts.hello(first, holdings.highest, len(parts)))]
 
-    def on_closed(self, link: int | None, now_s: float) -> _Todo:
-        """Handle the end of a link, or (None) a failed attempt to open one."""
-        return self._links.closed(link, now_s)
+    def on_closed(self, connection_id: int | None, now_s: float) -> _Todo:
+        """Handle the end of a connection, or (None) a failed attempt to open one."""
+        return self._connections.closed(connection_id, now_s)
 
     def on_removed(self, now_s: float) -> _Todo:
-        """Wipe everything: the cluster answered that this node is removed."""
-        return self._evict("evicted") + self._links.closed(None, now_s)
+        """Wipe everything, because the cluster has responded that this node was removed."""
+        return self._evict("evicted") + self._connections.closed(None, now_s)
 
     def on_trusted(self, highest: RevisionPair | None) -> None:
         """Continue from the stored highest revision, which a trust token may have lowered."""
         self._holdings.highest = highest
-        self._links.backoff.reset()
+        self._connections.backoff.reset()
 
-    def on_message(self, link: int, message: wire.FromManager, now_s: float) -> _Todo:
+    def on_message(self, connection_id: int, message: wire.FromManager, now_s: float) -> _Todo:
         """Return the effects of a manager's message.
 
         `_HANDLERS`, at the end of the class, has the method for each phase and type of message. A
-        message from a link that was closed already is ignored.
+        message from a connection that was closed already is ignored.
         """
-        open_link = self._links.find(link)
-        if open_link is None:
+        connection = self._connections.find(connection_id)
+        if connection is None:
             return []
-        handler = self._HANDLERS[open_link.phase].get(type(message))
+        handler = self._HANDLERS[connection.phase].get(type(message))
         if handler is None:
-            return self._links.leave(open_link, "unexpected message", now_s)
-        return handler(self, open_link, message, now_s)
+            return self._connections.leave(connection, "unexpected message", now_s)
+        return handler(self, connection, message, now_s)
 
     def on_tick(self, now_s: float) -> _Todo:
         """Handle everything that is due.
@@ -223,9 +225,9 @@ class Session:
         The loop calls it at least every second, and before any other event after a pause.
         """
         todo = self._wipe_lapsed(now_s)
-        for link in self._links.all():
-            todo += self._tick_link(link, now_s)
-        todo += self._links.tick_renewal(now_s)
+        for connection in self._connections.all():
+            todo += self._tick_connection(connection, now_s)
+        todo += self._connections.tick_renewal(now_s)
         since_s = self._failed_since_s
         if since_s is not None and now_s >= since_s + RETRY_FAILED_S:
             self._failed_since_s = now_s
@@ -252,20 +254,20 @@ class Session:
         """
         is_first_attempt = not self._holdings.unreadable
         self._holdings.unreadable = unreadable
-        self._holdings.settle(results, lasting, complete=not self._wiped)
+        self._holdings.record_results(results, lasting, complete=not self._wiped)
         self._holdings.discard(unopened)
         if not any(r.error and self._holdings.may_heal(r.service_id) for r in results):
             self._failed_since_s = None
         elif self._failed_since_s is None:
             self._failed_since_s = now_s
-        link = self._links.current
-        if link is None or link.received != revision:
+        connection = self._connections.current
+        if connection is None or connection.received != revision:
             return []
         if unreadable and is_first_attempt:
             # No failure is reported yet: another service's program may keep the file busy.
-            return self._resync(link, now_s)
+            return self._resync(connection, now_s)
         acks = split_ack(wire.Ack(revision, results, dropped))
-        return [effects.Send(link.number, ack) for ack in acks]
+        return [effects.Send(connection.number, ack) for ack in acks]
 
     def on_wiped(self, services: Iterable[ServiceAssignment]) -> None:
         """Learn which files these services still have after the end of a lease."""
@@ -277,17 +279,17 @@ class Session:
         return self._apply_again(now_s)
 
     def on_renewal_due(self, csr: bytes, now_s: float) -> _Todo:
-        """Request a new certificate for the node over the current link."""
-        link = self._links.current
-        if link is None or not self.is_synced or self.is_renewing:
+        """Request a new certificate for the node over the current connection."""
+        connection = self._connections.current
+        if connection is None or not self.is_synced or self.is_renewing:
             return []
-        self._links.renewal.asked_until_s = now_s + connections.ANSWER_LIMIT_S
-        return [effects.Send(link.number, wire.SigningRequest(csr))]
+        self._connections.renewal.asked_until_s = now_s + connections.RESPONSE_TIMEOUT_S
+        return [effects.Send(connection.number, wire.SigningRequest(csr))]
 
     def on_other_time(self) -> None:
         """Look for another manager, because this one's clock differs. It serves meanwhile."""
-        if (link := self._links.current) is not None:
-            link.has_other_time = True
+        if (connection := self._connections.current) is not None:
+            connection.has_other_time = True
 
     def on_node_change(self, now_s: float) -> _Todo:
         """Apply again: a service's first certificate or the owner of its ids is known now."""
@@ -295,100 +297,112 @@ class Session:
 
     # --- messages -------------------------------------------------------------------------------
 
-    def _take_welcome(self, link: connections.Link, message: wire.Welcome, now_s: float) -> _Todo:
+    def _take_welcome(
+        self, connection: connections.Connection, message: wire.Welcome, now_s: float
+    ) -> _Todo:
         if message.format != wire.FORMAT or not message.lease_s > 0:
-            return self._links.leave(link, "unknown format", now_s)
+            return self._connections.leave(connection, "unknown format", now_s)
         if message.suite not in {key.suite for key in self._facts.envelope_keys}:
-            return self._links.leave(link, "unknown envelope", now_s)
-        link.phase = connections.Phase.SYNCING
-        link.waits_until_s = now_s + connections.ANSWER_LIMIT_S
-        link.lease_s = message.lease_s
-        link.manager_id = message.manager_id
-        link.session_id, link.suite = message.session_id, message.suite
-        link.on_change_results = message.on_change_results
-        link.capabilities = message.capabilities
-        held = link.held_parts if wire.PARTS in message.capabilities else ()
-        link.held_parts = ()
+            return self._connections.leave(connection, "unknown envelope", now_s)
+        connection.phase = connections.Phase.SYNCING
+        connection.waits_until_s = now_s + connections.RESPONSE_TIMEOUT_S
+        connection.lease_s = message.lease_s
+        connection.manager_id = message.manager_id
+        connection.session_id, connection.suite = message.session_id, message.suite
+        connection.on_change_results = message.on_change_results
+        connection.capabilities = message.capabilities
+        held = connection.held_parts if wire.PARTS in message.capabilities else ()
+        connection.held_parts = ()
         return [
-            *(effects.Send(link.number, part) for part in held),
+            *(effects.Send(connection.number, part) for part in held),
             effects.StoreManagers(message.managers, message.join_addresses),
-            self._ask_lease(link, now_s),
+            self._ask_lease(connection, now_s),
         ]
 
     def _list_files(
-        self, link: connections.Link, _message: wire.InventoryRequest, _now_s: float
+        self, connection: connections.Connection, _message: wire.InventoryRequest, _now_s: float
     ) -> _Todo:
         parts = split_inventory(self._holdings.inventory(), self._list_policies())
-        return [effects.Send(link.number, part) for part in parts]
+        return [effects.Send(connection.number, part) for part in parts]
 
     def _store_managers(
-        self, _link: connections.Link, message: wire.Managers, _now_s: float
+        self, _link: connections.Connection, message: wire.Managers, _now_s: float
     ) -> _Todo:
         return [effects.StoreManagers(message.managers, message.join_addresses)]
 
     def _note_majority(
-        self, link: connections.Link, message: wire.MajorityState, now_s: float
+        self, connection: connections.Connection, message: wire.MajorityState, now_s: float
     ) -> _Todo:
-        link.is_cut_off = message.is_lost
-        return [] if message.is_lost else [self._ask_lease(link, now_s)]
+        connection.is_cut_off = message.is_lost
+        return [] if message.is_lost else [self._ask_lease(connection, now_s)]
 
-    def _stage(self, link: connections.Link, message: wire.Values, now_s: float) -> _Todo:
+    def _stage(
+        self, connection: connections.Connection, message: wire.Values, now_s: float
+    ) -> _Todo:
         """Keep values, still encrypted, until a manifest says which files they belong in.
 
         There is no effect yet. The manager is making progress, so the wait for its manifest starts
         anew.
         """
-        link.waits_until_s = now_s + connections.ANSWER_LIMIT_S
-        self._holdings.stage(staged(message, link.suite, link.session_id))
+        connection.waits_until_s = now_s + connections.RESPONSE_TIMEOUT_S
+        self._holdings.stage(staged(message, connection.suite, connection.session_id))
         return []
 
     def _collect_part(
-        self, link: connections.Link, message: wire.ManifestPart, now_s: float
+        self, connection: connections.Connection, message: wire.ManifestPart, now_s: float
     ) -> _Todo:
-        if message.number != len(link.parts):
-            return self._links.leave(link, _INCOMPLETE, now_s)
-        link.waits_until_s = now_s + connections.ANSWER_LIMIT_S
-        link.parts.append(tuple(map(self._holdings.compact, message.services)))
+        if message.number != len(connection.parts):
+            return self._connections.leave(connection, _INCOMPLETE, now_s)
+        connection.waits_until_s = now_s + connections.RESPONSE_TIMEOUT_S
+        connection.parts.append(tuple(map(self._holdings.compact, message.services)))
         return []
 
     def _take_services(
-        self, link: connections.Link, last: Iterable[ServiceAssignment]
+        self, connection: connections.Connection, last: Iterable[ServiceAssignment]
     ) -> dict[str, ServiceAssignment]:
         """Return the services of a manifest by id: those in the collected parts, and `last`."""
-        parts, link.parts = [*link.parts, tuple(map(self._holdings.compact, last))], []
+        parts, connection.parts = [*connection.parts, tuple(map(self._holdings.compact, last))], []
         services = {service.service_id: service for part in parts for service in part}
         return self._holdings.with_retained(services)
 
-    def _take_snapshot(self, link: connections.Link, message: wire.Snapshot, now_s: float) -> _Todo:
-        if message.parts != len(link.parts):
-            return self._links.leave(link, _INCOMPLETE, now_s)
-        desired = self._take_services(link, message.services)
-        return self._accept(link, message, desired, now_s)
+    def _take_snapshot(
+        self, connection: connections.Connection, message: wire.Snapshot, now_s: float
+    ) -> _Todo:
+        if message.parts != len(connection.parts):
+            return self._connections.leave(connection, _INCOMPLETE, now_s)
+        desired = self._take_services(connection, message.services)
+        return self._accept(connection, message, desired, now_s)
 
-    def _take_delta(self, link: connections.Link, message: wire.Delta, now_s: float) -> _Todo:
-        if message.parts != len(link.parts):
-            return self._links.leave(link, _INCOMPLETE, now_s)
-        changed = self._take_services(link, message.changed)
-        if not self._links.is_current(link) or message.revision == link.received:
+    def _take_delta(
+        self, connection: connections.Connection, message: wire.Delta, now_s: float
+    ) -> _Todo:
+        if message.parts != len(connection.parts):
+            return self._connections.leave(connection, _INCOMPLETE, now_s)
+        changed = self._take_services(connection, message.changed)
+        if not self._connections.is_current(connection) or message.revision == connection.received:
             return []
         verdict = self._holdings.judge(message.revision)
         if verdict is not Verdict.CURRENT:
-            return self._decline(link, verdict, now_s)
-        # The Delta builds on a manifest that this link has not accepted.
-        if message.base != link.received:
-            return self._resync(link, now_s)
+            return self._decline(connection, verdict, now_s)
+        # The Delta builds on a manifest that this connection has not accepted.
+        if message.base != connection.received:
+            return self._resync(connection, now_s)
         desired = {**self._holdings.desired, **changed}
         for service_id in message.removed:
             desired.pop(service_id, None)
-        return self._accept(link, message, desired, now_s)
+        return self._accept(connection, message, desired, now_s)
 
-    def _skip_delta(self, link: connections.Link, _message: wire.Delta, _now_s: float) -> _Todo:
+    def _skip_delta(
+        self, connection: connections.Connection, _message: wire.Delta, _now_s: float
+    ) -> _Todo:
         """Ignore a Delta that arrives before the awaited Snapshot, which includes it."""
-        link.parts = []
+        connection.parts = []
         return []
 
-    def _take_lease(self, link: connections.Link, message: wire.Lease, now_s: float) -> _Todo:
-        granted = self._lease.grant(link.number, message.number, message.lease_s)
+    def _take_lease(
+        self, connection: connections.Connection, message: wire.Lease, now_s: float
+    ) -> _Todo:
+        granted = self._lease.grant(connection.number, message.number, message.lease_s)
         if granted is None:
             return []
         todo: _Todo = [effects.SaveLease(granted)]
@@ -399,43 +413,49 @@ class Session:
         return todo
 
     def _take_certificate(
-        self, link: connections.Link, message: wire.Certificate, now_s: float
+        self, connection: connections.Connection, message: wire.Certificate, now_s: float
     ) -> _Todo:
-        if self._links.renewal.asked_until_s is None or not self._links.is_current(link):
+        if self._connections.renewal.asked_until_s is None or not self._connections.is_current(
+            connection
+        ):
             return []
-        self._links.renewal = connections.Renewal(
-            successor_at_s=now_s + connections.ANSWER_LIMIT_S, has_certificate=True
+        self._connections.renewal = connections.Renewal(
+            successor_at_s=now_s + connections.RESPONSE_TIMEOUT_S, has_certificate=True
         )
         return [effects.StoreCertificate(message), effects.OpenSuccessor()]
 
     def _take_service_certificate(
         self,
-        _link: connections.Link,
+        _link: connections.Connection,
         message: wire.ServiceCertificate | wire.ServiceCertificateRefused,
         _now_s: float,
     ) -> _Todo:
         return [effects.TakeServiceCertificate(message)]
 
     def _renew_early(
-        self, _link: connections.Link, message: wire.RenewEarly, _now_s: float
+        self, _link: connections.Connection, message: wire.RenewEarly, _now_s: float
     ) -> _Todo:
         return [effects.RenewSoon(message.service_ids, message.node)]
 
-    def _wipe(self, link: connections.Link, message: wire.Wipe, now_s: float) -> _Todo:
+    def _wipe(self, connection: connections.Connection, message: wire.Wipe, now_s: float) -> _Todo:
         revision = self._holdings.highest or RevisionPair(0, "", 0)
         todo = self._evict(message.reason)
         # An Ack without services confirms the wipe to the manager.
-        todo.append(effects.Send(link.number, wire.Ack(revision, (), ())))
-        return todo + self._links.leave(link, "evicted", now_s)
+        todo.append(effects.Send(connection.number, wire.Ack(revision, (), ())))
+        return todo + self._connections.leave(connection, "evicted", now_s)
 
-    def _take_refusal(self, link: connections.Link, message: wire.Refusal, now_s: float) -> _Todo:
+    def _take_refusal(
+        self, connection: connections.Connection, message: wire.Refusal, now_s: float
+    ) -> _Todo:
         if message.code == Evicted.code:
-            return self._evict("evicted") + self._links.leave(link, message.code, now_s)
-        if self._links.renewal.asked_until_s is not None and self._links.is_current(link):
-            # The answer to a SigningRequest. If the manager refused the session, it closes it.
-            self._links.renewal.asked_until_s = now_s + RENEWAL_RETRY_S
+            return self._evict("evicted") + self._connections.leave(connection, message.code, now_s)
+        if self._connections.renewal.asked_until_s is not None and self._connections.is_current(
+            connection
+        ):
+            # The response to a SigningRequest. If the manager refused the session, it closes it.
+            self._connections.renewal.asked_until_s = now_s + RENEWAL_RETRY_S
             return [effects.Report(Unavailable(f"no new certificate yet: {message.code}"))]
-        todo = self._links.leave(link, message.code, now_s)
+        todo = self._connections.leave(connection, message.code, now_s)
         error = error_of(message.code, message.message)
         if error is None or error.retryable:
             return todo
@@ -446,7 +466,7 @@ class Session:
 
     def _accept(
         self,
-        link: connections.Link,
+        connection: connections.Connection,
         manifest: wire.Snapshot | wire.Delta,
         desired: Mapping[str, ServiceAssignment],
         now_s: float,
@@ -458,28 +478,32 @@ class Session:
         revision = manifest.revision
         verdict = self._holdings.judge(revision)
         if verdict is not Verdict.CURRENT:
-            return self._decline(link, verdict, now_s)
+            return self._decline(connection, verdict, now_s)
         self._holdings.resume_changed(desired)
         if self._holdings.lacks(desired.values(), self._covers(now_s)):
-            return self._resync(link, now_s)
+            return self._resync(connection, now_s)
         todo: _Todo = []
         if self._holdings.accept(revision, desired, manifest.request_ids):
             todo.append(effects.SaveHighest(revision))
-        link.phase, link.received, link.resyncs = connections.Phase.STREAMING, revision, 0
-        self._links.backoff.reset()
-        return [*todo, *self._links.promote(link), self._apply(revision, now_s)]
+        connection.phase, connection.received, connection.resyncs = (
+            connections.Phase.STREAMING,
+            revision,
+            0,
+        )
+        self._connections.backoff.reset()
+        return [*todo, *self._connections.promote(connection), self._apply(revision, now_s)]
 
-    def _decline(self, link: connections.Link, verdict: Verdict, now_s: float) -> _Todo:
+    def _decline(self, connection: connections.Connection, verdict: Verdict, now_s: float) -> _Todo:
         """Refuse a manifest that is older than `highest`, or from another history of the store."""
         if verdict is Verdict.FOREIGN:
             error = StoreRolledBack(
                 "a manager serves another incarnation of the store; the files stay: check the"
                 " managers"
             )
-            return [effects.Report(error), *self._links.leave(link, error.code, now_s)]
-        if link.received is not None:
+            return [effects.Report(error), *self._connections.leave(connection, error.code, now_s)]
+        if connection.received is not None:
             return []  # late or repeated: this manager has already sent a newer revision
-        return self._links.leave(link, "the manager is behind", now_s)
+        return self._connections.leave(connection, "the manager is behind", now_s)
 
     def _apply(self, revision: RevisionPair, now_s: float) -> effects.Apply:
         covers = self._covers(now_s)
@@ -488,25 +512,31 @@ class Session:
 
     def _apply_again(self, now_s: float) -> _Todo:
         """Apply the current manifest again, or send Resync if values are missing."""
-        link = self._links.current
-        if link is None or link.phase is not connections.Phase.STREAMING or link.received is None:
+        connection = self._connections.current
+        if (
+            connection is None
+            or connection.phase is not connections.Phase.STREAMING
+            or connection.received is None
+        ):
             return []  # a Snapshot will follow
         if self._holdings.lacks(self._holdings.desired.values(), self._covers(now_s)):
-            return self._resync(link, now_s)
-        return [self._apply(link.received, now_s)]
+            return self._resync(connection, now_s)
+        return [self._apply(connection.received, now_s)]
 
-    def _resync(self, link: connections.Link, now_s: float) -> _Todo:
+    def _resync(self, connection: connections.Connection, now_s: float) -> _Todo:
         """Ask for a Snapshot and the missing values; leave a manager that was asked in vain."""
-        if link.resyncs:
-            return self._links.leave(link, "values are missing", now_s)
-        link.phase, link.resyncs = connections.Phase.SYNCING, 1
-        link.waits_until_s = now_s + connections.ANSWER_LIMIT_S
-        return [effects.Send(link.number, wire.Resync(self._holdings.held()))]
+        if connection.resyncs:
+            return self._connections.leave(connection, "values are missing", now_s)
+        connection.phase, connection.resyncs = connections.Phase.SYNCING, 1
+        connection.waits_until_s = now_s + connections.RESPONSE_TIMEOUT_S
+        return [effects.Send(connection.number, wire.Resync(self._holdings.held()))]
 
     # --- the lease ------------------------------------------------------------------------------
 
-    def _ask_lease(self, link: connections.Link, now_s: float) -> effects.Effect:
-        return effects.Send(link.number, wire.LeaseRequest(self._lease.ask(link.number, now_s)))
+    def _ask_lease(self, connection: connections.Connection, now_s: float) -> effects.Effect:
+        return effects.Send(
+            connection.number, wire.LeaseRequest(self._lease.ask(connection.number, now_s))
+        )
 
     def _covers(self, now_s: float) -> Covers:
         return lambda file: self._lease.covers(file, now_s)
@@ -518,38 +548,47 @@ class Session:
             return []
         touched = {service_id for service_id, _ in lapsed - self._wiped}
         self._wiped = lapsed
-        kept = self._holdings.lapse(self._covers(now_s))
-        return [effects.WipeLapsed(tuple(s for s in kept if s.service_id in touched))]
+        remaining = self._holdings.lapse(self._covers(now_s))
+        return [effects.WipeLapsed(tuple(s for s in remaining if s.service_id in touched))]
 
-    # --- links ----------------------------------------------------------------------------------
+    # --- connections ------------------------------------------------------------------------------
 
-    def _tick_link(self, link: connections.Link, now_s: float) -> _Todo:
-        if link.phase is not connections.Phase.STREAMING and now_s >= link.waits_until_s:
-            return self._links.leave(link, "no answer in time", now_s)
-        if link.phase is connections.Phase.OPENING:
+    def _tick_connection(self, connection: connections.Connection, now_s: float) -> _Todo:
+        if (
+            connection.phase is not connections.Phase.STREAMING
+            and now_s >= connection.waits_until_s
+        ):
+            return self._connections.leave(connection, "no answer in time", now_s)
+        if connection.phase is connections.Phase.OPENING:
             return []
-        lease_s = min(link.lease_s, self._holdings.shortest_lease_s())
-        if wire.MAJORITY not in link.capabilities:
+        lease_s = min(connection.lease_s, self._holdings.shortest_lease_s())
+        if wire.MAJORITY not in connection.capabilities:
             lease_s = min(lease_s, OLDER_MANAGER_LEASE_S)
-        if self._links.is_current(link):
-            is_silent = self._lease.is_unanswered(link.number, lease_s, now_s)
-            self._links.search(now_s, is_needed=link.is_cut_off or is_silent or link.has_other_time)
-        if self._lease.is_due(link.number, lease_s, now_s):
-            return [self._ask_lease(link, now_s)]
+        if self._connections.is_current(connection):
+            is_silent = self._lease.is_response_overdue(connection.number, lease_s, now_s)
+            self._connections.search(
+                now_s, is_needed=connection.is_cut_off or is_silent or connection.has_other_time
+            )
+        if self._lease.is_due(connection.number, lease_s, now_s):
+            return [self._ask_lease(connection, now_s)]
         return []
 
     def _evict(self, reason: str) -> _Todo:
-        self._links.backoff.evict()
+        self._connections.backoff.evict()
         self._failed_since_s = None
         self._holdings.clear()
         self._wiped = frozenset()
         return [effects.WipeAll(reason)]
 
-    def _read_logs(self, link: connections.Link, message: wire.LogRequest, _now_s: float) -> _Todo:
-        return [effects.ReadLogs(link.number, message)]
+    def _read_logs(
+        self, connection: connections.Connection, message: wire.LogRequest, _now_s: float
+    ) -> _Todo:
+        return [effects.ReadLogs(connection.number, message)]
 
-    def _report_use(self, link: connections.Link, message: wire.UseRequest, _now_s: float) -> _Todo:
-        return [effects.ReportUse(link.number, message)]
+    def _report_use(
+        self, connection: connections.Connection, message: wire.UseRequest, _now_s: float
+    ) -> _Todo:
+        return [effects.ReportUse(connection.number, message)]
 
     _ALWAYS: ClassVar[_Table] = {wire.Wipe: _wipe, wire.Refusal: _take_refusal}
     _WELCOMED: ClassVar[_Table] = {

@@ -1,6 +1,6 @@
 """Serves `/metrics` on loopback.
 
-Answers every local user, one request per connection, and reads no request body. The server of
+Serves every local user, one request per connection, and reads no request body. The server of
 `prometheus_client` has no time limit and keeps a thread for each connection: 200 idle ones take
 5 MB of an agent that has 30. Source: RFC 9112, implemented by h11.
 """
@@ -19,7 +19,7 @@ from strongroom.cluster.protocol.errors import Unavailable
 log = structlog.get_logger(__name__)
 
 REQUEST_TIMEOUT_S: Final = 5.0
-"""For the whole connection, from connecting to the end of the answer."""
+"""For the whole connection, from connecting to the end of the response."""
 MAX_CONNECTIONS: Final = 8
 HEAD_LIMIT: Final = 16 * 1024
 LOG_PERIOD_S: Final = 10.0
@@ -41,7 +41,7 @@ class MetricsListener:
         self._open: dict[asyncio.Task[None], None] = {}
         self._log_timer: asyncio.TimerHandle | None = None
         self._dropped = 0
-        """Connections dropped without an answer since the last log entry."""
+        """Connections dropped without a response since the last log entry."""
 
     async def start(self) -> None:
         """Listen. Raises Unavailable if the address is in use."""
@@ -109,16 +109,16 @@ class MetricsListener:
 
     async def _exchange(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         http = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_LIMIT)
-        status, content = await self._answer(reader, http)
+        status, content = await self._build_response(reader, http)
         headers = [("content-length", str(len(content))), ("connection", "close")]
         if status == _OK:
             headers += [("content-type", self._content_type), ("cache-control", "no-store")]
-        with suppress(h11.LocalProtocolError):  # the answer to HEAD has no body
+        with suppress(h11.LocalProtocolError):  # the response to HEAD has no body
             writer.write(http.send(h11.Response(status_code=status, headers=headers)) or b"")
             writer.write(http.send(h11.Data(data=content)) or b"")
         await writer.drain()
 
-    async def _answer(
+    async def _build_response(
         self, reader: asyncio.StreamReader, http: h11.Connection
     ) -> tuple[int, bytes]:
         try:

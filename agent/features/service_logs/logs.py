@@ -64,7 +64,7 @@ class ServiceLogs:
         """The number of requests in progress, by service id."""
         self._readers = ThreadPoolExecutor(READERS, "logs")
 
-    def answer(self, link: int, request: LogRequest) -> None:
+    def handle_request(self, link: int, request: LogRequest) -> None:
         """Start a task that answers a request over the same link."""
         task = self._group.create_task(self._answer(link, request))
         self._tasks.add(task)

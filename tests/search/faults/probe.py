@@ -158,7 +158,7 @@ class Probe:
         bundle = TrustBundle(roots=sent.roots, control=sent.control, workload=sent.workload)
         key = self._data.pending_request().key
         self._identity = self._identity.with_certificate(key, sent.chain, bundle)
-        self._data.settle_request()
+        self._data.remove_pending_request()
 
     async def _ack(
         self,

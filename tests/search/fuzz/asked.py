@@ -122,7 +122,7 @@ METRICS: Final = MetricsListener(
 
 
 def _metrics_request(data: bytes) -> None:
-    finished(METRICS._answer(_reader(data), h11.Connection(h11.SERVER)))
+    finished(METRICS._build_response(_reader(data), h11.Connection(h11.SERVER)))
 
 
 # --- files ---------------------------------------------------------------------------------------

@@ -20,7 +20,7 @@ from unittest import mock
 from strongroom.agent import linux, main
 from strongroom.agent.cli.features import load_features
 from strongroom.agent.config import AgentConfig
-from strongroom.agent.session.client import Event, Links
+from strongroom.agent.session.client import Event, ManagerConnections
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import wire
 from tests.harness.fakes.entropy import SeededEntropy
@@ -82,7 +82,7 @@ class _Countdown:
             os.kill(os.getpid(), signal.SIGKILL)
 
 
-class _PipeLinks(Links):
+class _PipeLinks(ManagerConnections):
     def __init__(self, pipe: Connection, countdown: _Countdown, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._pipe, self._countdown, self._done = pipe, countdown, Turn()
@@ -117,7 +117,9 @@ def serve(config: AgentConfig, clock: Clock, calls: int, pipe: Connection) -> No
     loop = asyncio.SelectorEventLoop()
     with (
         mock.patch.object(loop, "time", clock.monotonic_s),
-        mock.patch.object(main, "Links", lambda *given: _PipeLinks(pipe, countdown, *given)),
+        mock.patch.object(
+            main, "ManagerConnections", lambda *given: _PipeLinks(pipe, countdown, *given)
+        ),
     ):
         agent = main.Agent(config, clock, SeededEntropy(), features=_FEATURES)
         countdown.start(calls)

@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from strongroom.agent.identity import AgentIdentity, DataDirectory, check_leaf
-from strongroom.agent.joining import read_reply, settle
+from strongroom.agent.joining import read_reply, save_new_identity
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.pki.trust_bundle import ProvenCluster, TrustBundle
@@ -84,7 +84,7 @@ class _Joiner:
             managers=reply.managers,
             join_addresses=reply.join_addresses,
         )
-        settle(data, identity)
+        save_new_identity(data, identity)
 
     async def _connected(self) -> Caller:
         if self._caller is None or self._left == 0:

@@ -82,26 +82,26 @@ class SimulatedAgent(Agent):
     @property
     def links_opened(self) -> int:
         """How many connections it has opened since it started."""
-        return self._links._count
+        return self._connections._count
 
     def cut(self) -> None:
         """Lose every connection without a word, as by a fault of the network."""
-        for link in self._links._links.values():
-            link.connection.transport.abort()
+        for link in self._connections._connections.values():
+            link.websocket.transport.abort()
 
     async def _serve(self, stop: asyncio.Event) -> None:
         await self._carry_out(self._session.on_tick(self._clock.boottime_s()))
-        self._links.open()
+        self._connections.open()
         try:
             while not stop.is_set():
                 await self._handle_next_event()
         finally:
             self._on_change.cancel()
             self._health.cancel()
-            await self._links.close_all()
+            await self._connections.close_all()
 
     async def _handle_next_event(self) -> None:
-        await self._handle_event(await self._links.next_event(TICK_S))
+        await self._handle_event(await self._connections.next_event(TICK_S))
 
     async def _apply(self, work: effects.Apply) -> None:
         await super()._apply(work)

@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 
 from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.identity import DataDirectory
-from strongroom.agent.session.client import Closed, Connected, Links
+from strongroom.agent.session.client import Closed, Connected, ManagerConnections
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.identity import Kind
@@ -48,7 +48,9 @@ async def managers():
 async def connect(identity, directory, clock, attempts=1):
     """Return the last attempt's event, and the links."""
     async with asyncio.TaskGroup() as group:
-        links = Links(identity, DataDirectory(directory), (), clock, Entropy(), group, print)
+        links = ManagerConnections(
+            identity, DataDirectory(directory), (), clock, Entropy(), group, print
+        )
         for _ in range(attempts):
             links.open()
             event = await links.events.get()

@@ -153,7 +153,7 @@ def test_state_survives_a_restart(data: DataDirectory) -> None:
     again = DataDirectory(data.path)
     assert again.load_highest() == RevisionPair(3, "life", 17)
     assert again.pending_request().csr == request.csr
-    again.settle_request()
+    again.remove_pending_request()
     assert again.pending_request().csr != request.csr
 
 

@@ -8,7 +8,7 @@ import pytest
 from strongroom.agent.identity import DataDirectory
 from strongroom.agent.joining import join, renew_expired, update_address
 from strongroom.agent.manager_addresses import ReachedAddresses
-from strongroom.agent.session.client import Connected, Links
+from strongroom.agent.session.client import Connected, ManagerConnections
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol import fallback_addresses
@@ -44,7 +44,9 @@ def data(tmp_path, manager):
 
 async def connects(data, given=()):
     async with asyncio.TaskGroup() as group:
-        links = Links(data.fetch_identity(), data, given, Clock(), Entropy(), group, print)
+        links = ManagerConnections(
+            data.fetch_identity(), data, given, Clock(), Entropy(), group, print
+        )
         for _ in range(8):
             links.open()
             if isinstance(await links.events.get(), Connected):

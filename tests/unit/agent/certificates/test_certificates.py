@@ -9,8 +9,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from strongroom.agent.certificates.certificates import (
-    ANSWER_LIMIT_S,
     FAULT_AFTER,
+    RESPONSE_TIMEOUT_S,
     SPREAD_S,
     CertificateFiles,
     Certificates,
@@ -105,8 +105,8 @@ def test_each_renewal_is_for_a_new_key(cluster: ClusterAuthority) -> None:
 def test_unanswered_request_is_sent_again_with_the_same_key() -> None:
     certificates = schedule()
     (first,) = certificates.due(0.0)
-    assert certificates.due(ANSWER_LIMIT_S - 0.01) == []
-    (again,) = certificates.due(ANSWER_LIMIT_S)
+    assert certificates.due(RESPONSE_TIMEOUT_S - 0.01) == []
+    (again,) = certificates.due(RESPONSE_TIMEOUT_S)
     assert check_csr(first.csr) == check_csr(again.csr)
 
 

@@ -14,7 +14,7 @@ from types import FrameType
 from structlog.testing import capture_logs
 
 from strongroom.agent.identity import DataDirectory
-from strongroom.agent.session.client import Closed, Connected, Links, failure_of
+from strongroom.agent.session.client import Closed, Connected, ManagerConnections, failure_of
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.tls import client_context
@@ -50,7 +50,9 @@ async def test_each_manager_has_its_turn_and_successors_differ(tmp_path, monkeyp
     with capture_logs() as logged:
         async with asyncio.TaskGroup() as group:
             data = DataDirectory(tmp_path)
-            links = Links(identity, data, addresses, Clock(), SeededEntropy(7), group, print)
+            links = ManagerConnections(
+                identity, data, addresses, Clock(), SeededEntropy(7), group, print
+            )
             for _ in range(60):
                 links.open()
                 assert await links.events.get() == Closed(None)
@@ -68,14 +70,14 @@ async def test_links_share_a_tls_context_until_certificate_or_trust_change(tmp_p
         with contexts_made() as made:
             async with asyncio.TaskGroup() as group:
                 first = manager.identity()
-                links = Links(first, data, (), Clock(), Entropy(), group, print)
+                links = ManagerConnections(first, data, (), Clock(), Entropy(), group, print)
 
                 async def connected() -> bool:
                     links.open()
                     event = await links.events.get()
                     if isinstance(event, Connected):
-                        await links.close(event.link)
-                        assert await links.events.get() == Closed(event.link)
+                        await links.close(event.connection_id)
+                        assert await links.events.get() == Closed(event.connection_id)
                     return isinstance(event, Connected)
 
                 for _ in range(5):
@@ -105,7 +107,9 @@ async def attempts(manager: TlsPeer, data: Path, *addresses: str) -> tuple[list[
     with capture_logs() as logged:
         async with asyncio.TaskGroup() as group:
             identity = manager.identity()
-            links = Links(identity, directory, addresses, Clock(), Entropy(), group, told.append)
+            links = ManagerConnections(
+                identity, directory, addresses, Clock(), Entropy(), group, told.append
+            )
             for _ in range(3 * len(addresses)):
                 links.open()
                 assert await links.events.get() == Closed(None)
@@ -125,7 +129,7 @@ async def test_an_unknown_name_does_not_hide_that_the_manager_refuses(tmp_path, 
         locked.bind(("127.0.0.1", 0))
         addresses = ("m1:7443", f"127.0.0.1:{locked.getsockname()[1]}")
         async with served(TlsPeer()) as manager, asyncio.TaskGroup() as group:
-            links = Links(
+            links = ManagerConnections(
                 manager.identity(), directory, addresses, Clock(), Entropy(), group, print
             )
             failures = []

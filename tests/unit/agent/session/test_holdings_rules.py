@@ -28,7 +28,9 @@ def stage(state, **sizes):
 
 
 def fail(state, service_id):
-    state.settle([wire.ServiceResult(service_id, (), "no space", 1)], [service_id], complete=True)
+    state.record_results(
+        [wire.ServiceResult(service_id, (), "no space", 1)], [service_id], complete=True
+    )
 
 
 def list_suspended(state):
@@ -86,7 +88,9 @@ def test_nothing_is_retained_of_a_service_that_is_not_mounted():
 def test_inventory_has_the_old_file_until_an_update_is_in_place(is_assigned, error, spec_number):
     state = AssignmentState(None, [service(DB)])
     accept(state, *[service(file("db", 2), spec_number=2)] * is_assigned)
-    state.settle([wire.ServiceResult("id", (version_key(DB),), error, spec_number)], complete=True)
+    state.record_results(
+        [wire.ServiceResult("id", (version_key(DB),), error, spec_number)], complete=True
+    )
     assert [held.version for held in state.inventory()] == [1]
 
 

@@ -29,7 +29,7 @@ def apply_without_files(state: AssignmentState, assigned: ServiceAssignment) -> 
     assert not state.lacks(desired.values(), covers)
     state.accept(REVISION, desired)
     assert state.work(REVISION, covers).services[0].files == ()
-    state.settle([ServiceResult("id", (), spec_number=1)], complete=False)
+    state.record_results([ServiceResult("id", (), spec_number=1)], complete=False)
 
 
 @pytest.mark.parametrize("restarts", [False, True])

@@ -84,5 +84,5 @@ def test_lease_of_a_file_that_is_no_number_covers_nothing() -> None:
 def test_search_leaves_time_for_a_second_manager_that_hangs(lease_s, search_at_s):
     lease = Lease(None)
     lease.ask(1, lease_s / 3)
-    assert not lease.is_unanswered(1, lease_s, search_at_s - 0.1)
-    assert lease.is_unanswered(1, lease_s, search_at_s)
+    assert not lease.is_response_overdue(1, lease_s, search_at_s - 0.1)
+    assert lease.is_response_overdue(1, lease_s, search_at_s)

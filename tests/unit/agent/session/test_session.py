@@ -79,7 +79,7 @@ def test_successor_that_is_behind_does_not_take_over(driver: SessionDriver) -> N
     driver.deliver(1)
     ahead.assign(service("red", ("a", 2)))
     driver.settle(1)
-    assert driver.session.synced_link == 1
+    assert driver.session.synced_connection == 1
     driver.settle(2)
     assert driver.peers == {3: ahead}
     assert driver.applied == [revision(1), revision(2), revision(2)]
@@ -361,7 +361,7 @@ def test_older_manager_that_grants_nothing_is_left_only_for_one_that_serves() ->
     assert attempts[-1] > 590
     opened(session, link=2)
     assert effects.Close in kinds(session.on_message(2, wire.Snapshot(revision(2), ()), 600.0))
-    assert session.synced_link == 2
+    assert session.synced_connection == 2
 
 
 def test_end_of_a_surplus_link_leaves_the_current_one() -> None:
@@ -369,4 +369,4 @@ def test_end_of_a_surplus_link_leaves_the_current_one() -> None:
     session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
     opened(opened(session, link=2), link=3)
     assert session.on_closed(2, 0.0) == session.on_closed(3, 0.0) == []
-    assert session.synced_link == 1
+    assert session.synced_connection == 1

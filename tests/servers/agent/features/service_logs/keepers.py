@@ -72,7 +72,7 @@ class Node:
     async def ask(
         self, service_id: str = WEB, tail: int = 100, after_s: float | None = None
     ) -> LogChunk:
-        self.logs.answer(3, LogRequest(5, service_id, tail, after_s))
+        self.logs.handle_request(3, LogRequest(5, service_id, tail, after_s))
         async with asyncio.timeout(PATIENCE_S):
             link, chunk = await self.sent.get()
         assert (link, chunk.number) == (3, 5)

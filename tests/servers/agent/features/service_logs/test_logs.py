@@ -191,8 +191,8 @@ async def test_what_cannot_be_taken_away_stays_and_harms_nothing(node: Node) -> 
 async def test_a_flood_for_one_service_leaves_the_others_alone(node: Node) -> None:
     with keeper(node.logs_dir / "1.sock", line(node.now() - 1, "a")):
         for _ in range(MAX_CONCURRENT + 3):
-            node.logs.answer(3, LogRequest(5, WEB, 10))
-        node.logs.answer(3, LogRequest(6, OTHER, 10))
+            node.logs.handle_request(3, LogRequest(5, WEB, 10))
+        node.logs.handle_request(3, LogRequest(6, OTHER, 10))
         async with asyncio.timeout(PATIENCE_S):
             chunks = [(await node.sent.get())[1] for _ in range(MAX_CONCURRENT + 4)]
     assert [chunk.error for chunk in chunks if chunk.number == 6] == [""]
@@ -217,8 +217,8 @@ async def test_services_whose_keepers_are_slow_hold_up_no_other(
             with short_address(node.logs_dir.parent / service_id / "1.sock") as address:
                 mute.bind(address)
             mute.listen()
-            node.logs.answer(3, LogRequest(5, service_id, 10))
-        node.logs.answer(3, LogRequest(6, OTHER, 10))
+            node.logs.handle_request(3, LogRequest(5, service_id, 10))
+        node.logs.handle_request(3, LogRequest(6, OTHER, 10))
         async with asyncio.timeout(PATIENCE_S):
             _, chunk = await node.sent.get()
         assert (chunk.number, chunk.error) == (6, "")
@@ -227,7 +227,7 @@ async def test_services_whose_keepers_are_slow_hold_up_no_other(
 async def test_a_flood_of_requests_is_told_to_come_back(node: Node) -> None:
     with keeper(node.logs_dir / "1.sock", line(node.now() - 1, "a")):
         for _ in range(MAX_CONCURRENT + 3):
-            node.logs.answer(3, LogRequest(5, WEB, 10))
+            node.logs.handle_request(3, LogRequest(5, WEB, 10))
         async with asyncio.timeout(PATIENCE_S):
             chunks = [(await node.sent.get())[1] for _ in range(MAX_CONCURRENT + 3)]
     refused = [chunk for chunk in chunks if chunk.error]
