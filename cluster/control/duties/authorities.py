@@ -63,7 +63,7 @@ class AuthorityDuty:
             return RECHECK_S
         monotonic_s = self._clock.monotonic_s()
         since_s = self._renewed.setdefault(authorities.step_mark(view, role), monotonic_s)
-        left_s = since_s + authorities.settle_s(view) - monotonic_s
+        left_s = since_s + authorities.reload_time_s(view) - monotonic_s
         if left_s > 0:
             return left_s
         resource = Resource(Kind.AUTHORITY.value, new.record.id)

@@ -16,7 +16,7 @@ from strongroom.cluster.control.operations.services import Services
 from strongroom.cluster.control.policy import Action
 from strongroom.cluster.control.requests import R, RequestContext, Requests
 from strongroom.cluster.control.rules.delivery.delivery import explain_unplaceable, needs_of
-from strongroom.cluster.control.rules.placement.returned_nodes import kept_tasks
+from strongroom.cluster.control.rules.placement.returned_nodes import list_retained_tasks
 from strongroom.cluster.control.rules.services.constraints import parse_constraint, unfit
 from strongroom.cluster.protocol.api import previews as api
 from strongroom.cluster.protocol.api.nodes import NodeChange
@@ -117,7 +117,9 @@ def _excluded_services(view: View, node: NodeRecord) -> Iterator[ServiceRecord]:
     tasks = {
         str(task.record.service_id): task.record for task in view.tasks_of_node(NodeId(node.id))
     }
-    tasks |= {task.service_id: task for task in kept_tasks(view) if task.node_id == node.id}
+    tasks |= {
+        task.service_id: task for task in list_retained_tasks(view) if task.node_id == node.id
+    }
     for service in (stored.record for stored in view.services.intact(frozenset(tasks))):
         needs = needs_of(view, service, tasks[service.id])
         constraints = map(parse_constraint, service.spec.constraints)

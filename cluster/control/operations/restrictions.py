@@ -15,7 +15,7 @@ from strongroom.cluster.control.requests import Decision, RequestContext, Reques
 from strongroom.cluster.control.rules.delivery import restrictions
 from strongroom.cluster.control.rules.delivery.delivery import Needs, explain_unplaceable
 from strongroom.cluster.control.rules.formats import require_format
-from strongroom.cluster.control.rules.placement.returned_nodes import kept_tasks
+from strongroom.cluster.control.rules.placement.returned_nodes import list_retained_tasks
 from strongroom.cluster.control.rules.rights.reserved_labels import tagged_services
 from strongroom.cluster.protocol.api import restrictions as api
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
@@ -90,7 +90,7 @@ def _reserve(
     require_format(view, FORMAT_3, "reserving a node")
     node = replace(before, reserved_for=labels)
     ids = frozenset(task.record.service_id for task in view.tasks_of_node(NodeId(node.id)))
-    ids |= {task.service_id for task in kept_tasks(view) if task.node_id == node.id}
+    ids |= {task.service_id for task in list_retained_tasks(view) if task.node_id == node.id}
     services = (service.record for service in view.services.intact(ids))
     leaving = [
         (service, node)
@@ -165,7 +165,7 @@ def _tasks_with(view: View, secret: SecretRecord) -> Iterator[tuple[ServiceRecor
     receipts = (stored.record for stored in view.receipts_of_secret(SecretId(secret.id)))
     holding = {task_id(r.service_id, r.node_id): r.service_id for r in receipts if not r.dropped_at}
     service_ids = view.service_ids_with_secret(secret.id).union(holding.values())
-    former_tasks = kept_tasks(view)
+    former_tasks = list_retained_tasks(view)
     for service in (stored.record for stored in view.services.intact(service_ids)):
         placed = (stored.record for stored in view.tasks_of_service(ServiceId(service.id)))
         for task in (

@@ -51,7 +51,10 @@ class WaitingRights:
     async def decide(
         self, context: RequestContext, right_id: str, *, admits: bool
     ) -> Result[api.DecidedRight]:
-        """Admit or discard a right. Raises NotFound, and Conflict if it needs another one first."""
+        """Admit or discard a suspended right.
+
+        Raises NotFound, and Conflict if another right has to be admitted first.
+        """
         kind, _, name = right_id.partition("/")
 
         def decide(view: View) -> Decision[api.DecidedRight]:

@@ -13,7 +13,7 @@ from strongroom.cluster.protocol.api.status import Finding, FindingObject, Fix
 from strongroom.cluster.protocol.finding_codes import Code
 
 ASK_AN_ADMIN: Final = "an admin sees which"
-"""The step of a finding that counts objects which the caller may not see."""
+"""The advice in a finding that only counts objects, because the caller may not see them."""
 
 
 def about(kind: str, name: str = "") -> FindingObject:
@@ -24,7 +24,10 @@ def about(kind: str, name: str = "") -> FindingObject:
 def unhealthy(
     code: Code, problem: str, *objects: FindingObject, step: str = "", see: str = ""
 ) -> Finding:
-    """Return a finding of something that fails now. `see`: the words after `strongroom`."""
+    """Return a finding about a current failure.
+
+    `see` is a command that shows more, without the leading `strongroom`.
+    """
     parts = problem, step, f"see `strongroom {see}`" if see else ""
     finding: Finding = {
         "level": "unhealthy",
@@ -48,7 +51,7 @@ def weak(
 
 
 def fix(when: str, *words: str) -> Fix:
-    """Return a `strongroom` command that fixes a finding, and when it is the right one."""
+    """Return a suggested `strongroom` command; `when` tells the reader when to use it."""
     return {"when": when, "command": shlex.join(("strongroom", *words))}
 
 

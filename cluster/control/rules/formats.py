@@ -1,4 +1,4 @@
-"""Refuses what needs a newer store format than the cluster has."""
+"""Refuses requests that need a newer store format than the cluster has."""
 
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.store.records.codec import encode, find_newer_field
@@ -7,7 +7,7 @@ from strongroom.cluster.store.view import View
 
 
 def require_format(view: View, needed: int, what: str) -> None:
-    """Raise Conflict if the store's format is older than `needed`, which introduced `what`."""
+    """Raise Conflict if the store's format is older than `needed`; `what` names the feature."""
     if view.format < needed:
         raise Conflict(
             f"{what} needs the upgrade to be finished; once every manager runs this release, run "

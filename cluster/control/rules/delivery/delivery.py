@@ -62,14 +62,13 @@ class Path(Enum):
     """Choosing the nodes of a service. Also for the former task of a node that returns, and for the
     preview of a change."""
     SESSION = auto()
-    """Sending files to a connected agent, which is their usual way."""
+    """Sending files to a connected agent; this is how files are normally delivered."""
     ISSUE = auto()
     """Responding to a node that requests one of its assigned values with `POST /v1/issue`."""
     CERTIFICATE = auto()
     """Signing a service's certificate for a node."""
     REPORT = auto()
-    """Delivers nothing: `service ps`, and the comparison of a node's files with a restored
-    store."""
+    """Reporting without delivering: `service ps`, or comparing a node with a restored store."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,14 +77,13 @@ class Needs:
 
     name: str = ""
     labels: Mapping[str, str] | None = None
-    """None: not known, or the question is about any service."""
+    """The service's labels; None if they are unknown, or if no particular service is meant."""
     confined: Sequence[SecretRecord] = ()
-    """Those of its secrets that only certain nodes may have."""
+    """The service's secrets that only certain nodes may have."""
     has_policy: bool | None = False
     """Whether a signing policy applies to it; None: the policy's record is damaged."""
     is_damaged: bool = False
-    """Whether its own record cannot be read, or that of a secret, config or policy that it
-    needs."""
+    """Whether the service's record, or a secret, config or policy that it needs, is unreadable."""
 
 
 @dataclass(slots=True)
@@ -95,9 +93,9 @@ class AgentFacts:
     checks_images: bool | None = None
     """Whether it can check the signature of a container's image; None: not known."""
     lost_policies: Collection[str] = ()
-    """The names of the services for which it has a signing policy that the store lacks."""
+    """The names of the services whose signing policy the agent has but the store has lost."""
     sent: Mapping[str, ServiceAssignment] = field(default_factory=dict)
-    """The assignments that it was sent, by service id."""
+    """The assignments that were sent to the agent, by service id."""
     present: Container[str] | None = None
     """The ids of the services in the last manifest that it acknowledged; None: not known."""
 
@@ -114,7 +112,7 @@ class AgentFacts:
 
 
 class Refusal(NamedTuple):
-    """Why a node gets nothing new of a service."""
+    """The reason why a node may not get a service's files, and what happens to those it has."""
 
     reason: str
     keeps_files: bool = False
@@ -122,14 +120,14 @@ class Refusal(NamedTuple):
 
 
 class Rule(ABC):
-    """One reason to refuse.
+    """One reason to refuse a node the files of a service.
 
     `explain` is the rule itself. The other two methods are short cuts for large clusters: they give
     the results of `explain` for all services of a node, and for many nodes, at once.
     """
 
     keeps_files = False
-    """As in `Refusal`."""
+    """Whether a refused node retains its task and the files that it already has."""
     exempt: tuple[Path, ...] = ()
     """The paths on which the rule does not apply."""
 
@@ -139,7 +137,7 @@ class Rule(ABC):
 
     @abstractmethod
     def may_refuse(self, view: View, node: NodeRecord, agent: AgentFacts) -> bool:
-        """Return False if the rule refuses this node no service; `explain` is then skipped."""
+        """Return False if the rule cannot affect this node, so that `explain` can be skipped."""
 
     @abstractmethod
     def select(self, needs: Needs, pool: NodePool, node_ids: set[str]) -> set[str]:
@@ -293,8 +291,11 @@ RULES: Final = (
     _Waiting(),
     _Damaged(),
 )
-"""The first refusal counts, so the rules that remove files come before those that keep them: a
-damaged record must not let an evicted node keep a secret."""
+"""All delivery rules, in the order in which they are checked.
+
+The first refusal counts, so the rules that remove files come before those that leave them: a
+damaged record must not let an evicted node retain a secret.
+"""
 
 _ANY_SERVICE: Final = Needs()
 _ANY_AGENT: Final = AgentFacts()

@@ -1,8 +1,8 @@
-"""Chooses the receipts of a response whose caller has limited its size. Pure.
+"""Chooses which receipts to include in a response of limited size. Pure.
 
-Receipts grow with a cluster's age, beyond what a client reads. A response that fits is complete.
-One that does not has the receipts that its reader needs, even beyond the limit, and of the others
-first those of files that are still held, then the newest.
+An old cluster can have more receipts than a client accepts. If they do not all fit, the response
+always has those that the reader needs, even beyond the limit. The remaining room goes first to
+files that nodes still hold, and then to the newest receipts.
 """
 
 from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
@@ -29,7 +29,7 @@ COUNTS_BYTES: Final = 128
 
 
 def json_size(content: object) -> int:
-    """Return the bytes that something takes in a response."""
+    """Return the size of `content` in bytes when it is encoded as JSON."""
     return len(msgspec.json.encode(content))
 
 
@@ -42,22 +42,24 @@ def fitting_rows(
     needed: Collection[str] = (),
     principal: Principal | None = None,
 ) -> list[Receipt]:
-    """Return the rows of the receipts with the ids `needed`, and of others while they fit.
+    """Return response rows for all receipts in `needed`, and for as many others as fit.
 
     `room`: the bytes that the rows may add to an empty list. Unless all fit, `reserve` of these
     and `COUNTS_BYTES` stay free.
     """
-    ranked = sorted(receipts, key=lambda one: one.issued_at, reverse=True)
-    ranked.sort(key=lambda one: 0 if one.id in needed else 1 if one.dropped_at is None else 2)
+    ranked = sorted(receipts, key=lambda receipt: receipt.issued_at, reverse=True)
+    ranked.sort(
+        key=lambda receipt: 0 if receipt.id in needed else 1 if receipt.dropped_at is None else 2
+    )
     rows: list[Receipt] = []
-    kept = 0
+    fitting_count = 0
     for receipt in ranked:
         (row,) = receipts_response(view, (receipt,), principal)
         room -= json_size(row) + bool(rows)  # with its comma
         if receipt.id in needed or room >= reserve + COUNTS_BYTES:
-            kept += 1
+            fitting_count += 1
         elif room < 0:
-            del rows[kept:]
+            del rows[fitting_count:]
             break
         rows.append(row)
     return sorted(rows, key=row_order)
@@ -67,8 +69,8 @@ def newest_of_each(
     receipts: Iterable[ReceiptRecord], key: Callable[[ReceiptRecord], Hashable]
 ) -> set[str]:
     """Return the id of one receipt for each key: one that is held, or else the newest."""
-    ordered = sorted(receipts, key=lambda one: (one.dropped_at is None, one.issued_at))
-    return set({key(one): one.id for one in ordered}.values())
+    ordered = sorted(receipts, key=lambda receipt: (receipt.dropped_at is None, receipt.issued_at))
+    return set({key(receipt): receipt.id for receipt in ordered}.values())
 
 
 def needed_of_node(
@@ -82,7 +84,7 @@ def needed_of_node(
     that only the node reported, and the last one that it dropped, which shows its wipe.
     """
     existing, working = set[SecretId](), set(reused)
-    for secret_id in {one.secret_id for one in receipts}:
+    for secret_id in {receipt.secret_id for receipt in receipts}:
         if view.secrets.is_damaged(secret_id) or view.configs.is_damaged(secret_id):
             existing.add(secret_id)
         elif (stored := view.source(secret_id)) is not None:
@@ -91,12 +93,14 @@ def needed_of_node(
             if isinstance(stored.record, SecretRecord):
                 numbers.update(owed.version for owed in stored.record.revocations)
             working.update((secret_id, number) for number in numbers)
-    of_existing = (one for one in receipts if one.secret_id in existing)
-    of_working = (one for one in receipts if (one.secret_id, one.version) in working)
-    last_dropped = nlargest(1, receipts, key=lambda one: one.dropped_at or 0.0)
+    of_existing = (receipt for receipt in receipts if receipt.secret_id in existing)
+    of_working = (
+        receipt for receipt in receipts if (receipt.secret_id, receipt.version) in working
+    )
+    last_dropped = nlargest(1, receipts, key=lambda receipt: receipt.dropped_at or 0.0)
     return {
-        *newest_of_each(of_existing, lambda one: one.secret_id),
-        *newest_of_each(of_working, lambda one: (one.secret_id, one.version)),
-        *(one.id for one in receipts if one.service_id == REPORTED),
-        *(one.id for one in last_dropped),
+        *newest_of_each(of_existing, lambda receipt: receipt.secret_id),
+        *newest_of_each(of_working, lambda receipt: (receipt.secret_id, receipt.version)),
+        *(receipt.id for receipt in receipts if receipt.service_id == REPORTED),
+        *(receipt.id for receipt in last_dropped),
     }

@@ -28,19 +28,19 @@ from strongroom.cluster.store.view import View
 # long ago). Otherwise a secret that rotates every hour would fill the store.
 
 RECEIPT_RETENTION_S: Final = 90 * 86_400.0
-"""How long a receipt is kept after its version left the secret's record."""
+"""How long a receipt stays in the store after the secret's record has dropped its version."""
 
 LIVE: Final = frozenset({secrets.VersionState.PRIMARY, secrets.VersionState.ACTIVE})
 """States in which a version is in use, so that a leaked value still works."""
 
 DESTROYED: Final = "destroyed"
 REMOVED: Final = "removed"
-"""Of a version: its secret was removed; of a node: its record was removed."""
+"""The state of a version whose secret was removed, or of a node whose record was removed."""
 LOST: Final = "lost"
-"""Of a version: a node has reported it, and the restored store lacks it."""
+"""The state of a version that a node has reported, but that the restored store lacks."""
 EVICTED: Final = "evicted"
 DAMAGED: Final = "damaged"
-"""Of a version: its secret's record is damaged, so it counts as in use."""
+"""The state of a version whose secret's record is damaged. It is treated as in use."""
 
 
 def find_secret(view: View, name: str) -> ids.SecretId:
@@ -51,7 +51,7 @@ def find_secret(view: View, name: str) -> ids.SecretId:
     stored = view.secret_by_name(name)
     if stored is not None and stored.record.name == name:
         return ids.SecretId(stored.record.id)
-    receipts = (one.record for one in view.receipts.values() if not one.record.config)
+    receipts = (receipt.record for receipt in view.receipts.values() if not receipt.record.config)
     if ids.is_id(name) and any(
         not r.record.config for r in view.receipts_of_secret(ids.SecretId(name))
     ):
@@ -158,7 +158,7 @@ def _describe_exposure(holders: set[str]) -> str:
 
 
 def _may_work(secret: secrets.SecretRecord, version: secrets.SecretVersion) -> bool:
-    """Return whether a version is in use, or its revocation is owed."""
+    """Return whether a version is in use, or has yet to be revoked."""
     return (
         version.state is secrets.VersionState.PRIMARY
         or (version.state is secrets.VersionState.ACTIVE and version.revoked is None)
@@ -180,7 +180,7 @@ def receipts_response(
         if receipt.node_id not in states:
             states[receipt.node_id] = node_state(view, receipt.node_id)
         row = _receipt_response(view, receipt, states[receipt.node_id])
-        if principal is not None and not _is_known(view, principal, receipt):
+        if principal is not None and not _is_service_visible(view, principal, receipt):
             row["service"], row["volumes"] = "", []
         rows.append(row)
     return sorted(rows, key=row_order)
@@ -191,18 +191,18 @@ def row_order(row: Receipt) -> tuple[str, int, str, str]:
     return row["secret"], -row["version"], row["node"], row["service"]
 
 
-def _is_known(view: View, principal: Principal, receipt: ReceiptRecord) -> bool:
+def _is_service_visible(view: View, principal: Principal, receipt: ReceiptRecord) -> bool:
     """Return whether a service is in the caller's reach, or was before its removal."""
     service = view.services.get(receipt.service_id)
     if service is not None:
         return in_reach(principal, service.record.spec.labels)
     name_entry = view.names.get(name_id(Kind.SERVICE, receipt.service_name))
-    kept = (
+    reserved = (
         name_entry.record.kept
         if name_entry and name_entry.record.owner == receipt.service_id
         else None
     )
-    return in_reach(principal, kept.labels if kept is not None else {})
+    return in_reach(principal, reserved.labels if reserved is not None else {})
 
 
 def is_source_damaged(view: View, receipt: ReceiptRecord) -> bool:
@@ -255,6 +255,6 @@ def volumes_response(view: View, task: str) -> list[Volume]:
     """Return the container volumes that hold a task's files, by the agent's last report."""
     stored = view.task_statuses.get_intact(task)
     return [
-        {"name": one.name, "containers": list(one.containers), "error": one.error}
-        for one in (stored.record.volumes if stored is not None else ())
+        {"name": volume.name, "containers": list(volume.containers), "error": volume.error}
+        for volume in (stored.record.volumes if stored is not None else ())
     ]

@@ -1,4 +1,4 @@
-"""What an eviction can still say while records are damaged. Pure.
+"""Builds the parts of an eviction's report that concern damaged records. Pure.
 
 A secret whose record is damaged can be neither marked nor rotated. It is reported from the node's
 receipts, and does not keep the other secrets from being rotated.
@@ -24,8 +24,8 @@ _NEEDED_BY_EVICTIONS: Final = (
 
 
 def damaged_kinds(view: View) -> list[str]:
-    """Return the damaged kinds because of which an eviction's report may be incomplete."""
-    return sorted({str(one.kind) for one in view.faults if one.kind in _NEEDED_BY_EVICTIONS})
+    """Return the kinds of damaged records that may make an eviction's report incomplete."""
+    return sorted({str(fault.kind) for fault in view.faults if fault.kind in _NEEDED_BY_EVICTIONS})
 
 
 def intact_held_versions(
@@ -44,9 +44,9 @@ def with_damaged_secrets(
 ) -> list[SecretOutcome]:
     """Return `outcomes` and a row for each secret of the node whose record is damaged, by name."""
     names = {
-        one.record.secret_id: one.record.secret_name
-        for one in view.receipts_of_node(node_id)
-        if not one.record.config and view.secrets.is_damaged(one.record.secret_id)
+        receipt.record.secret_id: receipt.record.secret_name
+        for receipt in view.receipts_of_node(node_id)
+        if not receipt.record.config and view.secrets.is_damaged(receipt.record.secret_id)
     }
     held = held_versions(view, node_id) if names else {}
     damaged: list[SecretOutcome] = [

@@ -72,12 +72,14 @@ def _outcome(
     remaining = sorted(_replaced_versions(view, secret, numbers, now_s))
     is_primary = secret.primary.number in numbers
     if is_primary:
-        outcome, detail = (MUST_ROTATE, failure) if failure else _primary(view, secret, now_s)
+        outcome, detail = (
+            (MUST_ROTATE, failure) if failure else _outcome_for_primary(view, secret, now_s)
+        )
     elif remaining:
-        outcome = ROTATING if any(one[1] == ROTATING for one in remaining) else MUST_ROTATE
+        outcome = ROTATING if any(entry[1] == ROTATING for entry in remaining) else MUST_ROTATE
         detail = "; ".join(reason for _, _, reason in remaining)
     else:
-        outcome, detail = _after_revocations(view, secret, numbers)
+        outcome, detail = _outcome_after_revocations(view, secret, numbers)
     working = [number for number, _, _ in remaining]
     versions = [*working, secret.primary.number] if is_primary else working
     return _row(secret, versions, outcome, detail)
@@ -95,7 +97,7 @@ def _row(
     }
 
 
-def _primary(view: View, secret: SecretRecord, now_s: float) -> tuple[str, str]:
+def _outcome_for_primary(view: View, secret: SecretRecord, now_s: float) -> tuple[str, str]:
     """Return outcome and detail for a secret whose primary version the node had."""
     if secret.schedule is None and find_entries(view, secret):
         return MUST_ROTATE, PART_ADVICE
@@ -123,7 +125,7 @@ def _replaced_versions(
     listed = {version.number: version for version in secret.versions}
     for number in numbers:
         version = listed.get(number)
-        if revocations := [one for one in owed if one.version == number]:
+        if revocations := [entry for entry in owed if entry.version == number]:
             for revocation in revocations:
                 state = revocation_rules.state_of(view, secret, revocation, now_s)
                 reason = describe_revocation(secret, revocation, state)
@@ -140,15 +142,15 @@ def _replaced_versions(
             yield number, outcome, f"a rollout still delivers version {number}"
 
 
-def _after_revocations(
+def _outcome_after_revocations(
     view: View, secret: SecretRecord, numbers: Collection[VersionNumber]
 ) -> tuple[str, str]:
-    """Return outcome and detail when none of the node's versions is in use or owed."""
+    """Return outcome and detail if none of the node's versions is in use or awaits revocation."""
     listed = {version.number: version for version in secret.versions}
     versions = [listed.get(number) for number in sorted(numbers)]
     # A restore loses the receipts and versions that came after its backup.
     is_restored = view.cluster[CLUSTER_ID].record.first_version > 1
-    is_unproven = is_restored or any(one is None or one.revoked is None for one in versions)
+    is_unproven = is_restored or any(entry is None or entry.revoked is None for entry in versions)
     if secret.other_passwords and is_unproven:
         others = "; ".join(secret.other_passwords)
         return MUST_ROTATE, f"the account accepts passwords that the node may have had: {others}"

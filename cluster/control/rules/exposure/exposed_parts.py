@@ -26,7 +26,7 @@ PART_ADVICE: Final = (
     f"generate it; to end the warning, see {_MANUAL}"
 )
 _MAX_SERVICES: Final = 3
-"""The most services whose update is spelled out."""
+"""The most services for which the advice shows an update command."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,12 +37,14 @@ class ImportedEntry:
     template: SecretReference
     parts: tuple[SecretReference, ...]
     is_current: bool
-    """False: only the spec that a rollback restores has it."""
+    """Whether the service's current spec has the entry, and not only its previous spec."""
 
 
 def find_entries(view: View, secret: SecretRecord) -> list[ImportedEntry]:
-    """Return the entries that a secret is a part of, by the names of their services."""
-    services = (one.record for one in view.services.intact(view.service_ids_with_secret(secret.id)))
+    """Return the imported entries that contain a secret as a part, sorted by service name."""
+    services = (
+        stored.record for stored in view.services.intact(view.service_ids_with_secret(secret.id))
+    )
     found = (_find_entry(service, secret) for service in services)
     return sorted(filter(None, found), key=lambda entry: entry.service.name)
 
@@ -50,8 +52,15 @@ def find_entries(view: View, secret: SecretRecord) -> list[ImportedEntry]:
 def list_part_fixes(
     principal: Principal, secret: SecretRecord, entries: list[ImportedEntry]
 ) -> list[Fix]:
-    """Return both ways to end the warning. Names only services that the caller may change."""
-    own = [one for one in entries if in_reach(principal, one.service.spec.labels, Level.CONTROL)]
+    """Return commands that end the exposure warning: rotate the part, or inline and remove it.
+
+    They name only services that the caller may change.
+    """
+    own = [
+        imported
+        for imported in entries
+        if in_reach(principal, imported.service.spec.labels, Level.CONTROL)
+    ]
     # `status` prints secrets together whose first fix reads the same, so this one names the entry.
     entry = f"{own[0].template.target} of service {own[0].service.name}" if own else "an entry"
     store = fix(
@@ -61,7 +70,7 @@ def list_part_fixes(
     )
     if not own:
         return [store]
-    current = [one for one in own if one.is_current][:_MAX_SERVICES]
+    current = [imported for imported in own if imported.is_current][:_MAX_SERVICES]
     removal = fix(
         "Then remove the parts" if current else "If it has none, remove the unused parts",
         *("secret", "rm", *(part.source for part in own[0].parts), "--drop-rollback"),
@@ -71,8 +80,12 @@ def list_part_fixes(
 
 def _find_entry(service: ServiceRecord, secret: SecretRecord) -> ImportedEntry | None:
     for spec in specs_of(service):
-        for template in (one for one in spec.references if one.config):
-            parts = tuple(one for one in spec.references if is_part_of(template.target, one.target))
+        for template in (reference for reference in spec.references if reference.config):
+            parts = tuple(
+                reference
+                for reference in spec.references
+                if is_part_of(template.target, reference.target)
+            )
             if any(part.secret_id == secret.id for part in parts):
                 return ImportedEntry(service, template, parts, spec is service.spec)
     return None

@@ -22,12 +22,12 @@ ListReported: TypeAlias = Callable[[str], Iterable[LostVersion]]
 
 
 def unstored_receipts(view: View, node_id: NodeId, reported: ListReported) -> list[ReceiptRecord]:
-    """Return receipts for the lost versions of a node that have none yet."""
+    """Return a new receipt for each lost version that a node reported and that has no receipt."""
     node, status = view.nodes.get_intact(node_id), view.node_statuses.get_intact(node_id)
     if node is None:
         return []
     # A version is marked as dropped before the node has acknowledged its replacement. The time is
-    # not recorded; that of the node's status stands for it.
+    # not recorded; the time of the node's status is used instead.
     dropped_at = status.record.since if status and not view.receipts_waiting(node_id) else None
     receipts = {}
     for lost in (*(status.record.lost if status else ()), *reported(node_id)):
@@ -48,11 +48,11 @@ def unstored_receipts(view: View, node_id: NodeId, reported: ListReported) -> li
             service_name="(reported after a restore)",
             config=lost.secret_id in view.configs.rows if source else lost.config,
         )
-    return [one for one in receipts.values() if view.receipts.get(one.id) is None]
+    return [receipt for receipt in receipts.values() if view.receipts.get(receipt.id) is None]
 
 
 def exposed_by_receipt(view: View, receipt: ReceiptRecord) -> set[VersionNumber]:
-    """Return the versions that a receipt makes an eviction mark.
+    """Return the versions that an eviction must mark as exposed because of a receipt.
 
     A version that the store lacks cannot be marked, and is probably the one that works. The
     backup's primary version takes its place, so that the secret is rotated.

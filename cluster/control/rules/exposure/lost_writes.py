@@ -20,11 +20,14 @@ from strongroom.cluster.store.records.members import NodeRecord
 from strongroom.cluster.store.view import View
 
 MARGIN_S: Final = 86_400.0
-"""Between a node's last contact and its status record, with a clock that a revert has set back."""
+"""The allowed error between a node's last contact and the time in its status record.
+
+A revert to a snapshot may have set the clock back.
+"""
 
 
 class Loss(NamedTuple):
-    """What shows that an incarnation has lost writes."""
+    """The evidence that the store has lost writes, and the incarnation that lost them."""
 
     evidence: Evidence
     incarnation: str
@@ -37,7 +40,7 @@ def find_in_holdings(
     node: NodeRecord,
     now_s: float,
 ) -> Loss | None:
-    """Return what an agent's highest revision and its versions show."""
+    """Return evidence of lost writes from an agent's highest revision and versions, or None."""
     if highest is None:
         return None  # a machine that joined again has the files of its earlier identity
     cluster = view.cluster[CLUSTER_ID].record
@@ -62,7 +65,7 @@ def find_in_holdings(
 def find_in_certificate(
     presented: NodeCertificate, view: View, node: NodeRecord, _now_s: float
 ) -> Loss | None:
-    """Return what a certificate of this cluster shows that is later than the recorded ones."""
+    """Return evidence of lost writes if a node's certificate is newer than all recorded ones."""
     if presented.serial in node.serials or presented.not_after_s <= node.not_after:
         return None
     cluster = view.cluster[CLUSTER_ID].record
@@ -74,8 +77,10 @@ def find_in_certificate(
 
 
 def _find_late_return(view: View, node: NodeRecord) -> int:
-    """Return the previous incarnation's first version number, if the admission of another node
-    ended it; else 0."""
+    """Return the previous incarnation's first version number if this node is late, or else 0.
+
+    A node is late if the admission of another node has already ended that incarnation.
+    """
     revert, report = get_revert(view), get_report(view, node.id)
     previous = view.cluster[CLUSTER_ID].record.previous_incarnation
     if revert is None or (report is not None and report.incarnation == previous):
@@ -90,14 +95,14 @@ def _select_unexplained(
     node_id = NodeId(node.id)
     # The node has reported these before. Usually that leaves nothing, and no receipt is read.
     tasks = (view.task_statuses.get(task.record.id) for task in view.tasks_of_node(node_id))
-    mounted = (one for task in tasks if task is not None for one in task.record.mounted)
+    mounted = (file for task in tasks if task is not None for file in task.record.mounted)
     status = view.node_statuses.get(node_id)
     lost = status.record.lost if status is not None else ()
-    held = held - {VersionKey(one.secret_id, one.version) for one in mounted}
-    held -= {VersionKey(one.secret_id, one.version) for one in lost}
+    held = held - {VersionKey(file.secret_id, file.version) for file in mounted}
+    held -= {VersionKey(file.secret_id, file.version) for file in lost}
     if held:
         receipts = (stored.record for stored in view.receipts_of_node(node_id))
-        held -= {VersionKey(one.secret_id, one.version) for one in receipts}
+        held -= {VersionKey(receipt.secret_id, receipt.version) for receipt in receipts}
     for key in held:
         if not (_may_be_swept(view, node, key, now_s) or _may_be_inherited(view, node, key)):
             yield key
@@ -116,11 +121,13 @@ def _may_be_swept(view: View, node: NodeRecord, key: VersionKey, now_s: float) -
 def _may_be_inherited(view: View, node: NodeRecord, key: VersionKey) -> bool:
     """Return whether the machine may have got a version as another node, before it joined again."""
     receipts = (stored.record for stored in view.receipts_of_secret(SecretId(key.secret_id)))
-    return any(one.version == key.version and one.since < node.created_at for one in receipts)
+    return any(
+        receipt.version == key.version and receipt.since < node.created_at for receipt in receipts
+    )
 
 
 def last_seen_s(view: View, node: NodeRecord, now_s: float) -> float:
-    """Return about when the store last had a session of a node, or an earlier time."""
+    """Estimate when a node was last connected, according to the store; it may be too early."""
     status = view.node_statuses.get_intact(node.id)
     seen_s = node.created_at if status is None else status.record.since
     # A node that left during an outage of the managers is recorded as down only afterwards.

@@ -8,12 +8,13 @@ There are three steps, and in each of them every holder gets a new certificate a
 
 A step of the workload authority ends when all services have renewed, or when the last certificate
 from before the step has expired. A step of the control authority waits for every manager that runs,
-every node and every operator, because who misses one can no longer verify a manager. So each holder
-always trusts the authority that signed any other holder's certificate. After a restore, every step
-also waits for the nodes that await admission: the backup does not know what they trust by now.
+every node and every operator, because a member that misses a step can no longer verify a manager.
+So each holder always trusts the authority that signed any other holder's certificate. After a
+restore, every step also waits for the nodes that await admission: the backup does not know what
+they trust by now.
 
-Each step writes the record of the authority that signs. An issue requires that record to be
-unchanged, so a manager whose view is behind issues nothing. Source:
+Each step writes the record of the authority that signs. Issuing a certificate requires that record
+to be unchanged, so a manager whose view is behind issues nothing. Source:
 docs/design/keys.md#authorities.
 """
 
@@ -42,11 +43,14 @@ CONTROL: Final = "control"
 WORKLOAD: Final = "workload"
 INTERMEDIATES: Final = (CONTROL, WORKLOAD)
 STEPS: Final = (AuthorityStep.TRUST, AuthorityStep.SIGN, AuthorityStep.FORGET)
-LONGEST_SETTLE_S: Final = 60.0
-"""Agents keep replaced files for as long."""
-_LOADING: Final = 0.2
-"""The share of a certificate's life that is left at the latest renewal: applications that work
-through renewals load their files within it."""
+MAX_RELOAD_TIME_S: Final = 60.0
+"""The longest wait for applications to reload certificates; agents retain old files as long."""
+_RELOAD_FRACTION: Final = 0.2
+"""The fraction of a certificate's lifetime that applications get to load its replacement.
+
+At least this much is left at an ordinary renewal, so an application that survives renewals needs no
+more.
+"""
 
 
 def list_for_role(view: View, role: str) -> list[Stored[AuthorityRecord]]:
@@ -58,7 +62,7 @@ def list_for_role(view: View, role: str) -> list[Stored[AuthorityRecord]]:
 def find_rotation(view: View, role: str) -> Stored[AuthorityRecord] | None:
     """Return the new authority of a role while it replaces the old one."""
     found = list_for_role(view, role)
-    return next((one for one in found if one.record.step is not AuthorityStep.NONE), None)
+    return next((stored for stored in found if stored.record.step is not AuthorityStep.NONE), None)
 
 
 def step_mark(view: View, role: str) -> str:
@@ -75,13 +79,13 @@ def first_steps(old: Stored[AuthorityRecord], new: AuthorityRecord, now_s: float
 
 def next_steps(view: View, new: Stored[AuthorityRecord], now_s: float) -> list[Step]:
     """Return the steps that end the current step of a rotation and begin the next."""
-    others = [one for one in list_for_role(view, new.record.role) if one is not new]
+    others = [other for other in list_for_role(view, new.record.role) if other is not new]
     match new.record.step:
         case AuthorityStep.TRUST:
             after = msgspec.structs.replace(
                 new.record, active=True, step=AuthorityStep.SIGN, step_since=now_s
             )
-            retired = (msgspec.structs.replace(one.record, active=False) for one in others)
+            retired = (msgspec.structs.replace(other.record, active=False) for other in others)
             return [*map(Replace, others, retired), Replace(new, after)]
         case AuthorityStep.SIGN:
             after = msgspec.structs.replace(new.record, step=AuthorityStep.FORGET, step_since=now_s)
@@ -97,9 +101,9 @@ def step_ends_at_s(view: View, new: AuthorityRecord) -> float:
     return max(new.step_since + cluster.service_ttl_s, cluster.longer_certificates_end_at)
 
 
-def settle_s(view: View) -> float:
+def reload_time_s(view: View) -> float:
     """Return how long applications have to load the last renewed files before the next step."""
-    return min(view.cluster[CLUSTER_ID].record.service_ttl_s * _LOADING, LONGEST_SETTLE_S)
+    return min(view.cluster[CLUSTER_ID].record.service_ttl_s * _RELOAD_FRACTION, MAX_RELOAD_TIME_S)
 
 
 def tasks_to_renew(view: View, now_s: float) -> list[TaskRecord]:
@@ -107,7 +111,7 @@ def tasks_to_renew(view: View, now_s: float) -> list[TaskRecord]:
     new = find_rotation(view, WORKLOAD)
     if new is None or now_s >= step_ends_at_s(view, new.record):
         return []
-    return _lagging(view, view.tasks.values())
+    return _select_unrenewed(view, view.tasks.values())
 
 
 def nodes_awaiting_admission(view: View) -> list[NodeRecord]:
@@ -133,23 +137,25 @@ def members_to_renew(
     return [
         *nodes_awaiting_admission(view),
         *(
-            one
-            for one in managers
-            if one.renewed_in != mark and one.state is ManagerState.ACTIVE and one.id in alive
+            manager
+            for manager in managers
+            if manager.renewed_in != mark
+            and manager.state is ManagerState.ACTIVE
+            and manager.id in alive
         ),
         *(
-            one
-            for one in nodes
-            if (one.serials or get_open_report(view, one))
-            and one.revoked_at is None
+            node
+            for node in nodes
+            if (node.serials or get_open_report(view, node))
+            and node.revoked_at is None
             # The recorded end may be that of a certificate which the node has declined.
-            and (now_s < one.not_after + grace_s or _is_ready(view, one))
-            and not (one.renewed_in == mark and _uses_newest(view, one))
+            and (now_s < node.not_after + grace_s or _is_ready(view, node))
+            and not (node.renewed_in == mark and _uses_newest(view, node))
         ),
         *(
-            one
-            for one in operators
-            if one.serials and one.renewed_in != mark and now_s < one.not_after
+            operator
+            for operator in operators
+            if operator.serials and operator.renewed_in != mark and now_s < operator.not_after
         ),
     ]
 
@@ -176,20 +182,26 @@ def services_to_renew(view: View, node_id: NodeId) -> frozenset[ServiceId]:
     """Return the services on a node that need a new certificate in the current step."""
     if find_rotation(view, WORKLOAD) is None:
         return frozenset()
-    return frozenset(task.service_id for task in _lagging(view, view.tasks_of_node(node_id)))
+    return frozenset(
+        task.service_id for task in _select_unrenewed(view, view.tasks_of_node(node_id))
+    )
 
 
 def certified_services(view: View, node_id: NodeId) -> frozenset[ServiceId]:
     """Return the services on a node that have a certificate."""
-    return frozenset(task.service_id for task in _certified(view, view.tasks_of_node(node_id)))
+    return frozenset(
+        task.service_id for task in _select_with_certificate(view, view.tasks_of_node(node_id))
+    )
 
 
-def _lagging(view: View, tasks: Sequence[Stored[TaskRecord]]) -> list[TaskRecord]:
+def _select_unrenewed(view: View, tasks: Sequence[Stored[TaskRecord]]) -> list[TaskRecord]:
     mark = step_mark(view, WORKLOAD)
-    return _certified(view, [stored for stored in tasks if stored.record.renewed_in != mark])
+    return _select_with_certificate(
+        view, [stored for stored in tasks if stored.record.renewed_in != mark]
+    )
 
 
-def _certified(view: View, tasks: Sequence[Stored[TaskRecord]]) -> list[TaskRecord]:
+def _select_with_certificate(view: View, tasks: Sequence[Stored[TaskRecord]]) -> list[TaskRecord]:
     return [
         stored.record
         for stored in tasks

@@ -9,7 +9,7 @@ from strongroom.cluster.store.steps import Replace
 from strongroom.cluster.store.view import View
 
 REPEATED_S: Final = 3_600.0
-"""So long after a rotation, a request for one is taken for a repetition of the last."""
+"""For this long after a root key rotation, a new request is treated as a retry of the last."""
 
 
 def repeats_last_rotation(cluster: ClusterRecord, now_s: float) -> bool:
@@ -21,7 +21,7 @@ def repeats_last_rotation(cluster: ClusterRecord, now_s: float) -> bool:
 
 
 def expose_root_key(view: View) -> list[Replace]:
-    """Return the step for the removal of a key, operator or manager that may know the root key."""
+    """Return the step that notes that a removed key, operator or manager may know the root key."""
     stored = view.cluster.get_intact(CLUSTER_ID)
     if stored is None or not stored.record.root_key_fresh:
         return []

@@ -1,12 +1,15 @@
-"""How a trust token is told from a join token. Pure."""
+"""Distinguishes trust tokens from join tokens. Pure."""
 
 from typing import Final
 
 from strongroom.cluster.store.records.members import JoinTokenRecord
 
 TRUST_PREFIX: Final = "trust/"
-"""A trust token (`node_trust`) is stored as a worker token whose name is this and its node's id. No
-node can have such a name, so managers of earlier releases store the token and let nobody join."""
+"""The prefix of a trust token's name; the id of its node follows.
+
+A trust token (`node_trust`) is stored as a worker token. No node can have such a name, so managers
+of earlier releases let nobody join with it.
+"""
 
 
 def trusted_node_id(record: JoinTokenRecord) -> str:

@@ -16,7 +16,10 @@ NEEDED_BY_SESSIONS: Final = (
     Kind.CLUSTER, Kind.AUTHORITY, Kind.NODE, Kind.NODE_STATUS, Kind.TASK, Kind.ROLLOUT,
     Kind.RECEIPT, Kind.DELIVERY,
 )  # fmt: skip
-"""While one of these is damaged, a node may look down only because no manager can serve it."""
+"""The kinds of records that a manager needs in order to serve an agent.
+
+While such a record is damaged, a node may look down only because no manager can serve it.
+"""
 
 
 def check_sessions_possible(view: View) -> None:
@@ -26,7 +29,7 @@ def check_sessions_possible(view: View) -> None:
 
 
 def without_services(changes: Changes, services: Collection[str]) -> Changes:
-    """Return the changes that leave the tasks of `services` as they are."""
+    """Return `changes` without those that affect the tasks of `services`."""
     if not services:
         return changes
     # A task that stays keeps its uid, which a new task on that node may have been given.
@@ -39,5 +42,7 @@ def without_services(changes: Changes, services: Collection[str]) -> Changes:
             if task.service_id not in services and task.node_id not in occupied
         ),
         remove=tuple(task for task in changes.remove if task.service_id not in services),
-        endings=tuple(one for one in changes.endings if one.task.service_id not in services),
+        endings=tuple(
+            ending for ending in changes.endings if ending.task.service_id not in services
+        ),
     )

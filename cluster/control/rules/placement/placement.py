@@ -8,7 +8,7 @@ changes as little as it can. Its rules, in this order:
 - A task stays while its node may keep it; no task moves just to improve the spread.
 - A task leaves a node that is drained, removed, or no longer satisfies the constraints.
 - No task is on a node that a rule of `delivery` closes to its service.
-- A task on a node that is down is replaced on another node. If none fits, it is kept, because the
+- A task on a node that is down is replaced on another node. If none fits, it stays, because the
   node may return with it.
 - A node that has returned and may still run the program gets the service's next task;
   `returned_nodes` decides whether the replacement ends for that.
@@ -97,7 +97,7 @@ def _describe_shortage(replicas: int, missing: int, taken: int) -> str:
 
 
 def _describe_left_out(taken: int) -> str:
-    """Return why a global service is missing on some nodes; `taken`: as above."""
+    """Return the message for a global service whose uid is in use on `taken` nodes."""
     return (
         f"it is missing on {taken} of the nodes that fit: another service has its uid there; give "
         "each service a uid of its own"
@@ -147,7 +147,7 @@ def shortage_reason(view: View, service: ServiceRecord) -> str:
 def _select_permitted(
     view: View, service: ServiceRecord, nodes: Iterable[NodeRecord]
 ) -> list[NodeRecord]:
-    """Return the nodes that the delivery rules allow for a service, if their agents are able."""
+    """Return the nodes that the delivery rules allow for a service, ignoring image checks."""
     needs = needs_of(view, service)
     return [node for node in nodes if not explain_unplaceable(needs, node)]
 
@@ -168,7 +168,7 @@ def _select_without_image_check(view: View, service: ServiceRecord, node_ids: se
 def _explain_obstacle(
     view: View, service: ServiceRecord, statuses: dict[str, NodeStatusRecord]
 ) -> str:
-    """Return the first condition that no node satisfies, and the next command."""
+    """Return the first requirement of a service that no node meets, with advice."""
     constraints = [parse_constraint(text) for text in service.spec.constraints]
     nodes = [stored.record for stored in view.nodes.values() if stored.record.revoked_at is None]
     if not nodes:
@@ -236,7 +236,7 @@ def _count_down(view: View, service: ServiceRecord) -> int:
 
 
 def shortages(view: View, services: Iterable[ServiceRecord]) -> Iterable[Finding]:
-    """Yield for `status` which services lack tasks and why; after `SHORT_NAMED`, their number."""
+    """Yield a finding for each service that lacks tasks; beyond `SHORT_NAMED`, only a count."""
     short = [service for service in services if short_of_tasks(view, service)]
     for service in short[:SHORT_NAMED]:
         if service.spec.replicas is None:
@@ -260,7 +260,7 @@ def shortages(view: View, services: Iterable[ServiceRecord]) -> Iterable[Finding
 
 
 def _propose_update(view: View, service: ServiceRecord) -> Fix | None:
-    """Return the update that a service needs even if all nodes are ready, if there is one."""
+    """Suggest an update for a service that could not be placed even if all nodes were ready."""
     nodes = [stored.record for stored in view.nodes.values() if stored.record.revoked_at is None]
     if not nodes:
         return None
@@ -309,7 +309,7 @@ def _find_uid_conflicts(
 
 _GLOBAL: Final = "global: the node fits"
 _RANKED_PER_LOOK: Final = 16
-"""Comparing the loads of this many nodes counts as one *look*: the work of judging one task."""
+"""How many nodes can be ranked by load for the cost of evaluating one task (one *look*)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -375,7 +375,7 @@ def place(
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """Limits a plan to what changed, so that one node's join does not cost a look at every task.
+    """Limits a plan to the services and nodes that changed, to save work in a large cluster.
 
     The plan is given all tasks of the services in `whole`, and all tasks on the nodes in
     `node_ids`. The other tasks were judged before, and stay; the remaining fields sum them up. If a
@@ -400,19 +400,19 @@ class Part:
 
 
 @dataclass(slots=True)
-class _Kept:
-    """What the first pass found of a service's tasks."""
+class _ExistingTasks:
+    """A service's existing tasks, grouped by the result of the plan's first pass."""
 
     steady: list[TaskRecord] = field(default_factory=list)
-    """Those that stay."""
+    """The tasks that stay where they are."""
     stranded: list[TaskRecord] = field(default_factory=list)
-    """Those on nodes that are down, which stay only if no other node is found."""
+    """The tasks on nodes that are down; they stay only if no other node is found."""
     unhealthy: list[TaskRecord] = field(default_factory=list)
-    """Those that should move because of their health check."""
+    """The tasks that should move because their health check fails."""
     left: list[task_history.Ending] = field(default_factory=list)
     """Tasks that ended and are to be replaced."""
     elsewhere: int = 0
-    """The number of its tasks that the plan does not have; see `Part`."""
+    """The number of the service's tasks outside the `Part` that is being planned."""
 
     @property
     def all(self) -> list[TaskRecord]:
@@ -452,7 +452,7 @@ class Plan:
         self._uid_owners = defaultdict[int, dict[str, str]](dict)
         """Uid -> node id -> the service that has the uid there."""
         self._pool: NodePool | None = None
-        self._kept: dict[str, _Kept] = {}
+        self._existing: dict[str, _ExistingTasks] = {}
         self._create: list[TaskRecord] = []
         self._endings: list[task_history.Ending] = []
         self._unhealthy: Mapping[str, str] = {}
@@ -469,8 +469,10 @@ class Plan:
         valid."""
 
     def steps(self) -> Iterator[int]:
-        """Make the plan. After each service, yield how many tasks and nodes were looked at for it,
-        so that the caller can pause a long plan.
+        """Compute the plan, one service at a time.
+
+        After each service, yields how many tasks and nodes were examined, so that the caller can
+        pause a long plan.
         """
         self._remove_orphans({service.id for service in self._services})
         # First pass. Of two services with one uid, the first to be judged keeps the node.
@@ -499,14 +501,14 @@ class Plan:
         )
 
     def set_part(self, part: Part) -> None:
-        """Judge only a part of the cluster."""
+        """Restrict the plan to a part of the cluster."""
         self._part, self._pool = part, part.pool
         self._load.subtract(task.node_id for tasks in self._tasks.values() for task in tasks)
 
     def set_health(
         self, unhealthy: Mapping[str, str], avoided: Mapping[str, Collection[str]]
     ) -> None:
-        """Set what the health checks say; see `place`."""
+        """Set the unhealthy tasks to move, and the nodes that each service should avoid."""
         self._unhealthy, self._avoided = unhealthy, avoided
 
     def set_returned_nodes(self, returned: Mapping[str, Collection[str]]) -> None:
@@ -532,28 +534,30 @@ class Plan:
 
     def _keep_tasks(self, service: ServiceRecord) -> None:
         """Decide which tasks of a service stay, and end the others."""
-        kept = self._kept[service.id] = _Kept()
+        existing = self._existing[service.id] = _ExistingTasks()
         constraints = [parse_constraint(text) for text in service.spec.constraints]
         for task in self._tasks.get(service.id, []):
             node = self._nodes.get(task.node_id)
             problem = unfit(node, constraints) or self._explain_hindrance(service, task)
             if node is None or problem:
-                self._end_task(kept, self._create_ending(task, problem))
+                self._end_task(existing, self._create_ending(task, problem))
                 continue
-            self._classify_task(kept, service, node, task)
+            self._classify_task(existing, service, node, task)
             self._occupy(service, node.id)
         replicas = service.spec.replicas
         if replicas is None:
             return
         part = self._part
         if part is None or service.id in part.whole:
-            self._remove_surplus(service, kept, replicas)
+            self._remove_surplus(service, existing, replicas)
             return
         # The plan has only some of this service's tasks. That is not enough to choose a surplus
         # task, or a new node if the choice depends on where other tasks are.
         count = len(self._nodes_of(service))
-        kept.elsewhere = count - len(self._tasks.get(service.id, ()))
-        chooses = kept.elsewhere + len(kept.steady) < replicas and service.id not in part.short
+        existing.elsewhere = count - len(self._tasks.get(service.id, ()))
+        chooses = (
+            existing.elsewhere + len(existing.steady) < replicas and service.id not in part.short
+        )
         depends_on_others = service.spec.placement_prefs or service.id in part.competing
         if count > replicas or (chooses and depends_on_others):
             self.undecided.add(service.id)
@@ -565,11 +569,19 @@ class Plan:
         return {task.node_id for task in self._tasks.get(service.id, ())}
 
     def _add_tasks(self, service: ServiceRecord) -> None:
-        """Place the missing tasks of a service, and end those that the new ones replace."""
-        kept = self._kept[service.id]
+        """Place the missing tasks of a service, and end those that the new ones replace.
+
+        A global service gets a task on every candidate node. A replicated service gets as many as
+        it lacks, on the nodes that `_choose_nodes` prefers.
+        """
+        existing = self._existing[service.id]
         replicas = service.spec.replicas
-        steady = kept.elsewhere + len(kept.steady) + len(kept.unhealthy)
-        if replicas is not None and steady >= replicas and not (kept.stranded or kept.unhealthy):
+        steady = existing.elsewhere + len(existing.steady) + len(existing.unhealthy)
+        if (
+            replicas is not None
+            and steady >= replicas
+            and not (existing.stranded or existing.unhealthy)
+        ):
             return  # the usual case: checking all nodes for every service would be too slow
         if self._pool is None:
             self._pool = self._pool_of(self._nodes)
@@ -584,20 +596,20 @@ class Plan:
                 self._skipped.append(skipped)
             return
         lacking = max(replicas - steady, 0)
-        chosen = self._choose_nodes(service, kept, candidates, lacking)
+        chosen = self._choose_nodes(service, existing, candidates, lacking)
         missing = lacking - len(chosen)
         # For each replica that found no node, one task on a node that is down stays: it may return.
-        for task in kept.stranded[: max(len(kept.stranded) - missing, 0)]:
+        for task in existing.stranded[: max(len(existing.stranded) - missing, 0)]:
             reason = FormerTaskState.ABSENT.reason(self._nodes[task.node_id].name)
-            self._drop_task(service, kept, self._create_ending(task, reason))
+            self._drop_task(service, existing, self._create_ending(task, reason))
         for number, node in enumerate(chosen):
-            self._place_task(service, node, self._explain_choice(service, kept, number))
+            self._place_task(service, node, self._explain_choice(service, existing, number))
         if missing > 0:
             reason = _describe_shortage(replicas, missing, in_conflict)
             self._skipped.append(Skipped(ServiceId(service.id), reason))
-        elif kept.unhealthy:
+        elif existing.unhealthy:
             self._move_unhealthy_task(
-                service, kept, self._get_nodes(candidates - {node.id for node in chosen})
+                service, existing, self._get_nodes(candidates - {node.id for node in chosen})
             )
 
     def _add_on_changed_nodes(self, service: ServiceRecord, part: Part) -> None:
@@ -608,7 +620,7 @@ class Plan:
         if self._part_pool is None:
             self._part_pool = self._pool_of(part.node_ids)
         candidates, _ = self._find_candidates(service, self._part_pool)
-        replicas, kept = service.spec.replicas, self._kept[service.id]
+        replicas, existing = service.spec.replicas, self._existing[service.id]
         if replicas and candidates and len(candidates) + len(self._nodes_of(service)) >= replicas:
             self.undecided.add(service.id)  # it has a choice, or no longer waits
         elif replicas is None:
@@ -616,9 +628,9 @@ class Plan:
                 self._place_task(service, node, _GLOBAL)
         else:
             for number, node in enumerate(
-                self._choose_nodes(service, kept, candidates, len(candidates))
+                self._choose_nodes(service, existing, candidates, len(candidates))
             ):
-                self._place_task(service, node, self._explain_choice(service, kept, number))
+                self._place_task(service, node, self._explain_choice(service, existing, number))
 
     def _explain_hindrance(self, service: ServiceRecord, task: TaskRecord) -> str:
         """Return why a task ends although its node is suitable, or ""."""
@@ -632,23 +644,23 @@ class Plan:
         return ""
 
     def _classify_task(
-        self, kept: _Kept, service: ServiceRecord, node: NodeRecord, task: TaskRecord
+        self, existing: _ExistingTasks, service: ServiceRecord, node: NodeRecord, task: TaskRecord
     ) -> None:
         # A global task cannot move: it waits for its node.
         movable = service.spec.replicas is not None
         if movable and self._state_of(node) is NodeState.DOWN:
-            kept.stranded.append(task)
+            existing.stranded.append(task)
         elif movable and task.id in self._unhealthy and self._state_of(node) is NodeState.READY:
-            kept.unhealthy.append(task)
+            existing.unhealthy.append(task)
         else:
-            kept.steady.append(task)
+            existing.steady.append(task)
 
     def _choose_nodes(
-        self, service: ServiceRecord, kept: _Kept, candidates: set[str], number: int
+        self, service: ServiceRecord, existing: _ExistingTasks, candidates: set[str], number: int
     ) -> list[NodeRecord]:
         """Return at most `number` nodes for new tasks, beginning with those that returned."""
         avoided = self._avoided.get(service.id, ())
-        occupied = [self._nodes[task.node_id] for task in (*kept.steady, *kept.unhealthy)]
+        occupied = [self._nodes[task.node_id] for task in (*existing.steady, *existing.unhealthy)]
         returned = candidates.intersection(self._returned.get(service.id, ()))
         chosen = self._get_nodes(returned)[:number]
         if returned:
@@ -666,7 +678,7 @@ class Plan:
         return chosen
 
     def _select_least_loaded(self, node_ids: set[str], number: int) -> set[str]:
-        """Return the first `number` nodes by `_rank`, without a call for each of thousands."""
+        """Return the `number` least loaded nodes. This is faster than sorting by `_rank`."""
         if len(node_ids) <= number:
             return node_ids
         if self._all_loads is None:
@@ -682,7 +694,7 @@ class Plan:
         return [self._nodes[node_id] for node_id in sorted(node_ids)]
 
     def _move_unhealthy_task(
-        self, service: ServiceRecord, kept: _Kept, candidates: Iterable[NodeRecord]
+        self, service: ServiceRecord, existing: _ExistingTasks, candidates: Iterable[NodeRecord]
     ) -> None:
         """Move one unhealthy task to a node not tried recently; the others stay for now."""
         avoided = self._avoided.get(service.id, ())
@@ -690,19 +702,19 @@ class Plan:
         # After so many nodes, the service is at fault, and each move gives its secrets to one more.
         if not untried or len(avoided) >= task_history.MAX_NODES_TRIED:
             return
-        task = kept.unhealthy[0]
-        occupied = [self._nodes[staying.node_id] for staying in (*kept.steady, *kept.unhealthy[1:])]
+        task = existing.unhealthy[0]
+        occupied = [
+            self._nodes[staying.node_id] for staying in (*existing.steady, *existing.unhealthy[1:])
+        ]
         node = next(best_first(untried, occupied, service.spec.placement_prefs, self._rank))
         ending = self._create_ending(task, self._unhealthy[task.id], unhealthy=True)
-        self._drop_task(service, kept, ending)
+        self._drop_task(service, existing, ending)
         self._place_task(
             service, node, task_history.in_place_of(self._node_name_of(task), ending.reason)
         )
 
     def _rank(self, node: NodeRecord) -> tuple[int, str]:
-        """Return a node's sort key: its load, then its id, so that every manager breaks a tie
-        alike.
-        """
+        """Return a node's sort key: its load, then its id, so that ties are deterministic."""
         return self._load[node.id] + (self._part.load[node.id] if self._part else 0), node.id
 
     def _add_load(self, node_id: str, tasks: int) -> None:
@@ -710,10 +722,10 @@ class Plan:
         if self._all_loads is not None:
             self._all_loads[node_id] += tasks
 
-    def _explain_choice(self, service: ServiceRecord, kept: _Kept, number: int) -> str:
+    def _explain_choice(self, service: ServiceRecord, existing: _ExistingTasks, number: int) -> str:
         """Return why a new task is on its node; `number` counts the service's new tasks from 0."""
-        if number < len(kept.left):
-            ending = kept.left[number]
+        if number < len(existing.left):
+            ending = existing.left[number]
             return task_history.in_place_of(self._node_name_of(ending.task), ending.reason)
         if service.spec.placement_prefs:
             return "the preferences lead to this node"
@@ -723,14 +735,16 @@ class Plan:
         node = self._nodes.get(task.node_id)
         return node.name if node is not None else task.node_id
 
-    def _remove_surplus(self, service: ServiceRecord, kept: _Kept, replicas: int) -> None:
+    def _remove_surplus(
+        self, service: ServiceRecord, existing: _ExistingTasks, replicas: int
+    ) -> None:
         """Remove surplus tasks: those on nodes that are down first, then unhealthy ones."""
-        for group in (kept.stranded, kept.unhealthy, kept.steady):
-            surplus = len(kept.all) - replicas
+        for group in (existing.stranded, existing.unhealthy, existing.steady):
+            surplus = len(existing.all) - replicas
             if surplus <= 0:
                 return
             by_node = {str(task.node_id): task for task in group}
-            occupied = [self._nodes[task.node_id] for task in kept.all]
+            occupied = [self._nodes[task.node_id] for task in existing.all]
             nodes = [self._nodes[node_id] for node_id in by_node]
             order = worst_first(nodes, occupied, service.spec.placement_prefs, self._rank)
             gone = [by_node[node.id] for node in islice(order, surplus)]
@@ -738,9 +752,9 @@ class Plan:
             group[:] = [task for task in group if task.id not in ids]
             for task in gone:
                 ending = self._create_ending(task, "the service has fewer replicas now")
-                self._drop_task(service, kept, ending)
+                self._drop_task(service, existing, ending)
             # Nothing replaces a task that ended while there were too many.
-            kept.left.clear()
+            existing.left.clear()
 
     def _pool_of(self, node_ids: Iterable[str]) -> NodePool:
         pool = NodePool()
@@ -771,14 +785,16 @@ class Plan:
         state = EndedState.SHUTDOWN if ready else EndedState.ORPHANED
         return task_history.Ending(task, reason, state, unhealthy=unhealthy)
 
-    def _end_task(self, kept: _Kept, ending: task_history.Ending) -> None:
+    def _end_task(self, existing: _ExistingTasks, ending: task_history.Ending) -> None:
         self._endings.append(ending)
-        kept.left.append(ending)
+        existing.left.append(ending)
 
-    def _drop_task(self, service: ServiceRecord, kept: _Kept, ending: task_history.Ending) -> None:
-        """End a task that the first pass had kept, and free its node and uid."""
+    def _drop_task(
+        self, service: ServiceRecord, existing: _ExistingTasks, ending: task_history.Ending
+    ) -> None:
+        """End a task that the first pass had left in place, and free its node and uid."""
         task = ending.task
-        self._end_task(kept, ending)
+        self._end_task(existing, ending)
         self._add_load(task.node_id, -1)
         for uid in self._uids_of(service):
             if self._uid_owners[uid].get(task.node_id) == service.id:

@@ -1,7 +1,7 @@
 """Decides about a task that moved because its node was down, once that node is back. Pure.
 
 Only files move with a task; its program stays where it was. So the ended task is a *former task* of
-its node, which the two agents' reports of use settle:
+its node, and both agents report whether a program uses the files. Their reports decide:
 
     returned node       replacement     result
     idle                any             the returned node loses the files
@@ -51,37 +51,42 @@ class FormerTask:
         return services.new_task(ServiceId(self.service.id), self.ended.node_id, now_s, reason)
 
     def history_with(self, state: services.FormerTaskState) -> services.TaskHistoryRecord:
-        """Return the service's history with another state of this task's files."""
+        """Return the service's task history, with this task's files set to `state`."""
         record = self.history.record
-        ended = (one.with_files_state(state) if one is self.ended else one for one in record.ended)
+        ended = (
+            entry.with_files_state(state) if entry is self.ended else entry
+            for entry in record.ended
+        )
         return msgspec.structs.replace(record, ended=tuple(ended))
 
 
 def list_of_node(view: View, node_id: NodeId) -> list[FormerTask]:
-    """Return the open former tasks of a node."""
+    """Return a node's former tasks whose files it may still need."""
     former_tasks = _former_tasks_in(view, view.histories_with_former_task_of(node_id))
     return [former for former in former_tasks if former.ended.node_id == node_id]
 
 
 def list_reported(view: View) -> list[FormerTask]:
-    """Return the open former tasks of the nodes that have returned, and are ready."""
+    """Return the unresolved former tasks of the nodes that have returned and are ready."""
     return [
         former
-        for former in _former_tasks_in(view, view.histories_with_kept_files())
+        for former in _former_tasks_in(view, view.histories_with_retained_files())
         if former.ended.files_state is not services.FormerTaskState.ABSENT
         and (status := view.node_statuses.get_intact(former.ended.node_id)) is not None
         and status.record.state is NodeState.READY
     ]
 
 
-def kept_tasks(view: View) -> list[services.TaskRecord]:
+def list_retained_tasks(view: View) -> list[services.TaskRecord]:
     """Return the ended tasks whose files a ready node keeps, for previews of restrictions."""
     return [former.as_task() for former in list_reported(view)]
 
 
 def nodes_left_behind(view: View, rollout: RolloutRecord) -> list[str]:
-    """Return the names of the nodes whose kept files lack the version of a rotation."""
-    histories = view.task_histories.intact(frozenset(one.service_id for one in rollout.targets))
+    """Return the names of the nodes that retain a former task's files without the new version."""
+    histories = view.task_histories.intact(
+        frozenset(target.service_id for target in rollout.targets)
+    )
     names = set()
     for former in _former_tasks_in(view, histories):
         node = view.nodes.get_intact(former.ended.node_id)
@@ -103,13 +108,13 @@ def _former_tasks_in(
     for history in histories:
         if (service := view.services.get_intact(history.record.id)) is not None:
             yield from (
-                FormerTask(service.record, history, one)
-                for one in history.record.open_former_tasks()
+                FormerTask(service.record, history, ended)
+                for ended in history.record.open_former_tasks()
             )
 
 
 def find_replacements(view: View, former: FormerTask) -> list[services.TaskRecord]:
-    """Return the task that replaced the ended one; if that has moved on, all that may have."""
+    """Return the task that replaced a former task, or all candidates if that is not certain."""
     ended = former.ended
     tasks = [stored.record for stored in view.tasks_of_service(ServiceId(former.service.id))]
     if former.service.spec.replicas == 1 and len(tasks) == 1 and tasks[0].created_at > ended.since:
@@ -144,13 +149,18 @@ def _is_uid_taken(view: View, service: services.ServiceRecord, node_id: NodeId) 
     uids = {service.spec.uid, *earlier_uids.get(service.id, ())}
     ids = frozenset(task.record.service_id for task in view.tasks_of_node(node_id))
     others = (stored.record for stored in view.services.intact(ids))
-    return any(not uids.isdisjoint((one.spec.uid, *earlier_uids.get(one.id, ()))) for one in others)
+    return any(
+        not uids.isdisjoint((other.spec.uid, *earlier_uids.get(other.id, ()))) for other in others
+    )
 
 
 def decide_at_replacement(
     view: View, former: FormerTask, node_id: NodeId, use: Use, now_s: float
 ) -> list[Step]:
-    """Return the steps that settle a former task by the use on a replacement's node, if it does."""
+    """Return the steps that resolve a former task, given the replacement node's report of use.
+
+    The list is empty if the report decides nothing.
+    """
     replacements = {task.node_id: task for task in find_replacements(view, former)}
     if (
         node_id not in replacements
@@ -181,7 +191,7 @@ def decide_at_replacement(
 
 
 def findings(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield for `status` the nodes that keep files without a task, and how to decide."""
+    """Yield findings about nodes that retain files without a task, with advice."""
     former_tasks = [former for former in list_reported(view) if is_permitted(view, former)]
     visible = [former for former in former_tasks if in_reach(principal, former.service.spec.labels)]
     named = sorted(visible, key=lambda former: former.service.name)[:SHORT_NAMED]

@@ -21,13 +21,13 @@ from strongroom.cluster.store.steps import Create, Replace, Require, Step
 from strongroom.cluster.store.view import View
 
 MAX_ENDED_TASKS: Final = 20
-"""The most ended tasks kept for each service."""
+"""The most ended tasks in a service's history."""
 MAX_FORMER_TASKS: Final = 200
-"""The most ended tasks that are kept beyond those, because their nodes may return with programs."""
+"""How many more ended tasks a history may have if their nodes may still run the program."""
 AVOID_S: Final = 3600.0
 """How long placement avoids a node where a service was unhealthy."""
 MAX_NODES_TRIED: Final = 5
-"""A service that was unhealthy on so many nodes within `AVOID_S` no longer moves."""
+"""A service's tasks stop moving once it was unhealthy on this many nodes within `AVOID_S`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,14 +66,14 @@ def history_steps(view: View, endings: Iterable[Ending], now_s: float) -> Iterat
 def with_endings(
     view: View, history: services.TaskHistoryRecord, endings: Iterable[Ending], now_s: float
 ) -> services.TaskHistoryRecord:
-    """Return a history with more tasks, within its limits."""
-    ended = (*(_ended(view, ending, now_s) for ending in endings), *history.ended)
+    """Return the history with these ended tasks added, and trimmed to its size limits."""
+    ended = (*(_make_ended_task(view, ending, now_s) for ending in endings), *history.ended)
     former_tasks = {
-        one
-        for one in msgspec.structs.replace(history, ended=ended).open_former_tasks()
-        if (node := view.nodes.get(one.node_id)) is not None and node.record.revoked_at is None
+        entry
+        for entry in msgspec.structs.replace(history, ended=ended).open_former_tasks()
+        if (node := view.nodes.get(entry.node_id)) is not None and node.record.revoked_at is None
     }
-    return msgspec.structs.replace(history, ended=_kept(ended, former_tasks, now_s))
+    return msgspec.structs.replace(history, ended=_trim_history(ended, former_tasks, now_s))
 
 
 def in_place_of(node_name: str, reason: str) -> str:
@@ -95,7 +95,7 @@ def nodes_to_avoid(
     """Return, by service id, the nodes that its tasks left recently because they were unhealthy."""
     found = {
         stored.record.id: frozenset(
-            ended.node_id for ended in stored.record.ended if _is_used(ended, now_s)
+            ended.node_id for ended in stored.record.ended if _is_recently_unhealthy(ended, now_s)
         )
         for stored in view.task_histories.intact(frozenset(service_ids))
     }
@@ -106,28 +106,30 @@ def ended_tasks_response(view: View, service_id: ServiceId) -> list[Task]:
     """Return the ended tasks of a service for `service ps`, the newest first."""
     stored = view.task_histories.get(service_id)
     return (
-        [_ended_task_response(view, one) for one in stored.record.ended]
+        [_ended_task_response(view, ended) for ended in stored.record.ended]
         if stored is not None
         else []
     )
 
 
-def _kept(
+def _trim_history(
     ended: Sequence[services.EndedTask], former_tasks: Container[services.EndedTask], now_s: float
 ) -> tuple[services.EndedTask, ...]:
     """Return the entries to keep: those that placement uses, the newest, and open former tasks."""
-    by_worth = sorted(range(len(ended)), key=lambda place: not _is_used(ended[place], now_s))
+    by_worth = sorted(
+        range(len(ended)), key=lambda place: not _is_recently_unhealthy(ended[place], now_s)
+    )
     still_open = [place for place in by_worth[MAX_ENDED_TASKS:] if ended[place] in former_tasks][
         :MAX_FORMER_TASKS
     ]
     return tuple(ended[place] for place in sorted((*by_worth[:MAX_ENDED_TASKS], *still_open)))
 
 
-def _is_used(ended: services.EndedTask, now_s: float) -> bool:
+def _is_recently_unhealthy(ended: services.EndedTask, now_s: float) -> bool:
     return ended.unwell and now_s - ended.ended_at < AVOID_S
 
 
-def _ended(view: View, ending: Ending, now_s: float) -> services.EndedTask:
+def _make_ended_task(view: View, ending: Ending, now_s: float) -> services.EndedTask:
     node = view.nodes.get(ending.task.node_id)
     return services.EndedTask(
         node_id=ending.task.node_id,

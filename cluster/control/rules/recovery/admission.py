@@ -1,4 +1,4 @@
-"""Decides what a node's record is once an operator has vouched for the node. Pure.
+"""Computes the changes to the store when an operator admits a node again. Pure.
 
 `node admit` accepts the certificate that the node presents, and a trust token gives it a new one.
 Afterwards that certificate is the only one that is accepted. If the node was ahead of the store
@@ -21,7 +21,10 @@ from strongroom.cluster.store.steps import Replace, Step
 from strongroom.cluster.store.view import View
 
 MIN_OUTAGE: Final = timedelta(minutes=15)
-"""A gap in the heartbeat that counts as an outage: nodes could not renew certificates."""
+"""The shortest gap in the cluster's heartbeat that counts as an outage of the managers.
+
+Nodes cannot renew their certificates during an outage.
+"""
 
 
 class NodeCertificate(NamedTuple):
@@ -35,7 +38,7 @@ class NodeCertificate(NamedTuple):
 
 
 def admitted_node(node: NodeRecord, certificate: NodeCertificate) -> NodeRecord:
-    """Return the node with this certificate alone."""
+    """Return the node's record with `certificate` as its only valid certificate."""
     return msgspec.structs.replace(
         node,
         serials=(certificate.serial,),
@@ -49,7 +52,7 @@ def admitted_node(node: NodeRecord, certificate: NodeCertificate) -> NodeRecord:
 def accept_report(
     view: View, node: NodeRecord, now_s: float, draw_id: Callable[[], str]
 ) -> list[Step]:
-    """Return the further steps of an admission, if the node waits because it was ahead."""
+    """Return the extra steps for admitting a node that has seen writes which the store lacks."""
     report, replace = nodes_ahead.get_open_report(view, node), msgspec.structs.replace
     if report is None:
         return []
@@ -83,7 +86,7 @@ def check_not_replaced(node: NodeRecord, own_serials: Collection[str]) -> None:
 
 
 def trust_advice(name: str) -> str:
-    """Return the next step for a node that cannot return by its certificate."""
+    """Return the advice for a node whose certificate is no longer accepted: use a trust token."""
     return (
         f"run `strongroom node trust {name} --output FILE`, and on the node `strongroom-agent "
         "trust --token-file FILE`"
@@ -91,7 +94,7 @@ def trust_advice(name: str) -> str:
 
 
 def with_current_outage(cluster: ClusterRecord, now_s: float) -> ClusterRecord:
-    """Return the cluster with the time since its last heartbeat as an outage, if it is one."""
+    """Return the cluster's record, with an outage added if its last heartbeat was too long ago."""
     if not cluster.alive_at or now_s - cluster.alive_at < MIN_OUTAGE.total_seconds():
         return cluster
     outages = (*cluster.outages, Outage(cluster.alive_at, now_s))
@@ -102,8 +105,11 @@ def is_within_grace(cluster: ClusterRecord, not_after_s: float, now: datetime) -
     """Return whether a node's certificate is valid, or expired so recently that it may return."""
     # After a restore or a correction of the clock, only the next heartbeat records the outage.
     outages = [
-        (datetime.fromtimestamp(one.started_at, UTC), datetime.fromtimestamp(one.ended_at, UTC))
-        for one in with_current_outage(cluster, now.timestamp()).outages
+        (
+            datetime.fromtimestamp(outage.started_at, UTC),
+            datetime.fromtimestamp(outage.ended_at, UTC),
+        )
+        for outage in with_current_outage(cluster, now.timestamp()).outages
     ]
     expired_at = datetime.fromtimestamp(not_after_s, UTC)
     return may_return(expired_at, outages, now, timedelta(seconds=cluster.return_grace_s))

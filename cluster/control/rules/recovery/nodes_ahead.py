@@ -30,7 +30,7 @@ _REVERT_ID: Final = name_id(Kind.CLUSTER, "went-back")
 
 
 class Evidence(StrEnum):
-    """What a node has, and the store never committed."""
+    """The kind of item that a node has although the store has no record of it."""
 
     VERSION = "version"
     REVISION = "revision"
@@ -38,20 +38,20 @@ class Evidence(StrEnum):
 
 
 class Ahead(msgspec.Struct, frozen=True):
-    """A node's last report."""
+    """A node's latest report that it has seen writes which the store lacks."""
 
     evidence: Evidence
     incarnation: str
-    """The one that lost the writes."""
+    """The incarnation of the store that lost the writes."""
     shared_until_s: float
     """Versions that were created before this time are from before the snapshot."""
     first_version: int = 0
-    """The cluster's, as of the node's admission; 0 until then."""
+    """The cluster's `first_version` when the node was admitted; 0 until then."""
     admitted_at: float = 0.0
 
 
 class Revert(msgspec.Struct, frozen=True):
-    """The last incarnation that an admission began."""
+    """Records that admitting a node after a revert began a new incarnation of the store."""
 
     incarnation: str
     former_first_version: int
@@ -64,7 +64,7 @@ def get_report(view: View, node_id: str) -> Ahead | None:
 
 
 def get_open_report(view: View, node: NodeRecord) -> Ahead | None:
-    """Return the report because of which a node waits for admission, if that is why it does."""
+    """Return a node's report of lost writes if that is why it waits for admission, else None."""
     report = get_report(view, node.id) if node.waits else None
     return report if report is not None and not report.first_version else None
 
@@ -86,7 +86,7 @@ def is_revert_reported(view: View) -> bool:
 
 
 def get_revert(view: View) -> Revert | None:
-    """Return how this incarnation began, if an admission began it."""
+    """Return the record of the revert that began the current incarnation, or None."""
     stored = view.names.get_intact(_REVERT_ID)
     revert = None if stored is None else msgspec.json.decode(stored.record.owner, type=Revert)
     present = str(view.cluster[CLUSTER_ID].record.incarnation)
@@ -94,7 +94,7 @@ def get_revert(view: View) -> Revert | None:
 
 
 def may_differ(view: View, node_id: str, version: SecretVersion) -> bool:
-    """Return whether a node may have got other bytes under a version's number before a revert."""
+    """Return whether, after a revert, a node may have another value under this version number."""
     report = get_report(view, node_id)
     if report is None or version.number == 1:  # the first version has a random id of its own
         return False

@@ -1,4 +1,4 @@
-"""What waits after a restore or a quorum recovery, whose store may lack the last writes. Pure.
+"""Decides which work must wait after a restore or quorum recovery, which may lose writes. Pure.
 
 A node is *awaited* until it is admitted and has had a session with this incarnation, or has missed
 the grace period for that. Until then nobody knows what it has, so it keeps its tasks, and the
@@ -24,12 +24,15 @@ from strongroom.cluster.store.records.services import TaskRecord
 from strongroom.cluster.store.view import View
 
 PAUSE_ID: Final = name_id(Kind.CLUSTER, "rotations-paused")
-"""A NameRecord with this id marks the pause: a backup of any store format can have that kind. Its
-`owner` is the time of the restore, in Unix seconds."""
+"""The id of the NameRecord that marks rotations as paused after a restore.
+
+Its `owner` is the time of the restore, in Unix seconds. A NameRecord is used because every store
+format has that kind.
+"""
 DISCARDED: Final = ServiceId("a" * 26)
-"""A closed receipt for this service records that an operator discarded a node's lost version."""
+"""A placeholder service id for receipts which record that an operator discarded a lost version."""
 REPORTED: Final = ServiceId("b" + "a" * 25)
-"""A receipt for this service records a version that an evicted node had reported as lost."""
+"""A placeholder service id for receipts of the lost versions that an evicted node reported."""
 
 _PAUSED: Final = "rotations are paused after a restore; see `strongroom backup lost`"
 _AWAITED: Final = "a node that has the secret has not returned after the restore or recovery"
@@ -43,7 +46,7 @@ def is_copy(view: View) -> bool:
 
 
 def after_lost(view: View, now_s: float) -> int:
-    """Return a number above those of all versions, the lost ones too.
+    """Return a version number higher than any used so far, including those of lost versions.
 
     A node that has version 3 of the lost store would not fetch another version 3. No secret gets
     more than one version a second, so the cluster's age is above the number of lost ones. It also
@@ -56,12 +59,15 @@ def after_lost(view: View, now_s: float) -> int:
 
 
 def is_inherited(view: View, at_s: float) -> bool:
-    """Return whether a time is before this incarnation, whose counter is when it began."""
+    """Return whether `at_s` is before the store's last restore, recovery, migration or revert.
+
+    The incarnation's counter is the time of that event.
+    """
     return is_copy(view) and at_s <= _get_cluster(view).incarnation_counter
 
 
 def may_lack_receipts(view: View, since_s: float) -> bool:
-    """Return whether a restore or recovery since a time may have lost records of deliveries."""
+    """Return whether a restore or recovery after `since_s` may have lost receipts."""
     return is_inherited(view, since_s) and _get_cluster(view).first_version > 1
 
 
@@ -97,7 +103,7 @@ def has_former_certificate(view: View, node: NodeRecord) -> bool:
 
 
 def has_awaited_nodes(view: View) -> bool:
-    """Return whether any node is awaited."""
+    """Return whether any node has yet to return after a restore or recovery."""
     return any(is_awaited(view, stored.record.id) for stored in view.nodes.intact())
 
 
@@ -128,7 +134,7 @@ def may_be_drill(view: View) -> bool:
 
 
 def may_resume(view: View) -> bool:
-    """Return whether the pause is over: the nodes of the backup have come over or were removed."""
+    """Return whether paused rotations may resume: the backup's nodes are back or were removed."""
     return is_paused(view) and not may_be_drill(view) and not has_awaited_nodes(view)
 
 
@@ -161,7 +167,7 @@ def retains_lost_version(view: View, task: TaskRecord, secret: secrets.Versioned
 
 
 def explain_automatic_wait(view: View, secret: secrets.SecretRecord) -> str:
-    """Return why a secret's schedule and the backup's unfinished work on it wait, or ""."""
+    """Return why a secret's automatic rotations and revocations wait after a restore, or ""."""
     if not is_copy(view):
         return ""
     # Format 1 does not record which versions are lost.
@@ -176,14 +182,14 @@ def explain_automatic_wait(view: View, secret: secrets.SecretRecord) -> str:
 def explain_rotation_wait(
     view: View, secret: secrets.SecretRecord, rotation: secrets.RotationRecord
 ) -> str:
-    """Return why an open rotation makes no move, or ""."""
+    """Return why an open rotation must wait after a restore, or ""."""
     if rotation.hook and may_be_drill(view):
         return _PAUSED
     return explain_automatic_wait(view, secret) if is_inherited(view, rotation.started_at) else ""
 
 
 def may_revoke(view: View, secret: secrets.SecretRecord) -> bool:
-    """Return whether the revocations that a secret owes may be carried out."""
+    """Return whether a secret's pending revocations may run, or must wait after a restore."""
     if may_be_drill(view):
         return False
     return is_new_version(view, secret.primary) or not explain_automatic_wait(view, secret)

@@ -40,7 +40,7 @@ from strongroom.cluster.store.view import View
 _ORDER: Final = (
     "sign-on", "operator", "token", "node", "manager", "recovery-key", "unlock-key", "signatures",
 )  # fmt: skip
-"""The order of the list: what can create further access is removed first."""
+"""The order in which leftovers are listed: those that can create further access come first."""
 
 
 class _Creation(NamedTuple):
@@ -52,7 +52,10 @@ class _Creation(NamedTuple):
     created_at: float
     description: str
     command: tuple[str, ...]
-    """Removes it; empty for an operator without access, whose own leftovers still count."""
+    """The command that removes this item.
+
+    It is empty for an operator who has no access; the items that they created are still listed.
+    """
 
 
 def get_operator_name(caller: str) -> str:
@@ -61,7 +64,7 @@ def get_operator_name(caller: str) -> str:
 
 
 def describe_origin(view: View, created_by: str, created_at: float = 0.0) -> str:
-    """Return who created a right, as the end of a description; "" if no operator is known."""
+    """Return a suffix such as ", created by alice"; "" if the creator is no known operator."""
     if not (name := get_operator_name(created_by)):
         return ""
     departure = get_departure(view, name)
@@ -99,7 +102,7 @@ def write_departure(view: View, departure: members.DepartureRecord) -> list[Step
 
 
 def retain_departure(view: View, name: str, now_s: float) -> list[Step]:
-    """Return the step that stores a departure before the operator's own record goes.
+    """Return the step that records an operator's removal before their own record is replaced.
 
     Until then, that record may be all that shows the removal; without it, the leftovers would no
     longer be listed.
@@ -198,7 +201,7 @@ def _collect_leftovers(
     departure: members.DepartureRecord,
     caller: str,
 ) -> Iterator[Leftover]:
-    """Yield what a removed operator made, and what the operators among that made in turn."""
+    """Yield everything that a removed operator created, also through operators whom they added."""
     accepted = frozenset(departure.accepted)
     seen = {f"operator/{departure.id}"}
     pending = [
@@ -229,8 +232,7 @@ def _collect_leftovers(
 
 
 def _is_from_before(view: View, creation: _Creation, departure: members.DepartureRecord) -> bool:
-    """Return whether something belongs to the removed operator, and not to a later one of that
-    name.
+    """Return whether an item belongs to the removed operator rather than to a later namesake.
 
     The time of the removal does not decide it: their token or provider may admit nodes and
     operators after that. Only an unlock key cannot arise in this way.
@@ -263,13 +265,17 @@ def _group_by_operator(
 
 
 def _describe_creation(made_id: str, by: str, at: float, what: str, *command: str) -> _Creation:
-    """Return a creation of the caller `by`; `what` is its description up to the operator's name."""
+    """Return a `_Creation` whose description is `what`, followed by the creator's name."""
     name = get_operator_name(by)
     return _Creation(made_id, name, at, f"{what} {name}", command)
 
 
 def _find_creator(view: View, operator: members.OperatorRecord) -> str:
-    """Return who added an operator. Before format 3 only their token says so, for two hours."""
+    """Return who added an operator.
+
+    Before store format 3, only their enrolment token records this, and it is deleted after two
+    hours.
+    """
     return operator.created_by or next(
         (
             token.created_by

@@ -1,9 +1,9 @@
 """Finds what a team still reaches through other labels after it has lost a grant. Pure.
 
-Who controls an object can add a second label that they control, and even remove the first. The
-object then stays in their reach when the grant for the first label is withdrawn. So a label that a
-team's member removes is recorded with the object's name, and a withdrawal names the objects that
-have or had the label.
+An operator who controls an object can add a second label that they control, and even remove the
+first. The object then stays in their reach when the grant for the first label is withdrawn. So a
+label that a team's member removes is recorded with the object's name, and a withdrawal names the
+objects that have or had the label.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -23,14 +23,14 @@ from strongroom.cluster.store.steps import Replace, Step
 from strongroom.cluster.store.view import View
 
 MOST_NAMED: Final = 200
-"""The response is stored with its request, so its size is limited."""
+"""The most objects that a response lists. It is limited because the response is stored."""
 
 _Labelled = SecretRecord | ConfigRecord | ServiceRecord
 _Label = tuple[str, str]
 
 
 def record_former_labels(view: View, principal: Principal, steps: Sequence[Step]) -> list[Step]:
-    """Return the steps that record which labels of their grants the caller removes in `steps`."""
+    """Return the steps that record which granted labels the caller removes from objects."""
     if not principal.grants or view.format < FORMAT_3:
         return []
     recorded: list[Step] = []
@@ -47,10 +47,12 @@ def record_former_labels(view: View, principal: Principal, steps: Sequence[Step]
 
 
 def find_remaining_reach(view: View, before: TeamRecord, after: TeamRecord) -> RemainingReach:
-    """Return the objects of each lost grant on which the team, or one of its people, has a higher
-    level than the change leaves them."""
+    """Return the objects that a team or its members can still access despite a lost grant.
+
+    These objects have or had the grant's label, and another label still gives a higher level.
+    """
     found: dict[tuple[str, str], ReachedObject] = {}
-    for rights, lost, operators in _losses(view, before, after):
+    for rights, lost, operators in _list_losses(view, before, after):
         for record in _in_reach(view, rights):
             labels = use_of(record)[0]
             level = level_on(rights, labels)
@@ -66,12 +68,12 @@ def find_remaining_reach(view: View, before: TeamRecord, after: TeamRecord) -> R
                     "kind": kind,
                     "name": record.name,
                     "level": str(level),
-                    "through": _giving(rights, labels, level),
+                    "through": _find_granting_labels(rights, labels, level),
                     "operators": list(operators),
                 }
             elif entry["operators"]:
                 entry["level"] = str(max(level, Level[entry["level"].upper()]))
-                entry["through"] |= _giving(rights, labels, level)
+                entry["through"] |= _find_granting_labels(rights, labels, level)
                 entry["operators"] += operators
     if not found:
         return {}
@@ -79,38 +81,52 @@ def find_remaining_reach(view: View, before: TeamRecord, after: TeamRecord) -> R
     return {"still_reached": named, "still_reached_more": len(found) - len(named)}
 
 
-def _losses(
+def _list_losses(
     view: View, before: TeamRecord, after: TeamRecord
 ) -> Iterator[tuple[Principal, frozenset[_Label], list[str]]]:
-    """Yield the remaining rights and the lost labels of the team, then of its people, by name."""
-    was, now = ({label_of(k): v for k, v in one.grants.items()} for one in (before, after))
-    if lost := _lowered(was, now):
+    """Yield (remaining rights, lost labels, operators' names) for a change of a team.
+
+    The team itself comes first, and then each group of its members with equal rights.
+    """
+    was, now = ({label_of(k): v for k, v in team.grants.items()} for team in (before, after))
+    if lost := _find_lowered_labels(was, now):
         yield Principal(None, "", Role.MEMBER, {}, now), lost, []
     alike: dict[object, tuple[Principal, frozenset[_Label], list[str]]] = {}
-    for operator in sorted((one.record for one in view.operators.values()), key=lambda o: o.id):
+    for operator in sorted(
+        (stored.record for stored in view.operators.values()), key=lambda o: o.id
+    ):
         teams = [stored.record for stored in teams_of(view, operator)]
         if operator.removed_at is not None or all(team.id != before.id for team in teams):
             continue
         grants = granted((after if team.id == after.id else team for team in teams), operator)
-        if lost := _lowered(granted(teams, operator), grants):
+        if lost := _find_lowered_labels(granted(teams, operator), grants):
             rights = Principal(None, "", Role(operator.role.value), operator.labels, grants)
             key = (rights.role, frozenset(rights.labels.items()), frozenset(grants.items()), lost)
             alike.setdefault(key, (rights, lost, []))[2].append(operator.id)
     yield from alike.values()
 
 
-def _lowered(before: Mapping[_Label, Level], after: Mapping[_Label, Level]) -> frozenset[_Label]:
-    return frozenset(one for one, level in before.items() if after.get(one, Level.NONE) < level)
+def _find_lowered_labels(
+    before: Mapping[_Label, Level], after: Mapping[_Label, Level]
+) -> frozenset[_Label]:
+    return frozenset(
+        label for label, level in before.items() if after.get(label, Level.NONE) < level
+    )
 
 
 def _in_reach(view: View, rights: Principal) -> Iterator[_Labelled]:
     scopes = scopes_of(rights)
-    yield from (one.record for one in view.secrets.by_name(scopes=scopes))
-    yield from (one.record for one in view.configs.by_name(scopes=scopes))
-    yield from (one.record for one in view.services.by_name(scopes=scopes))
+    yield from (stored.record for stored in view.secrets.by_name(scopes=scopes))
+    yield from (stored.record for stored in view.configs.by_name(scopes=scopes))
+    yield from (stored.record for stored in view.services.by_name(scopes=scopes))
 
 
-def _giving(rights: Principal, labels: Mapping[str, str], level: Level) -> dict[str, str]:
-    """Return the labels of an object that give `level`: of grants, or else a deployer's own."""
+def _find_granting_labels(
+    rights: Principal, labels: Mapping[str, str], level: Level
+) -> dict[str, str]:
+    """Return the labels through which `rights` give `level` on an object.
+
+    These are labels of teams' grants, or else a deployer's own labels.
+    """
     grants = {k: v for k, v in labels.items() if rights.grants.get((k, v)) is level}
     return grants or dict(rights.labels)

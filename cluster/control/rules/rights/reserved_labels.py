@@ -1,7 +1,8 @@
-"""Who may give a service a label that nodes are reserved for, and who shares nodes. Pure.
+"""Protects the labels that nodes are reserved for, and warns if teams share nodes. Pure.
 
-Such a label is the right to run commands on those nodes. A join token protects its labels from its
-creation, so that nobody can take one before the first node has joined.
+Whoever can put such a label on a service can run commands on those nodes. The labels in a join
+token are protected as soon as the token exists, so that nobody can take one before the first node
+has joined.
 """
 
 from collections.abc import Iterable, Mapping
@@ -31,7 +32,9 @@ def check_given_labels(
 ) -> None:
     """Raise PermissionDenied if a service gains a reserved label that the caller may not give."""
     foreign = {
-        "=".join(one) for one in after.items() - before.items() if not may_give(principal, one)
+        "=".join(label)
+        for label in after.items() - before.items()
+        if not may_give(principal, label)
     }
     if foreign and (reserved := foreign & _reserved_labels(view, now_s)):
         raise PermissionDenied(
@@ -41,8 +44,8 @@ def check_given_labels(
 
 
 def _reserved_labels(view: View, now_s: float) -> set[str]:
-    nodes = (one.record for one in view.nodes.values() if one.record.revoked_at is None)
-    tokens = (one.record for one in view.join_tokens.intact())
+    nodes = (stored.record for stored in view.nodes.values() if stored.record.revoked_at is None)
+    tokens = (stored.record for stored in view.join_tokens.intact())
     valid = (token for token in tokens if token.uses_left > 0 and token.expires_at > now_s)
     return {label for node in nodes for label in node.reserved_for}.union(
         *(token.reserved_for for token in valid)
@@ -50,7 +53,7 @@ def _reserved_labels(view: View, now_s: float) -> set[str]:
 
 
 def tagged_services(view: View, labels: Iterable[str]) -> list[str]:
-    """Return the services with one of these labels that somebody who may not give it controls.
+    """Return the services that have one of these labels but a controller who may not set it.
 
     Before a reservation, anybody may have set the label as a tag.
     """
@@ -73,7 +76,7 @@ def advise_on_shared_nodes(view: View, principal: Principal) -> list[str]:
     """
     if not sees_all(principal) and principal.role not in {Role.MEMBER, Role.DEPLOYER}:
         return []
-    if not view.teams.rows and not any(one.record.labels for one in view.operators.intact()):
+    if not view.teams.rows and not any(stored.record.labels for stored in view.operators.intact()):
         return []
     nodes = (stored.record for stored in view.nodes.values())
     unreserved = [node for node in nodes if node.revoked_at is None and not node.reserved_for]
@@ -81,8 +84,8 @@ def advise_on_shared_nodes(view: View, principal: Principal) -> list[str]:
     services = view.services.intact(frozenset(ids))
     everybody = find_parties(view)
     deciding = {label for party in everybody for label in (*party.grants, *party.labels.items())}
-    label_sets = {frozenset(one.record.spec.labels.items() & deciding) for one in services}
-    if not _has_strangers(_owners(everybody, dict(labels)) for labels in label_sets):
+    label_sets = {frozenset(stored.record.spec.labels.items() & deciding) for stored in services}
+    if not _have_different_owners(_owners(everybody, dict(labels)) for labels in label_sets):
         return []
     confine = "`strongroom secret update NAME --confine CONSTRAINT`"
     if sees_all(principal):
@@ -100,19 +103,21 @@ def advise_on_shared_nodes(view: View, principal: Principal) -> list[str]:
     return [f"{advice} keep a secret on chosen nodes with {confine}; see {MANUAL}"]
 
 
-def _has_strangers(owners: Iterable[frozenset[int]]) -> bool:
+def _have_different_owners(owners: Iterable[frozenset[int]]) -> bool:
     """Return whether two services each have an owner that the other lacks.
 
     So one team, and a platform team that controls everything, are not several teams.
     """
     seen: set[frozenset[int]] = set()
-    for one in owners:
-        if any(one - other and other - one for other in seen):
+    for current in owners:
+        if any(current - other and other - current for other in seen):
             return True
-        seen.add(one)
+        seen.add(current)
     return False
 
 
 def _owners(everybody: Iterable[Principal], labels: Mapping[str, str]) -> frozenset[int]:
     """Return the positions of the parties that control a service with these labels."""
-    return frozenset(i for i, one in enumerate(everybody) if in_reach(one, labels, Level.CONTROL))
+    return frozenset(
+        i for i, party in enumerate(everybody) if in_reach(party, labels, Level.CONTROL)
+    )

@@ -1,4 +1,4 @@
-"""Suspends the rights in a store that may lack their removal, and lists them for admission. Pure.
+"""Suspends access rights after a restore or recovery, and lists them for admission. Pure.
 
 A backup, and the survivor of a lost quorum, do not know what was removed later. So nothing in them
 gives access until an admin admits it:
@@ -142,13 +142,13 @@ def _suspend_keys(view: View, valid: UnlockKeyEntry | None) -> Iterator[Step]:
 
 
 def write_recovery_key(view: View, key: RecoveryKeyRecord) -> Step:
-    """Return the step that stores a recovery key, which has no record yet if it is parked."""
+    """Return the step that creates or replaces the record of a recovery key."""
     stored = view.recovery_keys.get(key.id)
     return Create(key) if stored is None else Replace(stored, key)
 
 
 def remove_recovery_key(view: View, key_id: str) -> list[Step]:
-    """Return the steps that remove a recovery key, whether it is in force, waits or is parked."""
+    """Return the steps that remove a recovery key, whether it is valid or suspended."""
     stored = view.recovery_keys.get(key_id)
     return [
         *([] if stored is None else [Remove(stored)]),
@@ -169,12 +169,17 @@ def choose_unlock_key_name(view: View, preferred: str) -> str:
 
 
 def list_all(view: View) -> list[Right]:
-    """Return the rights that wait in the store, operators first: other rights need them."""
+    """Return the rights that await admission. Operators come first, as other rights need them."""
     operators = (stored.record for stored in view.operators.values() if stored.record.waits)
-    rights = [_show_operator(view, one) for one in sorted(operators, key=lambda one: one.id)]
+    rights = [
+        _show_operator(view, operator)
+        for operator in sorted(operators, key=lambda operator: operator.id)
+    ]
     if (provider := view.sign_on.get(WAITING_SIGN_ON_ID)) is not None:
         rights.append(_show_provider(view, provider.record))
-    for team in sorted((stored.record for stored in view.teams.values()), key=lambda one: one.id):
+    for team in sorted(
+        (stored.record for stored in view.teams.values()), key=lambda record: record.id
+    ):
         rights += _list_memberships(waiting_rights_format2.with_parked_memberships(view, team))
     recovery_keys = waiting_rights_format2.collect_recovery_keys(view).values()
     rights += [_show_recovery_key(view, key) for key in recovery_keys if key.waiting]
@@ -185,11 +190,14 @@ def list_all(view: View) -> list[Right]:
         if key.record.waiting:
             rights.append(_show_signing_key(key.record))
     signatures = (stored.record for stored in view.image_signatures.values())
-    return [*rights, *_list_signatures([one for one in signatures if is_waiting(one)])]
+    return [
+        *rights,
+        *_list_signatures([signature for signature in signatures if is_waiting(signature)]),
+    ]
 
 
 def is_waiting(signature: ImageSignatureRecord) -> bool:
-    """Return whether a signature counts once it is admitted."""
+    """Return whether a signature is suspended and not withdrawn."""
     return signature.waiting and signature.withdrawn_at is None
 
 
@@ -239,7 +247,9 @@ def _list_memberships(team: TeamRecord) -> Iterator[Right]:
 
 
 def _describe_grants(grants: Mapping[str, Level], highest: Level) -> str:
-    return ", ".join(f"{label}:{min(one, highest)}" for label, one in grants.items()) or "no grant"
+    return (
+        ", ".join(f"{label}:{min(level, highest)}" for label, level in grants.items()) or "no grant"
+    )
 
 
 def _show_recovery_key(view: View, key: RecoveryKeyRecord) -> Right:
@@ -259,8 +269,15 @@ def _show_signing_key(key: SigningKeyRecord) -> Right:
 
 
 def _list_signatures(signatures: list[ImageSignatureRecord]) -> Iterator[Right]:
-    for signer, number in sorted(Counter(one.signer for one in signatures).items()):
-        teams = sorted({team for one in signatures if one.signer == signer for team in one.teams})
+    for signer, number in sorted(Counter(signature.signer for signature in signatures).items()):
+        teams = sorted(
+            {
+                team
+                for signature in signatures
+                if signature.signer == signer
+                for team in signature.teams
+            }
+        )
         yield _right(
             f"signatures/{signer}",
             f"image signatures of {signer} for team {', '.join(teams)}: {number}; first withdraw "

@@ -33,17 +33,17 @@ PARKED_KEYS_ID: Final = name_id(Kind.CLUSTER, "waiting-keys")
 
 
 class ParkedKeys(msgspec.Struct, frozen=True):
-    """The keys that wait."""
+    """The unlock keys and recovery keys that wait for admission, as format 2 stores them."""
 
     unlock_keys: tuple[UnlockKeyEntry, ...] = ()
     recovery_keys: tuple[RecoveryKeyRecord, ...] = ()
 
 
 class _ParkedTeam(msgspec.Struct, frozen=True):
-    """The members and groups of one team that wait."""
+    """A team's members and groups that wait for admission, as format 2 stores them."""
 
     created_at: float
-    """Of the team: a later team with its name inherits nothing."""
+    """When the team was created, so that a later team with the same name inherits nothing."""
     members: dict[str, Level]
     groups: dict[str, Level]
 
@@ -52,7 +52,7 @@ _Parked = TypeVar("_Parked", ParkedKeys, _ParkedTeam)
 
 
 def with_parked_memberships(view: View, team: TeamRecord) -> TeamRecord:
-    """Return a team with every member and group that waits. The result is not for storing."""
+    """Return a copy of a team with all its suspended members and groups. Do not store the copy."""
     parked = _get_parked_team(view, team)
     return replace(
         team,
@@ -64,7 +64,7 @@ def with_parked_memberships(view: View, team: TeamRecord) -> TeamRecord:
 def park_memberships(
     view: View, team: TeamRecord, members: dict[str, Level], groups: dict[str, Level]
 ) -> list[Step]:
-    """Return the steps after which exactly these members and groups of a team are parked."""
+    """Return the steps that set a team's suspended members and groups in the format 2 record."""
     parked = _ParkedTeam(team.created_at, members, groups)
     return _write(view, _team_id(team), parked if members or groups else None)
 
@@ -72,7 +72,7 @@ def park_memberships(
 def drop_parked_memberships(
     view: View, team: TeamRecord, members: Collection[str], groups: Collection[str] = ()
 ) -> list[Step]:
-    """Return the steps after which these members and groups of a team are no longer parked."""
+    """Return the steps that remove these suspended members and groups from the format 2 record."""
     parked = _read(view, _team_id(team), _ParkedTeam)
     if parked is None or not (parked.members.keys() & members or parked.groups.keys() & groups):
         return []
@@ -111,31 +111,31 @@ def get_present_operator(view: View, name: str) -> OperatorRecord | None:
 
 
 def list_waiting_unlock_keys(view: View) -> tuple[UnlockKeyEntry, ...]:
-    """Return every unlock key that waits."""
+    """Return every unlock key that waits for admission."""
     cluster = view.cluster[CLUSTER_ID].record
     return (*_get_parked_keys(view).unlock_keys, *cluster.waiting_unlock_keys)
 
 
 def collect_recovery_keys(view: View) -> dict[str, RecoveryKeyRecord]:
-    """Return every recovery key by its id, whether it waits or not."""
+    """Return every recovery key by its id, including those that wait for admission."""
     stored = (stored.record for stored in view.recovery_keys.values())
     return {key.id: key for key in (*_get_parked_keys(view).recovery_keys, *stored)}
 
 
 def park_keys(view: View, keys: ParkedKeys) -> list[Step]:
-    """Return the steps after which exactly these keys are parked."""
+    """Return the steps that set the suspended keys in the format 2 record."""
     return _write(view, PARKED_KEYS_ID, keys if keys != ParkedKeys() else None)
 
 
 def drop_parked_unlock_keys(view: View, keys: Collection[UnlockKeyEntry]) -> list[Step]:
-    """Return the steps after which none of these keys, and none of their names, is parked."""
+    """Return the steps that remove these keys, and their namesakes, from the format 2 record."""
     parked = _get_parked_keys(view)
     others = without_superseded(parked.unlock_keys, keys)
     return park_keys(view, replace(parked, unlock_keys=others))
 
 
 def drop_parked_recovery_key(view: View, key_id: str) -> list[Step]:
-    """Return the steps after which a recovery key is no longer parked."""
+    """Return the steps that remove a suspended recovery key from the format 2 record."""
     parked = _get_parked_keys(view)
     others = tuple(key for key in parked.recovery_keys if key.id != key_id)
     return park_keys(view, replace(parked, recovery_keys=others))
@@ -163,7 +163,7 @@ def _get_parked_keys(view: View) -> ParkedKeys:
 
 
 def decode_parked(record: NameRecord, content: type[_Parked]) -> _Parked:
-    """Return what is parked in a record. Raises OpenFailed if it does not decode."""
+    """Decode the suspended rights in a name record. Raises OpenFailed if they are malformed."""
     return decode_nested(record.owner, content)
 
 

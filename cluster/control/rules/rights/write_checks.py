@@ -1,7 +1,7 @@
-"""The checks on every write of an operator: labels of others, closed projects, limits. Pure.
+"""Checks every operator's write against other teams' labels, closed projects and quotas. Pure.
 
-They look at a decision's steps and not at its operation, so that no way to change an object passes
-them by.
+The checks examine the steps of a write rather than its operation, so that no operation can bypass
+them.
 """
 
 from collections import defaultdict
@@ -28,9 +28,10 @@ _WHAT: Final = {
 def check_write(
     view: View, principal: Principal, steps: Sequence[Step]
 ) -> tuple[list[Step], list[Require]]:
-    """Return a decision's steps with those that they entail, and the conditions of the checks.
+    """Check a decision's steps, and return all steps to commit and the conditions to add.
 
-    Raises PermissionDenied and QuotaReached.
+    The returned steps include bookkeeping for quotas and removed labels. Raises PermissionDenied
+    and QuotaReached.
     """
     check_labels_of_others(view, principal, steps)
     conditions = check_projects_open(view, principal, steps)
@@ -39,22 +40,22 @@ def check_write(
 
 
 def sees_project(principal: Principal, project: ProjectRecord) -> bool:
-    """Return whether a project limits what is in the caller's reach."""
+    """Return whether the caller has access to a project's label, and so may see the project."""
     label = label_of(project.label)
     return label in principal.labels.items() or in_reach(principal, dict([label]))
 
 
 def charge(view: View, principal: Principal, steps: Sequence[Step]) -> list[Step]:
-    """Return the steps that let no other manager add to the same projects at the same time.
+    """Raise QuotaReached if `steps` would exceed a project's quota.
 
-    Raises QuotaReached if `steps` would add to a project what it has no room for. What takes from a
-    project, or leaves it as it is, always passes, also if the project is over its limit.
+    Returns steps that rewrite the checked projects, so that concurrent additions conflict. A write
+    that adds nothing always passes, even if the project is over its limit.
     """
     if not (view.projects.rows or view.projects.has_damage):
         return []
     added: defaultdict[tuple[str, str], Use] = defaultdict(Use)
     for step in steps:
-        for record, sign in changed_by(step):
+        for record, sign in list_count_changes(step):
             labels, use = use_of(record)
             for label in labels.items():
                 added[label] = added[label].plus(use, sign)
@@ -64,7 +65,7 @@ def charge(view: View, principal: Principal, steps: Sequence[Step]) -> list[Step
 def charge_labels(
     view: View, principal: Principal, added: Mapping[tuple[str, str], Use]
 ) -> list[Step]:
-    """Do as `charge` does, for what is added to each label."""
+    """Check quotas like `charge`, given the usage that is added under each label."""
     if any(amount > 0 for more in added.values() for amount in more):
         view.projects.check()  # a damaged project may have any label
     charged: list[Step] = []
@@ -75,20 +76,20 @@ def charge_labels(
         if stored is None:
             continue
         uses = more._asdict().items()
-        compared = [_check(view, principal, stored.record, *use) for use in uses]
+        compared = [_check_limit(view, principal, stored.record, *use) for use in uses]
         if any(compared):
             charged.append(Replace(stored, stored.record))
     return charged
 
 
 def limit_of(project: ProjectRecord, what: str) -> int | None:
-    """Return a project's limit of a field of `Use`."""
+    """Return a project's limit for `what`: "secrets", "bytes" or "services"."""
     limit: int | None = getattr(project, f"max_{what}")
     return limit
 
 
-def changed_by(step: Step) -> Sequence[tuple[Record, int]]:
-    """Return the record that a step takes away, with -1, and the one that it writes, with 1."""
+def list_count_changes(step: Step) -> Sequence[tuple[Record, int]]:
+    """Return (record, delta) pairs for a step: -1 for the old record, +1 for the new one."""
     match step:
         case Create(record):
             return ((record, 1),)
@@ -100,8 +101,10 @@ def changed_by(step: Step) -> Sequence[tuple[Record, int]]:
             return ()
 
 
-def _check(view: View, principal: Principal, project: ProjectRecord, what: str, more: int) -> bool:
-    """Return whether a limit had to be compared. Raises QuotaReached."""
+def _check_limit(
+    view: View, principal: Principal, project: ProjectRecord, what: str, more: int
+) -> bool:
+    """Raise QuotaReached if adding `more` exceeds the limit; return whether a limit applied."""
     limit = limit_of(project, what)
     if more <= 0 or limit is None:
         return False
@@ -122,7 +125,7 @@ def _check(view: View, principal: Principal, project: ProjectRecord, what: str, 
 
 
 def check_labels_of_others(view: View, principal: Principal, steps: Sequence[Step]) -> None:
-    """Raise PermissionDenied if a member sets or removes a label that others go by.
+    """Raise PermissionDenied if a member sets or removes a label that belongs to others.
 
     An object with the label of another team would turn up in its lists and use up its project; one
     without its own would leave its project. Deployers may, except in closed projects. Removing an
@@ -134,7 +137,7 @@ def check_labels_of_others(view: View, principal: Principal, steps: Sequence[Ste
         if isinstance(step, Remove):
             continue
         changed: set[tuple[str, str]] = set()
-        for record, _sign in changed_by(step):
+        for record, _sign in list_count_changes(step):
             changed ^= set(use_of(record)[0].items())
         for label in sorted(changed):
             if view.gives_rights(label) and not in_reach(principal, dict([label]), Level.CONTROL):

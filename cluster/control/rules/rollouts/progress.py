@@ -11,7 +11,7 @@ reports of its agent (`with_current_state`):
 
     pending | unreachable --its group is released--> released
     released --files in place, and healthy for the monitor time--> done
-    released --error, unhealthy, or the policy's patience is over--> failed
+    released --error, unhealthy, or the policy's timeout is over--> failed
     done     --unhealthy--> failed
     any      --the task is removed or no longer affected--> gone
 
@@ -73,11 +73,15 @@ NO_HEALTH: Final = "its health check gave no answer"
 NOTHING_BEFORE: Final = "there is nothing before this change to go back to"
 """The error if a rollout has no previous version or spec."""
 LONGEST_PROOF_S: Final = 30.0
-"""The longest time that a task is watched while its agent calls the restarted program *unproven*:
-it runs, but may still fail. A suspended program would stay unproven for ever."""
+"""The longest time to watch a restarted program that runs, but may still fail.
+
+Its agent reports it as *unproven*. A suspended program would stay unproven for ever.
+"""
 PATIENCE_CHECK_S: Final = 1.0
-"""How often a rollout without a policy is looked at while it waits for programs. `due_s` cannot
-compute the deadline there, because each service has its own patience."""
+"""How often to check a rollout without a policy while it waits for programs.
+
+`due_s` cannot compute a deadline for it, because each service has its own timeout.
+"""
 
 
 def with_current_state(
@@ -187,8 +191,8 @@ def _judge_programs(
 ) -> deliveries.RolloutTarget:
     """Judge a target of a rollout without a policy, once its files are in place.
 
-    It waits for the restart or notification of its programs. When its patience is over, it counts
-    as done, unless a program has failed. Here `healthy_since` is when that wait began.
+    It waits for the restart or notification of its programs. When `patience_s` has passed, it
+    counts as done, unless a program has failed. Here `healthy_since` is when that wait began.
     """
     uptake = _find_routine_uptake(rollout, facts.status[task.id], facts)
     if uptake is version_uptake.Uptake.COMPLETE or (spec := facts.spec_of(task)) is None:
@@ -218,7 +222,7 @@ def _judge_programs(
 def _find_routine_uptake(
     rollout: deliveries.RolloutRecord, status: TaskStatusRecord, facts: rollouts.Facts
 ) -> version_uptake.Uptake:
-    """Return how far a task's programs are with a routine rotation.
+    """Return how far a task's programs have got in switching to a routinely rotated version.
 
     For a service update, a rollback or an urgent rotation, the result is always `COMPLETE`.
     """
@@ -284,7 +288,7 @@ def _judge_with_policy(
 
 
 def _proof_time_s(task: TaskRecord, status: TaskStatusRecord, facts: rollouts.Facts) -> float:
-    """Return how long to watch a restarted program that is unproven; 0 with a health check."""
+    """Return how long to watch a restarted program that may still fail; 0 with a health check."""
     spec = facts.spec_of(task)
     is_checked = spec is not None and spec.health is not None
     is_unproven = UNPROVEN in parts_of(status.on_change_error)
@@ -310,7 +314,7 @@ def _is_late(
     facts: rollouts.Facts,
     now_s: float,
 ) -> bool:
-    """Return whether the policy's patience with a released target is over.
+    """Return whether a released target has exceeded the policy's timeout, `patience_s`.
 
     After a restore, the time counts from the return of the target's node.
     """
@@ -633,7 +637,7 @@ def _finish(
     done = any(target.state is deliveries.TargetState.DONE for target in rollout.targets)
     if (
         _has_awaited_node(left_behind, facts)
-        or not _is_placement_settled(rollout, facts)
+        or not _is_fully_placed(rollout, facts)
         or (left_behind and not done and not failed)
     ):
         return rollout
@@ -706,14 +710,14 @@ def _finish_if_complete(
     followers: Collection[ServiceId],
     now_s: float,
 ) -> deliveries.RolloutRecord:
-    """End a rollout that releases no group, once only failed followers are not done or gone."""
+    """End a rollout if every target is done, gone, or a follower that has failed."""
     remaining = [target for target in rollout.targets if target.state not in _OVER]
     if not all(
         target.state is deliveries.TargetState.FAILED and target.service_id in followers
         for target in remaining
     ):
         return rollout
-    if not _is_placement_settled(rollout, facts):
+    if not _is_fully_placed(rollout, facts):
         return rollout
     state = deliveries.RolloutState.FAILED if remaining else deliveries.RolloutState.FINISHED
     return msgspec.structs.replace(
@@ -744,8 +748,8 @@ def _add_new_targets(
     return (*rollout.targets, *added)
 
 
-def _is_placement_settled(rollout: deliveries.RolloutRecord, facts: rollouts.Facts) -> bool:
-    """Return whether an updated service has all its tasks; those still to come are targets too."""
+def _is_fully_placed(rollout: deliveries.RolloutRecord, facts: rollouts.Facts) -> bool:
+    """Return whether all tasks of an updated service are placed, so no target will be added."""
     if rollout.what is deliveries.RolloutKind.ROTATE or rollout.service_id not in facts.service:
         return True
     return rollout.service_id in facts.fully_placed

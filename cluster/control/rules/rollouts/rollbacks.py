@@ -1,10 +1,10 @@
-"""The writes that take a failed change back. Pure.
+"""Builds the writes that roll back a failed change. Pure.
 
 When a rollout fails, some tasks already have the wrong version or spec, and the store still names
 it as the current one. So the transaction that begins a rollback also restores the previous version
 or spec; `progress` then brings that to the tasks.
 
-The failed version is retired, so it is never issued again automatically. Its value is kept, and an
+The failed version is retired, so it is never issued again automatically. Its value stays, and an
 operator can still make it primary. Only an operator rolls back to an exposed version.
 """
 

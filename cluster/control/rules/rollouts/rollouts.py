@@ -91,7 +91,7 @@ class LiveRecords(Mapping[str, V]):
 R = TypeVar("R", bound=Record)
 
 MAX_FINISHED_ROLLOUTS: Final = 20
-"""The most finished rollouts kept."""
+"""The most finished rollouts that stay in the store."""
 NO_ROLLOUT: Final = (
     "there is no such rollout; finished ones are kept for a while only; `strongroom rollout ls` "
     "lists their ids"
@@ -126,10 +126,10 @@ class Facts:
     """Returns when a target's node came back, if the target was released before a restore or
     recovery; otherwise 0."""
     ownership: Ownership | None = None
-    """Tells other teams' services from those of a secret's owner. None: all are the owner's."""
+    """Distinguishes other teams' services from the secret owner's. None: all are the owner's."""
 
     def followers(self, rollout: deliveries.RolloutRecord) -> frozenset[ServiceId]:
-        """Return the services of a rollout that have no say in it."""
+        """Return the services whose health and update policy this rollout ignores."""
         if self.ownership is None:
             return frozenset()
         return self.ownership.followers(rollout, (target.service_id for target in rollout.targets))
@@ -148,7 +148,7 @@ class Facts:
 
 
 def facts_of(view: View, fully_placed: Container[str] = frozenset()) -> Facts:
-    """Return the facts as the view has them. `fully_placed` comes from placement; see `Facts`."""
+    """Return the `Facts` of a view. `fully_placed`: the services whose placement is complete."""
     return Facts(
         service=LiveRecords(lambda key: _record_of(view.services.get(key)), view.services.__iter__),
         secret=LiveRecords(
@@ -287,7 +287,7 @@ class PolicyChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     patience_s: float | None = None
     on_failure: FailureAction | None = None
     at_once: bool = False
-    """To all tasks at once and without health checks, as for a rollback."""
+    """Whether to change all tasks at once and without health checks, as a rollback does."""
 
 
 UNCHANGED: Final = PolicyChange()
@@ -388,7 +388,7 @@ def new_primary(
 _PROVEN: Final = frozenset(
     {deliveries.TargetState.DONE, deliveries.TargetState.GONE, deliveries.TargetState.UNREACHABLE}
 )
-"""The states of a target that do not speak against a change; see `_is_proven`."""
+"""The target states that give no reason to doubt a change; see `_is_proven`."""
 
 
 def create_for_rotation(
@@ -503,7 +503,7 @@ def create_for_update(
     left = deliveries.EarlierSpec(before.spec_number, before.spec)
     good = _find_good_spec(unfinished, left)
     current = {task.id: view.holds.spec(task) or left for task in tasks}
-    kept = {earlier.number: earlier for earlier in (good, *current.values())}
+    earlier_specs = {earlier.number: earlier for earlier in (good, *current.values())}
     return msgspec.structs.replace(
         rollout,
         targets=tuple(
@@ -512,7 +512,7 @@ def create_for_update(
         ),
         policy=policy,
         before_spec_number=good.number,
-        held_specs=tuple(kept[number] for number in sorted(kept)),
+        held_specs=tuple(earlier_specs[number] for number in sorted(earlier_specs)),
         canary_passed=policy.canary == 0,
     )
 
@@ -520,7 +520,11 @@ def create_for_update(
 def _create_target(
     task: TaskRecord, released_at: float | None, before: int | None
 ) -> deliveries.RolloutTarget:
-    """Return a task's target: released at `released_at`, or with None, pending at `before`."""
+    """Return a rollout target for a task.
+
+    If `released_at` is None, the target is pending and stays at the version or spec number
+    `before`.
+    """
     state = (
         deliveries.TargetState.PENDING if released_at is None else deliveries.TargetState.RELEASED
     )
@@ -534,7 +538,7 @@ def _create_target(
 
 
 def _unless_good(number: int, good: int) -> int | None:
-    """Return the number that a target keeps, or None if it is `good`, which the rollout records."""
+    """Return `number`, or None if it equals `good`, which the rollout itself already records."""
     return None if number == good else number
 
 
@@ -550,7 +554,7 @@ def _find_holding_rollout(
 
 
 def _is_proven(rollout: deliveries.RolloutRecord) -> bool:
-    """Return whether an unfinished rollout has worked wherever it could, and at least once."""
+    """Return whether an unfinished rollout succeeded on all reachable tasks, and at least one."""
     states = {target.state for target in rollout.targets}
     return deliveries.TargetState.DONE in states and states <= _PROVEN
 
@@ -566,7 +570,7 @@ def _find_good_version(view: View, secret_id: SecretId, left: VersionNumber) -> 
 def took_back_previous(view: View, service: ServiceRecord) -> bool:
     """Return whether a rollback gave the service its present spec, because the previous one failed.
 
-    Finished rollouts are kept for a while only; after that, the result is False.
+    Finished rollouts are stored for a while only; after that, the result is False.
     """
     return any(
         stored.record.service_id == service.id

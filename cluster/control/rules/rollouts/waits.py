@@ -38,11 +38,11 @@ def explain_retained(view: View, rollout: RolloutRecord, *, names_files: bool) -
     does not count (`dispatcher.assignments.is_about`). So such a task has no health.
     """
     silent = filter(_is_silent, rollout.targets)
-    held = {one: list_retained(view, one.node_id, one.service_id) for one in silent}
+    held = {target: list_retained(view, target.node_id, target.service_id) for target in silent}
     nodes = _names(view, [target for target, lost in held.items() if lost])
     if not nodes:
         return ""
-    files = sorted({one.name or one.secret_id for lost in held.values() for one in lost})
+    files = sorted({file.name or file.secret_id for lost in held.values() for file in lost})
     named = f" ({join_first(files, _NAMED)})" if names_files else ""
     return (
         f"tasks on {join_first(nodes, _NAMED)} cannot confirm their files or health while they "

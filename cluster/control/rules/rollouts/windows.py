@@ -25,13 +25,19 @@ from strongroom.cluster.store.view import RecordChange, View
 
 RECHECK_S: Final = 60.0
 COLLECT_S: Final = 0.5
-"""How long reports are collected for one step while released tasks have not reported. No group is
-released meanwhile, so this delays only what a rollout shows, and its reaction to a failure."""
+"""How long to collect reports before the next step, while some released tasks have not reported.
+
+No group can be released meanwhile, so this delays only the displayed progress and the reaction to a
+failure.
+"""
 _OF_TASKS: Final = frozenset({Kind.TASK, Kind.TASK_STATUS})
 _OF_NODES: Final = frozenset({Kind.NODE, Kind.NODE_STATUS})
 _OF_OBJECTS: Final = frozenset({Kind.SERVICE, Kind.SECRET, Kind.CONFIG})
 _OF_ALL: Final = frozenset({Kind.CLUSTER, Kind.TEAM, Kind.OPERATOR})
-"""The incarnation, and the rights that decide which services are followers."""
+"""The kinds of records whose change can affect every target.
+
+They hold the store's incarnation, and the rights that decide which services are followers.
+"""
 _CODES: Final = {
     (state, is_follower): 2 * number + is_follower
     for number, state in enumerate(TargetState)
@@ -41,12 +47,12 @@ _CODES: Final = {
 
 @dataclass(slots=True)
 class Changed:
-    """What changed since the rollouts were judged."""
+    """The ids of the records that changed since the rollouts were last evaluated."""
 
     tasks: set[str] = field(default_factory=set)
     nodes: set[str] = field(default_factory=set)
     objects: set[str] = field(default_factory=set)
-    """Services, secrets and configs."""
+    """The ids of the changed services, secrets and configs."""
     rollouts: dict[str, str] = field(default_factory=dict)
     """Rollout id -> its secret or service."""
     everything: bool = False
@@ -66,7 +72,7 @@ class Changed:
                 self.rollouts[record_id] = rollout.secret_id or rollout.service_id or ""
 
     def merge(self, other: "Changed") -> None:
-        """Add the changes of tasks and nodes that another has noted."""
+        """Add the changed tasks and nodes of `other`."""
         self.tasks |= other.tasks
         self.nodes |= other.nodes
 
@@ -87,32 +93,36 @@ class RolloutWindow:
         self._of_node: dict[str, list[int]] = {}
         self._services: set[str] = set()
         self._codes = bytearray()
-        """The state of each target, in which the next of a state is found without a loop."""
+        """One byte for each target's state, so that `bytearray.find` can search for a state."""
         self.newest_s: float | None = None
-        """As `progress.newest_s`, of all states of the rollout that were indexed."""
+        """The highest value that `progress.newest_s` has had for this rollout so far."""
         self.due_s = due_s(rollout, now_s)
-        """As `progress.due_s`, at the last step."""
+        """When the rollout must be evaluated again without a report, as of the last step."""
         self._index(rollout, range(len(rollout.targets)))
 
     def is_valid(
         self, rollout: RolloutRecord, changed: Changed, view: View, monotonic_s: float
     ) -> bool:
-        """Return whether the targets that `changed` does not name are still as they were judged."""
+        """Return whether the last results still hold for the targets that are not in `changed`."""
         if changed.everything or view.faults or monotonic_s - self._made_s >= RECHECK_S:
             return False
         if msgspec.structs.replace(rollout, steps=self._rollout.steps) != self._rollout:
             return False  # an operator changed it, or the last step was not written
-        others = (one for rollout_id, one in changed.rollouts.items() if rollout_id != rollout.id)
+        others = (
+            object_id
+            for rollout_id, object_id in changed.rollouts.items()
+            if rollout_id != rollout.id
+        )
         objects = {*changed.objects, *others}
         return not objects or objects.isdisjoint(self._depends_on(rollout, view))
 
     def postpone(self, changed: Changed, now_s: float, monotonic_s: float) -> float | None:
-        """Keep the changes for a later step and return when that is due; None: take it now."""
+        """Defer the changes to a later step and return its time, or None to take the step now."""
         left_s = self._stepped_s + COLLECT_S - monotonic_s
         if left_s <= 0 or (self.due_s is not None and self.due_s <= now_s):
             return None
         self._postponed.merge(changed)
-        reported = self._named(self._postponed)
+        reported = self._find_changed_targets(self._postponed)
         if next(self._find(TargetState.RELEASED, False, reported), None) is None:
             return None
         return now_s + left_s if self.due_s is None else min(now_s + left_s, self.due_s)
@@ -120,14 +130,21 @@ class RolloutWindow:
     def step(
         self, rollout: RolloutRecord, new: Changed, facts: Facts, now_s: float, monotonic_s: float
     ) -> RolloutRecord | None:
-        """Return the next state of a rollout that `is_valid`; None if all targets are needed."""
+        """Return the rollout's next state, or None if all targets must be evaluated for that.
+
+        Call it only if `is_valid` is true.
+        """
         changed, self._postponed, self._stepped_s = self._postponed, Changed(), monotonic_s
         changed.merge(new)
-        places = self._choose(changed)
+        places = self._choose_targets(changed)
         window = msgspec.structs.replace(
             rollout, targets=tuple(rollout.targets[place] for place in places)
         )
-        placed = (facts.running.get(one) for one in changed.tasks if one not in self._places)
+        placed = (
+            facts.running.get(changed_id)
+            for changed_id in changed.tasks
+            if changed_id not in self._places
+        )
         tasks = [task for task in placed if task is not None]
         after = step(window, replace(facts, near=lambda _: tasks), now_s)
         added = after.targets[len(places) :]
@@ -146,15 +163,17 @@ class RolloutWindow:
         self.due_s = due_s(after, now_s)
         return self._rollout
 
-    def _named(self, changed: Changed) -> set[int]:
+    def _find_changed_targets(self, changed: Changed) -> set[int]:
         """Return the indexes of the targets whose task or node changed."""
-        places = {self._places[one] for one in changed.tasks if one in self._places}
-        return places.union(*(self._of_node.get(one, ()) for one in changed.nodes))
+        places = {
+            self._places[changed_id] for changed_id in changed.tasks if changed_id in self._places
+        }
+        return places.union(*(self._of_node.get(node_id, ()) for node_id in changed.nodes))
 
-    def _choose(self, changed: Changed) -> list[int]:
+    def _choose_targets(self, changed: Changed) -> list[int]:
         """Return the indexes of the targets that the next step needs, in order."""
         policy = self._rollout.policy
-        chosen = self._named(changed)
+        chosen = self._find_changed_targets(changed)
         if policy is not None:  # their time may be over
             for is_follower in (False, True):
                 chosen.update(self._find(TargetState.RELEASED, is_follower))
@@ -170,7 +189,7 @@ class RolloutWindow:
         return sorted(chosen)
 
     def _next_group(self, size: int, judged: Collection[int]) -> list[int]:
-        """Return enough targets for the next group: all that wait if it may be the last one."""
+        """Return the indexes of the next group's targets; of all waiting ones if it may be last."""
         policy = self._rollout.policy
         if policy is not None and policy.parallelism:
             group = list(islice(self._find(TargetState.PENDING, False, judged), size))
@@ -193,7 +212,7 @@ class RolloutWindow:
                 yield place
 
     def _index(self, rollout: RolloutRecord, places: Iterable[int]) -> None:
-        """Take the next state of the rollout, in which the targets at `places` changed."""
+        """Update the index for a new state of the rollout; the targets at `places` have changed."""
         changed = []
         for place in places:
             target = rollout.targets[place]
@@ -208,7 +227,7 @@ class RolloutWindow:
             self._services.add(target.service_id)
         self._rollout = rollout
         moments = (self.newest_s, newest_s(msgspec.structs.replace(rollout, targets=(*changed,))))
-        self.newest_s = max((one for one in moments if one is not None), default=None)
+        self.newest_s = max((moment for moment in moments if moment is not None), default=None)
 
     def _depends_on(self, rollout: RolloutRecord, view: View) -> Iterator[str]:
         """Yield the services, secrets and configs by which the targets are judged."""

@@ -23,20 +23,20 @@ MAX_NAMED: Final = 10
 def announce_lockouts(
     view: View, principal: Principal, secrets: Iterable[SecretRecord]
 ) -> LockoutWarnings:
-    """Return a response's fields about the services that a revocation of these would lock out."""
+    """Return the response fields that name the services which a revocation would lock out."""
     found = [
         (service, lockout)
         for secret in secrets
         for service in view.services.intact(view.service_ids_with_secret(secret.id))
         if (lockout := _find_lockout(view, service.record, secret))
     ]
-    visible = [one for service, one in found if in_reach(principal, service.record.spec.labels)]
+    visible = [entry for service, entry in found if in_reach(principal, service.record.spec.labels)]
     named = sorted(visible, key=describe_lockout)[:MAX_NAMED]
     return {"lockouts": named, "more_lockouts": len(found) - len(named)} if found else {}
 
 
 def findings(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield the caller's services in which a fixed program has a secret with a hook."""
+    """Yield warnings about programs that cannot reload a secret whose hook revokes old values."""
     service_ids = frozenset(
         task.record.service_id
         for status in (stored.record for stored in view.task_statuses.intact())
@@ -76,7 +76,10 @@ def _find_lockout(view: View, service: ServiceRecord, secret: SecretRecord) -> L
 
 
 def _list_fixed(view: View, task: TaskRecord, targets: set[str]) -> Iterator[tuple[str, bool]]:
-    """Yield each fixed program with one of the files ("": a wrapper), and if that is certain."""
+    """Yield (program, is certain) for each program that cannot reload one of the files.
+
+    An empty name means a container's shell wrapper.
+    """
     if (status := view.task_statuses.get_intact(task.id)) is None:
         return
     for program, lacking in status.record.fixed_programs.items():
@@ -94,5 +97,8 @@ def _list_targets(view: View, service: ServiceRecord, secret: SecretRecord) -> I
         config = view.configs.get_intact(reference.secret_id)
         names = (config.record.template or ()) if config else ()
         sources = (reference, *(inserted_reference(references, name) for name in names))
-        if any(one and one.secret_id == secret.id and one.version is None for one in sources):
+        if any(
+            source and source.secret_id == secret.id and source.version is None
+            for source in sources
+        ):
             yield reference.target

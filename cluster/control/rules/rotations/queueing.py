@@ -43,11 +43,11 @@ BEFORE_PUSH: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Admission:
-    """What becomes of a request for a rotation."""
+    """The outcome of a request for a rotation: it starts, joins the open one, or is queued."""
 
     steps: list[Step]
     operation: str | None
-    """Id of the rotation that carries the request out; None: the schedule's next one."""
+    """The id of the rotation that fulfils the request; None if the next scheduled one will."""
     step: str
     waits_for: secrets.RotationRecord | None = None
 
@@ -76,7 +76,7 @@ def admit_request(
     ahead = running.record if running is not None else None
     if view.format < FORMAT_3:
         return Admission([Replace(stored, _with_schedule_due(secret, now_s))], None, QUEUED, ahead)
-    queued = _merged(secret.queued, wanted)
+    queued = _merge_requests(secret.queued, wanted)
     return Admission(
         [Replace(stored, msgspec.structs.replace(secret, queued=queued))],
         queued.operation,
@@ -115,7 +115,7 @@ def end_for_next(
     *,
     is_scheduled: bool,
 ) -> WriteState | None:
-    """Return the end of the open rotation if the next one need not wait for it, else None.
+    """Return the move that ends the open rotation early for the next one, or None to wait.
 
     `is_scheduled`: whether the schedule is due.
     """
@@ -126,20 +126,20 @@ def end_for_next(
     if view.format < FORMAT_3 or not (is_urgent or is_scheduled or gives_way):
         return None
     if running.step is secrets.RotationStep.RETIRE:
-        return _ended(running, secrets.RotationStep.DONE, "", now_s)
+        return _end_rotation(running, secrets.RotationStep.DONE, "", now_s)
     if running.step is secrets.RotationStep.ROLLBACK and running.hook:
-        return _ended(running, secrets.RotationStep.FAILED, running.error, now_s)
+        return _end_rotation(running, secrets.RotationStep.FAILED, running.error, now_s)
     if running.step is secrets.RotationStep.CONFIRM and (is_urgent or gives_way):
         why = SUPERSEDED if is_urgent else RESTART_FAILED
-        return _ended(running, secrets.RotationStep.FAILED, why, now_s)
+        return _end_rotation(running, secrets.RotationStep.FAILED, why, now_s)
     return None
 
 
 def end_on_request(view: View, running: secrets.RotationRecord, now_s: float) -> WriteState:
-    """Return what follows if an operator cancels the open rotation."""
+    """Return the next state of an open rotation that an operator cancels."""
     if view.format >= FORMAT_3 and running.step is secrets.RotationStep.RETIRE:
         # Its revocation is reported by itself, and only until it is done.
-        return _ended(running, secrets.RotationStep.FAILED, GIVEN_UP, now_s)
+        return _end_rotation(running, secrets.RotationStep.FAILED, GIVEN_UP, now_s)
     return after_abort(running, GIVEN_UP, now_s)
 
 
@@ -153,7 +153,7 @@ def _is_stalled_by_program(view: View, running: secrets.RotationRecord) -> bool:
     )
 
 
-def _ended(
+def _end_rotation(
     rotation: secrets.RotationRecord, step: secrets.RotationStep, error: str, now_s: float
 ) -> WriteState:
     return WriteState(
@@ -186,7 +186,7 @@ def _with_terms_of(
     )
 
 
-def _merged(
+def _merge_requests(
     queued: secrets.QueuedRotation | None, wanted: secrets.RotationRecord
 ) -> secrets.QueuedRotation:
     """Return one queued rotation for both requests; the later one's options count."""

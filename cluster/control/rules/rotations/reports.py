@@ -29,7 +29,7 @@ from strongroom.cluster.store.records.secrets import (
 from strongroom.cluster.store.view import View
 
 REPORTED_OVERDUE_S: Final = 30.0
-"""How long after its time a rotation that has not started is reported."""
+"""How late a scheduled rotation must be before it is reported as overdue."""
 MAX_NAMED: Final = 20
 """The most findings that `status` lists."""
 REVOKED_SHOWN: Final = 5
@@ -53,8 +53,12 @@ def login_check_response(check: HookCheck | None) -> api.LoginCheck | None:
 def backlog_response(view: View, secret: SecretRecord, now_s: float) -> api.RotationBacklog:
     """Return a secret's queued rotation and its revocations, for a response."""
     queued = secret.queued
-    revoked = [(one.number, one.revoked) for one in secret.versions if one.revoked is not None]
-    revoked.sort(key=lambda one: one[1].at)
+    revoked = [
+        (version.number, version.revoked)
+        for version in secret.versions
+        if version.revoked is not None
+    ]
+    revoked.sort(key=lambda entry: entry[1].at)
     return {
         "queued": None
         if queued is None
@@ -71,25 +75,29 @@ def backlog_response(view: View, secret: SecretRecord, now_s: float) -> api.Rota
         "revoked": [
             {
                 "version": number,
-                "at": iso_time(one.at),
-                "checked": one.check.checked,
-                "reason": one.check.reason,
-                "open_sessions": one.open_sessions,
+                "at": iso_time(revocation.at),
+                "checked": revocation.check.checked,
+                "reason": revocation.check.reason,
+                "open_sessions": revocation.open_sessions,
             }
-            for number, one in revoked[-REVOKED_SHOWN:]
+            for number, revocation in revoked[-REVOKED_SHOWN:]
         ],
         "other_passwords": _list_other_passwords(secret),
     }
 
 
 def _list_other_passwords(secret: SecretRecord) -> list[str]:
-    """Return what the last revocation found, with a warning if the account has changed since.
+    """Return the account's other passwords, as the last revocation described them.
+
+    Each description gets a warning if a version was added since.
 
     A hook names an unknown password by its place in the account's list, because even a part of its
     hash would help to guess it. A later version can move a password that is in use to that place.
     """
-    newest = max(secret.versions, key=lambda one: one.number)
-    checked_at = max((one.revoked.at for one in secret.versions if one.revoked), default=math.inf)
+    newest = max(secret.versions, key=lambda version: version.number)
+    checked_at = max(
+        (version.revoked.at for version in secret.versions if version.revoked), default=math.inf
+    )
     if newest.created_at <= checked_at:
         return list(secret.other_passwords)
     return [
@@ -152,7 +160,7 @@ def findings(view: View, principal: Principal, now_s: float) -> Iterator[Finding
     for name in sorted(secrets):
         with suppress(IntegrityError):  # a finding of its own
             found += _findings_of(view, secrets[name], now_s)
-    found.sort(key=lambda one: one["level"] != "unhealthy")
+    found.sort(key=lambda finding: finding["level"] != "unhealthy")
     named = 0 if principal.role is Role.LOCAL_ROOT else MAX_NAMED
     yield from found[:named]
     if rest := found[named:]:

@@ -1,5 +1,4 @@
-"""Decides which versions of a secret must stay, removes the values of others, and finds those that
-expire soon or have expired. Pure.
+"""Decides which versions of a secret to retire or destroy, and which to report as expiring. Pure.
 
 Expiry only causes warnings: an expired version is still issued, because a node is better off with
 an old file than with none.
@@ -35,7 +34,7 @@ from strongroom.cluster.store.view import Stored, View
 
 MAX_ACTIVE: Final = 40
 CROWDED: Final = 10
-"""From this number of active versions, a rotation retires the versions that are due."""
+"""If a secret has this many active versions, a rotation first retires those that are due."""
 WARNING_S: Final = 7 * 86_400.0
 NAMED: Final = 20
 """The most versions that `status` lists."""
@@ -43,7 +42,7 @@ _ISSUED: Final = frozenset({VersionState.PRIMARY, VersionState.ACTIVE})
 
 
 def retire_if_crowded(view: View, secret: SecretRecord, now_s: float) -> RetireResult:
-    """Retire due versions of a secret with many, so that it has room for another one.
+    """If a secret has many active versions, retire the due ones to make room for another.
 
     Returns the changed secret. Raises Conflict if too many versions must stay active.
 
@@ -63,9 +62,14 @@ def retire_if_crowded(view: View, secret: SecretRecord, now_s: float) -> RetireR
 def retire_unneeded(
     view: View, secret: SecretRecord, now_s: float, keep: int | None = None
 ) -> RetireResult:
-    """Return `retire_due` of a secret, without what is needed or must be passed to a hook."""
+    """Retire a secret's due versions, sparing those that a service, rollout or hook needs."""
     owed = revocations.list_owed(view, secret)
-    retained = {number for one in owed for number in (one.version, one.successor) if number}
+    retained = {
+        number
+        for revocation in owed
+        for number in (revocation.version, revocation.successor)
+        if number
+    }
     return retire_due(secret, now_s, needed_versions(view, secret), keep, retained)
 
 
@@ -139,7 +143,7 @@ def expiring(secrets: Iterable[SecretRecord], now_s: float) -> Iterator[Expiring
 
 def with_warnings_recorded(secret: SecretRecord, now_s: float) -> SecretRecord:
     """Return `secret` with its current warnings recorded; the same object if they already are."""
-    warnings = {one.version.number: one.warning for one in expiring((secret,), now_s)}
+    warnings = {notice.version.number: notice.warning for notice in expiring((secret,), now_s)}
     versions = tuple(
         msgspec.structs.replace(version, warned=warnings[version.number])
         if warnings.get(version.number, version.warned) != version.warned
@@ -164,25 +168,25 @@ def next_warning(secrets: Iterable[SecretRecord], now_s: float) -> float | None:
 
 
 def expiring_shown(found: Iterable[Expiring]) -> list[ExpiringVersion]:
-    """Return expiring versions for an answer, sorted by expiry."""
+    """Return expiring versions for a response, sorted by expiry."""
     return [
         {
-            "secret": one.secret.name,
-            "version": one.version.number,
-            "expires_at": iso_time(one.expires_at),
-            "expired": one.expired,
+            "secret": notice.secret.name,
+            "version": notice.version.number,
+            "expires_at": iso_time(notice.expires_at),
+            "expired": notice.expired,
         }
-        for one in sorted(found, key=lambda one: (one.expires_at, one.secret.name))
+        for notice in sorted(found, key=lambda notice: (notice.expires_at, notice.secret.name))
     ]
 
 
 def findings(view: View, shown: Sequence[ExpiringVersion]) -> Iterator[Finding]:
     """Yield the findings of `status` about the versions in `shown`."""
-    for one in shown[:NAMED]:
-        name, at = one["secret"], one["expires_at"]
-        version, secret = f"version {one['version']} of secret {name}", about("secret", name)
-        step = _advise_on_expiry(view, one)
-        if one["expired"]:
+    for row in shown[:NAMED]:
+        name, at = row["secret"], row["expires_at"]
+        version, secret = f"version {row['version']} of secret {name}", about("secret", name)
+        step = _advise_on_expiry(view, row)
+        if row["expired"]:
             yield unhealthy(Code.VERSION_EXPIRED, f"{version} expired at {at}", secret, step=step)
         else:
             yield weak(Code.VERSION_EXPIRING, f"{version} expires at {at}", secret, step=step)

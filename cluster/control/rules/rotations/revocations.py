@@ -36,7 +36,7 @@ MAX_FAILING_IF_URGENT: Final = 200
 
 
 class RevocationState(StrEnum):
-    """What an owed revocation waits for."""
+    """The state of a pending revocation: due, failing, or the reason why it waits."""
 
     DUE = "due"
     FAILING = "failing"
@@ -44,17 +44,17 @@ class RevocationState(StrEnum):
     OVERLAP = "overlap"
     PINNED = "pinned"
     WAITING = "waiting"
-    """For a rotation or rollout that is under way."""
+    """The revocation waits for a rotation or rollout that is under way."""
     NEEDS_PROGRAM = "needs_program"
     """A restarted program fails with the primary version, so the operator may want to go back."""
     NEEDS_ROTATION = "needs_rotation"
-    """The hook has confirmed no successor, so services might have nothing that works afterwards."""
+    """The hook has not confirmed a replacement, so revoking could leave no working credential."""
     NEEDS_HOOK = "needs_hook"
-    """As `NEEDS_ROTATION`, and the secret no longer has that hook."""
+    """No replacement is confirmed, and the secret no longer has the hook that would revoke it."""
 
 
 def list_owed(view: View, secret: secrets.SecretRecord) -> list[secrets.OwedRevocation]:
-    """Return the revocations that are owed, by version, with that of the open rotation."""
+    """Return a secret's pending revocations, including the open rotation's, sorted by version."""
     running = rotation_rules.get_open(view, SecretId(secret.id))
     own = _revocation_of(running.record, secret) if running is not None else None
     listed = (secret if own is None else with_revocation(secret, own)).revocations
@@ -116,7 +116,10 @@ def active_versions(view: View, secret: secrets.SecretRecord, hook: str, now_s: 
 
 
 def has_room_to_fail(secret: secrets.SecretRecord, *, is_urgent: bool = False) -> bool:
-    """Return whether another rotation may start; each can add a revocation to the record."""
+    """Return whether few enough revocations are failing for another rotation to start.
+
+    Each rotation can add a failing revocation to the secret's record.
+    """
     limit = MAX_FAILING_IF_URGENT if is_urgent else MAX_FAILING
     return count_failing(secret) < limit
 
@@ -131,7 +134,9 @@ def check_nothing_owed(secret: secrets.SecretRecord) -> None:
 
     A version that was replaced by hand is no obstacle: its operator changes the third party too.
     """
-    if (owed := next((one for one in secret.revocations if not one.is_by_hand), None)) is not None:
+    if (
+        owed := next((entry for entry in secret.revocations if not entry.is_by_hand), None)
+    ) is not None:
         raise Conflict(
             f"version {owed.version} of secret {secret.name!r} must still be revoked by hook "
             f"{owed.hook!r}; see `strongroom secret rotation {secret.name}`, or revoke it yourself "
@@ -150,7 +155,7 @@ def unrevoked_versions(secret: secrets.SecretRecord) -> list[int]:
 def with_hook_changed(
     view: View, before: secrets.SecretRecord, after: secrets.SecretRecord, operation: str
 ) -> secrets.SecretRecord:
-    """Return `after` with its primary version listed for the hook that only `before` has."""
+    """Return `after`, noting that a removed hook must later revoke the current primary version."""
     hook, number = hook_of(before), after.primary.number
     if hook == hook_of(after) or view.format < FORMAT_3:
         return after
@@ -161,7 +166,7 @@ def with_hook_changed(
 def with_primary_replaced(
     view: View, before: secrets.SecretRecord, after: secrets.SecretRecord, operation: str
 ) -> secrets.SecretRecord:
-    """Return `after` with its new primary no longer owed, and the one of `before` owed."""
+    """Return `after` with a revocation pending for the old primary, and none for the new one."""
     if view.format < FORMAT_3:
         return after
     hook, number = hook_of(before), after.primary.number
@@ -179,7 +184,10 @@ def with_primary_replaced(
 def with_successor_confirmed(
     secret: secrets.SecretRecord, rotation: secrets.RotationRecord
 ) -> secrets.SecretRecord:
-    """Return `secret` after the hook confirmed a rotation: what it owes is due without delay."""
+    """Return `secret` with a confirmed rotation's version as the successor in its revocations.
+
+    The hook's pending revocations can then be tried without delay.
+    """
     if secret.primary.number != rotation.version:
         return secret
     revocations = tuple(
@@ -196,7 +204,7 @@ def with_revocation(
 ) -> secrets.SecretRecord:
     """Return `secret` with a revocation added, or replaced."""
     others = without_revocation(secret, owed.version, owed.hook).revocations
-    revocations = tuple(sorted((*others, owed), key=lambda one: (one.version, one.hook)))
+    revocations = tuple(sorted((*others, owed), key=lambda entry: (entry.version, entry.hook)))
     return msgspec.structs.replace(secret, revocations=revocations)
 
 
@@ -226,7 +234,9 @@ def with_revoked(
     after = without_revocation(secret, number, hook)
     if revoked is None:
         # Without the hook, nothing would revoke the value as that other version.
-        lost = (one for one in secret.revocations if (one.version, one.hook) == (number, hook))
+        lost = (
+            entry for entry in secret.revocations if (entry.version, entry.hook) == (number, hook)
+        )
         owed = next(lost, None) if hook != hook_of(secret) else None
         return after if owed is None else _with_listed(after, number, hook, owed.operation)
     after = msgspec.structs.replace(after, other_passwords=tuple(other_passwords))
@@ -253,11 +263,11 @@ def state_steps(
     is_value_unused = move.drop
     if after.finished_at is not None:
         others = (
-            one
-            for one in rotation_rules.rotations_of(view, before.secret_id)
-            if one.record.id != after.id
+            other
+            for other in rotation_rules.rotations_of(view, before.secret_id)
+            if other.record.id != after.id
         )
-        steps += [Remove(one) for one in others if one.record.finished_at is not None]
+        steps += [Remove(other) for other in others if other.record.finished_at is not None]
     if found is not None and view.format >= FORMAT_3:
         secret = secret or found.record
         is_unrevoked = after.finished_at is not None and not move.is_revoked
@@ -274,12 +284,12 @@ def state_steps(
 def _with_listed(
     secret: secrets.SecretRecord, number: VersionNumber, hook: str, operation: str
 ) -> secrets.SecretRecord:
-    """Return `secret` with a revocation that no rotation has taken on."""
+    """Return `secret` with a new pending revocation that belongs to no rotation yet."""
     return with_revocation(secret, secrets.OwedRevocation(number, hook, operation, is_by_hand=True))
 
 
 def _is_listed(secret: secrets.SecretRecord, number: int, hook: str) -> bool:
-    return any((one.version, one.hook) == (number, hook) for one in secret.revocations)
+    return any((owed.version, owed.hook) == (number, hook) for owed in secret.revocations)
 
 
 def _with_handed_over(
@@ -328,8 +338,8 @@ def _has_usable_successor(secret: secrets.SecretRecord, owed: secrets.OwedRevoca
     if owed.successor == secret.primary.number:
         return True
     return not owed.is_rollback and any(
-        (one.version, one.hook) == (owed.successor, owed.hook) and not one.attempts
-        for one in secret.revocations
+        (other.version, other.hook) == (owed.successor, owed.hook) and not other.attempts
+        for other in secret.revocations
     )
 
 

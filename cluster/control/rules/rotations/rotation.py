@@ -189,10 +189,10 @@ _STAYS: Final = "the third party may still accept the new credential"
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """The facts from which a step is decided."""
+    """The state of the cluster from which a rotation's next move is decided."""
 
     secret: secrets.SecretRecord | None
-    """None: it was removed."""
+    """The secret that is being rotated, or None if it was removed."""
     moving: bool
     """Whether a rollout of the secret has yet to reach a node that is up."""
     reached: bool
@@ -209,11 +209,9 @@ class Facts:
     waits_for_first_task: bool = False
     """Whether its revocation would lock out every task; see `waits_for_first_task`."""
     has_failed_program: bool = False
-    """Whether a restarted program has failed, in a rollout without a policy to decide about that.
-    """
+    """Whether a restarted program has failed during a rollout that has no update policy."""
     waits_for_program: bool = False
-    """Whether the previous version stays valid as the way back from that; see `waits_for_program`.
-    """
+    """Whether the old version must stay valid, because a restarted program fails with the new."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -320,14 +318,14 @@ def attempted_at_s(rotation: secrets.RotationRecord) -> float | None:
 
 
 def back_off_s(attempts: int) -> float:
-    """Return how long after this many attempts the next one is made."""
+    """Return the delay before the next attempt; it doubles each time, up to a limit."""
     # Attempts to retire are unlimited, and an unlimited power would overflow a float.
     doublings = min(attempts - 1, _MOST_DOUBLINGS)
     return min(FIRST_BACK_OFF_S * 2.0**doublings, LONGEST_BACK_OFF_S)
 
 
 def after_success(rotation: secrets.RotationRecord, now_s: float) -> WriteState:
-    """Return what follows after the hook succeeded in the current step."""
+    """Return the rotation's next state after its hook has succeeded in the current step."""
     match rotation.step:
         case secrets.RotationStep.PREPARE:
             return WriteState(_with_step(rotation, secrets.RotationStep.PUSH))
@@ -345,7 +343,7 @@ def after_success(rotation: secrets.RotationRecord, now_s: float) -> WriteState:
 def after_failure(
     rotation: secrets.RotationRecord, why: str, now_s: float, *, is_final: bool = False
 ) -> WriteState:
-    """Return what follows after the hook failed: another attempt, or the rollback.
+    """Return the rotation's next state after its hook has failed: a retry, or the rollback.
 
     `is_final`: the third party refuses the new credential, so another attempt would not help.
     """
@@ -366,7 +364,7 @@ def after_failure(
 
 
 def after_abort(rotation: secrets.RotationRecord, why: str, now_s: float) -> WriteState:
-    """Return what follows if an operator or the next rotation ends this one.
+    """Return the rotation's next state if an operator or the next rotation cancels it.
 
     The further it has come, the more must be undone. From `retire` on, the new version stays.
     """
@@ -665,7 +663,7 @@ def pinned_now(view: View, secret_id: SecretId) -> frozenset[int]:
 
 
 def pinned_against_revocation(view: View, secret: secrets.SecretRecord) -> frozenset[int]:
-    """Return the pinned versions whose revocation waits for the pin.
+    """Return the versions that may not be revoked, because a service pins them.
 
     The pin of a foreign service does not count if the owner decides, or the version is exposed.
     """

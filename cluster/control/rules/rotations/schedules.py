@@ -1,4 +1,4 @@
-"""When a secret's schedule leaves its period, so that a hook does no harm. Pure.
+"""Decides when a scheduled rotation with a hook is postponed, or retried early. Pure.
 
 A hook's `prepare` changes the third party before any node has the new value. That can lock clients
 out, if an account has only one password, or bring back a password that was revoked after a
@@ -22,7 +22,7 @@ from strongroom.cluster.store.records.services import TaskState
 from strongroom.cluster.store.view import View
 
 BY_SCHEDULE: Final = "schedule"
-"""Stands for the operator in a rotation that the schedule started."""
+"""The value of `started_by` in a rotation that the schedule started."""
 RETRY_S: Final = 3_600.0
 MAX_FAILING_FOR_RETRY: Final = 5
 """With this many failing revocations there is no early retry. Each attempt at a server that stays
@@ -67,11 +67,11 @@ def is_due_soon_after(secret: SecretRecord, at_s: float) -> bool:
 
 
 def _find_nodes(view: View, secret_id: SecretId) -> set[NodeId]:
-    """Return the nodes of the tasks that follow the primary; without any, of those with a pin."""
+    """Return the nodes whose tasks follow the primary version, or else those that pin a version."""
     return {task.node_id for task, _ in affected_tasks(view, secret_id)} or {
         task.record.node_id
         for service in view.services_referring_to(secret_id)
-        if any(one.secret_id == secret_id for one in service.record.spec.references)
+        if any(reference.secret_id == secret_id for reference in service.record.spec.references)
         for task in view.tasks_of_service(ServiceId(service.record.id))
         if task.record.state is TaskState.RUNNING
     }

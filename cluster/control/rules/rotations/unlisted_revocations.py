@@ -1,4 +1,4 @@
-"""Finds the revocations that a store owes from before format 3, which did not list them. Pure.
+"""Finds pending revocations from before store format 3, which did not record them. Pure.
 
 A store is searched once, whichever release finished its upgrade. Afterwards a version that is
 neither listed nor revoked was abandoned by an operator, or has the value of a version in use.
@@ -21,12 +21,12 @@ from strongroom.cluster.store.steps import Create, Replace, Step
 from strongroom.cluster.store.view import View
 
 LISTED: Final = NameRecord(id=name_id(Kind.CLUSTER, "revocations-listed"), owner="")
-"""Marks a store that needs no search. Managers of earlier releases ignore it."""
+"""The marker record of a store whose old revocations are all listed. Older managers ignore it."""
 _CONFIRMED: Final = frozenset({secrets.RotationStep.RETIRE, secrets.RotationStep.DONE})
 
 
 def listing_steps(view: View) -> Iterator[Step]:
-    """Yield the steps that list such revocations, and last the one that ends the search."""
+    """Yield the steps that record the revocations from before format 3, then create `LISTED`."""
     if not _lacks_mark(view) or not _has_hooks(view):
         return
     for stored in view.secrets_scheduled():
@@ -40,7 +40,7 @@ def listing_steps(view: View) -> Iterator[Step]:
 
 
 def first_hook_steps(view: View) -> list[Step]:
-    """Return the step that marks a store as it gets its first hook: nothing can be owed yet."""
+    """Return the step that creates `LISTED` at a store's first hook, when nothing is pending."""
     return [Create(LISTED)] if _lacks_mark(view) and not _has_hooks(view) else []
 
 

@@ -28,17 +28,17 @@ _ALPHABETS: Final = {
     "h": b"0123456789abcdef",
 }
 LEAST_BITS: Final = 96
-"""Random bits of the strongest part, as of the shortest generated password."""
+"""The fewest random bits that a format's strongest part needs, as in the shortest password."""
 MOST_CHARACTERS: Final = 4_096
-"""Limit of all random characters together."""
+"""The most random characters in all parts of a format together."""
 MAX_FORMAT: Final = 1_024
 _BRACES = re.compile(r'\{([a-zA-Z][^\s"{}]*)\}')
 _PART = re.compile(r"([abh]):([1-9][0-9]{0,3})")
 _PARTS: Final = "{a:N} (a-z2-7), {b:N} (A-Za-z0-9-_) and {h:N} (0-9a-f)"
 
 
-def drawn(alphabet: bytes, length: int, entropy: Entropy) -> bytes:
-    """Return random characters. The alphabet has 16, 32 or 64, so that none is more likely.
+def draw_characters(alphabet: bytes, length: int, entropy: Entropy) -> bytes:
+    """Return random characters from an alphabet, whose size must be 16, 32 or 64 to avoid bias.
 
     The first is never `-`, because programs would take the text for an option.
     """
@@ -60,13 +60,13 @@ class Format:
 
         def draw(found: re.Match[str]) -> str:
             letter, _, length = found[1].partition(":")
-            return drawn(_ALPHABETS[letter], int(length), entropy).decode()
+            return draw_characters(_ALPHABETS[letter], int(length), entropy).decode()
 
         return SecretBytes(_BRACES.sub(draw, self.value).encode())
 
 
 def is_format(generator: str) -> bool:
-    """Return whether a generator is a format and not the name of a kind."""
+    """Return whether `generator` is a format such as `pw-{b:32}`, and not a name such as `hex`."""
     return "{" in generator
 
 
@@ -145,7 +145,7 @@ class Recipe:
             case Format():
                 return self.generator.make(entropy)
             case Generator.PASSWORD:
-                return SecretBytes(drawn(PASSWORD, self.length, entropy))
+                return SecretBytes(draw_characters(PASSWORD, self.length, entropy))
             case Generator.HEX:
                 return SecretBytes(entropy.token(self.length // 2).hex().encode())
             case Generator.RSA:

@@ -1,8 +1,9 @@
 """Decides whose services have a say in the rotation of a secret. Pure.
 
-A service is *foreign* to a secret if it has the secret by `use` alone. Ordinarily its update policy
-and health check count like those of the owner's services. While *the owner decides*, they do not: a
-foreign service only follows the rotation. Source: docs/how-to/grow.md#shared-secrets.
+A service is *foreign* to a secret if its operators may only `use` the secret, not `control` it.
+Ordinarily its update policy and health check count like those of the owner's services. While *the
+owner decides*, they do not: a foreign service only follows the rotation. Source:
+docs/how-to/grow.md#shared-secrets.
 """
 
 from collections.abc import Iterable, Iterator
@@ -23,7 +24,7 @@ STOPPED_BY_OTHERS: Final = "a service of another team stopped it"
 
 
 def describe_overruling(name: str) -> str:
-    """Return who stopped the rotation of a secret, and how its owner prevents that."""
+    """Return the message that another team stopped a rotation, with how to overrule them."""
     return (
         f"{STOPPED_BY_OTHERS}; to overrule that, first run `strongroom secret update {name} "
         "--owner-decides`"
@@ -37,10 +38,10 @@ def is_exposed(secret: SecretRecord, number: int | None) -> bool:
 
 
 def owner_decides(secret: SecretRecord, before: int | None = None) -> bool:
-    """Return whether foreign services only follow the change to the primary version.
+    """Return whether a rotation ignores the health and update policy of other teams' services.
 
-    They do by the secret's setting, and whenever the change replaces an exposed version. `before`:
-    the version that tasks keep until their turn.
+    It does if the secret's setting says so, and whenever it replaces an exposed version. `before`
+    is the version that tasks have until their turn.
     """
     left = versions.previous_primary(secret)
     is_left_exposed = left is not None and left.exposed_at is not None
@@ -48,16 +49,19 @@ def owner_decides(secret: SecretRecord, before: int | None = None) -> bool:
 
 
 class Ownership:
-    """Tells foreign services from the owner's. Valid until the next await, as the view is."""
+    """Distinguishes other teams' services from those of a secret's owner.
+
+    Like the view that it reads, it is valid only until the next await.
+    """
 
     def __init__(self, view: View) -> None:
         self._view = view
 
     def is_foreign(self, secret: SecretRecord, service_id: str) -> bool:
-        """Return whether a service has a secret by `use` alone.
+        """Return whether a service belongs to a team or deployer that does not own the secret.
 
-        It has if somebody who can change the service may only use the secret, or if none of those
-        who control the service controls the secret. What only admins control is not foreign.
+        That is so if somebody who can change the service may only use the secret, or if nobody who
+        controls the service controls the secret. A service that only admins control is not foreign.
         """
         service = self._view.services.get_intact(service_id)
         if service is None:
@@ -70,13 +74,15 @@ class Ownership:
         return Level.USE in levels or (bool(levels) and Level.CONTROL not in levels)
 
     def foreign(self, secret: SecretRecord, services: Iterable[ServiceId]) -> frozenset[ServiceId]:
-        """Return those of `services` that are foreign to a secret."""
-        return frozenset(one for one in set(services) if self.is_foreign(secret, one))
+        """Return those of `services` that belong to others than the secret's owner."""
+        return frozenset(
+            service_id for service_id in set(services) if self.is_foreign(secret, service_id)
+        )
 
     def followers(
         self, rollout: RolloutRecord, services: Iterable[ServiceId]
     ) -> frozenset[ServiceId]:
-        """Return those of `services` that have no say in a rollout."""
+        """Return those of `services` whose health and update policy a rollout ignores."""
         stored = self._view.secrets.get(rollout.secret_id) if rollout.secret_id else None
         if stored is None or not owner_decides(stored.record, rollout.before_version):
             return frozenset()
@@ -97,7 +103,9 @@ def _holders_of_rights(view: View) -> Iterator[Principal]:
         grants = {label_of(text): level for text, level in team.record.grants.items()}
         yield Principal(None, team.record.id, Role.MEMBER, grants=grants)
     for stored in view.operators.intact():
-        one = stored.record
-        if one.role is OperatorRole.DEPLOYER and (one.removed_at is None or one.waits):
-            grants_now = {} if view.teams.has_damage else grants_of(view, one)
-            yield Principal(None, one.id, Role.DEPLOYER, one.labels, grants_now)
+        operator = stored.record
+        if operator.role is OperatorRole.DEPLOYER and (
+            operator.removed_at is None or operator.waits
+        ):
+            grants_now = {} if view.teams.has_damage else grants_of(view, operator)
+            yield Principal(None, operator.id, Role.DEPLOYER, operator.labels, grants_now)

@@ -23,7 +23,7 @@ from strongroom.cluster.store.steps import Replace, Step
 from strongroom.cluster.store.view import Stored, View
 
 MAX_DROPPED_ROLLBACKS: Final = 64
-"""They share one transaction with the removal of the secret's values."""
+"""The most previous specs that a secret's removal can discard; all share its transaction."""
 _NAMED: Final = 5
 
 
@@ -41,12 +41,12 @@ def referring_services(view: View, principal: Principal, secret_id: SecretId) ->
     referring = view.services_referring_to(secret_id)
     if not referring:  # the usual case in a long list
         return {"used_by": [], "used_by_others": 0}
-    told, others = services_in_reach(principal, (stored.record for stored in referring))
-    usage: Usage = {"used_by": [service.name for service in told], "used_by_others": others}
+    visible, others = services_in_reach(principal, (stored.record for stored in referring))
+    usage: Usage = {"used_by": [service.name for service in visible], "used_by_others": others}
     former = (stored.record for stored in rollback_only_services(view, secret_id))
-    told, others = services_in_reach(principal, former)
-    if told:
-        usage["rollback_only"] = [service.name for service in told]
+    visible, others = services_in_reach(principal, former)
+    if visible:
+        usage["rollback_only"] = [service.name for service in visible]
     if others:
         usage["rollback_only_others"] = others
     return usage
@@ -66,23 +66,23 @@ def removal_obstacle(
 
     That is: current specs, specs that a rollout keeps, tasks of removed services, and `more`.
     """
-    told, others = services_in_reach(principal, holding_services(view, secret_id))
-    uses = [_use(service, secret_id) for service in told]
-    return _listed([*uses, *_orphan_tasks(view, secret_id), *more], others)
+    visible, others = services_in_reach(principal, holding_services(view, secret_id))
+    uses = [_describe_use(service, secret_id) for service in visible]
+    return _join_names([*uses, *_orphan_tasks(view, secret_id), *more], others)
 
 
 def advise_release(view: View, principal: Principal, source: VersionedRecord) -> str:
     """Return the next step towards the removal of a secret or config that is in use."""
-    told, _ = services_in_reach(principal, holding_services(view, SecretId(source.id)))
-    if not told:
+    visible, _ = services_in_reach(principal, holding_services(view, SecretId(source.id)))
+    if not visible:
         return "update or remove these first"
-    return _advise_removal(view, told[0], source, "detach it")
+    return _advise_removal(view, visible[0], source, "detach it")
 
 
 def name_services(principal: Principal, services: Iterable[Stored[ServiceRecord]]) -> str:
     """Return services for a message; those out of reach are counted."""
-    told, others = services_in_reach(principal, (stored.record for stored in services))
-    return _listed([f"service {service.name!r}" for service in told], others)
+    visible, others = services_in_reach(principal, (stored.record for stored in services))
+    return _join_names([f"service {service.name!r}" for service in visible], others)
 
 
 def drop_rollbacks(principal: Principal, services: Sequence[Stored[ServiceRecord]]) -> list[Step]:
@@ -113,15 +113,17 @@ def drop_rollbacks(principal: Principal, services: Sequence[Stored[ServiceRecord
 def check_label_change(
     view: View, principal: Principal, source: VersionedRecord, labels: Mapping[str, str]
 ) -> None:
-    """Raise Conflict if new labels end the access of a deployer or team to a secret or config that
-    one of their services still gets."""
+    """Raise Conflict if new labels take a secret or config from a team whose service uses it.
+
+    The same applies to a deployer.
+    """
     holding = list(holding_services(view, SecretId(source.id)))
     lost = [
         party
         for party in (find_parties(view) if holding else ())
         if in_reach(party, source.labels, Level.USE) and not in_reach(party, labels, Level.USE)
     ]
-    told, others = services_in_reach(
+    visible, others = services_in_reach(
         principal,
         (
             service
@@ -129,13 +131,13 @@ def check_label_change(
             if any(in_reach(party, service.spec.labels, Level.CONTROL) for party in lost)
         ),
     )
-    if not told and not others:
+    if not visible and not others:
         return
     kind = source.kind.value
-    users = _listed([f"service {service.name!r}" for service in told], others)
+    users = _join_names([f"service {service.name!r}" for service in visible], others)
     advice = (
-        _advise_removal(view, told[0], source, "remove it")
-        if told
+        _advise_removal(view, visible[0], source, "remove it")
+        if visible
         else f"remove it first with `strongroom service update SERVICE --{kind}-rm {source.name}`"
     )
     raise Conflict(
@@ -165,8 +167,10 @@ def is_handed_back(
 
 
 def check_team_change(view: View, before: TeamRecord, after: TeamRecord) -> None:
-    """Raise Conflict if a service would keep a secret or config that nobody who controls the
-    service may use any more."""
+    """Raise Conflict if a team's change leaves a service with a secret its owners may not use.
+
+    The same applies to a config.
+    """
     were, will_be = find_parties(view), find_parties(view, after)
     lost: dict[str, tuple[ServiceRecord, VersionedRecord]] = {}
     judged: dict[tuple[frozenset[tuple[str, str]], ...], bool] = {}
@@ -188,7 +192,7 @@ def check_team_change(view: View, before: TeamRecord, after: TeamRecord) -> None
 
 
 def _advise_removal(view: View, service: ServiceRecord, source: VersionedRecord, verb: str) -> str:
-    """Return how a service stops getting a secret or config."""
+    """Return advice on how to detach a secret or config from a service."""
     if not _refers(service, SecretId(source.id)):
         return (
             f"first finish the update of service {service.name}, which can still be rolled back "
@@ -217,7 +221,7 @@ def _templates_inserting(view: View, service: ServiceRecord, source: VersionedRe
 def _sources_used_by(
     view: View, team: TeamRecord
 ) -> Iterable[tuple[ServiceRecord, VersionedRecord]]:
-    """Yield services with what they get, where a grant of the team concerns one of the two."""
+    """Yield (service, secret or config) pairs in which the team has a grant on either side."""
     scopes = [{key: value} for key, value in map(label_of, team.grants)]
     for table in (view.secrets, view.configs):
         for source in table.by_name(scopes=scopes):
@@ -235,18 +239,18 @@ def _is_entitled(
     service: frozenset[tuple[str, str]],
     source: frozenset[tuple[str, str]],
 ) -> bool:
-    """Return whether somebody who controls a service with such labels may use such a source."""
+    """Return whether any party both controls the `service` labels and may use those of `source`."""
     return any(
-        in_reach(one, dict(service), Level.CONTROL) and in_reach(one, dict(source), Level.USE)
-        for one in parties
+        in_reach(party, dict(service), Level.CONTROL) and in_reach(party, dict(source), Level.USE)
+        for party in parties
     )
 
 
 def find_parties(view: View, changed: TeamRecord | None = None) -> list[Principal]:
-    """Return whose rights depend on labels, each set of rights once: teams, and operators with what
-    all their teams grant.
+    """Return a principal for each distinct set of rights among teams, members and deployers.
 
-    `changed`: a team as it will be.
+    An operator's rights include the grants of all their teams. `changed` replaces the stored team
+    with the same id.
     """
     teams = {stored.record.id: stored.record for stored in view.teams.values()}
     if changed is not None:
@@ -259,7 +263,7 @@ def find_parties(view: View, changed: TeamRecord | None = None) -> list[Principa
     for stored in view.operators.values():
         operator = stored.record
         if operator.role in TEAM_ROLES:
-            grants = granted((teams[one.record.id] for one in teams_of(view, operator)), operator)
+            grants = granted((teams[team.record.id] for team in teams_of(view, operator)), operator)
             role = Role(operator.role.value)
             found.append(Principal(None, "", role, operator.labels, grants))
     return list({_rights(party): party for party in found}.values())
@@ -282,14 +286,14 @@ def _refers(service: ServiceRecord, secret_id: SecretId) -> bool:
     return any(reference.secret_id == secret_id for reference in service.spec.references)
 
 
-def _listed(words: Sequence[str], others: int) -> str:
+def _join_names(words: Sequence[str], others: int) -> str:
     if not words:
         services = "service" if others == 1 else "services"
         return f"{others} {services} outside your labels" if others else ""
     return f"{', '.join(words)} and {others} more" if others else ", ".join(words)
 
 
-def _use(service: ServiceRecord, secret_id: SecretId) -> str:
+def _describe_use(service: ServiceRecord, secret_id: SecretId) -> str:
     if _refers(service, secret_id):
         return f"service {service.name!r}"
     return f"an unfinished update of service {service.name!r} (see `strongroom rollout ls`)"

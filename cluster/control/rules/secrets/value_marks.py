@@ -1,7 +1,8 @@
-"""Compares the mark of an imported value, for whom, and how often. Pure. Source: ADR 0028.
+"""Decides who may compare the *mark*, a keyed digest, of an imported value, and how often. Pure.
 
 A mark is cheap to compute, so whoever has the importer's key could test guesses of the value
-against it. Therefore it never leaves the store, and only a few comparisons may fail.
+against it. Therefore it never leaves the store, and only a few comparisons may fail. Source: ADR
+0028.
 """
 
 import hmac
@@ -19,7 +20,7 @@ from strongroom.cluster.store.records.members import Level
 from strongroom.cluster.store.records.secrets import SecretRecord, ValueMark
 
 MAX_MISMATCHES: Final = 10
-"""In the whole life of a version. A match does not reset the count."""
+"""The most failed comparisons in the whole life of a version. A match does not reset the count."""
 
 
 class Outcome(StrEnum):
@@ -49,7 +50,10 @@ def may_compare(principal: Principal, secret: SecretRecord) -> bool:
 
 
 def compare(stored: ValueMark, sent: ValueMark) -> tuple[Outcome, ValueMark]:
-    """Return the outcome, and the mark that must be stored before anybody learns the outcome."""
+    """Compare two marks; return the outcome and the mark with its updated count of mismatches.
+
+    The caller must store that mark before it reveals the outcome.
+    """
     if stored.mismatches >= MAX_MISMATCHES:
         return Outcome.EXHAUSTED, stored
     if hmac.compare_digest(stored.digest, sent.digest):

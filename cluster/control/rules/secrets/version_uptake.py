@@ -1,7 +1,7 @@
-"""Decides whether a task has taken up a version. Pure.
+"""Decides whether a task's programs have *taken up* a version, that is, switched to it. Pure.
 
-It has if its files are in place, and the restart or notification that the change owes has
-succeeded. The agent's notice says so. A rotation's rollout records the result for each task, and
+They have once the files are in place and the required restart or notification has succeeded, which
+the agent reports in the task's *notice*. A rotation's rollout records the result for each task, and
 the hook's steps and the waiting command follow the rollout. Source:
 docs/design/internals.md#taking-up-a-version.
 """
@@ -16,7 +16,7 @@ from strongroom.cluster.store.view import View
 
 
 class Uptake(Enum):
-    """How far a task's programs are with the files that are in place."""
+    """The progress of a task's programs in switching to the task's current files."""
 
     RESTARTING = auto()
     FAILED = auto()
@@ -27,7 +27,7 @@ class Uptake(Enum):
 
 
 def uptake_of(notice: str, *, has_hook: bool = False) -> Uptake:
-    """Return what a task's notice means for a rollout.
+    """Translate an agent's report on restarts and notifications into an `Uptake`.
 
     A notification whose first attempt failed may never arrive. Its retries are awaited only if a
     hook would otherwise revoke the value that the program still has.

@@ -49,7 +49,7 @@ MAX_EXPIRY_S: Final = 100 * 366 * 86_400.0
 
 
 NO_TERMS: Final = VersionTerms()
-"""*Terms* are what a request may set beside a value, such as `keep`, the overlap and the expiry."""
+"""Empty *terms*: a request that sets none of `keep`, overlap, expiry and similar options."""
 
 
 def check_terms(terms: VersionTerms) -> VersionTerms:
@@ -159,7 +159,7 @@ class RetireResult:
     record: secrets.SecretRecord
     retired: tuple[VersionNumber, ...] = ()
     destroyed: tuple[VersionNumber, ...] = ()
-    """The caller removes their values."""
+    """The versions that were marked as destroyed; the caller must remove their values."""
 
 
 def first_version(
@@ -285,7 +285,10 @@ def in_overlap(version: secrets.SecretVersion, now_s: float) -> bool:
 def find_overlap_start(
     secret: secrets.SecretRecord, version: secrets.SecretVersion
 ) -> float | None:
-    """Return when an active version's overlap began, by the clock that wrote its end; or None."""
+    """Return when an active version's overlap began, or None if that is unknown.
+
+    The time comes from the same clock as the version's `retire_at`.
+    """
     if version.retire_at == secret.updated_at:  # a rollback, which creates no version
         return version.retire_at
     for later in secret.versions:
@@ -361,8 +364,8 @@ def repair_command(secret: secrets.SecretRecord) -> str:
 
 def may_have_revoked(secret: secrets.SecretRecord) -> bool:
     """Return whether a hook has revoked, or will revoke, versions that a rollback could choose."""
-    kept = (version for version in secret.versions if not version.destroyed)
-    return bool(hook_of(secret)) or any(version.revoked is not None for version in kept)
+    with_value = (version for version in secret.versions if not version.destroyed)
+    return bool(hook_of(secret)) or any(version.revoked is not None for version in with_value)
 
 
 def active_count(secret: secrets.SecretRecord) -> int:
@@ -380,13 +383,13 @@ def may_retire(secret: secrets.SecretRecord) -> bool:
     """Return whether `retire_due` may change something, now or later; a quick test before it."""
     # Called for every secret, and looking up members of an enumeration is slow.
     active, retired = secrets.VersionState.ACTIVE, secrets.VersionState.RETIRED
-    kept = 0
+    retired_count = 0
     for version in secret.versions:
         if version.state is active:
             return True
         if version.state is retired and not version.destroyed:
-            kept += 1
-    return kept > secret.keep
+            retired_count += 1
+    return retired_count > secret.keep
 
 
 def retire_due(
@@ -416,9 +419,11 @@ def retire_due(
         else version
         for version in secret.versions
     ]
-    kept = secret.keep if keep is None else keep
+    limit = secret.keep if keep is None else keep
     destroyed = {
-        number for number in _select_beyond_keep(before, kept) if number not in {*needed, *retained}
+        number
+        for number in _select_beyond_keep(before, limit)
+        if number not in {*needed, *retained}
     }
     if not retired and not destroyed:
         return RetireResult(secret)

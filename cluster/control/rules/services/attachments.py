@@ -1,4 +1,4 @@
-"""Describes for the audit which secrets and configs a write gives to a service or takes. Pure.
+"""Describes for the audit which secrets and configs a write attaches or detaches. Pure.
 
 Attaching a secret amounts to reading it. The description comes from the write's steps, so it covers
 every operation and client. It is stored in an entry's `detail`, where searches find the names:
@@ -15,7 +15,7 @@ from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 
 _VERBS: Final = ("attached", "detached", "changed", "rollback dropped")
 _ACTIONS: Final = ("service.", "rollout.", "secret.remove", "config.remove")
-"""The beginnings of the actions that write services. Other details may contain any text."""
+"""The prefixes of the actions that change services. Only their audit details can be parsed."""
 
 
 def describe_attachments(steps: Iterable[Step]) -> str:

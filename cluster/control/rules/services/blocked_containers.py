@@ -24,12 +24,12 @@ from strongroom.cluster.store.records.members import (
 from strongroom.cluster.store.view import View
 
 MAX_NAMED: Final = 10
-"""Services or nodes that `status` names."""
+"""The most services or nodes that `status` lists by name."""
 MAX_CONTAINERS: Final = 3
-"""Containers that a finding names."""
+"""The most containers that one finding lists by name."""
 
 Unstored = Mapping[str, EngineState]
-"""By node id: the reports of this manager's sessions, which an older store cannot hold."""
+"""Node id -> its report on Docker, held in memory because an older store format cannot hold it."""
 _NOTHING: Final[Unstored] = MappingProxyType({})
 
 
@@ -54,8 +54,8 @@ def describe_for_service(view: View, service: str) -> list[HeldContainer]:
 
 
 def describe_missing_service(view: View, service: str) -> str:
-    """Return what is blocked for a name that no service has, or ""."""
-    blocked = [one for one in _list_blocked(view, _NOTHING) if one.start.service == service]
+    """Return a message about the containers that wait for a nonexistent service, or ""."""
+    blocked = [entry for entry in _list_blocked(view, _NOTHING) if entry.start.service == service]
     if not blocked:
         return ""
     return (
@@ -68,22 +68,22 @@ def findings(view: View, principal: Principal, unstored: Unstored) -> Iterator[F
     """Yield a finding for each service with blocked containers, then the count of the rest."""
     blocked = _list_blocked(view, unstored)
     visible: dict[str, list[_Blocked]] = {}
-    for one in blocked:
-        stored = view.service_by_name(one.start.service)
+    for entry in blocked:
+        stored = view.service_by_name(entry.start.service)
         if in_reach(principal, stored.record.spec.labels if stored is not None else {}):
-            visible.setdefault(one.start.service, []).append(one)
+            visible.setdefault(entry.start.service, []).append(entry)
     named = sorted(visible)[:MAX_NAMED]
     for service in named:
         first = visible[service][0].start
         exists = view.service_by_name(service) is not None
         command = f"service ps {service}" if exists else "service ls"
-        # A node wrote these texts, and the page offers what stands in backquotes as a command.
+        # A node wrote these texts, and the page offers any text in backquotes as a command.
         text = f"{_name_containers(visible[service])} held: {first.reason}".replace("`", "'")
         yield unhealthy(
             Code.CONTAINER_HELD, text, about("service", service if exists else ""), see=command
         )
-    shown = {_identify(one) for service in named for one in visible[service]}
-    if rest := len({_identify(one) for one in blocked} - shown):
+    shown = {_identify(entry) for service in named for entry in visible[service]}
+    if rest := len({_identify(entry) for entry in blocked} - shown):
         where = "see `strongroom service ls`" if len(visible) > MAX_NAMED else ASK_AN_ADMIN
         why = f"containers that are held: {rest}{' more' if named else ''}"
         yield unhealthy(Code.CONTAINER_HELD, why, about("service"), step=where)
@@ -93,7 +93,7 @@ def without_files_findings(
     view: View, principal: Principal, unstored: Unstored
 ) -> Iterator[Finding]:
     """Yield a finding for each program that runs without its files, then the count of the rest."""
-    programs = [one for one in _list_reported(view, unstored) if not one.start.volume]
+    programs = [entry for entry in _list_reported(view, unstored) if not entry.start.volume]
     visible = []
     for node, start in programs:
         stored = view.service_by_name(start.service)
@@ -117,8 +117,10 @@ def without_files_findings(
 def manual_start_findings(
     view: View, principal: Principal, unstored: Unstored
 ) -> Iterator[Finding]:
-    """Yield the nodes whose agent cannot start blocked containers, before any is blocked."""
-    nodes = [(node, one) for node, one in _list_engines(view, unstored) if one.cannot_start]
+    """Yield an early warning for each node whose agent could not start a blocked container."""
+    nodes = [
+        (node, report) for node, report in _list_engines(view, unstored) if report.cannot_start
+    ]
     may_name = sees_all(principal) or principal.role is Role.LOCAL_ROOT
     named = nodes[:MAX_NAMED] if may_name else []
     then = "held containers need `docker compose up -d` when their files arrive, as after a reboot"
@@ -133,7 +135,7 @@ def manual_start_findings(
 
 
 def _list_engines(view: View, unstored: Unstored) -> list[tuple[NodeRecord, EngineState]]:
-    """Return the reports of the nodes that are ready, by name; others' are outdated."""
+    """Return each ready node with its report on Docker, by name. Other reports are outdated."""
     found = []
     for status in view.node_statuses.intact():
         engine = status.record.engine or unstored.get(status.record.id)
@@ -146,17 +148,19 @@ def _list_engines(view: View, unstored: Unstored) -> list[tuple[NodeRecord, Engi
 
 
 def _list_blocked(view: View, unstored: Unstored) -> list[_Blocked]:
-    return [one for one in _list_reported(view, unstored) if one.start.volume]
+    return [entry for entry in _list_reported(view, unstored) if entry.start.volume]
 
 
 def _list_reported(view: View, unstored: Unstored) -> list[_Blocked]:
     return [
-        _Blocked(node, one) for node, engine in _list_engines(view, unstored) for one in engine.held
+        _Blocked(node, start)
+        for node, engine in _list_engines(view, unstored)
+        for start in engine.held
     ]
 
 
 def _identify(blocked: _Blocked) -> tuple[str, str]:
-    """Return the subject for a container, which may wait for several volumes, and its node."""
+    """Return (container description, node name), which identifies a container across volumes."""
     start = blocked.start
     name = f"container {start.container}" if start.container else f"a container of {start.volume}"
     return name, blocked.node.name

@@ -39,7 +39,7 @@ class Constraint:
     """One condition on a node."""
 
     field: str
-    """"id", "name" or "labels"."""
+    """The attribute of the node to compare: "id", "name" or "labels"."""
     key: str
     """The label's key; empty for the other fields."""
     equal: bool
@@ -128,7 +128,7 @@ class NodePool:
             self._matching[term].add(node.id)
 
     def discard(self, node: NodeRecord) -> None:
-        """Remove a node, given as it was added, if it is there."""
+        """Remove a node if it is in the pool. Pass the same record as to `add`."""
         if node.id not in self._ids:
             return
         for node_ids in (self._ids, self._reserved, self.evicted, self.checking_images):
@@ -153,7 +153,9 @@ class NodePool:
         """Return those nodes that are unreserved, or reserved for one of a service's labels."""
         if not self._reserved:
             return node_ids
-        own = (self._matching.get(("reserved", "", "=".join(one)), ()) for one in labels.items())
+        own = (
+            self._matching.get(("reserved", "", "=".join(label)), ()) for label in labels.items()
+        )
         return node_ids - (node_ids & self._reserved).difference(*own)
 
 
@@ -186,7 +188,7 @@ def best_first(
 
     `occupied`: the nodes of its present tasks; yielded nodes are counted as well.
     """
-    return _drawn(sorted(candidates, key=rank), occupied, texts, sign=1)
+    return _order_by_preferences(sorted(candidates, key=rank), occupied, texts, sign=1)
 
 
 def worst_first(
@@ -200,10 +202,12 @@ def worst_first(
     `occupied`: the nodes of all present tasks, including `candidates`; yielded nodes no longer
     count.
     """
-    return _drawn(sorted(candidates, key=rank, reverse=True), occupied, texts, sign=-1)
+    return _order_by_preferences(
+        sorted(candidates, key=rank, reverse=True), occupied, texts, sign=-1
+    )
 
 
-def _drawn(
+def _order_by_preferences(
     order: Sequence[NodeRecord], occupied: Iterable[NodeRecord], texts: Sequence[str], sign: int
 ) -> Iterator[NodeRecord]:
     """Yield every node of `order`, in that order unless a preference changes it."""
@@ -214,9 +218,10 @@ def _drawn(
 
 
 class _Group:
-    """The nodes with one value of a label, by their index in the order, grouped by the next label.
+    """The nodes that share one value of a label, subdivided by the next preference's label.
 
-    `take` does not scan the other nodes: a cluster can have thousands.
+    Nodes are represented by their index in the ranking. `take` does not scan the other nodes,
+    because a cluster can have thousands.
     """
 
     def __init__(

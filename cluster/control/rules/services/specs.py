@@ -27,7 +27,7 @@ MAX_COMMAND_BYTES: Final = 4096
 def check_command(parts: Sequence[str], of: str) -> tuple[str, ...]:
     """Return a command: a program and its arguments, never a line for a shell.
 
-    Raises InvalidRequest, which names its owner by `of`.
+    Raises InvalidRequest, whose message uses `of` to say which command is wrong.
     """
     size = sum(len(part.encode(errors="surrogatepass")) for part in parts)
     if (
@@ -45,7 +45,7 @@ def check_command(parts: Sequence[str], of: str) -> tuple[str, ...]:
 
 
 MIN_LEASE_S: Final = 30.0
-"""Agents renew every 10 s, so a lost request does not end the lease."""
+"""The shortest lease. Agents renew every 10 s, so one lost request does not end it."""
 MAX_LEASE_S: Final = 24 * 3600.0
 
 
@@ -248,7 +248,7 @@ def _check_inserted(
     *,
     certificate: bool,
 ) -> None:
-    """Raise InvalidReference if a template inserts what the service does not have, or a template.
+    """Raise InvalidReference if a template inserts an unattached file or another template.
 
     `sources`: what `references` refer to, in the same order.
     """

@@ -30,7 +30,7 @@ from strongroom.cluster.protocol.service_ids import NOBODY, IdRange, check_id
 from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.kinds import Kind
-from strongroom.cluster.store.records.members import KeptName, Level, name_id
+from strongroom.cluster.store.records.members import Level, ReservedName, name_id
 from strongroom.cluster.store.records.services import ServiceRecord, ServiceSpec
 from strongroom.cluster.store.view import Stored, View
 
@@ -52,7 +52,7 @@ def check_not_taken(
     `service_id`: the service that is to get them; it may keep or restore its own ids.
     """
     # A caller who reaches objects without labels reaches all objects.
-    if _controls(principal, {}) or _uids_mean_nothing(view):
+    if _controls(principal, {}) or _all_nodes_use_given_volumes(view):
         return
     earlier = defaultdict[str, list[ServiceSpec]](list)
     for owner, spec in view.holds.earlier_specs():
@@ -65,9 +65,13 @@ def check_not_taken(
             specs = own if service.id == service_id else others
             specs += [service.spec, *earlier.get(service.id, ())]
             specs += [service.previous_spec] if service.previous_spec is not None else []
-    left = [kept for kept in _kept(view) if not _controls(principal, kept.labels)]
-    uids = {spec.uid for spec in others} | {kept.uid for kept in left}
-    gids = {spec.gid for spec in others} | {kept.gid for kept in left}
+    left = [
+        reserved
+        for reserved in _list_reserved_names(view)
+        if not _controls(principal, reserved.labels)
+    ]
+    uids = {spec.uid for spec in others} | {reserved.uid for reserved in left}
+    gids = {spec.gid for spec in others} | {reserved.gid for reserved in left}
     if uid in uids - {spec.uid for spec in own}:
         raise Conflict(_TAKEN.format(name="uid", number=uid))
     if gid in gids - {spec.gid for spec in own}:
@@ -78,13 +82,13 @@ def _controls(principal: Principal, labels: Mapping[str, str]) -> bool:
     return in_reach(principal, labels, Level.CONTROL)
 
 
-def _kept(view: View) -> Iterator[KeptName]:
-    for name_entry in view.names_kept():
+def _list_reserved_names(view: View) -> Iterator[ReservedName]:
+    for name_entry in view.reserved_names():
         if name_entry.record.kept is not None:
             yield name_entry.record.kept
 
 
-def _uids_mean_nothing(view: View) -> bool:
+def _all_nodes_use_given_volumes(view: View) -> bool:
     """Return whether all nodes have given volumes."""
     mounts = {stored.record.mounts for stored in view.node_statuses.values()}
     return mounts == {GIVEN}
@@ -102,7 +106,7 @@ class Ids(NamedTuple):
     gid: int
     account: str = ""
     own: bool = False
-    """See `ServiceSpec.own_ids`."""
+    """Whether the uid and gid are from the cluster's range for services (`ServiceSpec.own_ids`)."""
 
 
 def action_for(usual: Action, body: ServiceDraft, before: ServiceSpec | None = None) -> Action:
@@ -119,8 +123,10 @@ def action_for(usual: Action, body: ServiceDraft, before: ServiceSpec | None = N
 
 
 def first_ids(view: View, service_id: ServiceId, body: ServiceDraft) -> Ids:
-    """Return the ids of a new service: the requested ones, else those of the removed service that
-    had the name, else a free uid.
+    """Return the uid, gid and account of a new service.
+
+    Requested ids come first, then those of a removed service with the same name, and then a free
+    uid.
 
     Raises InvalidRequest for ids outside the range, Conflict for an account before the upgrade is
     finished.
@@ -154,8 +160,11 @@ def next_ids(view: View, before: ServiceSpec, body: ServiceDraft, action: Action
 
 
 def restored_spec(present: ServiceSpec, former: ServiceSpec) -> ServiceSpec:
-    """Return a previous spec for a rollback, without an account that was removed since, and without
-    nodes where the service may no longer use its account."""
+    """Return the spec that a rollback restores, without giving back a withdrawn account.
+
+    If the account was removed or changed since, it is dropped. If the service has an account and
+    has gained constraints, the present constraints stay.
+    """
     if not former.account:
         return former
     if former.account != present.account:
@@ -177,7 +186,7 @@ def free_id(view: View, service_id: ServiceId) -> int:
     The search starts at a number derived from the service's id, so that two managers that decide at
     the same time choose different ones. Raises Conflict if no id is free.
     """
-    allowed, taken = range_of(view), {*_taken(view), *_left(view)}
+    allowed, taken = range_of(view), {*_list_used_ids(view), *_list_reserved_ids(view)}
     start = allowed.first + crc32(service_id.encode()) % (allowed.last - allowed.first + 1)
     for number in chain(range(start, allowed.last + 1), range(allowed.first, start)):
         if number in allowed and number not in taken:
@@ -195,8 +204,8 @@ def _check(view: View, ids: Ids, before: Ids | None) -> None:
         raise InvalidRequest("a service takes a uid from 1 and a gid from 0; it never runs as root")
     allowed = range_of(view)
     # Compare uid with uid and gid with gid: a former gid may not become the uid.
-    kept = (before.uid, before.gid) if before is not None else (None, None)
-    for name, number, had in zip(("uid", "gid"), ids[:2], kept, strict=True):
+    previous = (before.uid, before.gid) if before is not None else (None, None)
+    for name, number, had in zip(("uid", "gid"), ids[:2], previous, strict=True):
         if number not in allowed and number != had and not _has_given_volumes(view):
             raise InvalidRequest(
                 f"{name} {number} is outside {allowed}, the ids for services in this cluster; "
@@ -225,7 +234,7 @@ def _has_given_volumes(view: View) -> bool:
     return any(stored.record.mounts == GIVEN for stored in view.node_statuses.values())
 
 
-def _taken(view: View) -> Iterable[int]:
+def _list_used_ids(view: View) -> Iterable[int]:
     for stored in view.services.values():
         for spec in (stored.record.spec, stored.record.previous_spec):
             if spec is not None:
@@ -234,19 +243,23 @@ def _taken(view: View) -> Iterable[int]:
         yield from (earlier.spec.uid, earlier.spec.gid)
 
 
-def _left(view: View) -> Iterable[int]:
-    for kept in _kept(view):
-        yield from (kept.uid, kept.gid)
+def _list_reserved_ids(view: View) -> Iterable[int]:
+    for reserved in _list_reserved_names(view):
+        yield from (reserved.uid, reserved.gid)
 
 
 def _ids_of_name(view: View, name: str) -> tuple[int, int] | None:
     """Return the ids of the removed service that had this name, if they are reserved and free."""
     name_entry = view.names.get(name_id(Kind.SERVICE, name))
-    kept = name_entry.record.kept if name_entry is not None else None
-    if kept is None or not {kept.uid, kept.gid}.isdisjoint(_taken(view)):
+    reserved = name_entry.record.kept if name_entry is not None else None
+    if reserved is None or not {reserved.uid, reserved.gid}.isdisjoint(_list_used_ids(view)):
         return None
     allowed = range_of(view)
-    return (kept.uid, kept.gid) if kept.uid in allowed and kept.gid in allowed else None
+    return (
+        (reserved.uid, reserved.gid)
+        if reserved.uid in allowed and reserved.gid in allowed
+        else None
+    )
 
 
 def findings(view: View, principal: Principal) -> Iterator[Finding]:
@@ -255,7 +268,11 @@ def findings(view: View, principal: Principal) -> Iterator[Finding]:
         return
     allowed = range_of(view)
     found = sorted(
-        (stored.record for stored in view.services.values() if _is_kept_off_nodes(stored, allowed)),
+        (
+            stored.record
+            for stored in view.services.values()
+            if _runs_commands_outside_range(stored, allowed)
+        ),
         key=lambda service: service.name,
     )
     found = [service for service in found if in_reach(principal, service.spec.labels)]
@@ -274,7 +291,7 @@ def findings(view: View, principal: Principal) -> Iterator[Finding]:
         )
 
 
-def _is_kept_off_nodes(stored: Stored[ServiceRecord], allowed: IdRange) -> bool:
+def _runs_commands_outside_range(stored: Stored[ServiceRecord], allowed: IdRange) -> bool:
     spec = stored.record.spec
     runs = (spec.on_change is not None and spec.on_change.command) or (
         spec.health is not None and spec.health.command

@@ -1,6 +1,6 @@
-"""Previews what a withdrawal or a new signing policy takes from services and containers. Pure.
+"""Previews which containers lose their files if a signature or a signing policy changes. Pure.
 
-The images of containers are what nodes last reported. The nodes decide again by themselves.
+The preview uses the images that nodes last reported. The nodes make the real decision themselves.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -32,20 +32,22 @@ def preview_withdrawal(view: View, principal: Principal, ids: Collection[str]) -
     lost: dict[str, set[str]] = {}
     for team in {team for stored in withdrawn for team in stored.record.teams}:
         signatures = view.signatures_of_team(team)
-        others = (one for one in signatures if one.id not in ids)
+        others = (signature for signature in signatures if signature.id not in ids)
         remaining[team] = set(signing.team_signatures(team, others).signed)
         lost[team] = set(signing.team_signatures(team, signatures).signed) - remaining[team]
     affected: dict[str, _Affected] = {}
     for stored in view.signing_policies.intact():
         if teams := {team for team in stored.record.teams if lost.get(team)}:
-            for service in _bound_by(view, stored.record):
+            for service in _list_services_under(view, stored.record):
                 affected.setdefault(service.id, _Affected(service, set())).teams.update(teams)
 
     def loses_files(team: str, digests: Sequence[str]) -> bool:
         return remaining[team].isdisjoint(digests) and not lost[team].isdisjoint(digests)
 
-    visible = [one for one in affected.values() if in_reach(principal, one.service.spec.labels)]
-    services = [_service_response(view, one, loses_files) for one in _by_name(visible)]
+    visible = [
+        entry for entry in affected.values() if in_reach(principal, entry.service.spec.labels)
+    ]
+    services = [_service_response(view, entry, loses_files) for entry in _by_name(visible)]
     return {"services": services, "hidden_services": len(affected) - len(visible)}
 
 
@@ -75,19 +77,21 @@ def preview_policy(view: View, policy: SigningPolicyRecord, added: set[str]) -> 
     def loses_files(team: str, digests: Sequence[str]) -> bool:
         return signed[team].isdisjoint(digests)
 
-    affected = [_Affected(service, added) for service in _bound_by(view, policy) if added]
+    affected = [
+        _Affected(service, added) for service in _list_services_under(view, policy) if added
+    ]
     services: list[api.AffectedService] = [
         {
-            **_service_response(view, one, loses_files),
-            "unsupported_nodes": _unsupported_nodes(view, one.service),
+            **_service_response(view, entry, loses_files),
+            "unsupported_nodes": _unsupported_nodes(view, entry.service),
         }
-        for one in _by_name(affected)
+        for entry in _by_name(affected)
     ]
     return {"services": services, "hidden_services": 0}
 
 
-def _bound_by(view: View, policy: SigningPolicyRecord) -> Iterator[ServiceRecord]:
-    """Yield the services that have a policy's name, or that refer to or still hold its secret."""
+def _list_services_under(view: View, policy: SigningPolicyRecord) -> Iterator[ServiceRecord]:
+    """Yield the services to which a signing policy applies, directly or through its secret."""
     for service in signing.services_under(view, policy):
         names = set(signing.secrets_referred_to(service))
         for task in _tasks(view, service):
@@ -140,4 +144,4 @@ def _node_name(view: View, task: TaskRecord) -> str:
 
 
 def _by_name(affected: Iterable[_Affected]) -> list[_Affected]:
-    return sorted(affected, key=lambda one: one.service.name)
+    return sorted(affected, key=lambda entry: entry.service.name)

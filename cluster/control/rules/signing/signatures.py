@@ -25,7 +25,7 @@ from strongroom.cluster.store.view import View
 
 
 def derive_id(*parts: str) -> str:
-    """Return the id of a key from its fingerprint, or of a signature from that and its digests."""
+    """Derive an id from a key's fingerprint, followed for a signature by its digests."""
     return format_id(sha256(" ".join(parts).encode()).digest()[:ID_SIZE])
 
 
@@ -104,17 +104,17 @@ def select_visible(
     """Return the caller's own signatures and those for one of `teams`, newest first."""
     own = operator_name(principal)
     found = (
-        one
-        for one in signatures
-        if teams is None or one.signer == own or not teams.isdisjoint(one.teams)
+        signature
+        for signature in signatures
+        if teams is None or signature.signer == own or not teams.isdisjoint(signature.teams)
     )
-    return sorted(found, key=lambda one: (-one.signed_at, one.id))
+    return sorted(found, key=lambda signature: (-signature.signed_at, signature.id))
 
 
 def signature_response(
     view: View, principal: Principal, signature: ImageSignatureRecord, teams: Collection[str] | None
 ) -> api.Signature:
-    """Return a signature for a response; of another signer's teams, only those in `teams`."""
+    """Return a signature for a response. Another signer's teams are limited to `teams`."""
     if teams is None or signature.signer == operator_name(principal):
         teams = signature.teams
     return {

@@ -158,7 +158,7 @@ async def test_node_has_anybodys_certificate_where_placement_is_not_looked_at(
     stored = lab.view.services.get(victim)
     assert stored is not None
     monkeypatch.setattr(
-        "strongroom.cluster.control.operations.service_certificates._placement",
+        "strongroom.cluster.control.operations.service_certificates._require_placement",
         lambda *_: (stored.record, ()),
     )
     assert (await certificates(lab).issue(thief, victim, request)).service_id == victim

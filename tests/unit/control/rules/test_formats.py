@@ -197,7 +197,7 @@ ROWS: dict[str, tuple[int, Callable[[ControlLab], Awaitable[object]]]] = {
         2,
         lambda lab: generate(lab, generator="{b:32}"),
     ),
-    "control/operations/scheduled.py Scheduled._admit": (
+    "control/operations/scheduled.py Scheduled._decide_start": (
         3,
         lambda lab: generate(lab, overlap_s=60.0),
     ),
@@ -218,7 +218,7 @@ ROWS: dict[str, tuple[int, Callable[[ControlLab], Awaitable[object]]]] = {
         ),
     ),
     "control/operations/signing_keys.py SigningKeys.add": (3, add_signing_key),
-    "control/operations/signing_policies.py _changed": (
+    "control/operations/signing_policies.py _apply_change": (
         3,
         lambda lab: SigningPolicies(lab.requests).update(
             lab.context(), "service", "web", SigningPolicyUpdate(add=["red"])
